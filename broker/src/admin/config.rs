@@ -1,7 +1,11 @@
-//! Calls of the gRPC service `Admin` for the configuration of the cluster.
+//! Reads and changes the settings of the cluster and of topics.
 
-use flowstone_coordination::config::cluster::ClusterConfig;
+use std::sync::Arc;
+
+use flowstone_coordination::config::cluster::{ClusterConfig, TOPIC};
+use flowstone_coordination::config::topic::TopicOverrides;
 use flowstone_coordination::metadata::commands::{AlterClusterConfig, MetadataCommand, MetadataReply};
+use flowstone_coordination::metadata::table::Topic;
 use flowstone_protocol::{Error, pb};
 
 use super::odd_answer;
@@ -49,6 +53,61 @@ impl Runs<calls::AlterClusterConfig> for Node {
         };
         Ok(pb::AlterClusterConfigResponse { configs: show(&config) })
     }
+}
+
+/// Changes of a topic's settings, or of the defaults for all topics. Values are not checked yet.
+#[derive(Debug, Default)]
+pub(crate) struct Changes {
+    pub(crate) set: TopicOverrides,
+    pub(crate) unset: Vec<String>,
+}
+
+/// Returns a topic's own settings, and the defaults that it inherits.
+pub(crate) fn of_topic<'a>(
+    node: &Node,
+    caller: &Caller,
+    topic: &'a Topic,
+) -> Result<(&'a TopicOverrides, Arc<TopicOverrides>), Error> {
+    caller.check(Operation::DescribeConfigs, Resource::Topic(&topic.name))?;
+    Ok((&topic.overrides, node.table.with(|table| table.inherited(topic))))
+}
+
+/// Returns the cluster's defaults for topics.
+pub(crate) fn topic_defaults(node: &Node, caller: &Caller) -> Result<Arc<TopicOverrides>, Error> {
+    caller.check(Operation::DescribeConfigs, Resource::Cluster)?;
+    Ok(node.table.with(|table| Arc::clone(table.config().topic_defaults())))
+}
+
+/// Changes a topic's settings. Unlike [`super::topics::alter`], does not wait for the topic's leaders or describe it.
+pub(crate) async fn alter_topic(
+    node: &Node,
+    caller: &Caller,
+    topic: &Topic,
+    Changes { set, unset }: Changes,
+    validate_only: bool,
+) -> Result<(), Error> {
+    // Kafka's tools clear throttles after a move, also of internal topics. That changes nothing, and must not fail.
+    if set.is_empty() && unset.is_empty() {
+        return Ok(());
+    }
+    caller.check(Operation::AlterConfigs, Resource::Topic(&topic.name))?;
+    let set = set.into_iter().map(|(key, value)| pb::ConfigEntry { key, value }).collect();
+    let request = pb::AlterTopicRequest { name: topic.name.clone(), set, unset, partitions: 0, validate_only };
+    node.control.run(node, caller, calls::AlterTopic(request)).await?;
+    node.control.caught_up_soon().await;
+    Ok(())
+}
+
+/// Changes the cluster's defaults for topics.
+pub(crate) async fn alter_topic_defaults(
+    node: &Node,
+    caller: &Caller,
+    Changes { set, unset }: Changes,
+    validate_only: bool,
+) -> Result<(), Error> {
+    let set = set.into_iter().map(|(key, value)| pb::ConfigEntry { key: format!("{TOPIC}{key}"), value }).collect();
+    let unset = unset.into_iter().map(|key| format!("{TOPIC}{key}")).collect();
+    alter(node, caller, pb::AlterClusterConfigRequest { set, unset, validate_only }).await.map(drop)
 }
 
 fn show(config: &ClusterConfig) -> Vec<pb::ConfigValue> {

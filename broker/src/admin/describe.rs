@@ -172,7 +172,7 @@ pub(super) async fn named(node: &Node, name: &str) -> Result<Arc<Topic>, Error> 
 ///
 /// # Errors
 /// `INVALID_TOPIC_NAME` if `name` is not valid.
-pub(super) fn well_named(name: &str) -> Result<(), Error> {
+pub(crate) fn well_named(name: &str) -> Result<(), Error> {
     let malformed =
         |error: TopicNameError| Error::new(ErrorCode::InvalidTopicName, error.to_string()).with_topic(repeated(name));
     TopicName::new(name).map(|_| ()).map_err(malformed)

@@ -4,15 +4,19 @@
 //! [`crate::cluster::broker_calls`]. The broker that receives the request checks it and forwards it. The implementation
 //! of [`crate::cluster::broker_calls::Runs`] in the same file then runs on the controller.
 //!
-//! Functions take and return protobuf messages, because brokers forward these to each other.
+//! Most functions take and return protobuf messages, because brokers forward these to each other.
 
 pub(crate) mod brokers;
 mod causes;
 pub(crate) mod config;
+pub(crate) mod creation;
 pub(crate) mod describe;
+pub(crate) mod elections;
 pub(crate) mod health;
 mod moves;
 pub(crate) mod partitions;
+pub(crate) mod reassignments;
+pub(crate) mod replica_sizes;
 pub(crate) mod topics;
 
 use flowstone_protocol::{Error, ErrorCode};

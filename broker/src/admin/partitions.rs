@@ -37,7 +37,7 @@ const MOVES_MAX: usize = 100;
 /// Number of leaderships that a `Rebalance` call transfers at the same time.
 const TRANSFERS_AT_ONCE: usize = 16;
 
-fn partition_of(topic: &Topic, partition: i32) -> Result<(TopicPartition, PartitionEntry), Error> {
+pub(super) fn partition_of(topic: &Topic, partition: i32) -> Result<(TopicPartition, PartitionEntry), Error> {
     let id = PartitionId::new(partition);
     let entry = topic.partition(id).ok_or_else(|| unknown_partition(topic, partition))?;
     Ok((TopicPartition { topic: topic.id, partition: id }, entry.clone()))
@@ -58,19 +58,25 @@ impl Runs<calls::MovePartition> for Node {
         _caller: &Caller,
         calls::MovePartition(request): calls::MovePartition,
     ) -> Result<pb::MovePartitionResponse, Error> {
-        let command = MovePartition {
-            topic: request.topic,
-            partition: request.partition,
-            brokers: request.brokers.into_iter().map(BrokerId::new).collect(),
-            seed: rand::random(),
-            validate_only: request.validate_only,
-        };
-        let MetadataReply::Moves { moves, .. } = self.control.command(MetadataCommand::MovePartition(command)).await?
-        else {
-            return Err(odd_answer());
-        };
+        let moves = begin_move(self, request).await?;
         Ok(pb::MovePartitionResponse { r#move: show_moves(self, &moves).await.pop() })
     }
+}
+
+/// Starts a move. This broker must be the controller.
+pub(super) async fn begin_move(node: &Node, request: pb::MovePartitionRequest) -> Result<Vec<PlannedMove>, Error> {
+    let command = MovePartition {
+        topic: request.topic,
+        partition: request.partition,
+        brokers: request.brokers.into_iter().map(BrokerId::new).collect(),
+        seed: rand::random(),
+        validate_only: request.validate_only,
+    };
+    let MetadataReply::Moves { moves, .. } = node.control.command(MetadataCommand::MovePartition(command)).await?
+    else {
+        return Err(odd_answer());
+    };
+    Ok(moves)
 }
 
 pub(crate) async fn cancel_move(
@@ -217,7 +223,7 @@ pub(crate) async fn transfer_leader(
 
 /// Asks the leader of a partition to transfer its leadership, to the replica `to` or to any other. Returns the new
 /// leader, as far as this broker knows.
-async fn transfer(
+pub(super) async fn transfer(
     node: &Node,
     tp: TopicPartition,
     to: Option<(BrokerId, ReplicaId)>,

@@ -4,8 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flowstone_coordination::metadata::change::PartitionEntry;
-use flowstone_coordination::metadata::commands::{AlterTopic, CreateTopic, MetadataCommand, MetadataReply};
+use flowstone_coordination::metadata::commands::{
+    AlterTopic, CreateTopic, MetadataCommand, MetadataReply, unknown_topic_id,
+};
 use flowstone_coordination::metadata::table::{MetadataTable, Topic};
+use flowstone_protocol::peer::DeleteTopicByIdRequest;
 use flowstone_protocol::{Error, ErrorCode, Offset, PartitionId, TopicId, TopicPartition, pb};
 use flowstone_replication::{Reply, TrimTo};
 use tokio::sync::oneshot;
@@ -22,7 +25,7 @@ use crate::routing::local_replica;
 
 /// Maximum time that a response waits until the brokers have applied a change of a topic. The change is already
 /// committed. Until then, clients that use the topic get an error that they can retry.
-const FOLLOW_UP_MAX: Duration = Duration::from_secs(10);
+pub(super) const FOLLOW_UP_MAX: Duration = Duration::from_secs(10);
 /// Maximum number of brokers to which a `TrimPartition` request is forwarded, one after another.
 const HOPS_MAX: usize = 3;
 
@@ -65,6 +68,12 @@ fn looks_internal(name: &str) -> bool {
 /// Returns a random id for a new topic.
 pub(crate) fn fresh_id() -> TopicId {
     TopicId::new(uuid::Uuid::new_v4().as_u128())
+}
+
+/// Parses a topic id that another broker has sent.
+pub(super) fn sent_id(id: &[u8]) -> Result<TopicId, Error> {
+    let malformed = || Error::new(ErrorCode::InvalidRequest, format!("a topic id has 16 bytes, not {}", id.len()));
+    TopicId::from_slice(id).ok_or_else(malformed)
 }
 
 impl Runs<calls::CreateTopic> for Node {
@@ -152,6 +161,11 @@ async fn followed(
 /// failed to open.
 pub(crate) async fn reached(node: &Node, id: TopicId, partitions: usize) {
     drop(node.control.caught_up().await);
+    served(node, id, partitions).await;
+}
+
+/// Like [`reached`], but does not ask the controller for the newest metadata first.
+pub(super) async fn served(node: &Node, id: TopicId, partitions: usize) {
     let (mut replicas, mut changes) = (node.replicas.changes(), node.table.changes());
     let is_served = |tp: TopicPartition, entry: &PartitionEntry| {
         let slot = node.replicas.get(tp);
@@ -203,6 +217,30 @@ impl Runs<calls::DeleteTopic> for Node {
             return Err(odd_answer());
         };
         Ok(pb::DeleteTopicResponse { topic_id: topic.to_bytes().to_vec().into() })
+    }
+}
+
+/// Deletes a topic, but never a newer one with the same name. Returns the name.
+pub(crate) async fn delete_by_id(node: &Node, caller: &Caller, id: TopicId) -> Result<String, Error> {
+    let name = || node.table.with(|table| table.topic(id).map(|topic| topic.name.clone()));
+    if name().is_none() {
+        node.control.caught_up_soon().await;
+    }
+    let name = name().ok_or_else(|| unknown_topic_id(id))?;
+    caller.check(Operation::Delete, Resource::Topic(&name))?;
+    let request = DeleteTopicByIdRequest { topic_id: id.to_bytes().to_vec().into() };
+    node.control.run(node, caller, calls::DeleteTopicById(request)).await?;
+    node.control.caught_up_soon().await;
+    Ok(name)
+}
+
+impl Runs<calls::DeleteTopicById> for Node {
+    async fn run(
+        &self,
+        _caller: &Caller,
+        calls::DeleteTopicById(request): calls::DeleteTopicById,
+    ) -> Result<(), Error> {
+        self.control.command(MetadataCommand::DeleteTopicById(sent_id(&request.topic_id)?)).await.map(drop)
     }
 }
 

@@ -6,7 +6,10 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use flowstone_protocol::peer::{BrokerHeartbeatRequest, BrokerHeartbeatResponse, ForwardRequest};
+use flowstone_protocol::peer::{
+    AddTopicPartitionsRequest, BrokerHeartbeatRequest, BrokerHeartbeatResponse, CreateAssignedTopicRequest,
+    DeleteTopicByIdRequest, ForwardRequest,
+};
 use flowstone_protocol::{BrokerId, Error, ErrorCode, Offset, pb};
 use prost::Message;
 
@@ -160,6 +163,10 @@ forwarded! {
     CreateTopic(pb::CreateTopicRequest) -> pb::CreateTopicResponse, Harmless, "CreateTopic", id = request_id;
     /// Creates one of the internal topics of the coordinators if it does not exist. Clients cannot call this.
     EnsureInternalTopic(pb::CreateTopicRequest) -> pb::CreateTopicResponse, Harmless, "EnsureInternalTopic";
+    /// Creates a topic on the brokers that the client has chosen.
+    CreateAssignedTopic(CreateAssignedTopicRequest) -> pb::TopicDescription, Harmless, "CreateAssignedTopic";
+    AddTopicPartitions(AddTopicPartitionsRequest) -> pb::TopicDescription, Harmful, "AddTopicPartitions";
+    DeleteTopicById(DeleteTopicByIdRequest) -> (), Harmful, "DeleteTopicById";
     AlterTopic(pb::AlterTopicRequest) -> pb::AlterTopicResponse, Harmful, "AlterTopic";
     DeleteTopic(pb::DeleteTopicRequest) -> pb::DeleteTopicResponse, Harmful, "DeleteTopic";
     AlterClusterConfig(pb::AlterClusterConfigRequest) -> pb::AlterClusterConfigResponse, Harmless, "AlterClusterConfig";
@@ -168,6 +175,8 @@ forwarded! {
     DecommissionBroker(pb::DecommissionBrokerRequest) -> pb::DecommissionBrokerResponse, Harmful, "DecommissionBroker";
     ReplaceBroker(pb::ReplaceBrokerRequest) -> pb::ReplaceBrokerResponse, Harmful, "ReplaceBroker";
     MovePartition(pb::MovePartitionRequest) -> pb::MovePartitionResponse, Harmful, "MovePartition";
+    /// Like [`MovePartition`], but does not ask all brokers for the number of bytes to copy.
+    BeginMove(pb::MovePartitionRequest) -> (), Harmful, "BeginMove";
     CancelMove(pb::CancelMoveRequest) -> pb::CancelMoveResponse, Harmful, "CancelMove";
     Rebalance(pb::RebalanceRequest) -> pb::RebalanceResponse, Harmful, "Rebalance";
     RecoverPartition(pb::RecoverPartitionRequest) -> pb::RecoverPartitionResponse, Harmful, "RecoverPartition";

@@ -16,7 +16,7 @@ use super::units::did_you_mean;
 /// Key of the level of all brokers' log messages. While it is unset, each broker uses the level from its own file.
 const LOG_LEVEL: &str = "log.level";
 /// Prefix of the keys for topic defaults.
-const TOPIC: &str = "topic.";
+pub const TOPIC: &str = "topic.";
 
 /// Settings of the whole cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -2,6 +2,7 @@
 //!
 //! Every error states what is wrong and what to do about it.
 
+mod assigned;
 mod brokers;
 mod config;
 mod partitions;
@@ -24,7 +25,7 @@ pub use super::placement::PlannedMove;
 pub use super::table::MetadataRules;
 pub use brokers::{feature_level_due, maybe_copy};
 pub use partitions::can_replace;
-pub use replica_count::REPLICATION_FACTOR_DEFAULT;
+pub use replica_count::{REPLICATION_FACTOR_DEFAULT, default_replicas};
 
 /// A requested change of the metadata. Random values are drawn by the caller or derived from the command's seed.
 #[derive(Clone, Debug)]
@@ -50,12 +51,18 @@ pub enum MetadataCommand {
     AlterClusterConfig(AlterClusterConfig),
     /// Creates a topic.
     CreateTopic(CreateTopic),
+    /// Creates a topic on the given brokers: one list for each partition, the preferred leader first.
+    CreateAssignedTopic { topic: CreateTopic, assigned: Vec<Vec<BrokerId>> },
+    /// Adds at least one partition to a topic.
+    AddPartitions(AddPartitions),
     /// Changes a topic's settings, its number of partitions, or both.
     AlterTopic(AlterTopic),
     /// Creates one of the cluster's internal topics. Succeeds without a change if it exists.
     EnsureInternalTopic { topic: InternalTopic, topic_id: TopicId, seed: u64 },
     /// Deletes a topic.
     DeleteTopic { name: String },
+    /// Deletes a topic, but never a newer one with the same name.
+    DeleteTopicById(TopicId),
     /// Moves a partition's replicas to the given brokers.
     MovePartition(MovePartition),
     /// Cancels a move: the replicas return to the brokers where they were.
@@ -133,6 +140,18 @@ pub struct AlterTopic {
     pub unset: Vec<String>,
     /// New total number of partitions, unchecked; 0 for no change.
     pub partitions: i32,
+    pub seed: u64,
+    pub validate_only: bool,
+}
+
+/// Arguments of [`MetadataCommand::AddPartitions`]. New partitions get as many replicas as the first partition has.
+#[derive(Clone, Debug)]
+pub struct AddPartitions {
+    pub name: String,
+    /// New total number of partitions, unchecked.
+    pub total: i32,
+    /// Brokers of each new partition, the preferred leader first; `None` if the controller chooses them.
+    pub assigned: Option<Vec<Vec<BrokerId>>>,
     pub seed: u64,
     pub validate_only: bool,
 }
@@ -240,10 +259,13 @@ pub fn decide(table: &MetadataTable, command: MetadataCommand, now: Timestamp) -
         }
         MetadataCommand::ReplaceBroker(replace) => brokers::replace(table, &replace),
         MetadataCommand::AlterClusterConfig(alter) => config::alter(table, &alter),
-        MetadataCommand::CreateTopic(create) => topics::create(table, create),
+        MetadataCommand::CreateTopic(create) => topics::create(table, create, None),
+        MetadataCommand::CreateAssignedTopic { topic, assigned } => topics::create(table, topic, Some(&assigned)),
+        MetadataCommand::AddPartitions(add) => topics::add_partitions(table, &add),
         MetadataCommand::AlterTopic(alter) => topics::alter(table, alter),
         MetadataCommand::EnsureInternalTopic { topic, topic_id, seed } => topics::ensure(table, topic, topic_id, seed),
         MetadataCommand::DeleteTopic { name } => topics::delete(table, &name),
+        MetadataCommand::DeleteTopicById(id) => topics::delete_by_id(table, id),
         MetadataCommand::MovePartition(wanted) => partitions::move_to(table, &wanted),
         MetadataCommand::CancelMove { topic, partition } => partitions::cancel_move(table, &topic, partition),
         MetadataCommand::ReplaceReplica { tp, replica, seed } => partitions::replace(table, tp, replica, seed),
@@ -260,6 +282,11 @@ pub fn unknown_topic(name: &str) -> Error {
         format!("there is no topic `{}`; topics are not created by using them: create it first", name.escape_debug()),
     )
     .with_topic(name)
+}
+
+/// Returns the error for a topic id that does not exist.
+pub fn unknown_topic_id(id: TopicId) -> Error {
+    Error::new(ErrorCode::UnknownTopic, format!("there is no topic with id {id}; it was deleted, or never created"))
 }
 
 /// Returns the error for a change to one of the cluster's internal topics.

@@ -6,7 +6,7 @@ use flowstone_protocol::{Error, ErrorCode};
 
 use super::super::records::show_configs;
 use super::super::table::MetadataTable;
-use super::replica_count::{REPLICATION_FACTOR_DEFAULT, fewest_replicas, staying};
+use super::replica_count::{default_replicas, fewest_replicas};
 use super::{AlterClusterConfig, Decided, MetadataReply};
 use crate::config::cluster::{ClusterConfig, canonical_value, check_key};
 use crate::config::topic::{TopicConfig, TopicOverrides};
@@ -32,7 +32,7 @@ pub(super) fn alter(table: &MetadataTable, alter: &AlterClusterConfig) -> Result
 fn check_heirs(table: &MetadataTable, defaults: &TopicOverrides) -> Result<(), Error> {
     let before = table.config().topic_defaults();
     let none = TopicOverrides::new();
-    let next = (None, &none, REPLICATION_FACTOR_DEFAULT.min(staying(table)));
+    let next = (None, &none, default_replicas(table));
     let topics = table.topics().filter(|topic| !topic.internal);
     let topics = topics.map(|topic| (Some(&topic.name), &topic.overrides, fewest_replicas(topic)));
     for (name, overrides, replicas) in topics.chain([next]) {

@@ -7,13 +7,18 @@ use super::super::table::{MetadataTable, Topic};
 /// Default number of replicas of a partition, if there are enough brokers.
 pub const REPLICATION_FACTOR_DEFAULT: u32 = 3;
 
+/// Returns the number of replicas of a topic whose creator asks for no particular number.
+pub fn default_replicas(table: &MetadataTable) -> u32 {
+    REPLICATION_FACTOR_DEFAULT.min(staying(table))
+}
+
 /// Returns the requested number of replicas, or the default if `asked` is 0. Fails if there are fewer brokers than
 /// replicas, or if no majority of a partition's replicas could start at once.
 pub(super) fn check_replicas(table: &MetadataTable, asked: i32) -> Result<u32, Error> {
     let able = table.brokers().filter(|broker| broker.takes_replicas()).count() as u32;
     let staying = staying(table);
     let replicas = match asked {
-        0 => REPLICATION_FACTOR_DEFAULT.min(staying),
+        0 => default_replicas(table),
         asked => u32::try_from(asked).unwrap_or(0),
     };
     if (1..=staying).contains(&replicas) && able > replicas / 2 {
@@ -38,7 +43,7 @@ pub(super) fn check_replicas(table: &MetadataTable, asked: i32) -> Result<u32, E
 
 /// Returns the number of brokers that are not draining. Fenced ones count: a broker that is down for a moment is no
 /// reason for fewer replicas.
-pub(super) fn staying(table: &MetadataTable) -> u32 {
+fn staying(table: &MetadataTable) -> u32 {
     table.brokers().filter(|broker| !broker.draining).count() as u32
 }
 

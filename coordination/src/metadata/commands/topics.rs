@@ -6,7 +6,7 @@ use flowstone_protocol::internal::metadata_record::Record as Kind;
 use flowstone_protocol::internal::{
     PartitionAssignment, PartitionsAdded, TopicConfigChanged, TopicCreated, TopicDeleted,
 };
-use flowstone_protocol::{ControlFormat, Error, ErrorCode, TopicId, TopicName};
+use flowstone_protocol::{BrokerId, ControlFormat, Error, ErrorCode, TopicId, TopicName};
 use flowstone_storage::feature_level;
 use flowstone_storage::planted::{Bug, is_planted};
 
@@ -14,13 +14,20 @@ use super::super::change::{Assignment, PartitionEntry};
 use super::super::placement::{Draws, Placement};
 use super::super::records::{show_assignment, show_configs, show_control_format, show_topic};
 use super::super::table::{MetadataTable, Topic};
+use super::assigned::place_assigned;
 use super::config::{canonical, changed, check_config};
 use super::replica_count::{check_replicas, fewest_replicas};
-use super::{AlterTopic, CreateTopic, Decided, MetadataReply, internal_topic, unknown_topic};
+use super::{
+    AddPartitions, AlterTopic, CreateTopic, Decided, MetadataReply, internal_topic, unknown_topic, unknown_topic_id,
+};
 use crate::config::topic::{canonical_value, known_key};
 use crate::internal_topics::InternalTopic;
 
-pub(super) fn create(table: &MetadataTable, create: CreateTopic) -> Result<Decided, Error> {
+pub(super) fn create(
+    table: &MetadataTable,
+    create: CreateTopic,
+    assigned: Option<&[Vec<BrokerId>]>,
+) -> Result<Decided, Error> {
     let name = TopicName::new(create.name.as_str())
         .map_err(|error| Error::new(ErrorCode::InvalidTopicName, error.to_string()).with_topic(create.name.clone()))?;
     let level = table.feature_level().unsigned_abs();
@@ -63,12 +70,16 @@ pub(super) fn create(table: &MetadataTable, create: CreateTopic) -> Result<Decid
     check_config(table, table.config().topic_defaults(), &overrides, replicas).map_err(in_topic)?;
 
     let (mut placement, mut draws) = (Placement::of_new(table), Draws::from_seed(create.seed));
+    let partitions = match assigned {
+        Some(assigned) => place_assigned(table, assigned, partitions, replicas, &mut draws).map_err(in_topic)?,
+        None => (0..partitions).map(|_| place(&mut placement, replicas, &mut draws)).collect(),
+    };
     let topic = Topic {
         id: create.topic_id,
         name: name.as_str().to_owned(),
         replication_factor: replicas,
         internal: false,
-        partitions: (0..partitions).map(|_| place(&mut placement, replicas, &mut draws)).collect(),
+        partitions: partitions.into_iter().collect(),
         changed_at: table.applied(),
         overrides,
         control_format: if level < feature_level::CONTROL_WITHOUT_OFFSET && !is_planted(Bug::CreateTooNewLogs) {
@@ -151,21 +162,60 @@ pub(super) fn alter(table: &MetadataTable, alter: AlterTopic) -> Result<Decided,
         let before = topic.partitions.len() as u32;
         let wanted = check_partitions(table, alter.partitions, before).map_err(in_topic)?;
         if wanted > before {
-            let replicas = check_replicas(table, topic.replication_factor as i32).map_err(in_topic)?;
-            let (mut placement, mut draws) = (Placement::of_new(table), Draws::from_seed(alter.seed));
-            placement.focus(topic);
-            let added: Vec<_> = (before..wanted).map(|_| place(&mut placement, replicas, &mut draws)).collect();
-            records.push(Kind::PartitionsAdded(PartitionsAdded {
-                topic_id: show_topic(topic.id),
-                partitions: added.iter().map(show_new).collect(),
-            }));
-            altered.partitions.extend(added);
+            let added = place_more(table, topic, wanted - before, topic.replication_factor, alter.seed);
+            records.push(extend(&mut altered, added.map_err(in_topic)?));
         }
     }
     if alter.validate_only {
         records.clear();
     }
     Ok((records, MetadataReply::Topic(Arc::new(altered))))
+}
+
+pub(super) fn add_partitions(table: &MetadataTable, add: &AddPartitions) -> Result<Decided, Error> {
+    let topic = user_topic(table, &add.name)?;
+    let in_topic = |error: Error| error.with_topic(add.name.as_str());
+    let before = topic.partitions.len() as u32;
+    let count = check_partitions(table, add.total, before).map_err(in_topic)? - before;
+    if count == 0 {
+        let text = format!("the topic already has {before} partition(s); ask for more");
+        return Err(in_topic(Error::new(ErrorCode::InvalidPartitions, text)));
+    }
+    // Moves may have changed the number of replicas since the topic was created.
+    let replicas = topic.partitions.get(0).map_or(topic.replication_factor, |first| first.replicas().len() as u32);
+    let added = match &add.assigned {
+        Some(assigned) => place_assigned(table, assigned, count, replicas, &mut Draws::from_seed(add.seed)),
+        None => place_more(table, topic, count, replicas, add.seed),
+    };
+    let mut altered = Topic::clone(topic);
+    let record = extend(&mut altered, added.map_err(in_topic)?);
+    let records = if add.validate_only { Vec::new() } else { vec![record] };
+    Ok((records, MetadataReply::Topic(Arc::new(altered))))
+}
+
+/// Chooses the brokers of `count` more partitions of a topic.
+fn place_more(
+    table: &MetadataTable,
+    topic: &Topic,
+    count: u32,
+    replicas: u32,
+    seed: u64,
+) -> Result<Vec<PartitionEntry>, Error> {
+    let replicas = check_replicas(table, replicas as i32)?;
+    let (mut placement, mut draws) = (Placement::of_new(table), Draws::from_seed(seed));
+    placement.focus(topic);
+    Ok((0..count).map(|_| place(&mut placement, replicas, &mut draws)).collect())
+}
+
+/// Adds partitions to `topic`, and returns the record for this change.
+fn extend(topic: &mut Topic, added: Vec<PartitionEntry>) -> Kind {
+    let record = PartitionsAdded { topic_id: show_topic(topic.id), partitions: added.iter().map(show_new).collect() };
+    topic.partitions.extend(added);
+    Kind::PartitionsAdded(record)
+}
+
+pub(super) fn delete_by_id(table: &MetadataTable, id: TopicId) -> Result<Decided, Error> {
+    delete(table, &table.topic(id).ok_or_else(|| unknown_topic_id(id))?.name)
 }
 
 pub(super) fn delete(table: &MetadataTable, name: &str) -> Result<Decided, Error> {

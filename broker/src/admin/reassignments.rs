@@ -1,0 +1,78 @@
+//! Starts and cancels moves of replicas for clients that send a plan for many partitions, and may send it again.
+
+use flowstone_coordination::metadata::table::Topic;
+use flowstone_protocol::{Error, ErrorCode, pb};
+
+use super::partitions::{begin_move, cancel_move, partition_of};
+use crate::access::{Caller, Operation, Resource};
+use crate::cluster::broker_calls::{self as calls, Runs};
+use crate::node::Node;
+
+/// The replicas that a client wants a partition to have.
+#[derive(Debug)]
+pub(crate) struct Reassignment {
+    /// Target brokers, the preferred leader first.
+    pub(crate) brokers: Vec<i32>,
+    /// Whether the number of replicas may change.
+    pub(crate) may_resize: bool,
+}
+
+/// Reason why a move was not started or not cancelled.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum NotReassigned {
+    #[error("the partition is being moved to other brokers; wait until that is done, or cancel it")]
+    Moving,
+    #[error("no replica is leaving the partition; to undo added replicas, assign it to its previous brokers")]
+    NotMoving,
+    /// The controller's reason why the move can no longer be cancelled.
+    #[error("{0}")]
+    TooLate(String),
+    /// The controller's reason why the brokers cannot have the replicas.
+    #[error("{0}")]
+    UnfitBrokers(String),
+    #[error(transparent)]
+    Other(#[from] Error),
+}
+
+/// Starts to move a partition. Succeeds without a change if it is on the wanted brokers or on its way there.
+pub(crate) async fn reassign(
+    node: &Node,
+    caller: &Caller,
+    topic: &Topic,
+    partition: i32,
+    Reassignment { brokers, may_resize }: Reassignment,
+) -> Result<(), NotReassigned> {
+    caller.check(Operation::Alter, Resource::Cluster)?;
+    let (_, entry) = partition_of(topic, partition)?;
+    if entry.is_changing() {
+        let is_same = entry.replicas().iter().map(|place| place.broker.get()).eq(brokers);
+        return if is_same { Ok(()) } else { Err(NotReassigned::Moving) };
+    }
+    let (before, after) = (entry.replicas().len(), brokers.len());
+    if !may_resize && before != after {
+        let text = format!("the number of replicas would change from {before} to {after}, which the request forbids");
+        return Err(Error::new(ErrorCode::InvalidReplicationFactor, text).into());
+    }
+    let request = pb::MovePartitionRequest { topic: topic.name.clone(), partition, brokers, validate_only: false };
+    node.control.run(node, caller, calls::BeginMove(request)).await.map_err(|error| match error.code {
+        ErrorCode::InvalidRequest => NotReassigned::UnfitBrokers(error.message),
+        _ => error.into(),
+    })
+}
+
+impl Runs<calls::BeginMove> for Node {
+    async fn run(&self, _caller: &Caller, calls::BeginMove(request): calls::BeginMove) -> Result<(), Error> {
+        begin_move(self, request).await.map(drop)
+    }
+}
+
+/// Cancels the move of a partition.
+pub(crate) async fn cancel(node: &Node, caller: &Caller, topic: &Topic, partition: i32) -> Result<(), NotReassigned> {
+    let (_, entry) = partition_of(topic, partition)?;
+    let request = pb::CancelMoveRequest { topic: topic.name.clone(), partition };
+    cancel_move(node, caller, request).await.map(drop).map_err(|error| match error.code {
+        ErrorCode::InvalidRequest if entry.is_changing() => NotReassigned::TooLate(error.message),
+        ErrorCode::InvalidRequest => NotReassigned::NotMoving,
+        _ => error.into(),
+    })
+}

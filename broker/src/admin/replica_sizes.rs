@@ -1,0 +1,52 @@
+//! Reports how large the replicas on this broker are, and how far new ones are behind their leaders.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+
+use flowstone_protocol::{BrokerId, Error, Offset, TopicId, TopicPartition};
+use flowstone_replication::Role;
+
+use crate::access::{Caller, Operation, Resource};
+use crate::cluster::report::Reports;
+use crate::node::Node;
+use crate::partitions::open::Slot;
+
+/// Size of a replica on this broker.
+#[derive(Debug)]
+pub(crate) struct ReplicaSize {
+    pub(crate) topic: Arc<str>,
+    pub(crate) tp: TopicPartition,
+    pub(crate) bytes: u64,
+    /// Number of committed offsets that a replica lacks while it is being copied; 0 for other replicas.
+    pub(crate) lag: i64,
+    end: Offset,
+}
+
+/// Returns the sizes of the open replicas among `wanted`, or of all if that is `None`, sorted by topic and partition.
+pub(crate) async fn replica_sizes(
+    node: &Node,
+    caller: &Caller,
+    wanted: Option<HashSet<TopicPartition>>,
+) -> Result<Vec<ReplicaSize>, Error> {
+    caller.check(Operation::Describe, Resource::Cluster)?;
+    let (mut sizes, mut copied) = (Vec::new(), Vec::new());
+    for (tp, slot) in node.replicas.all() {
+        let Slot::Open(partition) = slot else { continue };
+        if wanted.as_ref().is_some_and(|wanted| !wanted.contains(&tp)) {
+            continue;
+        }
+        let (status, topic) = (partition.replica.status(), Arc::clone(&partition.topic));
+        let list = if matches!(status.role, Role::Learner | Role::Pulling) { &mut copied } else { &mut sizes };
+        list.push(ReplicaSize { topic, tp, bytes: status.size_bytes, lag: 0, end: status.end_offset });
+    }
+    let leaders: Vec<BrokerId> = copied.iter().filter_map(|replica| node.leader(replica.tp).by).collect();
+    let topics: HashSet<TopicId> = copied.iter().map(|replica| replica.tp.topic).collect();
+    let reports = Reports::of(node, leaders, &Vec::from_iter(topics)).await;
+    let leaders = reports.leaders();
+    sizes.extend(copied.into_iter().map(|replica| {
+        let lag = leaders.get(&replica.tp).map_or(0, |(_, leader)| leader.high_watermark - replica.end.get());
+        ReplicaSize { lag: lag.max(0), ..replica }
+    }));
+    sizes.sort_unstable_by(|a, b| (&a.topic, a.tp).cmp(&(&b.topic, b.tp)));
+    Ok(sizes)
+}

@@ -1,0 +1,46 @@
+//! `DeleteTopics`: deletes topics, which are given by name or by id.
+
+use bytestring::ByteString;
+use flowstone_kafka::ErrorCode;
+use flowstone_kafka::messages::{DeletableTopicResult, DeleteTopicsRequest, DeleteTopicsResponse};
+use flowstone_protocol::{TopicId, pb};
+use uuid::Uuid;
+
+use super::items::{Items, timeout};
+use super::refusal::{Refusal, error_fields};
+use crate::admin::topics;
+use crate::kafka::call::Call;
+
+/// Name and id of a topic. A request has one of them, a successful response both.
+type NameAndId = (Option<ByteString>, Uuid);
+
+pub(super) async fn delete_topics(call: &Call, request: DeleteTopicsRequest) -> DeleteTopicsResponse {
+    let named = request.topic_names.into_iter().map(|name| (Some(name), Uuid::nil()));
+    let asked = named.chain(request.topics.into_iter().map(|topic| (topic.name, topic.topic_id)));
+    let items = Items::new(asked.map(|topic| (topic, ())));
+    let results = items.run(timeout(request.timeout_ms), |topic, ()| delete(call, topic)).await;
+    let responses = results.into_iter().map(|(asked, result)| {
+        let (error_code, error_message) = error_fields(call, &result);
+        let (name, topic_id) = result.unwrap_or(asked);
+        DeletableTopicResult { name, topic_id, error_code, error_message }
+    });
+    DeleteTopicsResponse { responses: responses.collect(), ..DeleteTopicsResponse::default() }
+}
+
+async fn delete(call: &Call, (name, id): NameAndId) -> Result<NameAndId, Refusal> {
+    let Call { node, caller, .. } = call;
+    match name {
+        Some(name) if id.is_nil() => {
+            let deleted = topics::delete(node, caller, pb::DeleteTopicRequest { name: name.to_string() }).await?;
+            Ok((Some(name), Uuid::from_slice(&deleted.topic_id).unwrap_or_default()))
+        }
+        None if !id.is_nil() => match topics::delete_by_id(node, caller, TopicId::from_bytes(id.into_bytes())).await {
+            Ok(name) => Ok((Some(name.into()), id)),
+            Err(error) if error.code == flowstone_protocol::ErrorCode::UnknownTopic => {
+                Err(Refusal::new(ErrorCode::UNKNOWN_TOPIC_ID, error.message))
+            }
+            Err(error) => Err(error.into()),
+        },
+        _ => Err(Refusal::invalid_request("give either the name or the id of a topic")),
+    }
+}

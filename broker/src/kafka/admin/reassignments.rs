@@ -1,0 +1,105 @@
+//! `AlterPartitionReassignments` and `ListPartitionReassignments`: start, cancel and list moves of replicas.
+
+use std::collections::HashSet;
+
+use bytestring::ByteString;
+use flowstone_kafka::ErrorCode;
+use flowstone_kafka::messages::{
+    AlterPartitionReassignmentsRequest, AlterPartitionReassignmentsResponse, ListPartitionReassignmentsRequest,
+    ListPartitionReassignmentsResponse, OngoingPartitionReassignment, OngoingTopicReassignment,
+    ReassignablePartitionResponse, ReassignableTopicResponse,
+};
+use flowstone_protocol::{PartitionId, TopicPartition, pb};
+
+use super::items::{Items, by_topic, timeout};
+use super::lookup;
+use super::refusal::{Refusal, error_fields};
+use crate::admin::partitions::list_moves;
+use crate::admin::reassignments::{NotReassigned, Reassignment, cancel, reassign};
+use crate::kafka::call::Call;
+
+pub(super) async fn alter(
+    call: &Call,
+    request: AlterPartitionReassignmentsRequest,
+) -> AlterPartitionReassignmentsResponse {
+    let may_resize = request.allow_replication_factor_change;
+    let items = Items::new(request.topics.into_iter().flat_map(|topic| {
+        topic.partitions.into_iter().map(move |asked| {
+            let wanted = asked.replicas.map(|brokers| Reassignment { brokers, may_resize });
+            ((topic.name.clone(), asked.partition_index), wanted)
+        })
+    }));
+    // The checks need the newest metadata, and the client's next request must see the changes.
+    call.node.control.caught_up_soon().await;
+    let results = items.run(timeout(request.timeout_ms), |partition, wanted| alter_one(call, partition, wanted)).await;
+    call.node.control.caught_up_soon().await;
+    let rows = results.into_iter().map(|((topic, partition_index), result)| {
+        let (error_code, error_message) = error_fields(call, &result);
+        (topic, ReassignablePartitionResponse { partition_index, error_code, error_message })
+    });
+    AlterPartitionReassignmentsResponse {
+        allow_replication_factor_change: may_resize,
+        responses: by_topic(rows).map(|(name, partitions)| ReassignableTopicResponse { name, partitions }).collect(),
+        ..AlterPartitionReassignmentsResponse::default()
+    }
+}
+
+async fn alter_one(
+    call: &Call,
+    (name, partition): (ByteString, i32),
+    wanted: Option<Reassignment>,
+) -> Result<(), Refusal> {
+    let topic = lookup::topic(call, &name)?;
+    let result = match wanted {
+        Some(wanted) => reassign(&call.node, &call.caller, &topic, partition, wanted).await,
+        None => cancel(&call.node, &call.caller, &topic, partition).await,
+    };
+    result.map_err(|why| {
+        let code = match why {
+            NotReassigned::Moving | NotReassigned::TooLate(_) => ErrorCode::REASSIGNMENT_IN_PROGRESS,
+            NotReassigned::NotMoving => ErrorCode::NO_REASSIGNMENT_IN_PROGRESS,
+            NotReassigned::UnfitBrokers(_) => ErrorCode::INVALID_REPLICA_ASSIGNMENT,
+            NotReassigned::Other(error) => return error.into(),
+        };
+        Refusal::new(code, why.to_string())
+    })
+}
+
+pub(super) async fn list(
+    call: &Call,
+    request: ListPartitionReassignmentsRequest,
+) -> ListPartitionReassignmentsResponse {
+    let result = list_moves(&call.node, &call.caller, pb::ListMovesRequest::default()).await.map_err(Refusal::from);
+    let (error_code, error_message) = error_fields(call, &result);
+    let wanted = request.topics.map(|topics| {
+        lookup::partitions(call, topics.iter().map(|topic| (&*topic.name, topic.partition_indexes.as_slice())))
+    });
+    let rows = result.unwrap_or_default().moves.into_iter().filter_map(|moving| show(call, wanted.as_ref(), moving));
+    let topics = by_topic(rows).map(|(name, partitions)| OngoingTopicReassignment { name, partitions }).collect();
+    ListPartitionReassignmentsResponse { error_code, error_message, topics, ..Default::default() }
+}
+
+/// Returns `None` if the client has not asked for the partition, or if the move does not change its brokers.
+fn show(
+    call: &Call,
+    wanted: Option<&HashSet<TopicPartition>>,
+    moving: pb::MoveDescription,
+) -> Option<(ByteString, OngoingPartitionReassignment)> {
+    let topic = lookup::topic(call, &moving.topic).ok()?;
+    let tp = TopicPartition { topic: topic.id, partition: PartitionId::new(moving.partition) };
+    let entry = topic.partition(tp.partition).filter(|_| wanted.is_none_or(|wanted| wanted.contains(&tp)))?;
+    let target: Vec<i32> = entry.replicas().iter().map(|place| place.broker.get()).collect();
+    // A damaged replica is replaced by a new one on the same broker. For Kafka, that is no reassignment.
+    let adding: Vec<i32> = moving.adding.into_iter().filter(|broker| !moving.removing.contains(broker)).collect();
+    let removing: Vec<i32> = moving.removing.into_iter().filter(|broker| !target.contains(broker)).collect();
+    if adding.is_empty() && removing.is_empty() {
+        return None;
+    }
+    let shown = OngoingPartitionReassignment {
+        partition_index: moving.partition,
+        replicas: [target.as_slice(), &removing].concat(),
+        adding_replicas: adding,
+        removing_replicas: removing,
+    };
+    Some((moving.topic.into(), shown))
+}

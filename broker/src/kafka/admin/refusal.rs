@@ -1,0 +1,53 @@
+//! The error of one item of a request.
+
+use bytestring::ByteString;
+use flowstone_kafka::ErrorCode;
+use flowstone_protocol::Error;
+
+use crate::kafka::call::Call;
+
+/// Reason why one topic, partition or resource of a request was refused.
+#[derive(Clone, Debug)]
+pub(super) enum Refusal {
+    /// An error of the broker. Its code depends on the API.
+    Broker(Box<Error>),
+    /// An error for which only Kafka's protocol has a code.
+    Kafka(ErrorCode, ByteString),
+}
+
+impl Refusal {
+    pub(super) fn new(code: ErrorCode, message: impl Into<ByteString>) -> Self {
+        Self::Kafka(code, message.into())
+    }
+
+    pub(super) fn invalid_request(message: impl Into<ByteString>) -> Self {
+        Self::new(ErrorCode::INVALID_REQUEST, message)
+    }
+
+    pub(super) fn invalid_config(message: impl Into<ByteString>) -> Self {
+        Self::new(ErrorCode::INVALID_CONFIG, message)
+    }
+
+    /// Converts an error about new partitions. `is_assigned` says whether the client has chosen their brokers.
+    pub(super) fn of_placement(error: Error, is_assigned: bool) -> Self {
+        if is_assigned && error.code == flowstone_protocol::ErrorCode::InvalidReplicationFactor {
+            return Self::new(ErrorCode::INVALID_REPLICA_ASSIGNMENT, error.message);
+        }
+        error.into()
+    }
+}
+
+impl From<Error> for Refusal {
+    fn from(error: Error) -> Self {
+        Self::Broker(Box::new(error))
+    }
+}
+
+/// Returns the fields `error_code` and `error_message` for a result.
+pub(super) fn error_fields<T>(call: &Call, result: &Result<T, Refusal>) -> (ErrorCode, Option<ByteString>) {
+    match result {
+        Ok(_) => (ErrorCode::NONE, None),
+        Err(Refusal::Broker(error)) => (call.code(error), Some(error.message.as_str().into())),
+        Err(Refusal::Kafka(code, message)) => (*code, Some(message.clone())),
+    }
+}

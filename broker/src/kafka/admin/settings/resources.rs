@@ -1,0 +1,72 @@
+//! The things that have settings, and `ListConfigResources`, which lists them.
+
+use flowstone_kafka::ErrorCode;
+use flowstone_kafka::messages::{ConfigResource, ListConfigResourcesRequest, ListConfigResourcesResponse};
+
+use crate::access::{Operation, Resource};
+use crate::kafka::admin::lookup;
+use crate::kafka::admin::refusal::Refusal;
+use crate::kafka::call::Call;
+use crate::names::repeated;
+
+// Types of resources in Kafka's protocol.
+const TOPIC: i8 = 2;
+const BROKER: i8 = 4;
+const LOGGER: i8 = 8;
+const CLIENT_METRICS: i8 = 16;
+const GROUP: i8 = 32;
+
+/// Owner of the settings that a request describes or changes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Owner {
+    Topic,
+    /// All brokers together.
+    Cluster,
+    ThisBroker,
+    /// A group, a logger or a subscription to client metrics. These have no settings here.
+    Other,
+}
+
+impl Owner {
+    pub(super) fn of(call: &Call, resource_type: i8, name: &str) -> Result<Self, Refusal> {
+        let me = call.node.id;
+        match resource_type {
+            TOPIC => Ok(Self::Topic),
+            BROKER if name.is_empty() => Ok(Self::Cluster),
+            BROKER if name == me.to_string() => Ok(Self::ThisBroker),
+            BROKER => Err(Refusal::invalid_request(format!(
+                "this is broker {me}, not `{}`; send the request to that broker",
+                repeated(name)
+            ))),
+            LOGGER | CLIENT_METRICS | GROUP => Ok(Self::Other),
+            _ => Err(Refusal::invalid_request(format!("unknown resource type {resource_type}"))),
+        }
+    }
+}
+
+pub(in crate::kafka::admin) async fn list(
+    call: &Call,
+    request: ListConfigResourcesRequest,
+) -> ListConfigResourcesResponse {
+    let refused = |error_code| ListConfigResourcesResponse { error_code, ..Default::default() };
+    if let Err(error) = call.caller.check(Operation::DescribeConfigs, Resource::Cluster) {
+        return refused(call.code(&error));
+    }
+    let types = if call.version == 0 { vec![CLIENT_METRICS] } else { request.resource_types };
+    if types.iter().any(|asked| ![TOPIC, BROKER, LOGGER, CLIENT_METRICS, GROUP].contains(asked)) {
+        return refused(ErrorCode::UNSUPPORTED_VERSION);
+    }
+    let is_wanted = |resource_type| types.is_empty() || types.contains(&resource_type);
+    let resource = |resource_type, name: &str| ConfigResource { resource_type, resource_name: name.into() };
+    let mut listed = Vec::new();
+    if is_wanted(TOPIC) {
+        listed.extend(lookup::all_topics(call).iter().map(|topic| resource(TOPIC, &topic.name)));
+    }
+    if is_wanted(BROKER) {
+        call.node.table.with(|table| {
+            let alive = table.brokers().filter(|broker| !broker.fenced);
+            listed.extend(alive.map(|broker| resource(BROKER, &broker.id.to_string())));
+        });
+    }
+    ListConfigResourcesResponse { config_resources: listed, ..Default::default() }
+}
