@@ -69,6 +69,17 @@ pub(crate) fn led_here(node: &Node, kind: InternalTopic) -> Vec<(Arc<OpenPartiti
     led.collect()
 }
 
+/// Returns the partitions of an internal topic that this broker leads, or is about to lead.
+pub(crate) fn elected_here(node: &Node, kind: InternalTopic) -> impl Iterator<Item = TopicPartition> {
+    let all = known(node, kind).into_iter().flat_map(|(topic, partitions)| {
+        (0..partitions).map(move |number| TopicPartition { topic, partition: PartitionId::new(number as i32) })
+    });
+    all.filter(|tp| match node.replicas.get(*tp) {
+        Some(Slot::Open(partition)) => matches!(partition.replica.status().role, Role::Leader | Role::Elected),
+        _ => false,
+    })
+}
+
 /// Returns the partition that coordinates `key` (a group name or a transactional id), if this broker leads it.
 ///
 /// # Errors

@@ -1,6 +1,7 @@
 //! Creates the internal topics of the group and transaction coordinators when they are first needed.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use flowstone_coordination::internal_topics::InternalTopic;
@@ -36,6 +37,45 @@ pub(crate) async fn ensured(node: &Arc<Node>, kind: InternalTopic) -> Result<Kno
         let what = "the cluster's own topic was made a moment ago and has not reached this broker; try again";
         Error::new(ErrorCode::LeaderNotReady, what).with_topic(kind.name())
     })
+}
+
+/// Whether a task of this broker is creating each of the internal topics.
+#[derive(Debug, Default)]
+pub(crate) struct Creations {
+    groups: AtomicBool,
+    transactions: AtomicBool,
+}
+
+impl Creations {
+    fn is_running(&self, kind: InternalTopic) -> &AtomicBool {
+        match kind {
+            InternalTopic::Groups => &self.groups,
+            InternalTopic::Transactions => &self.transactions,
+        }
+    }
+}
+
+/// Like [`ensured`], but does not wait for the creation.
+///
+/// # Errors
+/// `NO_LEADER` until this broker knows the topic.
+pub(crate) fn known_or_requested(node: &Arc<Node>, kind: InternalTopic) -> Result<Known, Error> {
+    if let Some(known) = known(node, kind) {
+        return Ok(known);
+    }
+    if !node.groups.creations.is_running(kind).swap(true, Ordering::Relaxed) {
+        let node = Arc::clone(node);
+        tokio::spawn(async move {
+            tokio::select! {
+                created = ensured(&node, kind) => if let Err(error) = created {
+                    tracing::debug!(%error, topic = kind.name(), "cannot create an internal topic yet");
+                },
+                () = node.drained() => {}
+            }
+            node.groups.creations.is_running(kind).store(false, Ordering::Relaxed);
+        });
+    }
+    Err(Error::new(ErrorCode::NoLeader, "the coordinator's topic is being created; try again in a moment"))
 }
 
 /// Runs on the controller: creates the internal topic.

@@ -5,87 +5,27 @@
 //! exist only among Kafka clients: those of [`classic`] groups, and those that use [`polling`] instead of a session.
 
 pub(crate) mod classic;
+pub(crate) mod delete_offsets;
+pub(crate) mod describe;
 pub(crate) mod members;
 pub(crate) mod offsets;
 pub(crate) mod polling;
 
 use std::sync::Arc;
 
-use flowstone_coordination::groups::commands::{GroupCommand, GroupReply, unknown_group};
-use flowstone_coordination::groups::state::{Group, GroupTable};
+use flowstone_coordination::groups::commands::{GroupCommand, GroupReply};
+use flowstone_coordination::groups::state::GroupTable;
 use flowstone_coordination::internal_topics::InternalTopic;
 use flowstone_coordination::partition_machine::{MachineView, PartitionCommand, PartitionReply};
 use flowstone_protocol::{Error, ErrorCode};
 
 use crate::access::{Caller, Operation, Resource};
 use crate::coordinator_routing::{confirmed, coordinator, submit};
-use crate::names::repeated;
 use crate::node::Node;
 use crate::partitions::open::OpenPartition;
 
 /// Maximum length of a consumer group's name, in bytes.
 const GROUP_BYTES_MAX: usize = 249;
-
-/// State of a consumer group, as shown to clients.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum GroupActivity {
-    /// The group has no members.
-    Empty,
-    /// Members are giving up partitions or waiting for new ones.
-    Rebalancing,
-    /// Every member owns the partitions that it was assigned.
-    Stable,
-}
-
-impl GroupActivity {
-    pub(crate) fn of(group: &Group) -> Self {
-        match () {
-            () if group.members.is_empty() => Self::Empty,
-            () if group.is_stable() => Self::Stable,
-            () => Self::Rebalancing,
-        }
-    }
-}
-
-/// Entry for one consumer group in a list of groups.
-#[derive(Clone, Debug)]
-pub(crate) struct ListedGroup {
-    pub(crate) name: Arc<str>,
-    pub(crate) activity: GroupActivity,
-    pub(crate) members: usize,
-    pub(crate) epoch: i32,
-    pub(crate) assignor: String,
-}
-
-/// Returns the consumer groups that this broker coordinates and the caller may see, sorted by name.
-pub(crate) fn list(node: &Node, caller: &Caller) -> Vec<ListedGroup> {
-    let mut groups = Vec::new();
-    for led in node.groups.all() {
-        led.view.with(|table| {
-            let visible =
-                table.groups().filter(|(name, _)| caller.check(Operation::Describe, Resource::Group(name)).is_ok());
-            groups.extend(visible.map(|(name, group)| ListedGroup {
-                name: Arc::clone(name),
-                activity: GroupActivity::of(group),
-                members: group.members.len(),
-                epoch: group.shown_epoch(),
-                assignor: group.shown_assignor().to_owned(),
-            }));
-        });
-    }
-    groups.sort_by(|a, b| a.name.cmp(&b.name));
-    groups
-}
-
-/// Returns a consumer group with its members and committed offsets.
-///
-/// # Errors
-/// `UNKNOWN_GROUP` if there is no group `name`; `NOT_COORDINATOR` if another broker coordinates it.
-pub(crate) async fn describe(node: &Node, caller: &Caller, name: &str) -> Result<Group, Error> {
-    let (name, partition) = coordinated(node, caller, Operation::Describe, name)?;
-    caught_up(node, &partition).await?;
-    read(&partition, |table| table.group(&name).cloned())?.ok_or_else(|| unknown_group(repeated(&name)))
-}
 
 /// Deletes a consumer group that has no members.
 ///
@@ -95,6 +35,7 @@ pub(crate) async fn describe(node: &Node, caller: &Caller, name: &str) -> Result
 /// - `CONCURRENT_TRANSACTIONS` if an open transaction contains offsets of the group.
 pub(crate) async fn delete(node: &Node, caller: &Caller, name: &str) -> Result<(), Error> {
     let (group, partition) = coordinated(node, caller, Operation::Delete, name)?;
+    check_no_classic_members(node, &partition, &group)?;
     // A very large group is deleted by several commands.
     while decided(node, &partition, GroupCommand::Delete { group: Arc::clone(&group) }).await? == GroupReply::More {}
     Ok(())
@@ -115,6 +56,14 @@ fn coordinated(
     caller.check(operation, Resource::Group(&name))?;
     let partition = coordinator(node, InternalTopic::Groups, &name)?;
     Ok((name, partition))
+}
+
+/// Fails with `GROUP_NOT_EMPTY` if the group has classic members. The stored state lacks them during the first round.
+fn check_no_classic_members(node: &Node, partition: &OpenPartition, group: &str) -> Result<(), Error> {
+    if node.groups.get(partition.tp).is_some_and(|led| led.has_classic_members(group)) {
+        return Err(Error::new(ErrorCode::GroupNotEmpty, format!("group `{group}` has members: stop them first")));
+    }
+    Ok(())
 }
 
 fn well_named(group: &str) -> Result<Arc<str>, Error> {

@@ -9,11 +9,12 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use flowstone_coordination::coordinator::Published;
-use flowstone_coordination::groups::classic::{ClassicGroup, ClassicRules, Effects, Joined, Phase, Refusal, Synced};
+use flowstone_coordination::groups::classic::{ClassicGroup, ClassicRules, Effects, Joined, Refusal, Synced};
 use flowstone_coordination::groups::commands::{FinishedGeneration, GroupCommand};
 use flowstone_coordination::groups::state::{Group, GroupTable};
 use flowstone_coordination::internal_topics::InternalTopic;
 use flowstone_coordination::partition_machine::PartitionCommand;
+use flowstone_protocol::Error;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 
@@ -26,16 +27,7 @@ use crate::node::Node;
 pub(super) type JoinSender = oneshot::Sender<Result<Joined, Refusal>>;
 pub(super) type SyncSender = oneshot::Sender<Result<Synced, Refusal>>;
 
-type Machine = ClassicGroup<JoinSender, SyncSender>;
-
-/// What the members of a classic group do while no generation is finished.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Joining {
-    /// Members join.
-    Preparing,
-    /// All members have joined, and wait for their assignments.
-    Completing,
-}
+pub(super) type Machine = ClassicGroup<JoinSender, SyncSender>;
 
 /// The classic groups in one partition of `__consumer_offsets`, during one leadership.
 #[derive(Debug)]
@@ -82,31 +74,24 @@ impl ClassicGroups {
         }
     }
 
-    /// Returns whether the group has members here, even if no generation is stored yet.
-    fn has_members(&self, group: &str) -> bool {
-        self.machines.lock().as_ref().and_then(|machines| machines.get(group)).is_some_and(Machine::has_members)
+    /// Calls `handle` with the group's machine, if it has one. No generation is formed or submitted meanwhile.
+    ///
+    /// # Errors
+    /// `NOT_COORDINATOR` if the leadership has ended.
+    pub(super) fn with<R>(&self, group: &str, handle: impl FnOnce(Option<&mut Machine>) -> R) -> Result<R, Error> {
+        Ok(handle(self.machines.lock().as_mut().ok_or_else(not_coordinator)?.get_mut(group)))
     }
 
-    fn joining(&self, group: &str) -> Option<Joining> {
-        match self.machines.lock().as_ref()?.get(group)?.phase() {
-            Phase::Stable => None,
-            Phase::Joining => Some(Joining::Preparing),
-            Phase::Syncing => Some(Joining::Completing),
-        }
+    /// Calls `visit` with the name and the machine of each group.
+    pub(super) fn for_each(&self, mut visit: impl FnMut(&Arc<str>, &Machine)) {
+        self.machines.lock().iter().flatten().for_each(|(name, machine)| visit(name, machine));
     }
 }
 
 impl LedGroups {
-    /// Returns what the members of a classic group do if no generation is finished at the moment. `None` if the stored
-    /// state is the current one.
-    pub(crate) fn joining(&self, group: &str) -> Option<Joining> {
-        self.classic.joining(group)
-    }
-
-    /// Returns whether members that assign partitions themselves are in the group, or are joining it.
+    /// Returns whether members that assign partitions themselves are in the group, even if they are not stored yet.
     pub(super) fn has_classic_members(&self, group: &str) -> bool {
-        self.classic.has_members(group)
-            || self.view.with(|table| table.group(group).is_some_and(Group::has_classic_members))
+        self.classic.with(group, |machine| machine.is_some_and(|machine| machine.has_members())).unwrap_or(false)
     }
 
     /// Handles a request to join a group, and creates the group if it does not exist.
@@ -179,19 +164,24 @@ impl LedGroups {
 
     /// Answers requests and stores a generation. The machines must be locked, so that generations keep their order.
     fn carry_out(self: &Arc<Self>, node: &Arc<Node>, effects: Effects<JoinSender, SyncSender>) {
+        let mut waiting = Vec::new();
         for (request, answer) in effects.joins {
-            // An error means that the client is gone.
-            drop(request.send(answer));
+            match answer {
+                Ok(joined) if effects.store.is_some() => waiting.push((request, joined)),
+                // An error means that the client is gone.
+                answer => drop(request.send(answer)),
+            }
         }
         for (request, answer) in effects.syncs {
             drop(request.send(answer));
         }
         if let Some(finished) = effects.store {
-            self.store(node, finished);
+            self.store(node, finished, waiting);
         }
     }
 
-    fn store(self: &Arc<Self>, node: &Arc<Node>, finished: FinishedGeneration) {
+    /// Stores a generation, then answers the requests in `waiting`.
+    fn store(self: &Arc<Self>, node: &Arc<Node>, finished: FinishedGeneration, waiting: Vec<(JoinSender, Joined)>) {
         let (name, generation) = (Arc::clone(&finished.group), finished.generation.id);
         let command = PartitionCommand::Groups(GroupCommand::StoreGeneration(finished));
         // Submits the command at once. The task only waits for the result.
@@ -202,6 +192,9 @@ impl LedGroups {
             match &result {
                 Ok(()) => drop(node.metrics.group_rebalances.inc()),
                 Err(error) => tracing::debug!(%error, group = &*name, generation, "a generation could not be stored"),
+            }
+            for (request, joined) in waiting {
+                drop(request.send(result.clone().map(|()| joined).map_err(Refusal::Failed)));
             }
             // An error means that the leadership has ended, or the group is gone.
             drop(led.classic_event(&node, &name, |machine| ((), machine.stored(generation, result, Instant::now()))));

@@ -1,13 +1,13 @@
-//! Reads what the members of a classic group told each other, to show it to users.
+//! Decodes the subscriptions and assignments that the members of a classic consumer group exchange.
 //!
-//! The broker itself needs none of it: it passes the members' metadata and assignments on as they are.
+//! Descriptions, lag and the removal of offsets need them. The members themselves get the bytes unchanged.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
 use flowstone_coordination::groups::state::{Generation, Group, Member};
 use flowstone_kafka::messages::{CONSUMER_PROTOCOL_TYPE, ConsumerProtocolAssignment, ConsumerProtocolSubscription};
-use flowstone_protocol::{PartitionId, TopicPartition};
+use flowstone_protocol::{PartitionId, TopicId, TopicPartition};
 
 use crate::node::Node;
 
@@ -27,8 +27,33 @@ pub(crate) fn readable_members(node: &Node, group: &Group) -> Members {
     }
 }
 
+/// Returns the existing topics that the members of a group subscribe to, or have partitions of. Returns `None` if the
+/// members are not consumers, or a subscription is malformed.
+pub(super) fn read_topics(node: &Node, group: &Group) -> Option<HashSet<TopicId>> {
+    let mut read = HashSet::new();
+    let mut add = |name: &str| read.extend(node.table.with(|table| table.topic_named(name).map(|topic| topic.id)));
+    for member in group.members.values() {
+        match &group.classic {
+            Some(generation) if generation.protocol_type != CONSUMER_PROTOCOL_TYPE => return None,
+            Some(_) => subscription(member)?.topics.iter().for_each(|name| add(name)),
+            None => member.topics.iter().for_each(|name| add(name)),
+        }
+    }
+    let partitions = group.members.values().flat_map(|member| member.held().chain(member.target.iter().copied()));
+    read.extend(partitions.map(|tp| tp.topic));
+    Some(read)
+}
+
+fn subscription(member: &Member) -> Option<ConsumerProtocolSubscription> {
+    ConsumerProtocolSubscription::decode(member.metadata.clone()).ok().or_else(|| {
+        // Some clients send the version of their assignor, followed by the fields of version 0.
+        let fields = member.metadata.get(size_of::<i16>()..)?;
+        ConsumerProtocolSubscription::decode([&0i16.to_be_bytes(), fields].concat().into()).ok()
+    })
+}
+
 fn readable(node: &Node, generation: &Generation, member: &Member) -> Member {
-    let subscription = ConsumerProtocolSubscription::decode(member.metadata.clone()).unwrap_or_default();
+    let subscription = subscription(member).unwrap_or_default();
     let mut topics: Vec<String> = subscription.topics.iter().map(|topic| topic.to_string()).collect();
     topics.sort_unstable();
     // A member without partitions may have an empty assignment.
@@ -38,9 +63,12 @@ fn readable(node: &Node, generation: &Generation, member: &Member) -> Member {
         for assigned in &assigned.assigned_partitions {
             let Some(topic) = table.topic_named(&assigned.topic) else { continue };
             let partitions = assigned.partitions.iter().map(|number| PartitionId::new(*number));
+            let partitions = partitions.filter(|partition| topic.partition(*partition).is_some());
             owned.extend(partitions.map(|partition| TopicPartition { topic: topic.id, partition }));
         }
     });
     owned.sort_unstable();
-    Member { epoch: generation.id, topics, target: owned.clone(), owned, ..member.clone() }
+    owned.dedup();
+    let rack = subscription.rack_id.unwrap_or_default().to_string();
+    Member { epoch: generation.id, rack, topics, target: owned.clone(), owned, ..member.clone() }
 }

@@ -89,6 +89,7 @@ pub(crate) async fn run(node: Arc<Node>) {
             following.entry(tp).or_insert_with(|| {
                 let led = Arc::new(LedGroups {
                     partition: Arc::clone(&partition),
+                    term,
                     view: view.clone(),
                     members: LiveMembers::default(),
                     classic: ClassicGroups::new(&node),
@@ -236,9 +237,14 @@ impl Driver {
         let now = Instant::now();
         let mut members = self.led.members.lock();
         let (dirty, paused, unread) = (&mut self.dirty, &self.paused, &mut self.unread);
+        let mut classic = HashSet::new();
         self.seen = self.led.view.with(|table| {
             for (name, member) in table.changed_since(self.seen) {
-                let Some(group) = table.group(name).filter(|group| group.classic.is_none()) else { continue };
+                let Some(group) = table.group(name) else { continue };
+                if group.classic.is_some() {
+                    classic.insert(Arc::clone(name));
+                    continue;
+                }
                 if group.assigned_epoch != group.epoch && !group.members.is_empty() {
                     let due = paused.get(name).copied().unwrap_or(now);
                     dirty.entry(Arc::clone(name)).or_insert(due);
@@ -254,6 +260,8 @@ impl Driver {
             }
             flowstone_coordination::coordinator::StateMachine::applied(table)
         });
+        drop(members);
+        classic.iter().for_each(|name| self.update_unread(name, now));
     }
 
     fn submit(&self, command: GroupCommand) -> impl Future<Output = Result<PartitionReply, Error>> + use<'_> {

@@ -26,6 +26,7 @@ use futures::{StreamExt, stream};
 use tokio::sync::oneshot;
 use tokio::task::{AbortHandle, JoinSet};
 
+use super::classic_members::{read_topics, readable_members};
 use super::shown_lag::TopicLag;
 use crate::cluster::broker_calls::{ListOffsets, ListOffsetsOnceNew, send};
 use crate::node::Node;
@@ -68,9 +69,12 @@ struct Place {
 
 /// Returns the group's next offset in every partition that has a committed offset or is assigned to a member. Leaves
 /// out topics to which no member subscribes any more.
-fn positions(group: &Group) -> BTreeMap<TopicPartition, Offset> {
-    let targets = group.members.values().flat_map(|member| &member.target).map(|tp| (*tp, Offset::ZERO));
-    let committed = group.offsets.iter().filter(|(tp, _)| !group.is_unread(**tp));
+fn positions(node: &Node, group: &Group) -> BTreeMap<TopicPartition, Offset> {
+    let members = readable_members(node, group);
+    let read = group.has_classic_members().then(|| read_topics(node, group)).flatten();
+    let is_read = |tp: TopicPartition| read.as_ref().map_or(!group.is_unread(tp), |read| read.contains(&tp.topic));
+    let targets = members.values().flat_map(|member| &member.target).map(|tp| (*tp, Offset::ZERO));
+    let committed = group.offsets.iter().filter(|(tp, _)| is_read(**tp));
     targets.chain(committed.map(|(tp, committed)| (*tp, committed.offset))).collect()
 }
 
@@ -225,7 +229,8 @@ impl Follower {
                 led.view.with(|table: &GroupTable| table.groups().map(|(name, _)| Arc::clone(name)).collect());
             names.sort_unstable();
             // Reads one group at a time, because the coordinator has to wait while its table is read.
-            let read = |name: &str| led.view.with(|table| table.group(name).map(positions));
+            let read =
+                |name: &str| led.view.with(|table| table.shared_group(name)).map(|group| positions(&self.node, &group));
             let places = places(&names, read, &before, PLACES_MAX.saturating_sub(others));
             self.led.insert(tp, (version, places));
         }

@@ -6,18 +6,22 @@ use std::time::Instant;
 
 use flowstone_coordination::coordinator::Published;
 use flowstone_coordination::groups::state::GroupTable;
-use flowstone_protocol::{Error, TopicPartition};
+use flowstone_protocol::{Error, Term, TopicPartition};
 use parking_lot::RwLock;
 
 use super::classic::ClassicGroups;
+use super::polled::Polled;
 use super::sessions::{LiveMembers, MemberSession};
 use super::shown_lag::{ShownLag, TopicLag};
+use crate::coordinator_topics::Creations;
 use crate::partitions::open::OpenPartition;
 
 /// Consumer groups in one partition of `__consumer_offsets` that this broker leads.
 #[derive(Debug)]
 pub(crate) struct LedGroups {
     pub(crate) partition: Arc<OpenPartition>,
+    /// Raft term of the leadership.
+    pub(super) term: Term,
     pub(crate) view: Published<GroupTable>,
     pub(super) members: LiveMembers,
     /// Groups whose members assign the partitions themselves. These members are not in `members`.
@@ -40,11 +44,11 @@ impl LedGroups {
         }
     }
 
-    /// Notes what a member without a session is told now. Returns whether that differs from what it was told last.
-    pub(super) fn note_told(&self, group: &Arc<str>, member: &Arc<str>, told: (i32, Vec<TopicPartition>)) -> bool {
+    /// Reads or changes what was exchanged with a polling member.
+    pub(super) fn polled<R>(&self, group: &Arc<str>, member: &Arc<str>, change: impl FnOnce(&mut Polled) -> R) -> R {
         match self.members.lock().get_mut(&(Arc::clone(group), Arc::clone(member))) {
-            Some(live) => live.told.replace(told.clone()) != Some(told),
-            None => true,
+            Some(live) => change(&mut live.polled),
+            None => change(&mut Polled::default()),
         }
     }
 
@@ -89,11 +93,14 @@ pub(crate) struct GroupCoordinators {
     pub(super) led: Arc<RwLock<HashMap<TopicPartition, Arc<LedGroups>>>>,
     /// Lag of the groups, as last computed.
     pub(super) lag: Arc<ShownLag>,
+    /// Topics of coordinators whose creation this broker has requested.
+    pub(crate) creations: Arc<Creations>,
 }
 
 impl GroupCoordinators {
+    /// Returns the groups of a partition, unless they are left from an earlier leadership.
     pub(crate) fn get(&self, tp: TopicPartition) -> Option<Arc<LedGroups>> {
-        self.led.read().get(&tp).cloned()
+        self.led.read().get(&tp).filter(|led| led.term == led.partition.replica.status().term).cloned()
     }
 
     /// Returns the groups of all partitions, in no particular order.

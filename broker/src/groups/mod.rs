@@ -17,5 +17,6 @@ pub(crate) mod classic_members;
 pub(crate) mod driver;
 pub(crate) mod lag;
 pub(crate) mod led;
+mod polled;
 pub(crate) mod sessions;
 pub(crate) mod shown_lag;

@@ -6,9 +6,11 @@ use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use flowstone_coordination::groups::liveness::MemberLiveness;
-use flowstone_protocol::{Error, ErrorCode, TopicPartition};
+use flowstone_protocol::{Error, ErrorCode};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
+
+use super::polled::Polled;
 
 /// Name of a consumer group, and id of a member in it.
 pub(super) type MemberKey = (Arc<str>, Arc<str>);
@@ -47,13 +49,13 @@ impl MemberSession {
 pub(super) struct LiveMember {
     pub(super) liveness: MemberLiveness,
     pub(super) session: Option<Arc<MemberSession>>,
-    /// Member epoch and partitions that the member was last told, if it has no session but asks repeatedly.
-    pub(super) told: Option<(i32, Vec<TopicPartition>)>,
+    /// Used only for a member that polls for its assignment.
+    pub(super) polled: Polled,
 }
 
 impl LiveMember {
     pub(super) fn new(now: Instant) -> Self {
-        Self { liveness: MemberLiveness::new(now), session: None, told: None }
+        Self { liveness: MemberLiveness::new(now), session: None, polled: Polled::default() }
     }
 }
 

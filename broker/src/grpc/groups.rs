@@ -15,8 +15,9 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::{caller, counted, parse_tp};
 use crate::access::Caller;
-use crate::groups::calls::offsets::{self, Fetched, OffsetCommit, OffsetFetch, OffsetReset, Refused};
-use crate::groups::calls::{self, GroupActivity};
+use crate::groups::calls;
+use crate::groups::calls::describe::{GroupActivity, describe, list};
+use crate::groups::calls::offsets::{self, Fetched, IfPending, OffsetCommit, OffsetFetch, OffsetReset, Refused};
 use crate::groups::classic_members::readable_members;
 use crate::metrics::Api;
 use crate::named_partitions::{NamedPartitions, by_topic};
@@ -145,8 +146,8 @@ async fn fetch_offsets(
     let fetch = OffsetFetch {
         group: request.group,
         member: (!request.member_id.is_empty()).then(|| (request.member_id.into(), request.member_epoch)),
-        partitions: parse_partitions(&request.partitions)?,
-        require_stable: request.require_stable,
+        partitions: Some(parse_partitions(&request.partitions)?).filter(|partitions| !partitions.is_empty()),
+        if_pending: if request.require_stable { IfPending::Wait } else { IfPending::Ignore },
     };
     let fetched = offsets::fetch(node, caller, fetch).await?;
     Ok(pb::FetchOffsetsResponse { offsets: fetched.into_iter().map(|fetched| to_offset(node, fetched)).collect() })
@@ -180,8 +181,8 @@ async fn list_groups(
     caller: &Caller,
     _request: pb::ListGroupsRequest,
 ) -> Result<pb::ListGroupsResponse, Error> {
-    let groups = calls::list(node, caller).into_iter().map(|group| pb::GroupListing {
-        group: group.name.to_string(),
+    let groups = list(node, caller).into_iter().map(|(name, group)| pb::GroupListing {
+        group: name.to_string(),
         state: to_state(group.activity).into(),
         members: group.members as i32,
         group_epoch: group.epoch,
@@ -193,7 +194,7 @@ async fn list_groups(
 fn to_state(activity: GroupActivity) -> pb::GroupState {
     match activity {
         GroupActivity::Empty => pb::GroupState::Empty,
-        GroupActivity::Rebalancing => pb::GroupState::Rebalancing,
+        GroupActivity::Preparing | GroupActivity::Completing => pb::GroupState::Rebalancing,
         GroupActivity::Stable => pb::GroupState::Stable,
     }
 }
@@ -203,7 +204,7 @@ async fn describe_group(
     caller: &Caller,
     request: pb::DescribeGroupRequest,
 ) -> Result<pb::DescribeGroupResponse, Error> {
-    let group = calls::describe(node, caller, &request.group).await?;
+    let (group, activity) = describe(node, caller, &request.group).await?;
     let members = readable_members(node, &group);
     let members = members.iter().map(|(id, member)| pb::GroupMember {
         member_id: id.to_string(),
@@ -219,7 +220,7 @@ async fn describe_group(
     let mut offsets: Vec<_> = group.offsets.iter().collect();
     offsets.sort_unstable_by_key(|(tp, _)| **tp);
     Ok(pb::DescribeGroupResponse {
-        state: to_state(GroupActivity::of(&group)).into(),
+        state: to_state(activity).into(),
         group_epoch: group.shown_epoch(),
         assignor: group.shown_assignor().to_owned(),
         leader: group.classic.as_ref().map(|generation| generation.leader.to_string()).unwrap_or_default(),

@@ -18,6 +18,7 @@ mod draft;
 mod generations;
 pub mod offsets;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use flowstone_protocol::{
@@ -25,6 +26,7 @@ use flowstone_protocol::{
 };
 
 use self::draft::Draft;
+use self::offsets::CommitRules;
 use super::assignment::Assignor;
 use super::records::GroupLogRecord;
 use super::state::{Generation, Group, GroupTable, Member};
@@ -38,6 +40,8 @@ pub const METADATA_BYTES_MAX: usize = 4096;
 pub enum GroupCommand {
     /// Adds a member to a group, or resumes a membership.
     Join(Join),
+    /// Adds a member that polls for its assignment, see [`Member::given_at`]. Needs feature level 2.
+    JoinPolling(Join),
     /// Reports the partitions that a member owns, or changes its subscription.
     Report(Report),
     /// Ends a membership. With `keep_place`, a static member keeps its partitions until it returns.
@@ -50,6 +54,15 @@ pub enum GroupCommand {
     StoreGeneration(FinishedGeneration),
     /// Commits offsets.
     Commit(Commit),
+    /// Commits offsets of a Kafka client. Outside of a transaction, a negative offset removes the committed one.
+    KafkaCommit {
+        commit: Commit,
+        /// Whether a commit that names no member is accepted although the group has members. The broker sets this after
+        /// [`ClassicGroup::admit_commit`](super::classic::ClassicGroup::admit_commit), and for transactions.
+        is_admitted: bool,
+    },
+    /// Removes the committed and pending offsets of partitions, even if the group has members.
+    DeleteOffsets { group: Arc<str>, partitions: Vec<TopicPartition> },
     /// Ends a producer's transaction: commits or discards its pending offsets. A repeated command gets the same reply.
     EndPending {
         producer: ProducerId,
@@ -172,13 +185,18 @@ type Decided = (Vec<GroupLogRecord>, GroupReply);
 /// Returns the records and the reply for a command in the current state.
 pub fn decide(table: &GroupTable, command: GroupCommand, now: Timestamp) -> Result<Decided, Error> {
     match command {
-        GroupCommand::Join(wanted) => join(table, wanted, now),
+        GroupCommand::Join(wanted) => join(table, wanted, false, now),
+        GroupCommand::JoinPolling(wanted) => join(table, wanted, true, now),
         GroupCommand::Report(report) => self::report(table, report, now),
         GroupCommand::Leave { group, member, keep_place } => leave(table, &group, &member, keep_place, now),
         GroupCommand::Remove { group, member } => leave(table, &group, &member, false, now),
         GroupCommand::Install(targets) => Ok(install(table, targets, now)),
         GroupCommand::StoreGeneration(finished) => generations::store(table, finished, now),
-        GroupCommand::Commit(commit) => offsets::commit(table, commit, now),
+        GroupCommand::Commit(commit) => offsets::commit(table, commit, CommitRules::default(), now),
+        GroupCommand::KafkaCommit { commit, is_admitted } => {
+            offsets::commit(table, commit, CommitRules { is_admitted, negative_removes: true }, now)
+        }
+        GroupCommand::DeleteOffsets { group, partitions } => offsets::delete_offsets(table, &group, &partitions),
         GroupCommand::EndPending { producer, epoch, commit } => {
             Ok(offsets::end_pending(table, producer, epoch, commit, now))
         }
@@ -212,7 +230,8 @@ pub fn fenced_instance() -> Error {
     Error::new(ErrorCode::FencedInstance, what)
 }
 
-fn stale(asked: i32, current: i32) -> Error {
+/// Returns the error for a request under a member epoch that is not valid.
+pub fn stale(asked: i32, current: i32) -> Error {
     let what = format!(
         "member epoch {asked} is not the current one, {current}: take in the newest assignment, then try again"
     );
@@ -241,14 +260,14 @@ pub fn is_classic(group: &str) -> Error {
     Error::new(ErrorCode::InvalidGroup, what)
 }
 
-fn join(table: &GroupTable, wanted: Join, now: Timestamp) -> Result<Decided, Error> {
+fn join(table: &GroupTable, wanted: Join, polls: bool, now: Timestamp) -> Result<Decided, Error> {
     let base = table.group(&wanted.group);
     if base.is_some_and(Group::has_classic_members) {
         return Err(is_classic(&wanted.group));
     }
     let known = base.and_then(|group| group.members.get(&wanted.member));
     if let Some(known) = known {
-        return go_on(table, &wanted, known, now);
+        return go_on(table, &wanted, known, polls, now);
     }
     let place = base.filter(|_| !wanted.instance.is_empty()).and_then(|group| group.instance(&wanted.instance));
     if wanted.epoch != 0 {
@@ -257,10 +276,15 @@ fn join(table: &GroupTable, wanted: Join, now: Timestamp) -> Result<Decided, Err
     }
     let Some(group) = base else {
         check_room(table)?;
-        return begin(Draft::new(&wanted.group, None, &table.rules().assignor, now), wanted);
+        return begin(Draft::new(&wanted.group, None, &table.rules().assignor, now), wanted, polls);
     };
     if let Some(place) = place {
-        return take_over(Draft::of(&wanted.group, group, now), &Arc::clone(place), wanted);
+        // A replaced polling member would join again by itself, so the two would replace each other without end.
+        if group.members.get(place).is_some_and(|before| before.polls() && !before.away) {
+            let what = "another member has this instance id; stop it, or wait until its session has expired";
+            return Err(Error::new(ErrorCode::FencedInstance, what));
+        }
+        return take_over(Draft::of(&wanted.group, group, now), &Arc::clone(place), wanted, polls);
     }
     let members_max = table.rules().members_max;
     if group.members.len() >= members_max {
@@ -270,16 +294,16 @@ fn join(table: &GroupTable, wanted: Join, now: Timestamp) -> Result<Decided, Err
         );
         return Err(Error::new(ErrorCode::GroupFull, what));
     }
-    begin(Draft::of(&wanted.group, group, now), wanted)
+    begin(Draft::of(&wanted.group, group, now), wanted, polls)
 }
 
 /// Adds a new member. Its first member epoch is the new group epoch.
-fn begin(mut draft: Draft<'_>, wanted: Join) -> Result<Decided, Error> {
+fn begin(mut draft: Draft<'_>, wanted: Join, polls: bool) -> Result<Decided, Error> {
     draft.grow_past_displaced();
     draft.grow();
     let epoch = draft.epoch();
     let session_timeout_ms = wanted.session_timeout_ms;
-    let (name, member) = newcomer(wanted, epoch);
+    let (name, member) = newcomer(wanted, epoch, polls);
     draft.put(&name, Some(member));
     draft.check_words()?;
     draft.elect();
@@ -288,8 +312,8 @@ fn begin(mut draft: Draft<'_>, wanted: Join) -> Result<Decided, Error> {
 }
 
 /// Replaces the static member `place` with a new member, which has the same instance id and inherits its partitions.
-fn take_over(mut draft: Draft<'_>, place: &Arc<str>, wanted: Join) -> Result<Decided, Error> {
-    let Some(before) = draft.member(place).cloned() else { return begin(draft, wanted) };
+fn take_over(mut draft: Draft<'_>, place: &Arc<str>, wanted: Join, polls: bool) -> Result<Decided, Error> {
+    let Some(before) = draft.member(place).cloned() else { return begin(draft, wanted, polls) };
     draft.put(place, None);
     let is_another = before.topics != wanted.subscription.topics
         || before.pattern != wanted.subscription.pattern
@@ -300,7 +324,7 @@ fn take_over(mut draft: Draft<'_>, place: &Arc<str>, wanted: Join) -> Result<Dec
     }
     let epoch = (before.epoch + 1).max(draft.epoch());
     let session_timeout_ms = wanted.session_timeout_ms;
-    let (name, member) = newcomer(wanted, epoch);
+    let (name, member) = newcomer(wanted, epoch, polls);
     // The new member does not inherit the partitions in `revoking`. They become free when the old member is removed.
     let member = Member { target: before.target, owned: before.owned, changed_at: before.changed_at, ..member };
     draft.put(&name, Some(member));
@@ -313,7 +337,7 @@ fn take_over(mut draft: Draft<'_>, place: &Arc<str>, wanted: Join) -> Result<Dec
 }
 
 /// Returns the id and the state of a new member, without partitions.
-fn newcomer(wanted: Join, epoch: i32) -> (Arc<str>, Member) {
+fn newcomer(wanted: Join, epoch: i32, polls: bool) -> (Arc<str>, Member) {
     let member = Member {
         instance: wanted.instance,
         client_id: wanted.client_id,
@@ -325,13 +349,14 @@ fn newcomer(wanted: Join, epoch: i32) -> (Arc<str>, Member) {
         session_timeout_ms: wanted.session_timeout_ms,
         rebalance_timeout_ms: wanted.rebalance_timeout_ms,
         epoch,
+        given_at: polls.then(BTreeMap::new),
         ..Member::default()
     };
     (wanted.member, member)
 }
 
 /// Resumes the membership of a known member, which has reconnected or has restarted without its state.
-fn go_on(table: &GroupTable, wanted: &Join, known: &Member, now: Timestamp) -> Result<Decided, Error> {
+fn go_on(table: &GroupTable, wanted: &Join, known: &Member, polls: bool, now: Timestamp) -> Result<Decided, Error> {
     let Some(group) = table.group(&wanted.group) else { return Err(unknown_member(&wanted.group)) };
     if known.instance != wanted.instance {
         let what = "a member keeps its instance id; join under another member id to change it";
@@ -360,6 +385,7 @@ fn go_on(table: &GroupTable, wanted: &Join, known: &Member, now: Timestamp) -> R
             true => both(&known.revoking, &wanted.owned),
             false => known.revoking.clone(),
         },
+        given_at: polls.then(BTreeMap::new),
         away: false,
         ..known.clone()
     };

@@ -4,9 +4,9 @@ use bytes::Bytes;
 use flowstone_protocol::internal::group_record_key::Key;
 use flowstone_protocol::internal::group_record_value::Value;
 use flowstone_protocol::internal::{
-    EndedTransaction, EndedTransactionKey, Generation as GenerationValue, GroupKey, GroupRecord, GroupRecordKey,
-    GroupRecordValue, GroupValue, MemberKey, MemberValue, OffsetKey, OffsetValue, OwnedPartitions, PendingOffsetKey,
-    PendingOffsetValue,
+    AssignmentEpochs, EndedTransaction, EndedTransactionKey, Generation as GenerationValue, GroupKey, GroupRecord,
+    GroupRecordKey, GroupRecordValue, GroupValue, MemberKey, MemberValue, OffsetKey, OffsetValue, OwnedPartitions,
+    PendingOffsetKey, PendingOffsetValue,
 };
 use flowstone_protocol::{
     Error, ErrorCode, LeaderEpoch, Offset, PartitionId, ProducerEpoch, ProducerId, Timestamp, TopicId, TopicPartition,
@@ -91,6 +91,9 @@ pub(super) fn show_member(group: &str, id: &str, member: Option<&Member>) -> Gro
             target: show_partitions(&member.target),
             owned: show_partitions(&member.owned),
             revoking: show_partitions(&member.revoking),
+            given_at: member
+                .polls()
+                .then(|| AssignmentEpochs { epochs: member.held().map(|tp| member.first_epoch(tp)).collect() }),
             away: member.away,
             metadata: member.metadata.clone(),
             assignment: member.assignment.clone(),
@@ -100,6 +103,8 @@ pub(super) fn show_member(group: &str, id: &str, member: Option<&Member>) -> Gro
 }
 
 pub(super) fn parse_member(value: MemberValue, at: Offset) -> Result<Member, Error> {
+    let (owned, revoking) = (parse_partitions(&value.owned, at)?, parse_partitions(&value.revoking, at)?);
+    let given_at = value.given_at.map(|given| owned.iter().chain(&revoking).copied().zip(given.epochs).collect());
     Ok(Member {
         instance: value.instance_id,
         client_id: value.client_id,
@@ -113,8 +118,9 @@ pub(super) fn parse_member(value: MemberValue, at: Offset) -> Result<Member, Err
         epoch: value.member_epoch,
         previous_epoch: value.previous_member_epoch,
         target: parse_partitions(&value.target, at)?,
-        owned: parse_partitions(&value.owned, at)?,
-        revoking: parse_partitions(&value.revoking, at)?,
+        owned,
+        revoking,
+        given_at,
         away: value.away,
         // Copied, because a slice would keep the whole batch in memory.
         metadata: Bytes::copy_from_slice(&value.metadata),

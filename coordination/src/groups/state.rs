@@ -67,6 +67,9 @@ pub struct Member {
     pub owned: Vec<TopicPartition>,
     /// Partitions that the member was asked to give up and still holds.
     pub revoking: Vec<TopicPartition>,
+    /// Member epoch at which a polling member was given each of its partitions; `None` for other members. A polling
+    /// member learns its new epoch only with its next heartbeat, and commits under the old one until then.
+    pub given_at: Option<BTreeMap<TopicPartition, i32>>,
     /// Whether this is a static member that has stopped and announced its return.
     pub away: bool,
     /// Metadata that a member of a classic group sent for the group's protocol. Only the members know its format. Empty
@@ -96,6 +99,7 @@ impl Default for Member {
             target: Vec::new(),
             owned: Vec::new(),
             revoking: Vec::new(),
+            given_at: None,
             away: false,
             metadata: Bytes::new(),
             assignment: Bytes::new(),
@@ -108,6 +112,21 @@ impl Member {
     /// Returns whether the member owns the partition or has yet to give it up. No other member may own it then.
     pub fn holds(&self, tp: TopicPartition) -> bool {
         self.owned.binary_search(&tp).is_ok() || self.revoking.binary_search(&tp).is_ok()
+    }
+
+    /// Returns whether the member polls for its assignment, and has no session.
+    pub fn polls(&self) -> bool {
+        self.given_at.is_some()
+    }
+
+    /// Returns whether the member may send requests about offsets under this epoch.
+    pub fn may_use(&self, epoch: i32) -> bool {
+        epoch == self.epoch || (self.polls() && (1..self.epoch).contains(&epoch))
+    }
+
+    /// Returns the lowest epoch under which the member may commit an offset of a partition that it holds.
+    pub fn first_epoch(&self, tp: TopicPartition) -> i32 {
+        self.given_at.as_ref().and_then(|epochs| epochs.get(&tp).copied()).unwrap_or(self.epoch)
     }
 
     pub fn session_timeout(&self) -> Duration {
@@ -130,7 +149,8 @@ impl Member {
         words.into_iter().chain(&self.topics).map(|word| word.len() + 4).sum()
     }
 
-    fn held(&self) -> impl Iterator<Item = TopicPartition> {
+    /// Returns the partitions in `owned`, then those in `revoking`.
+    pub fn held(&self) -> impl Iterator<Item = TopicPartition> {
         self.owned.iter().chain(&self.revoking).copied()
     }
 }
@@ -355,6 +375,11 @@ impl GroupTable {
 
     pub fn group(&self, name: &str) -> Option<&Group> {
         self.groups.get(name).map(|group| &**group)
+    }
+
+    /// Returns a group that can be read after the table is unlocked. A change during that time copies the group.
+    pub fn shared_group(&self, name: &str) -> Option<Arc<Group>> {
+        self.groups.get(name).cloned()
     }
 
     /// Returns all groups, in no particular order.

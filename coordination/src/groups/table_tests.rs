@@ -1143,3 +1143,40 @@ fn member_metadata_is_limited() {
     let join = Join { subscription: names(1_000), ..world.joining("another") };
     world.join_as(join).expect("there is room again");
 }
+
+#[test]
+fn polling_member_commits_from_the_epoch_at_which_it_got_the_partition() {
+    for from_checkpoint in [false, true] {
+        let mut world = World::new(&[(1, 2)]);
+        world.join("b");
+        world.run(GroupCommand::JoinPolling(world.joining("a"))).expect("joined");
+        world.settle();
+        assert!(!world.member("b").polls(), "nothing new is stored for members with a session");
+        let (old, first, second) = (world.member("a").epoch, world.member("a").owned[0], world.member("b").owned[0]);
+        assert_eq!(world.commit(Some(("a", old)), &[(second, 1), (tp(9, 0), 1)]), Ok(vec![ErrorCode::NotAssigned]));
+        world.leave("b");
+        world.settle();
+        world.fail_over(from_checkpoint);
+        let new = world.member("a").epoch;
+        assert_eq!(world.commit(Some(("a", old)), &[(first, 5), (second, 5)]), Ok(vec![ErrorCode::NotAssigned]));
+        assert_eq!((world.committed(first), world.committed(second)), (Some(5), None));
+        assert_eq!(world.commit(Some(("a", new)), &[(first, 6), (second, 6)]), Ok(Vec::new()));
+        assert_eq!(
+            world.commit(Some(("a", new + 1)), &[(first, 7)]).expect_err("never given").code,
+            ErrorCode::StaleMemberEpoch
+        );
+        // After a restart under the same id, late commits from before it are refused.
+        world.run(GroupCommand::JoinPolling(world.joining("a"))).expect("joined");
+        assert_eq!(world.commit(Some(("a", new)), &[(first, 8)]), Ok(vec![ErrorCode::NotAssigned]));
+    }
+}
+
+#[test]
+fn deleted_offset_does_not_return_when_a_transaction_commits() {
+    let mut world = World::new(&[(1, 2)]);
+    world.commit(None, &[(tp(1, 0), 1)]).expect("committed");
+    world.commit_in(None, &[(tp(1, 0), 2), (tp(1, 1), 2)], Some((7, 0))).expect("pending");
+    world.run(GroupCommand::DeleteOffsets { group: GROUP.into(), partitions: vec![tp(1, 0)] }).expect("deleted");
+    world.end(7, 1, true);
+    assert_eq!((world.committed(tp(1, 0)), world.committed(tp(1, 1))), (None, Some(2)));
+}

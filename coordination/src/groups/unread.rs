@@ -33,11 +33,25 @@ impl UnreadTopics {
     /// computed.
     pub fn update(&mut self, name: &Arc<str>, group: &Group, now: Instant) {
         let read: HashSet<TopicId> = group.members.values().flat_map(|member| topics_of(member)).collect();
+        self.set(name, group, &read, group.is_assigned(), now);
+    }
+
+    /// Updates the unread topics of a classic group with members. `read` has the topics to which they subscribe. It is
+    /// `None` if their subscriptions cannot be decoded: then every topic counts as read.
+    pub fn update_classic(&mut self, name: &Arc<str>, group: &Group, read: Option<&HashSet<TopicId>>, now: Instant) {
+        match read {
+            Some(read) => self.set(name, group, read, true, now),
+            None => drop(self.0.remove(name)),
+        }
+    }
+
+    /// Removes the topics in `read` from the group's unread topics. Adds all others if `read` is complete.
+    fn set(&mut self, name: &Arc<str>, group: &Group, read: &HashSet<TopicId>, is_complete: bool, now: Instant) {
         let committed: HashSet<TopicId> = group.offsets.keys().map(|tp| tp.topic).collect();
         let unread = self.0.entry(Arc::clone(name)).or_default();
         unread.retain(|topic, _| committed.contains(topic) && !read.contains(topic));
-        if group.is_assigned() {
-            for topic in committed.difference(&read) {
+        if is_complete {
+            for topic in committed.difference(read) {
                 unread.entry(*topic).or_insert(now);
             }
         }

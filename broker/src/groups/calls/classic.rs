@@ -4,16 +4,30 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use flowstone_coordination::groups::classic::{JoinRequest, Joined, Refusal, SyncRequest, Synced};
-use flowstone_protocol::Error;
+use flowstone_coordination::groups::classic::{JoinRequest, Joined, Refusal, Sender, SyncRequest, Synced};
+use flowstone_protocol::{Error, ErrorCode};
 use tokio::sync::oneshot;
 
 use super::coordinated;
-use super::members::{REBALANCE_TIMEOUT_MAX, led_groups};
+use super::members::{NAME_BYTES_MAX, REBALANCE_TIMEOUT_MAX, led_groups};
 use crate::access::{Caller, Operation};
 use crate::groups::led::LedGroups;
 use crate::groups::sessions::not_coordinator;
 use crate::node::{Node, shutting_down};
+
+/// Maximum number of protocols that one member offers.
+const PROTOCOLS_MAX: usize = 64;
+
+/// Checks the parts of a request that the limit on a group's metadata does not bound well.
+fn check_sizes(request: &JoinRequest) -> Result<(), Error> {
+    let protocols = request.protocols.iter().map(|protocol| &protocol.name);
+    let mut names = protocols.chain([&request.instance, &request.protocol_type]);
+    if request.protocols.len() <= PROTOCOLS_MAX && names.all(|name| name.len() <= NAME_BYTES_MAX) {
+        return Ok(());
+    }
+    let what = format!("a member may offer {PROTOCOLS_MAX} protocols, and use names of {NAME_BYTES_MAX} bytes");
+    Err(Error::new(ErrorCode::InvalidRequest, what))
+}
 
 fn led(node: &Node, caller: &Caller, group: &str) -> Result<(Arc<str>, Arc<LedGroups>), Error> {
     let (group, partition) = coordinated(node, caller, Operation::Read, group)?;
@@ -42,6 +56,7 @@ pub(crate) async fn join(
     request: JoinRequest,
 ) -> Result<Joined, Refusal> {
     let (group, led) = led(node, caller, group)?;
+    check_sizes(&request)?;
     let rules = &node.config.group;
     if !(rules.session_timeout_min..=rules.session_timeout_max).contains(&request.session_timeout) {
         return Err(Refusal::InvalidSessionTimeout);
@@ -76,27 +91,13 @@ pub(crate) async fn sync(
     answered(node, answer).await
 }
 
-/// A member's request to stay in its group.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Heartbeat<'a> {
-    pub(crate) member: &'a str,
-    /// Instance id of a static member; empty for a dynamic one.
-    pub(crate) instance: &'a str,
-    pub(crate) generation: i32,
-}
-
 /// Keeps a member in its group.
 ///
 /// # Errors
 /// The reason for which the member has to join again.
-pub(crate) fn heartbeat(
-    node: &Arc<Node>,
-    caller: &Caller,
-    group: &str,
-    heartbeat: Heartbeat<'_>,
-) -> Result<(), Refusal> {
+pub(crate) fn heartbeat(node: &Arc<Node>, caller: &Caller, group: &str, sender: Sender<'_>) -> Result<(), Refusal> {
     let (group, led) = led(node, caller, group)?;
-    let Heartbeat { member, instance, generation } = heartbeat;
+    let Sender { member, instance, generation } = sender;
     led.classic_event(node, &group, |machine| {
         (machine.heartbeat(member, instance, generation, Instant::now()), Default::default())
     })?

@@ -29,7 +29,7 @@ use crate::names::repeated;
 use crate::node::Node;
 
 /// Maximum length of a member's id, instance id, client id and rack, in bytes.
-const NAME_BYTES_MAX: usize = 249;
+pub(crate) const NAME_BYTES_MAX: usize = 249;
 /// Maximum rebalance timeout, that is, the time that a member may take to give up partitions.
 pub(crate) const REBALANCE_TIMEOUT_MAX: Duration = Duration::from_secs(86_400);
 /// Minimum number of heartbeats that a member sends within one session timeout.
@@ -85,6 +85,16 @@ pub(super) fn led_groups(node: &Node, tp: TopicPartition) -> Result<Arc<LedGroup
 /// # Errors
 /// The reason why the request is invalid or was refused; `NOT_COORDINATOR` if another broker coordinates the group.
 pub(crate) async fn join(node: &Arc<Node>, caller: &Caller, join: Join) -> Result<Joined, Error> {
+    join_with(node, caller, join, GroupCommand::Join).await
+}
+
+/// Like [`join`], with the command for this kind of member.
+pub(super) async fn join_with(
+    node: &Arc<Node>,
+    caller: &Caller,
+    join: Join,
+    command: fn(Join) -> GroupCommand,
+) -> Result<Joined, Error> {
     let join = checked_join(node, caller, join)?;
     let (_, partition) = coordinated(node, caller, Operation::Read, &join.group)?;
     let led = led_groups(node, partition.tp)?;
@@ -92,7 +102,7 @@ pub(crate) async fn join(node: &Arc<Node>, caller: &Caller, join: Join) -> Resul
         return Err(is_classic(&join.group));
     }
     let (group, id) = (Arc::clone(&join.group), Arc::clone(&join.member));
-    let reply = decided(node, &led.partition, GroupCommand::Join(join)).await?;
+    let reply = decided(node, &led.partition, command(join)).await?;
     let GroupReply::Joined { epoch, session_timeout_ms, displaced } = reply else { return Err(odd_answer()) };
     if let Some(displaced) = displaced {
         led.remove_member(&group, &displaced, fenced_instance());

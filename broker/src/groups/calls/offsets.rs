@@ -1,17 +1,22 @@
 //! Commits, reads and resets offsets of consumer groups.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use flowstone_coordination::groups::commands::{Commit, GroupCommand, GroupReply, NewOffset, unknown_member};
+use flowstone_coordination::groups::classic::{Refusal, Sender};
+use flowstone_coordination::groups::commands::{Commit, GroupCommand, GroupReply, NewOffset, stale, unknown_member};
 use flowstone_coordination::groups::state::{CommittedOffset, Group};
-use flowstone_coordination::partition_machine::MachineView;
+use flowstone_coordination::internal_topics::InternalTopic;
+use flowstone_coordination::partition_machine::{MachineView, PartitionCommand, PartitionReply};
 use flowstone_coordination::transactions::commands::Addition;
 use flowstone_protocol::{Error, ErrorCode, ProducerId, TopicPartition};
 
-use super::{caught_up, coordinated, decided, odd_answer, read};
+use super::members::led_groups;
+use super::{caught_up, check_no_classic_members, coordinated, decided, odd_answer, read};
 use crate::access::{Caller, Operation, Resource};
+use crate::coordinator_routing::submit;
 use crate::node::Node;
+use crate::partitions::open::OpenPartition;
 use crate::transactions::add_partitions;
 use crate::transactions::calls::OpenTransaction;
 
@@ -34,9 +39,11 @@ pub(super) struct Checked {
 }
 
 /// Checks that the partitions of `offsets` exist and the caller may read them. If this broker does not know one of the
-/// topics, it first reads the newest metadata.
+/// partitions, it first reads the newest metadata.
 pub(super) async fn checked(node: &Node, caller: &Caller, offsets: Vec<(TopicPartition, NewOffset)>) -> Checked {
-    let is_known = |tp: &TopicPartition| node.table.with(|table| table.topic(tp.topic).is_some());
+    let is_known = |tp: &TopicPartition| {
+        node.table.with(|table| table.topic(tp.topic).is_some_and(|topic| topic.partition(tp.partition).is_some()))
+    };
     if !offsets.iter().all(|(tp, _)| is_known(tp)) {
         node.control.caught_up_soon().await;
     }
@@ -50,7 +57,7 @@ pub(super) async fn checked(node: &Node, caller: &Caller, offsets: Vec<(TopicPar
     checked
 }
 
-fn check_partition(node: &Node, caller: &Caller, tp: TopicPartition) -> Result<(), Error> {
+pub(super) fn check_partition(node: &Node, caller: &Caller, tp: TopicPartition) -> Result<(), Error> {
     let known =
         node.table.with(|table| table.topic(tp.topic).map(|topic| (topic.name.clone(), topic.partitions.len())));
     let Some((name, partitions)) = known else {
@@ -99,9 +106,63 @@ pub(crate) struct OffsetCommit {
 /// # Errors
 /// If no offset was committed: the reason for which the group, the member or the transaction was refused.
 pub(crate) async fn commit(node: &Arc<Node>, caller: &Caller, wanted: OffsetCommit) -> Result<Refused, Error> {
+    let (partition, commit, refused) = prepared(node, caller, wanted).await?;
+    if commit.member.is_none() {
+        check_no_classic_members(node, &partition, &commit.group)?;
+    }
+    let count = commit.offsets.len();
+    let reply = decided(node, &partition, GroupCommand::Commit(commit)).await?;
+    finished(node, reply, count, refused)
+}
+
+/// Like [`commit`], by Kafka's rules and for both kinds of groups. `sender` takes the place of `wanted.member`. A client
+/// that is not a member may commit to an empty group. In a transaction it may always commit: older producers cannot
+/// name their consumer.
+///
+/// # Errors
+/// If no offset was committed: the reason for which the group, the member or the transaction was refused.
+pub(crate) async fn commit_as(
+    node: &Arc<Node>,
+    caller: &Caller,
+    sender: Sender<'_>,
+    wanted: OffsetCommit,
+) -> Result<Refused, Refusal> {
+    let (partition, mut commit, refused) = prepared(node, caller, wanted).await?;
+    let (group, count, in_transaction) =
+        (Arc::clone(&commit.group), commit.offsets.len(), commit.transaction.is_some());
+    // The command is submitted while the classic group is locked. So it is in the log before the next generation, and
+    // the next owners of the partitions see the offsets.
+    let submitted = led_groups(node, partition.tp)?.classic.with(&group, |machine| {
+        let is_admitted = match machine {
+            _ if in_transaction && sender.is_anonymous() => true,
+            Some(machine) if machine.has_members() => {
+                machine.admit_commit(sender, in_transaction, Instant::now())?;
+                true
+            }
+            _ => false,
+        };
+        commit.member = (!is_admitted && sender.generation >= 0).then(|| (sender.member.into(), sender.generation));
+        let command = PartitionCommand::Groups(GroupCommand::KafkaCommit { commit, is_admitted });
+        Ok::<_, Refusal>(submit(node, InternalTopic::Groups, &partition, command))
+    })??;
+    match submitted.await {
+        Ok(PartitionReply::Groups(reply)) => Ok(finished(node, reply, count, refused)?),
+        Ok(_) => Err(odd_answer().into()),
+        Err(error) if error.code == ErrorCode::GroupNotEmpty => Err(Refusal::UnknownMember),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Checks a commit and adds the group to its transaction. Returns the coordinator's partition, the commit of the valid
+/// offsets, and the refused partitions.
+async fn prepared(
+    node: &Arc<Node>,
+    caller: &Caller,
+    wanted: OffsetCommit,
+) -> Result<(Arc<OpenPartition>, Commit, Refused), Error> {
     let OffsetCommit { group, member, offsets, transaction } = wanted;
     let (group, partition) = coordinated(node, caller, Operation::Read, &group)?;
-    let Checked { offsets, mut refused } = checked(node, caller, offsets).await;
+    let Checked { offsets, refused } = checked(node, caller, offsets).await;
     let producer = transaction.as_ref().map(|transaction| (transaction.producer, transaction.epoch));
     if let Some(OpenTransaction { id, producer, epoch }) = transaction {
         caller.check(Operation::Write, Resource::TransactionalId(&id))?;
@@ -110,9 +171,12 @@ pub(crate) async fn commit(node: &Arc<Node>, caller: &Caller, wanted: OffsetComm
         let addition = Addition { id, producer, epoch, partition: Some(partition.tp), group: Some(Arc::clone(&group)) };
         add_partitions::add(node, addition).await?;
     }
-    let count = offsets.len();
-    let command = GroupCommand::Commit(Commit { group, member, offsets, transaction: producer });
-    let GroupReply::Offsets(not_taken) = decided(node, &partition, command).await? else { return Err(odd_answer()) };
+    Ok((partition, Commit { group, member, offsets, transaction: producer }, refused))
+}
+
+/// Counts the accepted offsets of a commit of `count` offsets, and adds the others to `refused`.
+fn finished(node: &Node, reply: GroupReply, count: usize, mut refused: Refused) -> Result<Refused, Error> {
+    let GroupReply::Offsets(not_taken) = reply else { return Err(odd_answer()) };
     node.metrics.group_commits.inc_by((count - not_taken.len()) as u64);
     refused.extend(with_topics(node, not_taken));
     Ok(refused)
@@ -123,14 +187,23 @@ pub(crate) async fn commit(node: &Arc<Node>, caller: &Caller, wanted: OffsetComm
 pub(crate) struct OffsetFetch {
     pub(crate) group: String,
     /// Group member that requests the offsets. They are returned only if the member is in the group, and its epoch is
-    /// the current one. `None` for requests from others.
+    /// valid. `None` for requests from others. Members of classic groups are not checked.
     pub(crate) member: Option<MemberEpoch>,
-    /// Partitions whose offsets are returned. If empty, all partitions that have a committed offset, or one in an open
+    /// Partitions whose offsets are returned. `None` for all partitions that have a committed offset, or one in an open
     /// transaction.
-    pub(crate) partitions: Vec<TopicPartition>,
-    /// Whether to return only stable offsets, that is, to wait until no open transaction contains offsets of these
-    /// partitions.
-    pub(crate) require_stable: bool,
+    pub(crate) partitions: Option<Vec<TopicPartition>>,
+    pub(crate) if_pending: IfPending,
+}
+
+/// What a request for offsets does if an open transaction contains an offset of a partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum IfPending {
+    /// Returns the last committed offset.
+    Ignore,
+    /// Returns an error at once. On a Kafka connection, a waiting request would delay the member's heartbeats.
+    Refuse,
+    /// Waits briefly for the transaction's end, then returns an error.
+    Wait,
 }
 
 /// A partition and the group's committed offset in it; `None` if there is none.
@@ -149,28 +222,31 @@ pub(crate) async fn fetch(node: &Node, caller: &Caller, wanted: OffsetFetch) -> 
     let look = || {
         read(&partition, |table| {
             let known = table.group(&group);
-            if let Some((member, epoch)) = &wanted.member {
+            if let Some((member, epoch)) = &wanted.member
+                && !known.is_some_and(Group::has_classic_members)
+            {
                 let member = known.and_then(|known| known.members.get(member));
                 let member = member.ok_or_else(|| unknown_member(&group))?;
-                if member.epoch != *epoch {
-                    let what = format!(
-                        "member epoch {epoch} is not the current one, {}: take in the newest assignment, then try again",
-                        member.epoch
-                    );
-                    return Err(Error::new(ErrorCode::StaleMemberEpoch, what));
+                if !member.may_use(*epoch) {
+                    return Err(stale(*epoch, member.epoch));
                 }
             }
-            let partitions = if wanted.partitions.is_empty() { all_of(known) } else { wanted.partitions.clone() };
+            let partitions = wanted.partitions.clone().unwrap_or_else(|| all_of(known));
             let found = partitions.into_iter().map(|tp| {
                 let offset = known.and_then(|known| known.offsets.get(&tp)).cloned();
-                let holder = known.filter(|_| wanted.require_stable).and_then(|known| known.pending_of(tp).next());
+                let holder = known
+                    .filter(|_| wanted.if_pending != IfPending::Ignore)
+                    .and_then(|known| known.pending_of(tp).next());
                 (tp, offset, holder)
             });
             Ok(found.collect::<Vec<_>>())
         })?
     };
     let mut found = look()?;
-    if let (MachineView::Groups(view), true) = (&partition.view, found.iter().any(|(_, _, holder)| holder.is_some())) {
+    if let MachineView::Groups(view) = &partition.view
+        && wanted.if_pending == IfPending::Wait
+        && found.iter().any(|(_, _, holder)| holder.is_some())
+    {
         let mut changes = view.changes();
         let stable = async {
             loop {
@@ -231,6 +307,7 @@ pub(crate) async fn reset(node: &Node, caller: &Caller, wanted: OffsetReset) -> 
     let set = offsets.into_iter().map(|(tp, offset)| (tp, Some(offset)));
     // The partitions in `removed` are not checked, because offsets of deleted topics may be removed, too.
     let offsets = set.chain(removed.into_iter().map(|tp| (tp, None))).collect();
+    check_no_classic_members(node, &partition, &group)?;
     let command = GroupCommand::Reset { group, offsets, dry_run };
     let GroupReply::Offsets(not_taken) = decided(node, &partition, command).await? else { return Err(odd_answer()) };
     refused.extend(with_topics(node, not_taken));

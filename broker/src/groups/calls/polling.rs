@@ -4,11 +4,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use flowstone_coordination::groups::commands::{Join, Subscription};
+use flowstone_coordination::groups::commands::{GroupCommand, Join, Subscription};
 use flowstone_protocol::{Error, ErrorCode, TopicPartition};
 
 use super::coordinated;
-use super::members::{Joined, Membership, heartbeat_interval, join as begin, led_groups};
+use super::members::{Joined, Membership, heartbeat_interval, join_with, led_groups};
 use crate::access::{Caller, Operation};
 use crate::node::Node;
 
@@ -45,7 +45,8 @@ pub(crate) struct Heartbeat {
 /// # Errors
 /// As for [`members::join`](super::members::join).
 pub(crate) async fn join(node: &Arc<Node>, caller: &Caller, join: Join) -> Result<Told, Error> {
-    let Joined { member, heartbeat_interval, .. } = begin(node, caller, join).await?;
+    let Joined { member, heartbeat_interval, .. } = join_with(node, caller, join, GroupCommand::JoinPolling).await?;
+    member.led.polled(&member.group, &member.id, |polled| polled.report(0, std::iter::empty()));
     let mut changes = member.led.view.changes();
     let assigned = async {
         loop {
@@ -70,26 +71,28 @@ pub(crate) async fn join(node: &Arc<Node>, caller: &Caller, join: Join) -> Resul
 pub(crate) async fn heartbeat(node: &Arc<Node>, caller: &Caller, heartbeat: Heartbeat) -> Result<Told, Error> {
     let Heartbeat { group, member, epoch, topics, pattern, owned, wants_all } = heartbeat;
     let member = membership(node, caller, &group, member)?;
-    let known = member.led.view.with(|table| {
-        let known = table.group(&member.group)?.members.get(&member.id)?;
-        Some((known.epoch, known.session_timeout(), known.topics.clone(), known.pattern.clone()))
-    });
-    let subscribes = topics.is_some() || pattern.is_some();
-    let (session_timeout, subscription) = match known {
-        Some((current, ..)) if epoch > current => {
-            let what = format!("member epoch {epoch} was never given, the current one is {current}; join again");
-            return Err(Error::new(ErrorCode::StaleMemberEpoch, what));
-        }
-        Some((_, session_timeout, known_topics, known_pattern)) => {
-            let topics = topics.unwrap_or(known_topics);
-            let pattern = pattern.unwrap_or(known_pattern);
-            (session_timeout, subscribes.then_some(Subscription { topics, pattern }))
-        }
-        None => (Duration::ZERO, None),
-    };
+    let known = member.led.view.with(|table| table.group(&member.group)?.members.get(&member.id).cloned());
+    let known = known.filter(|known| known.polls()).ok_or_else(|| member.no_member())?;
+    if epoch > known.epoch {
+        let what = format!("member epoch {epoch} was never given, the current one is {}; join again", known.epoch);
+        return Err(Error::new(ErrorCode::StaleMemberEpoch, what));
+    }
     member.note_message();
-    member.heartbeat(node, epoch, owned, subscription).await?;
-    told(&member, heartbeat_interval(node, session_timeout), wants_all)
+    let subscription = (topics.is_some() || pattern.is_some()).then(|| Subscription {
+        topics: topics.unwrap_or_else(|| known.topics.clone()),
+        pattern: pattern.unwrap_or_else(|| known.pattern.clone()),
+    });
+    let owned: Option<Vec<_>> = owned.map(|owned| owned.into_iter().filter(|tp| known.holds(*tp)).collect());
+    let kept = member.led.polled(&member.group, &member.id, |polled| {
+        if let Some(owned) = owned {
+            polled.report(epoch, owned.into_iter());
+        }
+        let has_released = known.revoking.iter().any(|tp| !polled.may_read(*tp));
+        has_released.then(|| known.held().filter(|tp| polled.may_read(*tp)).collect())
+    });
+    member.heartbeat(node, known.epoch, kept, subscription).await?;
+    // A member with an old epoch may have missed the last response.
+    told(&member, heartbeat_interval(node, known.session_timeout()), wants_all || epoch < known.epoch)
 }
 
 /// Removes a member from its group. If `keep_place` is set, a static member keeps its partitions until it returns.
@@ -117,6 +120,6 @@ fn told(member: &Membership, heartbeat_interval: Duration, wants_all: bool) -> R
         Some((known.epoch, known.owned.clone()))
     });
     let (member_epoch, owned) = found.ok_or_else(|| member.no_member())?;
-    let is_new = member.led.note_told(&member.group, &member.id, (member_epoch, owned.clone()));
+    let is_new = member.led.polled(&member.group, &member.id, |polled| polled.send(member_epoch, &owned));
     Ok(Told { member_epoch, heartbeat_interval, partitions: (is_new || wants_all).then_some(owned) })
 }

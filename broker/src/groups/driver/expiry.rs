@@ -12,6 +12,7 @@ use flowstone_coordination::partition_machine::PartitionReply;
 use flowstone_protocol::TopicId;
 
 use super::Driver;
+use crate::groups::classic_members::read_topics;
 
 /// Maximum number of records that one command for removing expired offsets may write.
 const SWEEP_RECORDS_MAX: usize = 1_000;
@@ -58,13 +59,19 @@ impl Driver {
         });
         // Reads one group at a time, because the coordinator has to wait while its table is read.
         for name in &names {
-            self.led.view.with(|table| {
-                if let Some(group) = table.group(name) {
-                    unread.update(name, group, now);
-                }
-            });
+            self.update_unread(name, now);
         }
-        unread.expired(self.node.config.group.offsets_retention, now)
+        self.unread.expired(self.node.config.group.offsets_retention, now)
+    }
+
+    /// Records which topics with committed offsets no member of the group reads.
+    pub(super) fn update_unread(&mut self, name: &Arc<str>, now: Instant) {
+        let Some(group) = self.led.view.with(|table| table.shared_group(name)) else { return };
+        if group.has_classic_members() {
+            self.unread.update_classic(name, &group, read_topics(&self.node, &group).as_ref(), now);
+        } else {
+            self.unread.update(name, &group, now);
+        }
     }
 
     pub(super) async fn sweep(&mut self) {

@@ -13,6 +13,7 @@ use flowstone_kafka::messages::{
 use flowstone_protocol::{Error, ErrorCode, PartitionId, TopicId, TopicPartition};
 use uuid::Uuid;
 
+use super::join_group::client_id;
 use crate::groups::calls::members::REBALANCE_TIMEOUT_MAX;
 use crate::groups::calls::polling::{Heartbeat, Told, heartbeat, join, leave};
 use crate::kafka::call::Call;
@@ -52,6 +53,7 @@ async fn handled(
         let code = match error.code {
             // The members of the group assign the partitions themselves.
             ErrorCode::InvalidGroup => Code::GROUP_ID_NOT_FOUND,
+            ErrorCode::FencedInstance => Code::UNRELEASED_INSTANCE_ID,
             _ => call.code(&error),
         };
         (code, error.message)
@@ -115,7 +117,7 @@ fn parse_join(call: &Call, request: ConsumerGroupHeartbeatRequest, member: Arc<s
         member,
         epoch: 0,
         instance: request.instance_id.unwrap_or_default().to_string(),
-        client_id: call.client_id.to_string(),
+        client_id: client_id(call),
         host: String::new(),
         rack: request.rack_id.unwrap_or_default().to_string(),
         subscription: Subscription {

@@ -10,6 +10,7 @@ use uuid::Uuid;
 
 use super::refusals::code;
 use crate::groups::calls::classic::join;
+use crate::groups::calls::members::NAME_BYTES_MAX;
 use crate::kafka::call::Call;
 
 /// First version in which a client without a member id is given one and joins again with it.
@@ -18,8 +19,6 @@ const ID_FIRST: i16 = 4;
 const SKIPS_ASSIGNMENT: i16 = 9;
 /// First version in which the response names no protocol after an error.
 const NO_PROTOCOL: i16 = 7;
-/// Maximum length of the client's name that is kept, in bytes.
-const CLIENT_ID_BYTES_MAX: usize = 249;
 
 pub(super) async fn join_group(call: &Call, request: JoinGroupRequest) -> JoinGroupResponse {
     let member = request.member_id.clone();
@@ -37,8 +36,13 @@ pub(super) async fn join_group(call: &Call, request: JoinGroupRequest) -> JoinGr
     }
 }
 
+/// Returns the client's name in a form that a group can store and show. Kafka accepts any name.
+pub(super) fn client_id(call: &Call) -> String {
+    call.client_id[..call.client_id.floor_char_boundary(NAME_BYTES_MAX)].replace(char::is_control, "_")
+}
+
 fn parse(call: &Call, request: &JoinGroupRequest) -> JoinRequest {
-    let client_id = call.client_id[..call.client_id.floor_char_boundary(CLIENT_ID_BYTES_MAX)].to_owned();
+    let client_id = client_id(call);
     let instance = request.group_instance_id.as_deref().unwrap_or_default().to_owned();
     let name = if instance.is_empty() { &client_id } else { &instance };
     let ms = |ms: i32| Duration::from_millis(u64::try_from(ms).unwrap_or_default());

@@ -4,7 +4,7 @@ mod consumer_group_heartbeat;
 mod heartbeat;
 mod join_group;
 mod leave_group;
-mod refusals;
+pub(super) mod refusals;
 mod sync_group;
 
 handlers! {

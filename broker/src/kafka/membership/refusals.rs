@@ -6,7 +6,7 @@ use flowstone_protocol::ErrorCode;
 
 use crate::kafka::call::Call;
 
-pub(super) fn code(call: &Call, refusal: &Refusal) -> Code {
+pub(in crate::kafka) fn code(call: &Call, refusal: &Refusal) -> Code {
     match refusal {
         Refusal::UnknownMember => Code::UNKNOWN_MEMBER_ID,
         Refusal::FencedInstance => Code::FENCED_INSTANCE_ID,

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use flowstone_protocol::{Error, ErrorCode};
 
 use super::members::{Member, Members, protocol_bytes};
-use super::{Effects, JoinRequest, Joined, JoinedMember, Protocol, Refusal, SyncRequest, Synced};
+use super::{Effects, JoinRequest, Joined, JoinedMember, Protocol, Refusal, Sender, SyncRequest, Synced};
 use crate::coordinator::COMMAND_BYTES_MAX;
 use crate::groups::commands::FinishedGeneration;
 use crate::groups::state::{Generation, Group, Member as StoredMember};
@@ -143,6 +143,10 @@ impl<J, S> ClassicGroup<J, S> {
         }
     }
 
+    pub fn member_count(&self) -> usize {
+        self.members.len()
+    }
+
     pub fn has_members(&self) -> bool {
         !self.members.is_empty()
     }
@@ -214,6 +218,30 @@ impl<J, S> ClassicGroup<J, S> {
             State::Joining { .. } => Err(Refusal::Rebalancing),
             State::Stable | State::Syncing { .. } => Ok(()),
         }
+    }
+
+    /// Checks whether a member may commit offsets now. A commit outside of a transaction counts as a heartbeat.
+    ///
+    /// Members may commit while the group joins: they save their positions before they give up their partitions.
+    ///
+    /// # Errors
+    /// `Rebalancing` while the members wait for their assignments, except in a transaction, whose producer could not
+    /// handle that. Otherwise as for [`Self::heartbeat`].
+    pub fn admit_commit(&mut self, sender: Sender<'_>, in_transaction: bool, now: Instant) -> Result<(), Refusal> {
+        self.check_member(sender.member, sender.instance)?;
+        if sender.generation != self.generation {
+            return Err(Refusal::OtherGeneration);
+        }
+        if in_transaction {
+            return Ok(());
+        }
+        if matches!(self.state, State::Syncing { .. }) {
+            return Err(Refusal::Rebalancing);
+        }
+        if let Some(member) = self.members.get_mut(sender.member) {
+            member.heard = now;
+        }
+        Ok(())
     }
 
     /// Removes members that leave. Each has an id, an instance id, or both. Returns a result for each of them.
@@ -594,6 +622,15 @@ impl<J, S> ClassicGroup<J, S> {
     /// Requests that the current generation is stored.
     fn store(&mut self) {
         self.is_unsaved = false;
+        self.effects.store = Some(FinishedGeneration {
+            group: Arc::clone(&self.name),
+            generation: self.generation(),
+            members: self.members(),
+        });
+    }
+
+    /// Returns the current members. During a round, they have the assignments of the previous generation.
+    pub fn members(&self) -> Vec<(Arc<str>, StoredMember)> {
         let ms = |time: Duration| i32::try_from(time.as_millis()).unwrap_or(i32::MAX);
         let members = self.members.iter().map(|(id, member)| {
             let stored = StoredMember {
@@ -608,13 +645,16 @@ impl<J, S> ClassicGroup<J, S> {
             };
             (Arc::clone(id), stored)
         });
-        let generation = Generation {
+        members.collect()
+    }
+
+    /// Returns the current generation, which may not be finished.
+    pub fn generation(&self) -> Generation {
+        Generation {
             id: self.generation,
             protocol_type: self.protocol_type.clone(),
             protocol: self.protocol.clone(),
             leader: self.leader.clone().unwrap_or_default(),
-        };
-        self.effects.store =
-            Some(FinishedGeneration { group: Arc::clone(&self.name), generation, members: members.collect() });
+        }
     }
 }

@@ -50,10 +50,11 @@ impl<J, S> Member<J, S> {
         }
     }
 
-    /// Returns what the member sends to the leader under this protocol.
+    /// Returns what the member sends to the leader under this protocol. During a round, a new member may not support
+    /// the group's last protocol; the one that it prefers is used then.
     pub(super) fn metadata(&self, protocol: &str) -> Bytes {
         let found = self.protocols.iter().find(|known| known.name == protocol);
-        found.map(|known| known.metadata.clone()).unwrap_or_default()
+        found.or(self.protocols.first()).map(|known| known.metadata.clone()).unwrap_or_default()
     }
 
     pub(super) fn protocols(&self) -> &[Protocol] {

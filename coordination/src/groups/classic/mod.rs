@@ -107,6 +107,24 @@ pub struct Synced {
     pub assignment: Bytes,
 }
 
+/// The member in whose name a request is sent.
+#[derive(Clone, Copy, Debug)]
+pub struct Sender<'a> {
+    /// Member id; empty if the client is not a member.
+    pub member: &'a str,
+    /// Instance id of a static member; empty for a dynamic one.
+    pub instance: &'a str,
+    /// Generation of a classic group, or member epoch in another group. Negative if the client is not a member.
+    pub generation: i32,
+}
+
+impl Sender<'_> {
+    /// Returns whether the request names no member at all.
+    pub fn is_anonymous(&self) -> bool {
+        self.generation < 0 && self.member.is_empty() && self.instance.is_empty()
+    }
+}
+
 /// Reason for which a request of a member is refused.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Refusal {
@@ -143,7 +161,8 @@ impl From<Error> for Refusal {
 pub struct Effects<J, S> {
     pub joins: Vec<(J, Result<Joined, Refusal>)>,
     pub syncs: Vec<(S, Result<Synced, Refusal>)>,
-    /// Generation to store. The result has to be passed to [`ClassicGroup::stored`].
+    /// Generation to store. The result has to be passed to [`ClassicGroup::stored`]. Successful answers in `joins`
+    /// have to wait for it: the next coordinator would fence a static member whose new id was not stored.
     pub store: Option<FinishedGeneration>,
 }
 

@@ -7,7 +7,9 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use flowstone_protocol::{Error, ErrorCode, Offset, Timestamp};
 
-use super::{ClassicGroup, ClassicRules, Effects, JoinRequest, Joined, Phase, Protocol, Refusal, SyncRequest, Synced};
+use super::{
+    ClassicGroup, ClassicRules, Effects, JoinRequest, Joined, Phase, Protocol, Refusal, Sender, SyncRequest, Synced,
+};
 use crate::coordinator::{COMMAND_BYTES_MAX, StateMachine};
 use crate::groups::commands::{FinishedGeneration, GroupCommand, Join, Subscription};
 use crate::groups::state::{GroupRules, GroupTable};
@@ -515,4 +517,21 @@ fn checkpoint_keeps_classic_group() {
     assert_eq!(restored.classic, stored.classic);
     assert_eq!(restored.members["b"].assignment, &b"b"[..]);
     assert_eq!(restored.members["b"].metadata, &b"b"[..]);
+}
+
+#[test]
+fn commit_keeps_the_member_alive_and_needs_its_generation() {
+    let mut world = World::new(DELAY);
+    let generation = world.form(&["a"]);
+    let commit = |world: &mut World, generation, in_transaction| {
+        world.group.admit_commit(Sender { member: "a", instance: "", generation }, in_transaction, world.now)
+    };
+    for _ in 0..3 {
+        world.pass(SESSION);
+        assert_eq!(commit(&mut world, generation, false), Ok(()));
+    }
+    world.ask(JoinRequest { member: "a".into(), ..joining("a") });
+    assert_eq!(commit(&mut world, generation, true), Err(Refusal::OtherGeneration));
+    assert_eq!(commit(&mut world, generation + 1, false), Err(Refusal::Rebalancing));
+    assert_eq!(commit(&mut world, generation + 1, true), Ok(()));
 }

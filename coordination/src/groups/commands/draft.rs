@@ -181,10 +181,13 @@ impl<'a> Draft<'a> {
         }
         for (id, gift) in gifts {
             let Some(mut member) = self.member(&id).cloned() else { continue };
-            member.owned.extend(gift);
+            member.owned.extend(&gift);
             member.owned.sort_unstable();
             member.previous_epoch = member.epoch;
             member.epoch = (member.epoch + 1).max(self.group.epoch);
+            if let Some(given_at) = &mut member.given_at {
+                given_at.extend(gift.into_iter().map(|tp| (tp, member.epoch)));
+            }
             self.members.insert(id, Some(member));
         }
     }

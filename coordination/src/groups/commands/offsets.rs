@@ -7,7 +7,7 @@ use std::time::Duration;
 use flowstone_protocol::{Error, ErrorCode, ProducerEpoch, ProducerId, Timestamp, TopicId, TopicPartition};
 
 use super::super::records::{GroupLogRecord, show_ended, show_group, show_member, show_offset, show_pending};
-use super::super::state::{CommittedOffset, Group, GroupTable, PendingOffset};
+use super::super::state::{CommittedOffset, Group, GroupTable, Member, PendingOffset};
 use super::super::unread::ExpiredTopics;
 use super::{Commit, Decided, GroupReply, METADATA_BYTES_MAX, NewOffset, check_room, find, stale, unknown_group};
 use crate::coordinator::PIECE_BYTES;
@@ -45,17 +45,31 @@ impl Piece {
     }
 }
 
-pub(super) fn commit(table: &GroupTable, commit: Commit, now: Timestamp) -> Result<Decided, Error> {
+/// Exceptions that apply to a commit, see [`GroupCommand::KafkaCommit`](super::GroupCommand::KafkaCommit).
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct CommitRules {
+    pub(super) is_admitted: bool,
+    pub(super) negative_removes: bool,
+}
+
+/// Returns whether a member may commit an offset of the partition under `epoch`.
+fn may_commit(group: &Group, member: &Member, epoch: i32, tp: TopicPartition) -> bool {
+    // Kafka's consumers may also commit partitions that the group does not read.
+    let is_free = member.polls() && group.holder(tp).is_none();
+    (member.holds(tp) || is_free) && epoch >= member.first_epoch(tp)
+}
+
+pub(super) fn commit(table: &GroupTable, commit: Commit, rules: CommitRules, now: Timestamp) -> Result<Decided, Error> {
     let group = table.group(&commit.group);
     let member = match &commit.member {
         Some((id, epoch)) => {
-            let (_, member) = find(table, &commit.group, id)?;
-            if *epoch != member.epoch && !is_planted(Bug::TakeStaleCommits) {
+            let (group, member) = find(table, &commit.group, id)?;
+            if !member.may_use(*epoch) && !is_planted(Bug::TakeStaleCommits) {
                 return Err(stale(*epoch, member.epoch));
             }
-            Some(member)
+            Some((group, member, *epoch))
         }
-        None if group.is_some_and(|group| !group.members.is_empty()) => {
+        None if !rules.is_admitted && group.is_some_and(|group| !group.members.is_empty()) => {
             let what = format!(
                 "group `{}` has members, and only they commit; stop its consumers first, or commit as one of them",
                 commit.group
@@ -75,8 +89,10 @@ pub(super) fn commit(table: &GroupTable, commit: Commit, now: Timestamp) -> Resu
     }
     let empty = records.len();
     for (tp, wanted) in commit.offsets {
-        let refused = check(&wanted).or_else(|| match member {
-            Some(member) if !member.holds(tp) && !is_planted(Bug::TakeStaleCommits) => Some(Error::new(
+        let removes = rules.negative_removes && commit.transaction.is_none() && wanted.offset.get() < 0;
+        let refused = check(&wanted).filter(|_| !removes).or_else(|| match member {
+            Some(_) if is_planted(Bug::TakeStaleCommits) => None,
+            Some((group, member, epoch)) if !may_commit(group, member, epoch, tp) => Some(Error::new(
                 ErrorCode::NotAssigned,
                 "this member does not own the partition: it was given to another one, whose commits count; go on with \
                  what the newest assignment says",
@@ -89,9 +105,13 @@ pub(super) fn commit(table: &GroupTable, commit: Commit, now: Timestamp) -> Resu
             }
             None => group.is_some_and(|group| group.offsets.contains_key(&tp)),
         };
-        let refused = refused.or_else(|| (!is_known && room == 0).then(|| too_many(table)));
+        let refused = refused.or_else(|| (!is_known && !removes && room == 0).then(|| too_many(table)));
         if let Some(error) = refused {
             errors.push((tp, error.with_partition(tp.partition)));
+            continue;
+        }
+        if removes {
+            records.extend(group.into_iter().flat_map(|group| removal(&commit.group, group, tp)));
             continue;
         }
         room -= usize::from(!is_known);
@@ -115,6 +135,24 @@ pub(super) fn commit(table: &GroupTable, commit: Commit, now: Timestamp) -> Resu
         records.clear();
     }
     Ok((records, GroupReply::Offsets(errors)))
+}
+
+/// Returns the records that remove the committed offset and the pending offsets of a partition.
+fn removal(name: &str, group: &Group, tp: TopicPartition) -> impl Iterator<Item = GroupLogRecord> {
+    let pending = group.pending_of(tp).map(move |producer| show_pending(producer, name, tp, None));
+    pending.chain(group.offsets.contains_key(&tp).then(|| show_offset(name, tp, None)))
+}
+
+pub(super) fn delete_offsets(table: &GroupTable, name: &str, partitions: &[TopicPartition]) -> Result<Decided, Error> {
+    let group = table.group(name).ok_or_else(|| unknown_group(name))?;
+    let mut piece = Piece::default();
+    for record in partitions.iter().flat_map(|tp| removal(name, group, *tp)) {
+        if piece.is_full() {
+            return Ok(piece.more());
+        }
+        piece.push(record);
+    }
+    Ok(piece.done())
 }
 
 fn committed(wanted: NewOffset, at: Timestamp) -> CommittedOffset {
@@ -328,8 +366,11 @@ pub(super) fn expire(table: &GroupTable, records_max: usize, unread: &ExpiredTop
             continue;
         }
         let unread = unread.get(name);
-        let is_unread =
-            |tp: TopicPartition| unread.is_some_and(|topics| topics.contains(&tp.topic)) && group.is_unread(tp);
+        // The table cannot decode the subscriptions of a classic group, so `unread` alone decides there.
+        let is_unread = |tp: TopicPartition| {
+            unread.is_some_and(|topics| topics.contains(&tp.topic))
+                && (group.has_classic_members() || group.is_unread(tp))
+        };
         let is_old = |(tp, offset): &(&TopicPartition, &CommittedOffset)| {
             offset.at < before && (is_expired || is_unread(**tp)) && !group.is_pending(**tp)
         };

@@ -1,0 +1,44 @@
+//! Deletes committed offsets of topics that a group no longer reads.
+
+use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
+
+use flowstone_coordination::groups::commands::{GroupCommand, GroupReply};
+use flowstone_protocol::{Error, ErrorCode, TopicPartition};
+
+use super::describe::describe;
+use super::offsets::check_partition;
+use super::{coordinated, decided};
+use crate::access::{Caller, Operation};
+use crate::groups::classic_members::read_topics;
+use crate::node::Node;
+
+/// Deletes a group's offsets of these partitions. Returns the partitions that were refused. Those of a topic to which a
+/// member subscribes have the error `GROUP_NOT_EMPTY`.
+///
+/// # Errors
+/// `UNKNOWN_GROUP` if there is no such group; `GROUP_NOT_EMPTY` if it has members whose subscriptions are not known.
+pub(crate) async fn delete_offsets(
+    node: &Node,
+    caller: &Caller,
+    name: &str,
+    wanted: BTreeSet<TopicPartition>,
+) -> Result<HashMap<TopicPartition, Error>, Error> {
+    let (name, partition) = coordinated(node, caller, Operation::Delete, name)?;
+    let (group, _) = describe(node, caller, &name).await?;
+    let in_use = || Error::new(ErrorCode::GroupNotEmpty, "members of the group may use the offset: stop them first");
+    let read = read_topics(node, &group).ok_or_else(in_use)?;
+    let (mut partitions, mut refused) = (Vec::new(), HashMap::new());
+    for tp in wanted {
+        match check_partition(node, caller, tp).err().or_else(|| read.contains(&tp.topic).then(in_use)) {
+            Some(error) => drop(refused.insert(tp, error)),
+            None if group.offsets.contains_key(&tp) || group.is_pending(tp) => partitions.push(tp),
+            None => {}
+        }
+    }
+    if !partitions.is_empty() {
+        let command = || GroupCommand::DeleteOffsets { group: Arc::clone(&name), partitions: partitions.clone() };
+        while decided(node, &partition, command()).await? == GroupReply::More {}
+    }
+    Ok(refused)
+}

@@ -1,0 +1,155 @@
+//! Lists and describes groups. Classic groups are shown with their current members, which are stored only when a
+//! generation is finished.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use flowstone_coordination::groups::classic::Phase;
+use flowstone_coordination::groups::commands::unknown_group;
+use flowstone_coordination::groups::state::Group;
+use flowstone_coordination::internal_topics::InternalTopic;
+use flowstone_protocol::{Error, Timestamp};
+
+use super::members::led_groups;
+use super::{caught_up, coordinated, read};
+use crate::access::{Caller, Operation, Resource};
+use crate::coordinator_routing::elected_here;
+use crate::groups::classic::Machine;
+use crate::names::repeated;
+use crate::node::Node;
+
+/// State of a group, as shown to clients.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum GroupActivity {
+    /// The group has no members.
+    Empty,
+    /// Members of a classic group are joining, or the coordinator is computing new targets.
+    Preparing,
+    /// Members are giving up partitions or waiting for new ones.
+    Completing,
+    /// Every member owns the partitions that it was assigned.
+    Stable,
+}
+
+impl GroupActivity {
+    fn of(group: &Group) -> Self {
+        match () {
+            () if group.members.is_empty() => Self::Empty,
+            () if group.assigned_epoch != group.epoch => Self::Preparing,
+            () if group.is_stable() => Self::Stable,
+            () => Self::Completing,
+        }
+    }
+
+    fn of_classic(machine: &Machine) -> Self {
+        match machine.phase() {
+            _ if !machine.has_members() => Self::Empty,
+            Phase::Joining => Self::Preparing,
+            Phase::Syncing => Self::Completing,
+            Phase::Stable => Self::Stable,
+        }
+    }
+}
+
+/// Who assigns the partitions of a group, or did so for its last members.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum GroupKind {
+    /// The group never had members, and only stores offsets.
+    OffsetsOnly,
+    /// The coordinator assigns the partitions.
+    Broker,
+    /// A member assigns the partitions.
+    Classic { protocol_type: String },
+}
+
+impl GroupKind {
+    pub(crate) fn of(group: &Group) -> Self {
+        match &group.classic {
+            Some(generation) => Self::Classic { protocol_type: generation.protocol_type.clone() },
+            None if group.epoch == 0 => Self::OffsetsOnly,
+            None => Self::Broker,
+        }
+    }
+}
+
+/// Entry for one group in a list of groups.
+#[derive(Clone, Debug)]
+pub(crate) struct ListedGroup {
+    pub(crate) kind: GroupKind,
+    pub(crate) activity: GroupActivity,
+    pub(crate) members: usize,
+    pub(crate) epoch: i32,
+    pub(crate) assignor: String,
+}
+
+impl ListedGroup {
+    fn of(group: &Group) -> Self {
+        Self {
+            kind: GroupKind::of(group),
+            activity: GroupActivity::of(group),
+            members: group.members.len(),
+            epoch: group.shown_epoch(),
+            assignor: group.shown_assignor().to_owned(),
+        }
+    }
+
+    fn of_classic(machine: &Machine) -> Self {
+        let generation = machine.generation();
+        Self {
+            kind: GroupKind::Classic { protocol_type: generation.protocol_type },
+            activity: GroupActivity::of_classic(machine),
+            members: machine.member_count(),
+            epoch: generation.id,
+            assignor: generation.protocol,
+        }
+    }
+}
+
+/// Fails with `LEADER_NOT_READY` while [`list`] would leave out groups that this broker is about to coordinate.
+pub(crate) fn check_loaded(node: &Node) -> Result<(), Error> {
+    elected_here(node, InternalTopic::Groups).try_for_each(|tp| led_groups(node, tp).map(drop))
+}
+
+/// Returns the groups that this broker coordinates and the caller may see, by name.
+pub(crate) fn list(node: &Node, caller: &Caller) -> BTreeMap<Arc<str>, ListedGroup> {
+    let mut groups = BTreeMap::new();
+    for led in node.groups.all() {
+        led.view.with(|table| {
+            groups.extend(table.groups().map(|(name, group)| (Arc::clone(name), ListedGroup::of(group))))
+        });
+        led.classic.for_each(|name, machine| {
+            let is_classic = groups.get(name).is_some_and(|stored| matches!(stored.kind, GroupKind::Classic { .. }));
+            if is_classic || machine.has_members() {
+                groups.insert(Arc::clone(name), ListedGroup::of_classic(machine));
+            }
+        });
+    }
+    groups.retain(|name, _| caller.check(Operation::Describe, Resource::Group(name)).is_ok());
+    groups
+}
+
+/// Returns a group with its members and committed offsets, and its state.
+///
+/// # Errors
+/// `UNKNOWN_GROUP` if there is no group `name`; `NOT_COORDINATOR` if another broker coordinates it.
+pub(crate) async fn describe(node: &Node, caller: &Caller, name: &str) -> Result<(Group, GroupActivity), Error> {
+    let (name, partition) = coordinated(node, caller, Operation::Describe, name)?;
+    caught_up(node, &partition).await?;
+    let stored = read(&partition, |table| table.group(&name).cloned())?;
+    let is_classic = stored.as_ref().is_some_and(|stored| stored.classic.is_some());
+    let current = node.groups.get(partition.tp).map_or(Ok(None), |led| {
+        led.classic.with(&name, |machine| {
+            let machine = machine.filter(|machine| is_classic || machine.has_members())?;
+            Some((machine.generation(), machine.members(), GroupActivity::of_classic(machine)))
+        })
+    })?;
+    let Some((generation, members, activity)) = current else {
+        let group = stored.ok_or_else(|| unknown_group(repeated(&name)))?;
+        let activity = GroupActivity::of(&group);
+        return Ok((group, activity));
+    };
+    let mut group = stored.unwrap_or_else(|| Group::new("", Timestamp::new(-1)));
+    group.classic = Some(generation);
+    group.members = members.into_iter().map(|(id, member)| (id, Arc::new(member))).collect();
+    Ok((group, activity))
+}

@@ -1,0 +1,43 @@
+//! Tracks which partitions a polling member may be reading.
+//!
+//! A polling member reports its partitions only when they change, so its reports alone are not enough:
+//!
+//! 1. The coordinator gives a partition to the member.
+//! 2. Another member joins before the next heartbeat, and the coordinator revokes the partition.
+//! 3. The member sees no change in its assignment, and never reports that it has released the partition.
+//!
+//! The coordinator therefore releases a partition itself if the member has neither reported nor received it.
+
+use std::collections::BTreeSet;
+
+use flowstone_protocol::TopicPartition;
+
+/// Assignments and reports that this coordinator has exchanged with a polling member.
+#[derive(Debug, Default)]
+pub(super) struct Polled {
+    /// Member epoch and partitions in the last response.
+    sent: Option<(i32, Vec<TopicPartition>)>,
+    /// Partitions that the member may be reading; `None` before its first report to this coordinator.
+    in_use: Option<BTreeSet<TopicPartition>>,
+}
+
+impl Polled {
+    /// Records the partitions that the member has reported under `epoch`.
+    pub(super) fn report(&mut self, epoch: i32, owned: impl Iterator<Item = TopicPartition>) {
+        // A member uses a new epoch at once, but may still be about to read the partitions that came with it.
+        let received = self.sent.iter().filter(|(sent, _)| *sent <= epoch).flat_map(|(_, partitions)| partitions);
+        self.in_use = Some(owned.chain(received.copied()).collect());
+    }
+
+    /// Records the assignment in a response. Returns whether it differs from the one before.
+    pub(super) fn send(&mut self, epoch: i32, partitions: &[TopicPartition]) -> bool {
+        if let Some(in_use) = &mut self.in_use {
+            in_use.extend(partitions);
+        }
+        self.sent.replace((epoch, partitions.to_vec())) != self.sent
+    }
+
+    pub(super) fn may_read(&self, tp: TopicPartition) -> bool {
+        self.in_use.as_ref().is_none_or(|in_use| in_use.contains(&tp))
+    }
+}

@@ -1,0 +1,43 @@
+//! Helpers for requests that name several groups or topics.
+
+use std::collections::HashSet;
+use std::time::Duration;
+
+use bytestring::ByteString;
+use futures::StreamExt;
+use futures::stream::FuturesOrdered;
+
+use crate::kafka::topic_names::{TopicName, topic_id};
+use crate::node::Node;
+
+/// Maximum number of groups of one request that are handled at the same time.
+const AT_ONCE: usize = 16;
+/// Maximum time to wait for the newest metadata.
+const CATCH_UP_MAX: Duration = Duration::from_secs(2);
+
+/// Handles the groups of a request, and returns the results in the request's order. A repeated group is handled once,
+/// so that a small request cannot cause a huge response.
+pub(super) async fn each_group<T, F: Future>(
+    mut groups: Vec<T>,
+    name: fn(&T) -> ByteString,
+    handle: impl Fn(T) -> F,
+) -> Vec<F::Output> {
+    let mut seen = HashSet::new();
+    groups.retain(|group| seen.insert(name(group)));
+    let (mut running, mut results) = (FuturesOrdered::new(), Vec::with_capacity(groups.len()));
+    for group in groups {
+        if running.len() == AT_ONCE {
+            results.extend(running.next().await);
+        }
+        running.push_back(handle(group));
+    }
+    results.extend(running.collect::<Vec<_>>().await);
+    results
+}
+
+/// Reads the newest metadata if this broker does not know one of the topics. Returns `false` if that failed: an unknown
+/// topic may then exist.
+pub(super) async fn learn_topics(node: &Node, topics: &[TopicName]) -> bool {
+    topics.iter().all(|topic| topic_id(node, topic).is_ok())
+        || matches!(tokio::time::timeout(CATCH_UP_MAX, node.control.caught_up()).await, Ok(Ok(())))
+}

@@ -1,0 +1,83 @@
+//! `ConsumerGroupDescribe`: returns the members of groups whose partitions the broker assigns.
+
+use bytestring::ByteString;
+use flowstone_coordination::groups::state::Member;
+use flowstone_kafka::ErrorCode as Code;
+use flowstone_kafka::messages::{
+    ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse, DescribedAssignment, DescribedConsumerGroup,
+    DescribedConsumerGroupMember, DescribedTopicPartitions,
+};
+use flowstone_protocol::TopicPartition;
+use uuid::Uuid;
+
+use super::batches::each_group;
+use super::names::{assignor, client_host, consumer_state, optional};
+use crate::access::Resource;
+use crate::groups::calls::describe::{GroupKind, describe};
+use crate::kafka::call::Call;
+use crate::kafka::cluster::allowed_operations;
+use crate::named_partitions::by_topic;
+use crate::node::Node;
+
+/// Type of a member that does not use the classic protocol.
+const CONSUMER_MEMBER: i8 = 1;
+/// Epoch that is shown for a static member that has left and will return.
+const AWAY_EPOCH: i32 = -2;
+
+pub(super) async fn consumer_group_describe(
+    call: &Call,
+    request: ConsumerGroupDescribeRequest,
+) -> ConsumerGroupDescribeResponse {
+    let with_operations = request.include_authorized_operations;
+    let groups = each_group(request.group_ids, ByteString::clone, |name| described(call, name, with_operations)).await;
+    ConsumerGroupDescribeResponse { groups, ..ConsumerGroupDescribeResponse::default() }
+}
+
+async fn described(call: &Call, group_id: ByteString, with_operations: bool) -> DescribedConsumerGroup {
+    let mut base = DescribedConsumerGroup { group_id, ..DescribedConsumerGroup::default() };
+    let (error_code, why) = match describe(&call.node, &call.caller, &base.group_id).await {
+        Ok((group, activity)) if GroupKind::of(&group) == GroupKind::Broker => {
+            if with_operations {
+                base.authorized_operations = allowed_operations(&call.caller, Resource::Group(&base.group_id));
+            }
+            return DescribedConsumerGroup {
+                group_state: consumer_state(activity).into(),
+                group_epoch: group.epoch,
+                assignment_epoch: group.assigned_epoch,
+                assignor_name: assignor(&group.assignor).into(),
+                members: group.members.iter().map(|(id, member)| to_member(&call.node, id, member)).collect(),
+                ..base
+            };
+        }
+        // Clients send `DescribeGroups` after this code.
+        Ok(_) => (Code::GROUP_ID_NOT_FOUND, format!("group `{}` is a classic group", base.group_id)),
+        Err(error) => (call.code(&error), error.message),
+    };
+    DescribedConsumerGroup { error_code, error_message: Some(why.into()), ..base }
+}
+
+fn to_member(node: &Node, id: &str, member: &Member) -> DescribedConsumerGroupMember {
+    DescribedConsumerGroupMember {
+        member_id: id.into(),
+        instance_id: optional(&member.instance),
+        rack_id: optional(&member.rack),
+        member_epoch: if member.away { AWAY_EPOCH } else { member.epoch },
+        client_id: member.client_id.as_str().into(),
+        client_host: client_host(&member.host),
+        subscribed_topic_names: member.topics.iter().map(|name| name.as_str().into()).collect(),
+        subscribed_topic_regex: optional(&member.pattern),
+        assignment: to_assignment(node, member.held()),
+        target_assignment: to_assignment(node, member.target.iter().copied()),
+        member_type: CONSUMER_MEMBER,
+    }
+}
+
+fn to_assignment(node: &Node, partitions: impl Iterator<Item = TopicPartition>) -> DescribedAssignment {
+    let existing = by_topic(node, partitions).into_iter().filter(|topic| !topic.name.is_empty());
+    let topics = existing.map(|topic| DescribedTopicPartitions {
+        topic_id: Uuid::from_bytes(topic.topic.to_bytes()),
+        topic_name: topic.name.into(),
+        partitions: topic.partitions.iter().map(|partition| partition.get()).collect(),
+    });
+    DescribedAssignment { topic_partitions: topics.collect() }
+}

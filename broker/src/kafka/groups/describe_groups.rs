@@ -1,0 +1,99 @@
+//! `DescribeGroups`: returns the members of groups. A group whose partitions the broker assigns is shown like a classic
+//! consumer group, so that older tools can show it too.
+
+use bytes::Bytes;
+use bytestring::ByteString;
+use flowstone_coordination::groups::state::{Group, Member};
+use flowstone_kafka::messages::{
+    ConsumerProtocolAssignment, ConsumerProtocolSubscription, ConsumerProtocolTopicPartitions, DescribeGroupsRequest,
+    DescribeGroupsResponse, DescribedGroup, DescribedGroupMember,
+};
+use flowstone_protocol::ErrorCode;
+
+use super::batches::each_group;
+use super::names::{assignor, classic_state, client_host, optional, protocol_type};
+use crate::access::Resource;
+use crate::groups::calls::describe::{GroupActivity, GroupKind, describe};
+use crate::kafka::call::Call;
+use crate::kafka::cluster::allowed_operations;
+use crate::named_partitions::by_topic;
+use crate::node::Node;
+
+/// First version in which an unknown group is an error.
+const NOT_FOUND: i16 = 6;
+
+pub(super) async fn describe_groups(call: &Call, request: DescribeGroupsRequest) -> DescribeGroupsResponse {
+    let with_operations = request.include_authorized_operations;
+    let groups = each_group(request.groups, ByteString::clone, |name| described(call, name, with_operations)).await;
+    DescribeGroupsResponse { groups, ..DescribeGroupsResponse::default() }
+}
+
+async fn described(call: &Call, group_id: ByteString, with_operations: bool) -> DescribedGroup {
+    let dead = || DescribedGroup { group_state: "Dead".into(), ..DescribedGroup::default() };
+    let mut described = match describe(&call.node, &call.caller, &group_id).await {
+        Ok((group, activity)) => to_group(&call.node, &group, activity),
+        Err(error) if error.code == ErrorCode::UnknownGroup && call.version < NOT_FOUND => dead(),
+        Err(error) => {
+            return DescribedGroup {
+                group_id,
+                error_code: call.code(&error),
+                error_message: Some(error.message.into()),
+                ..dead()
+            };
+        }
+    };
+    if with_operations {
+        described.authorized_operations = allowed_operations(&call.caller, Resource::Group(&group_id));
+    }
+    DescribedGroup { group_id, ..described }
+}
+
+fn to_group(node: &Node, group: &Group, activity: GroupActivity) -> DescribedGroup {
+    // The protocol and the assignments of a classic group are not valid during a round.
+    let is_stable = activity == GroupActivity::Stable;
+    let protocol = match &group.classic {
+        Some(generation) if is_stable => &generation.protocol,
+        None if activity != GroupActivity::Empty => assignor(&group.assignor),
+        _ => "",
+    };
+    let members = group.members.iter().map(|(id, member)| {
+        let (member_metadata, member_assignment) = match group.classic {
+            Some(_) if is_stable => (member.metadata.clone(), member.assignment.clone()),
+            Some(_) => Default::default(),
+            None => in_consumer_format(node, member),
+        };
+        DescribedGroupMember {
+            member_id: (&**id).into(),
+            group_instance_id: optional(&member.instance),
+            client_id: member.client_id.as_str().into(),
+            client_host: client_host(&member.host),
+            member_metadata,
+            member_assignment,
+        }
+    });
+    DescribedGroup {
+        group_state: classic_state(activity).into(),
+        protocol_type: protocol_type(&GroupKind::of(group)).into(),
+        protocol_data: protocol.into(),
+        members: members.collect(),
+        ..DescribedGroup::default()
+    }
+}
+
+/// Encodes a member's subscription and assignment in version 0, which every client can decode.
+fn in_consumer_format(node: &Node, member: &Member) -> (Bytes, Bytes) {
+    let held = by_topic(node, member.held()).into_iter().filter(|topic| !topic.name.is_empty());
+    let held = held.map(|topic| ConsumerProtocolTopicPartitions {
+        topic: topic.name.into(),
+        partitions: topic.partitions.iter().map(|partition| partition.get()).collect(),
+    });
+    let assignment = ConsumerProtocolAssignment { assigned_partitions: held.collect(), user_data: None };
+    // The format has no patterns, so the assigned topics stand in for the member's pattern.
+    let assigned = assignment.assigned_partitions.iter().map(|assigned| assigned.topic.clone());
+    let mut topics: Vec<ByteString> = member.topics.iter().map(|name| name.as_str().into()).chain(assigned).collect();
+    topics.sort_unstable();
+    topics.dedup();
+    let subscription = ConsumerProtocolSubscription { topics, ..ConsumerProtocolSubscription::default() };
+    // Encoding fails only for names that are far longer than a topic's can be.
+    (subscription.encode(0).unwrap_or_default(), assignment.encode(0).unwrap_or_default())
+}

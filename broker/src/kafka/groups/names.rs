@@ -1,0 +1,49 @@
+//! Kafka's names for the states and properties of groups.
+
+use bytestring::ByteString;
+use flowstone_coordination::groups::assignment::Assignor;
+use flowstone_kafka::messages::CONSUMER_PROTOCOL_TYPE;
+
+use crate::groups::calls::describe::{GroupActivity, GroupKind};
+
+/// Returns the name of a state in a classic group.
+pub(super) fn classic_state(activity: GroupActivity) -> &'static str {
+    match activity {
+        GroupActivity::Empty => "Empty",
+        GroupActivity::Preparing => "PreparingRebalance",
+        GroupActivity::Completing => "CompletingRebalance",
+        GroupActivity::Stable => "Stable",
+    }
+}
+
+/// Returns the name of a state in a group whose partitions the broker assigns.
+pub(super) fn consumer_state(activity: GroupActivity) -> &'static str {
+    match activity {
+        GroupActivity::Preparing => "Assigning",
+        GroupActivity::Completing => "Reconciling",
+        GroupActivity::Empty | GroupActivity::Stable => classic_state(activity),
+    }
+}
+
+pub(super) fn protocol_type(kind: &GroupKind) -> &str {
+    match kind {
+        GroupKind::OffsetsOnly => "",
+        GroupKind::Broker => CONSUMER_PROTOCOL_TYPE,
+        GroupKind::Classic { protocol_type } => protocol_type,
+    }
+}
+
+/// Returns Kafka's name for one of the broker's assignors.
+pub(super) fn assignor(name: &str) -> &str {
+    if matches!(Assignor::named(name), Some(Assignor::Sticky | Assignor::Cooperative)) { "uniform" } else { name }
+}
+
+/// Returns a member's address as Kafka shows it. Some tools cut off the first character.
+pub(super) fn client_host(host: &str) -> ByteString {
+    format!("/{host}").into()
+}
+
+/// Returns `None` for an empty text.
+pub(super) fn optional(text: &str) -> Option<ByteString> {
+    (!text.is_empty()).then(|| text.into())
+}

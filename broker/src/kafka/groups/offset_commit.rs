@@ -1,0 +1,73 @@
+//! `OffsetCommit`: stores the positions of a group.
+
+use std::collections::{BTreeMap, HashMap};
+
+use flowstone_coordination::groups::classic::Sender;
+use flowstone_coordination::groups::commands::NewOffset;
+use flowstone_kafka::ErrorCode as Code;
+use flowstone_kafka::messages::{
+    OffsetCommitRequest, OffsetCommitResponse, OffsetCommitResponsePartition, OffsetCommitResponseTopic,
+};
+use flowstone_protocol::{LeaderEpoch, Offset, PartitionId, TopicId, TopicPartition};
+
+use super::batches::learn_topics;
+use crate::groups::calls::offsets::{OffsetCommit, commit_as};
+use crate::kafka::call::Call;
+use crate::kafka::membership::refusals;
+use crate::kafka::topic_names::{TopicName, topic_id};
+
+/// First version that names topics by id.
+const BY_ID: i16 = 10;
+
+pub(super) async fn offset_commit(call: &Call, request: OffsetCommitRequest) -> OffsetCommitResponse {
+    let names: Vec<_> =
+        request.topics.iter().map(|topic| TopicName { name: topic.name.clone(), id: topic.topic_id }).collect();
+    learn_topics(&call.node, &names).await;
+    let ids: Vec<_> = names.iter().map(|name| topic_id(&call.node, name).ok()).collect();
+    let sender = Sender {
+        member: &request.member_id,
+        instance: request.group_instance_id.as_deref().unwrap_or_default(),
+        generation: request.generation_id_or_member_epoch,
+    };
+    let offsets = parse_offsets(&request, &ids);
+    let wanted = OffsetCommit { group: request.group_id.to_string(), member: None, offsets, transaction: None };
+    let (refused, others) = match commit_as(&call.node, &call.caller, sender, wanted).await {
+        Ok(refused) => (refused.iter().map(|(tp, error)| (*tp, call.code(error))).collect(), Code::NONE),
+        Err(refusal) => (HashMap::new(), refusals::code(call, &refusal)),
+    };
+    let code = |id: Option<TopicId>, partition: i32| match id {
+        Some(id) => match refused.get(&TopicPartition::new(id, PartitionId::new(partition))).copied().unwrap_or(others)
+        {
+            // Clients know another code for a commit that is too large.
+            Code::MESSAGE_TOO_LARGE | Code::GROUP_MAX_SIZE_REACHED => Code::INVALID_COMMIT_OFFSET_SIZE,
+            code => code,
+        },
+        None if call.version >= BY_ID => Code::UNKNOWN_TOPIC_ID,
+        None => Code::UNKNOWN_TOPIC_OR_PARTITION,
+    };
+    let topics = request.topics.into_iter().zip(ids).map(|(topic, id)| {
+        let partitions = topic.partitions.iter().map(|partition| OffsetCommitResponsePartition {
+            partition_index: partition.partition_index,
+            error_code: code(id, partition.partition_index),
+        });
+        OffsetCommitResponseTopic { partitions: partitions.collect(), name: topic.name, topic_id: topic.topic_id }
+    });
+    OffsetCommitResponse { topics: topics.collect(), ..OffsetCommitResponse::default() }
+}
+
+/// Returns the offsets of the topics that have an id. If a partition is repeated, its last offset counts.
+fn parse_offsets(request: &OffsetCommitRequest, ids: &[Option<TopicId>]) -> Vec<(TopicPartition, NewOffset)> {
+    let mut offsets = BTreeMap::new();
+    for (topic, id) in request.topics.iter().zip(ids) {
+        let Some(id) = *id else { continue };
+        for partition in &topic.partitions {
+            let offset = NewOffset {
+                offset: Offset::new(partition.committed_offset),
+                leader_epoch: LeaderEpoch::new(partition.committed_leader_epoch),
+                metadata: partition.committed_metadata.as_deref().unwrap_or_default().to_owned(),
+            };
+            offsets.insert(TopicPartition::new(id, PartitionId::new(partition.partition_index)), offset);
+        }
+    }
+    offsets.into_iter().collect()
+}
