@@ -406,7 +406,7 @@ impl LookupOrder {
                 found.map(|found| FoundOffset {
                     offset: found.offset,
                     timestamp: found.timestamp,
-                    leader_epoch,
+                    leader_epoch: found.epoch,
                     records: None,
                 })
             }),

@@ -83,14 +83,27 @@ impl<M: Machine> ReplicaHandle<M> {
             // Registered before the check, as above.
             let changed = self.status.next_change();
             let status = self.status.read();
-            if status.role != seen.role
-                || status.term != seen.term
-                || status.leader != seen.leader
-                || status.health != seen.health
-            {
+            if has_changed(&status, seen) {
                 return status;
             }
             changed.await;
+        }
+    }
+
+    /// Like [`Self::changed`], but also returns when the high watermark or the last stable offset differs from `seen`.
+    /// Unlike a parked read, this sends no message to the shard, and dropping the future leaves nothing behind.
+    pub async fn progressed(&self, seen: &ReplicaStatus) -> ReplicaStatus {
+        loop {
+            // Registered before the check, as above.
+            let progressed = self.status.next_progress();
+            let status = self.status.read();
+            if has_changed(&status, seen)
+                || status.high_watermark != seen.high_watermark
+                || status.last_stable_offset != seen.last_stable_offset
+            {
+                return status;
+            }
+            progressed.await;
         }
     }
 
@@ -141,7 +154,7 @@ impl<M: Machine> ReplicaHandle<M> {
         drop(self.port.inbox.report(Message::Corrupt { slot: self.slot, offset }));
     }
 
-    /// Looks up an offset. The answer is `None` if no record is at or after the requested time.
+    /// Looks up an offset. The answer is `None` if the log has no such record or epoch.
     pub fn list_offset(&self, query: OffsetQuery, reply: Reply<Result<Option<FoundOffset>, Error>>) {
         self.send(Event::ListOffset { query, reply });
     }
@@ -201,4 +214,9 @@ impl<M: Machine> ReplicaHandle<M> {
             Err(Refused::Closed(message)) => message.refuse(&shutting_down()),
         }
     }
+}
+
+/// Returns whether role, term, leader or health differ.
+fn has_changed(now: &ReplicaStatus, seen: &ReplicaStatus) -> bool {
+    now.role != seen.role || now.term != seen.term || now.leader != seen.leader || now.health != seen.health
 }

@@ -168,6 +168,10 @@ pub enum OffsetQuery {
     End,
     /// The first record at or after this time.
     Timestamp(Timestamp),
+    /// The first record with the highest timestamp.
+    MaxTimestamp,
+    /// The end of the newest leader epoch up to this one. Finds nothing if the epoch is newer than the log's last.
+    EpochEnd(LeaderEpoch),
     /// The offset of the record that is this many records before the end; the log start if there are fewer. Control
     /// records and records of aborted transactions are not counted.
     RecordsFromEnd(u64),
@@ -186,7 +190,8 @@ pub struct FoundOffset {
     pub offset: Offset,
     /// Timestamp of the record if the query was by time, else [`Timestamp::NONE`].
     pub timestamp: Timestamp,
-    /// Leader epoch of the replica's current term.
+    /// Leader epoch that the offset belongs to; [`LeaderEpoch::NONE`] if it is unknown. For [`OffsetQuery::EpochEnd`],
+    /// the epoch that ends at the offset. Without meaning for queries that count records.
     pub leader_epoch: LeaderEpoch,
     /// Number of records from the offset to the high watermark. Set only for [`OffsetQuery::RecordsFrom`].
     pub records: Option<u64>,

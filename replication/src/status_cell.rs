@@ -33,6 +33,8 @@ pub(crate) struct StatusCell {
     changed: Notify,
     // Number of such changes in all replicas of the broker.
     all: Arc<watch::Sender<u64>>,
+    // Notified together with `changed`, and when the high watermark or the last stable offset moves.
+    progressed: Notify,
 }
 
 impl StatusCell {
@@ -53,6 +55,7 @@ impl StatusCell {
             health: Mutex::new(Health::Ok),
             changed: Notify::new(),
             all,
+            progressed: Notify::new(),
         }
     }
 
@@ -88,6 +91,11 @@ impl StatusCell {
         self.changed.notified()
     }
 
+    /// Like [`Self::next_change`], but also completes when the high watermark or the last stable offset moves.
+    pub(crate) fn next_progress(&self) -> Notified<'_> {
+        self.progressed.notified()
+    }
+
     /// Returns the tick at which the Raft group was quiesced; `None` if it is not quiesced.
     pub(crate) fn rests_since(&self) -> Option<u64> {
         Some(self.rests_since.load(Ordering::Acquire)).filter(|&since| since != 0)
@@ -107,6 +115,8 @@ impl StatusCell {
 
     /// Publishes the status. Called only by the shard's thread.
     pub(crate) fn publish(&self, now: &ReplicaStatus) {
+        let moved = self.high_watermark.load(Ordering::Relaxed) != now.high_watermark.get()
+            || self.last_stable_offset.load(Ordering::Relaxed) != now.last_stable_offset.get();
         self.size_bytes.store(now.size_bytes, Ordering::Relaxed);
         self.records.store(now.records, Ordering::Relaxed);
         self.end_offset.store(now.end_offset.get(), Ordering::Release);
@@ -127,6 +137,9 @@ impl StatusCell {
                 health.clone_from(&now.health);
                 changed = true;
             }
+        }
+        if changed || moved {
+            self.progressed.notify_waiters();
         }
         if changed {
             self.changed.notify_waiters();

@@ -16,6 +16,7 @@ use flowstone_protocol::{BatchHeader, ControlType, LeaderEpoch, Offset, RaftInde
 
 use crate::batch_index::Slot;
 use crate::disk::DiskFile;
+use crate::epochs::Epochs;
 use crate::error::{ReadError, StorageError};
 use crate::log::{EntryBody, EntryMeta, Log, LogEntry};
 use crate::read::{
@@ -283,6 +284,43 @@ impl Log {
             return Ok(Lookup::Found(None));
         }
         Ok(Lookup::Ticket(LookupTicket(Question::Timestamp { timestamp, from, spans })))
+    }
+
+    /// Finds the committed record with the highest timestamp, from the log start on. If several records have that
+    /// timestamp, finds the first. Records without a timestamp do not count.
+    pub fn find_max_timestamp(&self) -> Result<Lookup, ReadError> {
+        let from = self.log_start;
+        let mut spans = Vec::new();
+        for which in (0..self.sealed.len()).map(Which::Sealed).chain([Which::Active]) {
+            let view = self.view(which);
+            if view.readable == 0 || view.end_offset <= from {
+                continue;
+            }
+            match which {
+                Which::Sealed(number) => {
+                    let segment = &self.sealed[number];
+                    spans.push((segment.max_timestamp, Span::Sealed { files: Arc::clone(&segment.files), view }));
+                }
+                Which::Active => {
+                    let slots = &mut ActiveSlots(&self.active.slots);
+                    let limit = slots.slot(view.readable - 1)?.max_timestamp;
+                    if let Some((position, offset)) = view.first_reaching(slots, limit, from)? {
+                        let end = view.readable_end(slots)?;
+                        spans.push((limit, Span::Active { source: self.source_of(which), position, offset, end }));
+                    }
+                }
+            }
+        }
+        spans.retain(|(limit, _)| *limit > Timestamp::NONE);
+        if spans.is_empty() {
+            return Ok(Lookup::Found(None));
+        }
+        Ok(Lookup::Ticket(LookupTicket(Question::MaxTimestamp { from, spans })))
+    }
+
+    /// Returns the leader epoch that wrote `offset`, or the newest one at the end of the log; `None` if it is unknown.
+    pub fn epoch_of_offset(&self, offset: Offset) -> Option<LeaderEpoch> {
+        Epochs::at_offset(self.epochs(), offset)
     }
 
     /// Finds the `n`th record before the offset `to`, which may be at most the high watermark. Control records are not

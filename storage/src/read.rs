@@ -1,5 +1,6 @@
 //! Results of reads and lookups. Each is either the answer, or a ticket to get the answer on a thread pool.
 
+use std::cmp::Reverse;
 use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -8,13 +9,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use flowstone_protocol::batch::verify_crc;
 use flowstone_protocol::record::records;
-use flowstone_protocol::{BatchError, BatchHeader, HEADER_BYTES, Offset, Timestamp};
+use flowstone_protocol::{BatchError, BatchHeader, HEADER_BYTES, LeaderEpoch, Offset, Timestamp};
 
 use crate::disk::DiskFile;
 use crate::error::ReadError;
 use crate::planted::{Bug, is_planted};
 use crate::segment_name::SegmentName;
-use crate::slots::{Extent, SealedFiles, View, WaitingSlots};
+use crate::slots::{Extent, SealedFiles, Slots, View, WaitingSlots};
 
 /// Result of [`Log::read`](crate::log::Log::read).
 #[derive(Debug)]
@@ -41,11 +42,13 @@ pub struct FoundRecord {
     pub offset: Offset,
     /// Timestamp of the record; [`Timestamp::NONE`] if the lookup was not by timestamp.
     pub timestamp: Timestamp,
+    /// Leader epoch of the record's batch; [`LeaderEpoch::NONE`] if the lookup was not by timestamp.
+    pub epoch: LeaderEpoch,
 }
 
 impl FoundRecord {
     pub(crate) fn at(offset: Offset) -> Self {
-        Self { offset, timestamp: Timestamp::NONE }
+        Self { offset, timestamp: Timestamp::NONE, epoch: LeaderEpoch::NONE }
     }
 }
 
@@ -262,6 +265,9 @@ pub(crate) enum Question {
     /// Find the first record from the offset `from` on whose timestamp is at least `timestamp`, in the segments of
     /// `spans`.
     Timestamp { timestamp: Timestamp, from: Offset, spans: Vec<Span> },
+    /// Find the first record with the highest timestamp from the offset `from` on. Each span has an upper limit for its
+    /// timestamps.
+    MaxTimestamp { from: Offset, spans: Vec<(Timestamp, Span)> },
     /// Find the `n`th record before `to`, but no record before `from`. Control records are not counted. `to` is in the
     /// last of these segments.
     RecordsFromEnd { n: u64, from: Offset, to: Offset, segments: Vec<(Arc<SealedFiles>, View, u64)> },
@@ -282,22 +288,30 @@ impl LookupTicket {
         match self.0 {
             Question::Timestamp { timestamp, from, spans } => {
                 for span in spans {
-                    let (source, position, offset, end) = match span {
-                        Span::Active { source, position, offset, end } => (source, position, offset, end),
-                        Span::Sealed { files, view } => {
-                            let slots = &mut WaitingSlots::of(&files);
-                            let Some((position, offset)) = view.first_reaching(slots, timestamp, from)? else {
-                                continue;
-                            };
-                            let end = view.readable_end(slots)?;
-                            (Source::Sealed(files), position, offset, end)
-                        }
-                    };
-                    if let Some(found) = first_record(&source, position, offset, end, timestamp, from)? {
+                    if let Some(scan) = span.scan(timestamp, from)?
+                        && let Some(found) = scan.first_record(timestamp)?
+                    {
                         return Ok(Some(found));
                     }
                 }
                 Ok(None)
+            }
+            Question::MaxTimestamp { from, mut spans } => {
+                // The first span has the record, unless its highest timestamp is deleted or not committed.
+                spans.sort_by_key(|(limit, _)| Reverse(*limit));
+                let mut best: Option<FoundRecord> = None;
+                for (mut limit, span) in spans {
+                    if best.is_some_and(|best| best.timestamp > limit) {
+                        break;
+                    }
+                    if let Span::Sealed { files, view } = &span {
+                        limit = WaitingSlots::of(files).slot(view.readable - 1)?.max_timestamp;
+                    }
+                    let Some(scan) = span.scan(limit, from)? else { continue };
+                    let found = scan.latest_record(limit)?;
+                    best = best.into_iter().chain(found).min_by_key(latest_first);
+                }
+                Ok(best)
             }
             Question::RecordsFromEnd { n, from, to, segments } => {
                 let mut before = 0;
@@ -378,41 +392,106 @@ impl RecordsBefore {
     }
 }
 
-/// Returns the first record from the offset `from` on whose timestamp is at least `timestamp`. Searches the bytes
-/// `position..end` of the segment. Batches that cannot contain such a record are skipped by their headers.
-fn first_record(
-    source: &Source,
-    mut position: u64,
-    mut offset: Offset,
+/// Sort key that puts the highest timestamp first, and the lowest offset among equal timestamps.
+fn latest_first(record: &FoundRecord) -> (Reverse<Timestamp>, Offset) {
+    (Reverse(record.timestamp), record.offset)
+}
+
+impl Span {
+    /// Starts a scan at the first batch that may reach `timestamp`. Returns `None` if there is no such batch.
+    fn scan(self, timestamp: Timestamp, from: Offset) -> Result<Option<Scan>, ReadError> {
+        let (source, position, offset, end) = match self {
+            Self::Active { source, position, offset, end } => (source, position, offset, end),
+            Self::Sealed { files, view } => {
+                let slots = &mut WaitingSlots::of(&files);
+                let Some((position, offset)) = view.first_reaching(slots, timestamp, from)? else { return Ok(None) };
+                let end = view.readable_end(slots)?;
+                (Source::Sealed(files), position, offset, end)
+            }
+        };
+        Ok(Some(Scan { file: source.file()?, source, position, offset, end, from }))
+    }
+}
+
+/// A search for a timestamp in the bytes `position..end` of a segment. It skips batches by their headers.
+struct Scan {
+    source: Source,
+    file: Arc<dyn DiskFile>,
+    position: u64,
+    /// Base offset of the batch at `position`.
+    offset: Offset,
     end: u64,
-    timestamp: Timestamp,
+    /// Offset of the first record that counts.
     from: Offset,
-) -> Result<Option<FoundRecord>, ReadError> {
-    let file = source.file()?;
-    while position < end {
-        let mut head = [0; HEADER_BYTES];
-        source.read(&*file, &mut head, position, offset)?;
-        let corrupt = |error: BatchError| source.corrupt(position, offset, error.to_string());
-        let header = BatchHeader::parse(&head).map_err(corrupt)?;
-        let bytes = header.total_bytes();
-        if header.base_offset != offset || bytes as u64 > end - position {
-            let detail = format!("a batch with base offset {} and {bytes} bytes", header.base_offset);
-            return Err(source.corrupt(position, offset, detail));
-        }
-        let may_hold = header.next_offset() > from && header.max_timestamp >= timestamp;
-        if may_hold && !header.attributes.is_control() {
-            let mut batch = vec![0; bytes];
-            source.read(&*file, &mut batch, position, offset)?;
-            verify_crc(&batch).map_err(corrupt)?;
-            for record in records(Bytes::from(batch), DECOMPRESSED_BYTES_MAX).map_err(corrupt)? {
-                let record = record.map_err(corrupt)?;
-                if record.offset >= from && record.timestamp >= timestamp {
-                    return Ok(Some(FoundRecord { offset: record.offset, timestamp: record.timestamp }));
-                }
+}
+
+impl Scan {
+    /// Returns the first record whose timestamp is at least `timestamp`.
+    fn first_record(mut self, timestamp: Timestamp) -> Result<Option<FoundRecord>, ReadError> {
+        while let Some((position, header)) = self.next_batch()? {
+            if header.max_timestamp >= timestamp
+                && let Some(found) = self.records(position, &header)?.into_iter().find(|it| it.timestamp >= timestamp)
+            {
+                return Ok(Some(found));
             }
         }
-        position += bytes as u64;
-        offset = header.next_offset();
+        Ok(None)
     }
-    Ok(None)
+
+    /// Returns the first record with the highest timestamp. No timestamp is above `limit`.
+    fn latest_record(mut self, limit: Timestamp) -> Result<Option<FoundRecord>, ReadError> {
+        let (mut highest, mut batch) = (Timestamp::NONE, None);
+        while highest < limit
+            && let Some((position, header)) = self.next_batch()?
+        {
+            let timestamp = if header.base_offset < self.from {
+                // The timestamp in the header may belong to a deleted record.
+                self.records(position, &header)?.iter().map(|it| it.timestamp).max().unwrap_or(Timestamp::NONE)
+            } else {
+                header.max_timestamp
+            };
+            if timestamp > highest {
+                (highest, batch) = (timestamp, Some((position, header)));
+            }
+        }
+        let Some((position, header)) = batch else { return Ok(None) };
+        Ok(self.records(position, &header)?.into_iter().min_by_key(latest_first))
+    }
+
+    /// Returns position and header of the next data batch that ends above `from`.
+    fn next_batch(&mut self) -> Result<Option<(u64, BatchHeader)>, ReadError> {
+        while self.position < self.end {
+            let (position, offset) = (self.position, self.offset);
+            let mut head = [0; HEADER_BYTES];
+            self.source.read(&*self.file, &mut head, position, offset)?;
+            let corrupt = |detail| self.source.corrupt(position, offset, detail);
+            let header = BatchHeader::parse(&head).map_err(|error| corrupt(error.to_string()))?;
+            let bytes = header.total_bytes() as u64;
+            if header.base_offset != offset || bytes > self.end - position {
+                return Err(corrupt(format!("a batch with base offset {} and {bytes} bytes", header.base_offset)));
+            }
+            (self.position, self.offset) = (position + bytes, header.next_offset());
+            if self.offset > self.from && !header.attributes.is_control() {
+                return Ok(Some((position, header)));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Reads a batch, and returns its records from the offset `from` on.
+    fn records(&self, position: u64, header: &BatchHeader) -> Result<Vec<FoundRecord>, ReadError> {
+        let corrupt = |error: BatchError| self.source.corrupt(position, header.base_offset, error.to_string());
+        let mut batch = vec![0; header.total_bytes()];
+        self.source.read(&*self.file, &mut batch, position, header.base_offset)?;
+        verify_crc(&batch).map_err(corrupt)?;
+        let mut found = Vec::new();
+        for record in records(Bytes::from(batch), DECOMPRESSED_BYTES_MAX).map_err(corrupt)? {
+            let record = record.map_err(corrupt)?;
+            if record.offset >= self.from {
+                let epoch = header.leader_epoch;
+                found.push(FoundRecord { offset: record.offset, timestamp: record.timestamp, epoch });
+            }
+        }
+        Ok(found)
+    }
 }

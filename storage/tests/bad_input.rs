@@ -1003,7 +1003,8 @@ fn uncached_lookup_returns_ticket_and_damage_is_found_once() {
     assert!(matches!(log.find_timestamp(NOW), Ok(Lookup::Ticket(_))));
     let end = log.high_watermark();
     assert!(matches!(log.find_records_from_end(39, end), Ok(Lookup::Ticket(_))));
-    assert_eq!(found(log.find_timestamp(NOW)), Some(FoundRecord { offset: Offset::new(1), timestamp: NOW }));
+    let epoch = log.epoch_of_offset(Offset::new(1)).expect("the log has this offset");
+    assert_eq!(found(log.find_timestamp(NOW)), Some(FoundRecord { offset: Offset::new(1), timestamp: NOW, epoch }));
     assert_eq!(found(log.find_records_from_end(39, end)).map(|record| record.offset), Some(Offset::new(2)));
     // The segments' latest timestamps are known without reading.
     assert!(matches!(log.find_timestamp(NOW.after(std::time::Duration::from_secs(1))), Ok(Lookup::Found(None))));

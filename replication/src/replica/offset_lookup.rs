@@ -1,4 +1,4 @@
-//! Lookups of offsets: by timestamp, by number of records, log start and high watermark.
+//! Lookups of offsets: by timestamp, by number of records, by leader epoch, log start and high watermark.
 
 use flowstone_protocol::{Error, LeaderEpoch, Offset, Timestamp};
 use flowstone_storage::read::Lookup;
@@ -42,11 +42,23 @@ impl<M: Machine> Replica<M> {
         }
         let log = self.raft.log_mut();
         let found = match query {
-            OffsetQuery::Start => Ok(Some(at(log.log_start()))),
+            OffsetQuery::Start => {
+                let leader_epoch = log.epoch_of_offset(log.log_start()).unwrap_or(LeaderEpoch::NONE);
+                Ok(Some(FoundOffset { leader_epoch, ..at(log.log_start()) }))
+            }
+            OffsetQuery::EpochEnd(epoch) if epoch > leader_epoch => Ok(None),
+            OffsetQuery::EpochEnd(epoch) => {
+                let known = log.epochs().iter().map(|start| start.epoch).rfind(|known| *known <= epoch);
+                Ok(self.epoch_end(epoch).map(|end| FoundOffset { leader_epoch: known.unwrap_or(epoch), ..at(end) }))
+            }
             OffsetQuery::End => Ok(Some(at(log.high_watermark()))),
-            OffsetQuery::Timestamp(_) | OffsetQuery::RecordsFromEnd(_) | OffsetQuery::UncommittedFromEnd(_) => {
+            OffsetQuery::Timestamp(_)
+            | OffsetQuery::MaxTimestamp
+            | OffsetQuery::RecordsFromEnd(_)
+            | OffsetQuery::UncommittedFromEnd(_) => {
                 let lookup = match query {
                     OffsetQuery::Timestamp(timestamp) => log.find_timestamp(timestamp),
+                    OffsetQuery::MaxTimestamp => log.find_max_timestamp(),
                     OffsetQuery::RecordsFromEnd(records) | OffsetQuery::UncommittedFromEnd(records) => {
                         log.find_records_from_end(records, end)
                     }

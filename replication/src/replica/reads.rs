@@ -177,7 +177,7 @@ impl<M: Machine> Replica<M> {
     }
 
     /// Returns the highest offset at which a leader epoch can end, as far as this log knows.
-    fn epoch_end(&self, epoch: LeaderEpoch) -> Option<Offset> {
+    pub(super) fn epoch_end(&self, epoch: LeaderEpoch) -> Option<Offset> {
         let log = self.log();
         // An epoch before the first known one ends where that one begins, at the latest.
         log.epoch_end(epoch).or_else(|| log.epochs().first().map(|start| start.offset))
