@@ -9,11 +9,8 @@ use super::parse_tp;
 use crate::access::Caller;
 use crate::cluster::broker_calls::{ListOffsets, ListOffsetsOnceNew, Runs};
 use crate::node::Node;
-use crate::records::offsets::{ends_once_new, look_up, partition};
+use crate::records::offsets::{QUERIES_AT_ONCE, ends_once_new, look_up, partition};
 use crate::routing::is_known;
-
-/// Maximum number of queries of one `ListOffsets` call that run at the same time.
-const QUERIES_AT_ONCE: usize = 32;
 
 impl Runs<ListOffsets> for Node {
     async fn run(&self, caller: &Caller, ListOffsets(request): ListOffsets) -> Result<pb::ListOffsetsResponse, Error> {

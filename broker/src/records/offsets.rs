@@ -1,18 +1,21 @@
-//! Looks up offsets of a partition: its start and end, by timestamp, and by number of records.
+//! Looks up offsets of a partition: its start and end, by timestamp, by leader epoch, and by number of records.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use flowstone_coordination::metadata::table::METADATA_PARTITION;
-use flowstone_protocol::{Error, Offset, Timestamp, TopicPartition};
-use flowstone_replication::{OffsetQuery, Reply};
+use flowstone_protocol::{Error, LeaderEpoch, Offset, Timestamp, TopicPartition};
+use flowstone_replication::{FoundOffset, OffsetQuery, Reply};
 use tokio::sync::oneshot;
 
+use super::leader_epoch::{Refusal, check};
 use crate::access::{Caller, Operation};
 use crate::node::{Node, shutting_down};
 use crate::partitions::open::{OpenPartition, Slot};
 use crate::routing::find;
 
+/// Maximum number of queries of one request that run at the same time.
+pub(crate) const QUERIES_AT_ONCE: usize = 32;
 /// Maximum time that [`ends_once_new`] waits for a change. [`NEWS_EVERY`] is the interval between its checks.
 const NEWS_MAX: Duration = Duration::from_secs(300);
 const NEWS_EVERY: Duration = Duration::from_secs(2);
@@ -53,13 +56,9 @@ pub(crate) async fn look_up(
     is_linearizable: bool,
 ) -> Result<Located, Error> {
     if is_linearizable {
-        let (sender, receiver) = oneshot::channel();
-        partition.replica.read_index(Reply::from(sender));
-        answered(node, partition, receiver).await?;
+        confirm_leadership(node, partition).await?;
     }
-    let (sender, receiver) = oneshot::channel();
-    partition.replica.list_offset(query, Reply::from(sender));
-    let found = answered(node, partition, receiver).await?;
+    let found = query_replica(node, partition, query).await?;
     // Read after the lookup, so that the partition's start and end are at least as new as the offset.
     let status = partition.replica.status();
     let (offset, timestamp) =
@@ -72,6 +71,58 @@ pub(crate) async fn look_up(
         high_watermark: status.high_watermark,
         last_stable_offset: status.last_stable_offset,
     })
+}
+
+/// Looks up an offset for a client that expects this broker to lead `tp`, in `leader_epoch` if it knows one. Returns
+/// `None` if there is no such offset. Without a query, only checks the leadership.
+///
+/// If `committed` is set, the log ends at the last stable offset. The end of the log or of an epoch is linearizable, so
+/// it never goes back after an election.
+pub(crate) async fn look_up_at_leader(
+    node: &Node,
+    caller: &Caller,
+    tp: TopicPartition,
+    leader_epoch: Option<LeaderEpoch>,
+    query: Option<OffsetQuery>,
+    committed: bool,
+) -> Result<Option<FoundOffset>, Refusal> {
+    let partition = partition(node, caller, tp)?;
+    check(&partition.replica.status(), leader_epoch, false)?;
+    let Some(query) = query else { return Ok(None) };
+    if matches!(query, OffsetQuery::End | OffsetQuery::EpochEnd(_)) {
+        confirm_leadership(node, &partition).await?;
+    }
+    let found = query_replica(node, &partition, query).await?;
+    if !committed {
+        return Ok(found);
+    }
+    // A replica that was reopened meanwhile may publish an older last stable offset.
+    let status = partition.replica.status();
+    check(&status, leader_epoch, false)?;
+    let end = status.last_stable_offset;
+    Ok(match query {
+        OffsetQuery::End => found.map(|found| FoundOffset { offset: end, ..found }),
+        OffsetQuery::Timestamp(_) | OffsetQuery::MaxTimestamp => found.filter(|found| found.offset < end),
+        _ => found,
+    })
+}
+
+/// Waits until a majority has confirmed that this broker still leads the partition.
+pub(super) async fn confirm_leadership(node: &Node, partition: &OpenPartition) -> Result<(), Error> {
+    let (sender, receiver) = oneshot::channel();
+    partition.replica.read_index(Reply::from(sender));
+    answered(node, partition, receiver).await.map(drop)
+}
+
+/// Returns the replica's answer to a query; `None` if there is no such offset.
+pub(super) async fn query_replica(
+    node: &Node,
+    partition: &OpenPartition,
+    query: OffsetQuery,
+) -> Result<Option<FoundOffset>, Error> {
+    let (sender, receiver) = oneshot::channel();
+    partition.replica.list_offset(query, Reply::from(sender));
+    answered(node, partition, receiver).await
 }
 
 async fn answered<T>(

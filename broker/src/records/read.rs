@@ -5,8 +5,9 @@ use std::sync::Arc;
 use flowstone_protocol::{Error, ErrorCode, LeaderEpoch, Offset, TopicPartition};
 use flowstone_replication::{ReadAnswer, ReadRequest, Reply};
 use flowstone_storage::ReadError;
+use tokio::sync::oneshot;
 
-use crate::node::Node;
+use crate::node::{Node, shutting_down};
 use crate::partitions::open::OpenPartition;
 
 /// The offset at which a client starts to read a partition, and which replicas and records it may read.
@@ -60,26 +61,30 @@ impl PartitionReader {
         bytes_max: usize,
         arrived: impl FnOnce(Result<ReadAnswer, Error>) + Send + 'static,
     ) -> usize {
-        let ReadFrom { offset, last_epoch, any_replica, known_high_watermark, committed } = self.from;
-        let max_bytes = if self.one_by_one { 1 } else { bytes_max };
+        let request = self.request(bytes_max, true);
         let status = self.partition.replica.status();
-        let parks = offset >= if committed { status.last_stable_offset } else { status.high_watermark };
-        let request = ReadRequest {
-            from: offset,
-            max_bytes,
-            last_epoch,
-            wait: true,
-            any_replica,
-            known_high_watermark,
-            committed,
-        };
+        let parks = request.from >= if request.committed { status.last_stable_offset } else { status.high_watermark };
         let parked = parks.then(|| node.metrics.read_parks());
         let reply = Reply::while_alive(&self.alive, move |read| {
             drop(parked);
             arrived(read);
         });
         self.partition.replica.read(request, reply);
-        if parks { 0 } else { max_bytes }
+        if parks { 0 } else { request.max_bytes }
+    }
+
+    /// Like [`Self::start`], but returns no batches at the end of the log instead of waiting. The read starts with this
+    /// call, before the future is polled.
+    pub(crate) fn read_now(&self, bytes_max: usize) -> impl Future<Output = Result<ReadAnswer, Error>> + Send + use<> {
+        let (sender, receiver) = oneshot::channel();
+        self.partition.replica.read(self.request(bytes_max, false), Reply::from(sender));
+        async move { receiver.await.map_err(|_| shutting_down())? }
+    }
+
+    fn request(&self, bytes_max: usize, wait: bool) -> ReadRequest {
+        let ReadFrom { offset, last_epoch, any_replica, known_high_watermark, committed } = self.from;
+        let max_bytes = if self.one_by_one { 1 } else { bytes_max };
+        ReadRequest { from: offset, max_bytes, last_epoch, wait, any_replica, known_high_watermark, committed }
     }
 
     /// Verifies the result of a read, and moves the reader's position behind it. The returned answer may contain no

@@ -1,5 +1,13 @@
 //! APIs that write and read records, and that find offsets in a partition.
 
+mod batches;
+mod fetch;
+mod offsets;
 pub(super) mod produce;
+mod reading;
 
-handlers! {}
+handlers! {
+    Fetch => fetch::fetch,
+    ListOffsets => offsets::list_offsets,
+    OffsetForLeaderEpoch => offsets::offset_for_leader_epoch,
+}

@@ -1,0 +1,48 @@
+//! Prepares stored batches for a `Fetch` response.
+//!
+//! Nearly all batches leave as they are stored, without a copy. The exceptions are offsets without a record. The log
+//! covers them by its own control batches, in topics without dense offsets, and by empty batches after compaction.
+//! Neither form suits all clients:
+//!
+//! - kafkajs never moves past a response that has only empty batches, and librdkafka takes it for a sign that its fetch
+//!   size is too small. Both skip control batches.
+//! - Clients without support for transactions, such as kafka-python 2.0, give control records to the application. They
+//!   skip empty batches, and use old versions of `Fetch`.
+
+use bytes::Bytes;
+use flowstone_protocol::batch::split_batches;
+use flowstone_protocol::control::encode_control;
+use flowstone_protocol::record::cleaning::empty_batch;
+use flowstone_protocol::{BatchHeader, ControlFormat, ControlType, RaftIndex};
+
+/// First version of `Fetch` in which offsets without a record are sent as control batches.
+const CONTROL_BATCHES_SINCE: i16 = 11;
+
+/// Returns the field `records` for verified batches, in this version of `Fetch`.
+pub(super) fn records(mut chunks: Vec<Bytes>, version: i16) -> Bytes {
+    // There are several chunks only where a control batch without an offset was removed, as after an election.
+    let stored = if chunks.len() > 1 { chunks.concat().into() } else { chunks.pop().unwrap_or_default() };
+    let batches = || split_batches(stored.clone()).flatten();
+    if version < CONTROL_BATCHES_SINCE {
+        if batches().any(|(header, _)| header.attributes.is_own_control()) {
+            return batches().map(without_own_control).collect::<Vec<_>>().concat().into();
+        }
+    } else if batches().all(|(header, _)| header.record_count == 0)
+        && let Some((last, _)) = batches().last()
+        && let Some(term) = last.leader_epoch.term()
+    {
+        // Clients do not read the index.
+        let (index, format) = (RaftIndex::new(0), ControlFormat::WithOffset);
+        return encode_control(ControlType::NoOp, term, index, last.last_offset(), &[], format);
+    }
+    stored
+}
+
+/// Replaces a control batch of the log itself by an empty batch. Returns other batches unchanged.
+fn without_own_control((header, batch): (BatchHeader, Bytes)) -> Bytes {
+    if header.attributes.is_own_control() {
+        empty_batch(header.base_offset, header.next_offset(), header.leader_epoch)
+    } else {
+        batch
+    }
+}

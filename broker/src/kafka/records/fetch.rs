@@ -1,0 +1,151 @@
+//! `Fetch`: reads the batches of many partitions.
+//!
+//! The broker keeps no fetch sessions. It answers with session id 0, so clients name all partitions in every request.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use flowstone_kafka::ErrorCode;
+use flowstone_kafka::messages::{
+    AbortedTransaction, DivergingEpoch, FetchRequest, FetchResponse, FetchablePartitionResponse,
+    FetchableTopicResponse, LeaderIdAndEpoch, NodeEndpoint,
+};
+use flowstone_protocol::{Error, Offset, TopicPartition};
+
+use super::batches::records;
+use super::reading::{READ_COMMITTED, code, exceeds, known_epoch, partition_of};
+use crate::kafka::call::Call;
+use crate::kafka::cluster::{Endpoint, endpoint};
+use crate::kafka::topic_names::{TopicName, topic_id};
+use crate::metrics::Api;
+use crate::records::leader_epoch::Refusal;
+use crate::records::poll::{Content, PollFrom, PollSettings, Polled, poll};
+use crate::records::preferred_replica::nearer_brokers;
+
+/// First version whose clients can read from followers (KIP-392).
+const FOLLOWERS_SINCE: i16 = 11;
+/// First version whose clients follow a hint to the leader (KIP-951).
+const HINTS_SINCE: i16 = 16;
+
+pub(super) async fn fetch(call: &Call, request: FetchRequest) -> FetchResponse {
+    // Epochs -1 and 0 mark a request with all partitions. Any other request continues a session.
+    if !matches!(request.session_epoch, -1 | 0) {
+        return FetchResponse { error_code: ErrorCode::FETCH_SESSION_ID_NOT_FOUND, ..FetchResponse::default() };
+    }
+    let count = request.topics.iter().map(|topic| topic.partitions.len()).sum();
+    if exceeds(call, count, call.node.config.limits.fetch_partitions, "limits.fetch_partitions") {
+        return response(&request, std::iter::repeat_with(|| refused(ErrorCode::INVALID_REQUEST)));
+    }
+    let (settings, positions) = (settings(call, &request), positions(call, &request));
+    let partitions: Vec<_> = positions.iter().map(|from| from.as_ref().ok().map(|from| from.tp)).collect();
+    let results = poll(&call.node, &call.caller, &settings, positions).await;
+    let mut node_endpoints = Vec::new();
+    let answers = results.into_iter().zip(partitions).map(|(result, tp)| {
+        let error_code = match result {
+            Ok(polled) => return answered(call, polled, settings.committed),
+            // No leader has sent this client here, so it takes the follower for the leader.
+            Err(Refusal::FollowerBehind) if request.rack_id.is_empty() => ErrorCode::NOT_LEADER_OR_FOLLOWER,
+            Err(refusal) => code(call, &refusal),
+        };
+        let hint = tp.and_then(|tp| leader_hint(call, tp, error_code, &mut node_endpoints));
+        FetchablePartitionResponse { current_leader: hint.unwrap_or_default(), ..refused(error_code) }
+    });
+    let response = response(&request, answers);
+    FetchResponse { node_endpoints, ..response }
+}
+
+fn settings(call: &Call, request: &FetchRequest) -> PollSettings {
+    PollSettings {
+        bytes_min: usize::try_from(request.min_bytes).unwrap_or_default(),
+        bytes_max: usize::try_from(request.max_bytes).unwrap_or_default(),
+        wait_max: Duration::from_millis(u64::try_from(request.max_wait_ms).unwrap_or_default()),
+        committed: request.isolation_level == READ_COMMITTED,
+        any_replica: call.version >= FOLLOWERS_SINCE,
+        nearer: nearer_brokers(&call.node, &request.rack_id, |broker| {
+            broker.kafka_listeners.iter().any(|listener| *listener.name == *call.listener)
+        }),
+    }
+}
+
+fn positions(call: &Call, request: &FetchRequest) -> Vec<Result<PollFrom, Error>> {
+    let mut positions = Vec::new();
+    for topic in &request.topics {
+        let id = topic_id(&call.node, &TopicName { name: topic.topic.clone(), id: topic.topic_id });
+        positions.extend(topic.partitions.iter().map(|asked| {
+            Ok(PollFrom {
+                tp: partition_of(&id, asked.partition)?,
+                offset: Offset::new(asked.fetch_offset),
+                bytes_max: usize::try_from(asked.partition_max_bytes).unwrap_or_default(),
+                leader_epoch: known_epoch(asked.current_leader_epoch),
+                last_epoch: known_epoch(asked.last_fetched_epoch),
+            })
+        }));
+    }
+    positions
+}
+
+/// Returns a response with exactly the partitions of the request. Java's consumer drops any other response.
+fn response(request: &FetchRequest, mut answers: impl Iterator<Item = FetchablePartitionResponse>) -> FetchResponse {
+    let topics = request.topics.iter().map(|topic| {
+        let pairs = topic.partitions.iter().zip(&mut answers);
+        let partitions =
+            pairs.map(|(asked, answer)| FetchablePartitionResponse { partition_index: asked.partition, ..answer });
+        let partitions = partitions.collect();
+        FetchableTopicResponse { topic: topic.topic.clone(), topic_id: topic.topic_id, partitions }
+    });
+    FetchResponse { responses: topics.collect(), ..FetchResponse::default() }
+}
+
+fn answered(call: &Call, polled: Polled, committed: bool) -> FetchablePartitionResponse {
+    let mut answer = FetchablePartitionResponse {
+        high_watermark: polled.high_watermark.get(),
+        last_stable_offset: polled.last_stable_offset.get(),
+        log_start_offset: polled.log_start.get(),
+        records: Some(Bytes::new()),
+        ..FetchablePartitionResponse::default()
+    };
+    match polled.content {
+        Content::Nothing => {}
+        Content::Batches { bytes, mut aborted } => {
+            call.node.metrics.sent_bytes(Api::Fetch, bytes.len());
+            answer.records = Some(records(bytes.chunks, call.version));
+            // kafkajs relies on this order.
+            aborted.sort_unstable_by_key(|(_, first)| *first);
+            let aborted = aborted
+                .into_iter()
+                .map(|(producer, first)| AbortedTransaction { producer_id: producer.get(), first_offset: first.get() });
+            answer.aborted_transactions = committed.then(|| aborted.collect());
+        }
+        Content::Diverged { epoch, end } => {
+            answer.diverging_epoch = DivergingEpoch { epoch: epoch.get(), end_offset: end.get() };
+        }
+        Content::Nearer(broker) => answer.preferred_read_replica = broker.get(),
+    }
+    answer
+}
+
+fn refused(error_code: ErrorCode) -> FetchablePartitionResponse {
+    // Some clients fail at null records, even beside an error.
+    let records = Some(Bytes::new());
+    FetchablePartitionResponse { error_code, high_watermark: -1, records, ..FetchablePartitionResponse::default() }
+}
+
+/// Returns the leader at which the client can repeat a refused request at once. Adds its address to `endpoints`.
+fn leader_hint(
+    call: &Call,
+    tp: TopicPartition,
+    code: ErrorCode,
+    endpoints: &mut Vec<NodeEndpoint>,
+) -> Option<LeaderIdAndEpoch> {
+    let led = call.node.leader(tp);
+    let leader = led.by?;
+    let is_elsewhere = code == ErrorCode::NOT_LEADER_OR_FOLLOWER && leader != call.node.id;
+    if call.version < HINTS_SINCE || !(is_elsewhere || code == ErrorCode::FENCED_LEADER_EPOCH) {
+        return None;
+    }
+    if endpoints.iter().all(|known| known.node_id != leader.get()) {
+        let Endpoint { broker, host, port, rack } = endpoint(call, leader)?;
+        endpoints.push(NodeEndpoint { node_id: broker, host, port, rack });
+    }
+    Some(LeaderIdAndEpoch { leader_id: leader.get(), leader_epoch: led.epoch.get() })
+}

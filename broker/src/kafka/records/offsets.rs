@@ -1,0 +1,145 @@
+//! `ListOffsets` and `OffsetForLeaderEpoch`: find offsets by position, by timestamp and by leader epoch.
+
+use std::time::Duration;
+
+use bytestring::ByteString;
+use flowstone_kafka::ErrorCode;
+use flowstone_kafka::messages::{
+    EpochEndOffset, ListOffsetsPartitionResponse, ListOffsetsRequest, ListOffsetsResponse, ListOffsetsTopicResponse,
+    OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse, OffsetForLeaderTopicResult,
+};
+use flowstone_protocol::{LeaderEpoch, Timestamp};
+use flowstone_replication::{FoundOffset, OffsetQuery};
+use futures::{StreamExt, stream};
+use tokio::time::{Instant, timeout_at};
+use uuid::Uuid;
+
+use super::reading::{READ_COMMITTED, code, exceeds, known_epoch, partition_of};
+use crate::kafka::call::Call;
+use crate::kafka::topic_names::{TopicName, topic_id};
+use crate::records::offsets::{QUERIES_AT_ONCE, look_up_at_leader};
+use crate::routing::is_known;
+
+/// Maximum time for all lookups of a request.
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+// Timestamps with a special meaning in `ListOffsets`.
+const LATEST: i64 = -1;
+const EARLIEST: i64 = -2;
+const MAX_TIMESTAMP: i64 = -3;
+const EARLIEST_LOCAL: i64 = -4;
+const LATEST_TIERED: i64 = -5;
+const EARLIEST_PENDING_UPLOAD: i64 = -6;
+
+/// One partition of a request.
+struct Lookup<'a> {
+    topic: &'a ByteString,
+    partition: i32,
+    current_leader_epoch: i32,
+    /// `None` for an offset that no partition has.
+    query: Result<Option<OffsetQuery>, ErrorCode>,
+}
+
+pub(super) async fn list_offsets(call: &Call, request: ListOffsetsRequest) -> ListOffsetsResponse {
+    let mut lookups = Vec::new();
+    for topic in &request.topics {
+        lookups.extend(topic.partitions.iter().map(|asked| Lookup {
+            topic: &topic.name,
+            partition: asked.partition_index,
+            current_leader_epoch: asked.current_leader_epoch,
+            query: query(asked.timestamp),
+        }));
+    }
+    let mut results = look_up_all(call, lookups, request.isolation_level == READ_COMMITTED).await.into_iter();
+    let topics = request.topics.into_iter().map(|topic| {
+        let partitions = topic.partitions.iter().zip(&mut results).map(|(asked, result)| {
+            let none = ListOffsetsPartitionResponse { partition_index: asked.partition_index, ..Default::default() };
+            match result {
+                Ok(Some(found)) => ListOffsetsPartitionResponse {
+                    timestamp: found.timestamp.get(),
+                    offset: found.offset.get(),
+                    leader_epoch: found.leader_epoch.get(),
+                    ..none
+                },
+                Ok(None) => none,
+                Err(error_code) => ListOffsetsPartitionResponse { error_code, ..none },
+            }
+        });
+        ListOffsetsTopicResponse { name: topic.name, partitions: partitions.collect() }
+    });
+    ListOffsetsResponse { topics: topics.collect(), ..ListOffsetsResponse::default() }
+}
+
+fn query(timestamp: i64) -> Result<Option<OffsetQuery>, ErrorCode> {
+    match timestamp {
+        0.. => Ok(Some(OffsetQuery::Timestamp(Timestamp::new(timestamp)))),
+        LATEST => Ok(Some(OffsetQuery::End)),
+        EARLIEST | EARLIEST_LOCAL => Ok(Some(OffsetQuery::Start)),
+        MAX_TIMESTAMP => Ok(Some(OffsetQuery::MaxTimestamp)),
+        // There is no tiered storage.
+        LATEST_TIERED | EARLIEST_PENDING_UPLOAD => Ok(None),
+        _ => Err(ErrorCode::UNSUPPORTED_VERSION),
+    }
+}
+
+pub(super) async fn offset_for_leader_epoch(
+    call: &Call,
+    request: OffsetForLeaderEpochRequest,
+) -> OffsetForLeaderEpochResponse {
+    let mut lookups = Vec::new();
+    for topic in &request.topics {
+        lookups.extend(topic.partitions.iter().map(|asked| Lookup {
+            topic: &topic.topic,
+            partition: asked.partition,
+            current_leader_epoch: asked.current_leader_epoch,
+            query: Ok(known_epoch(asked.leader_epoch).map(OffsetQuery::EpochEnd)),
+        }));
+    }
+    let mut results = look_up_all(call, lookups, false).await.into_iter();
+    let topics = request.topics.into_iter().map(|topic| {
+        let partitions = topic.partitions.iter().zip(&mut results).map(|(asked, result)| {
+            let found = result.unwrap_or_default();
+            EpochEndOffset {
+                error_code: result.err().unwrap_or(ErrorCode::NONE),
+                partition: asked.partition,
+                leader_epoch: found.map_or(LeaderEpoch::NONE, |found| found.leader_epoch).get(),
+                end_offset: found.map_or(-1, |found| found.offset.get()),
+            }
+        });
+        OffsetForLeaderTopicResult { topic: topic.topic, partitions: partitions.collect() }
+    });
+    OffsetForLeaderEpochResponse { topics: topics.collect(), ..OffsetForLeaderEpochResponse::default() }
+}
+
+/// Returns the result of each lookup, in the same order.
+async fn look_up_all(
+    call: &Call,
+    lookups: Vec<Lookup<'_>>,
+    committed: bool,
+) -> Vec<Result<Option<FoundOffset>, ErrorCode>> {
+    let Call { node, caller, .. } = call;
+    if exceeds(call, lookups.len(), node.config.limits.queries_per_request, "limits.queries_per_request") {
+        return vec![Err(ErrorCode::INVALID_REQUEST); lookups.len()];
+    }
+    let tp = |lookup: &Lookup<'_>| {
+        partition_of(&topic_id(node, &TopicName { name: lookup.topic.clone(), id: Uuid::nil() }), lookup.partition)
+    };
+    if !lookups.iter().all(|lookup| tp(lookup).is_ok_and(|tp| is_known(node, tp))) {
+        // Another broker may have created the partition a moment ago.
+        node.control.caught_up_soon().await;
+    }
+    let deadline = Instant::now() + TIMEOUT;
+    let results = stream::iter(0..lookups.len()).map(|at| {
+        let lookup = &lookups[at];
+        async move {
+            let tp = tp(lookup).map_err(|error| call.code(&error))?;
+            let epoch = known_epoch(lookup.current_leader_epoch);
+            match timeout_at(deadline, look_up_at_leader(node, caller, tp, epoch, lookup.query?, committed)).await {
+                Ok(found) => found.map_err(|refusal| code(call, &refusal)),
+                // All clients try again after this code.
+                Err(_) => Err(ErrorCode::NOT_LEADER_OR_FOLLOWER),
+            }
+        }
+    });
+    results.buffered(QUERIES_AT_ONCE).collect().await
+}

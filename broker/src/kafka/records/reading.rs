@@ -1,0 +1,48 @@
+//! Translations that `Fetch`, `ListOffsets` and `OffsetForLeaderEpoch` share.
+
+use flowstone_kafka::{ApiKey, ErrorCode};
+use flowstone_protocol::{Error, ErrorCode as Problem, LeaderEpoch, PartitionId, TopicId, TopicPartition};
+
+use crate::kafka::call::Call;
+use crate::records::leader_epoch::Refusal;
+
+/// Isolation level of a client that reads no records of open or aborted transactions.
+pub(super) const READ_COMMITTED: i8 = 1;
+
+/// Returns a leader epoch of a request; `None` if the client knows none.
+pub(super) fn known_epoch(epoch: i32) -> Option<LeaderEpoch> {
+    (epoch >= 0).then(|| LeaderEpoch::new(epoch))
+}
+
+/// Returns a partition of a topic, or the error with which the topic was not found.
+pub(super) fn partition_of(topic: &Result<TopicId, Error>, partition: i32) -> Result<TopicPartition, Error> {
+    Ok(TopicPartition { topic: topic.clone()?, partition: PartitionId::new(partition) })
+}
+
+/// Returns whether a request names more `partitions` than `limit`, the value of the setting `key`. Logs that, because
+/// the responses have no field for a message.
+pub(super) fn exceeds(call: &Call, partitions: usize, limit: usize, key: &str) -> bool {
+    if partitions > limit {
+        let (api, client) = (call.api, crate::names::repeated(&call.client_id));
+        tracing::warn!(%api, %client, partitions, limit, "refused a request with too many partitions; raise `{key}`");
+    }
+    partitions > limit
+}
+
+/// Returns Kafka's code for a refusal.
+pub(super) fn code(call: &Call, refusal: &Refusal) -> ErrorCode {
+    match refusal {
+        Refusal::OlderEpoch => ErrorCode::FENCED_LEADER_EPOCH,
+        Refusal::NewerEpoch => ErrorCode::UNKNOWN_LEADER_EPOCH,
+        Refusal::FollowerBehind => ErrorCode::OFFSET_NOT_AVAILABLE,
+        // Kafka's clients do not see the metadata log.
+        Refusal::Failed(error) if error.code == Problem::InternalTopic => ErrorCode::UNKNOWN_TOPIC_OR_PARTITION,
+        Refusal::Failed(error) => match call.code(error) {
+            // Clients know this code from version 6 on.
+            ErrorCode::KAFKA_STORAGE_ERROR if call.api == ApiKey::Fetch && call.version < 6 => {
+                ErrorCode::NOT_LEADER_OR_FOLLOWER
+            }
+            code => code,
+        },
+    }
+}

@@ -1,0 +1,194 @@
+//! Reads many partitions for one response, and waits a limited time for enough records.
+//!
+//! A client that polls names all its partitions in every request, and most of them are idle. So a poll parks no reads
+//! in the shards. It watches the status that each replica publishes, and reads only partitions that have records. An
+//! idle partition costs its shard nothing, and a dropped poll leaves nothing behind.
+//!
+//! A partition that grows while the poll waits is read again from the client's offset. Its batches thus stay one slice
+//! of the log. Checksums are verified once, at the end.
+
+mod partition;
+
+use std::pin::pin;
+use std::time::Duration;
+
+use flowstone_protocol::{BrokerId, Error};
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
+use tokio::time::{Instant, sleep_until};
+
+use self::partition::PolledPartition;
+pub(crate) use self::partition::{Content, PollFrom, Polled};
+use super::leader_epoch::Refusal;
+use crate::access::Caller;
+use crate::node::{Node, shutting_down};
+
+/// Maximum size of the batches of one poll, unless its first batch is larger.
+const BYTES_MAX: usize = 16 << 20;
+/// Maximum time that a poll waits. Meanwhile its request occupies buffer space.
+const WAIT_MAX: Duration = Duration::from_secs(30);
+/// Maximum number of reads that one poll runs at the same time. Each may exceed its share of the bytes by one batch.
+const READS_AT_ONCE: usize = 32;
+
+/// Settings of a poll that apply to all its partitions.
+#[derive(Debug)]
+pub(crate) struct PollSettings {
+    /// Size of the batches at which the poll stops waiting.
+    pub(crate) bytes_min: usize,
+    /// Maximum size of all batches. The first batch is returned even if it is larger.
+    pub(crate) bytes_max: usize,
+    pub(crate) wait_max: Duration,
+    /// Whether to read only up to the last stable offset, and to list aborted transactions.
+    pub(crate) committed: bool,
+    /// Whether followers may answer.
+    pub(crate) any_replica: bool,
+    /// Brokers that are nearer to the client. A leader sends the client to their replicas.
+    pub(crate) nearer: Vec<BrokerId>,
+}
+
+/// Reads partitions, and returns one result for each, in the same order. Earlier partitions get their share of
+/// `bytes_max` first. An error in `positions` becomes the result of that partition.
+///
+/// Stops waiting as soon as a partition fails or has more records than one read returns, or the broker shuts down.
+pub(crate) async fn poll(
+    node: &Node,
+    caller: &Caller,
+    settings: &PollSettings,
+    positions: Vec<Result<PollFrom, Error>>,
+) -> Vec<Result<Polled, Refusal>> {
+    let deadline = Instant::now() + settings.wait_max.min(WAIT_MAX);
+    let partitions = positions.into_iter().map(|from| PolledPartition::open(node, caller, settings, from?)).collect();
+    let mut poll = LongPoll { node, settings, partitions, bytes: 0, is_due: false };
+    poll.ask_leaders().await;
+    let is_drained = poll.gather(deadline).await;
+    let mut results = Vec::with_capacity(poll.partitions.len());
+    for partition in poll.partitions {
+        results.push(match partition {
+            Ok(partition) if is_drained && partition.bytes() == 0 => Err(shutting_down().into()),
+            Ok(partition) => partition.finish(node).await,
+            Err(refusal) => Err(refusal),
+        });
+    }
+    results
+}
+
+/// State of one call of [`poll`].
+struct LongPoll<'a> {
+    node: &'a Node,
+    settings: &'a PollSettings,
+    partitions: Vec<Result<PolledPartition, Refusal>>,
+    /// Size of the batches that were read.
+    bytes: usize,
+    /// Whether the client must be answered without waiting for more records.
+    is_due: bool,
+}
+
+impl LongPoll<'_> {
+    /// Runs the checks for which the published status of a replica is not enough. Most polls need none.
+    async fn ask_leaders(&mut self) {
+        let (node, nearer) = (self.node, &self.settings.nearer);
+        let mut checks = FuturesUnordered::new();
+        for slot in &mut self.partitions {
+            if slot.as_ref().is_ok_and(|partition| partition.must_ask_leader(nearer)) {
+                checks.push(async move {
+                    if let Ok(partition) = slot
+                        && let Err(refusal) = partition.ask_leader(node, nearer).await
+                    {
+                        *slot = Err(refusal);
+                    }
+                });
+            }
+            if checks.len() >= READS_AT_ONCE {
+                checks.next().await;
+            }
+        }
+        checks.count().await;
+        self.is_due = self.partitions.iter().any(|slot| slot.as_ref().map_or(true, PolledPartition::is_redirected));
+    }
+
+    /// Reads and waits until the client must be answered. Returns whether a shutdown has ended the wait.
+    async fn gather(&mut self, deadline: Instant) -> bool {
+        let mut changed: Vec<usize> = (0..self.partitions.len()).collect();
+        let mut watched = FuturesUnordered::new();
+        let mut expired = pin!(sleep_until(deadline));
+        let mut drained = self.node.drained();
+        loop {
+            self.read(&changed).await;
+            if self.is_due || self.bytes >= self.settings.bytes_min || Instant::now() >= deadline {
+                return false;
+            }
+            for at in changed.drain(..) {
+                if let Ok(partition) = &self.partitions[at] {
+                    watched.push(partition.progressed().map(move |()| at));
+                }
+            }
+            let _parked = self.node.metrics.read_parks();
+            let mut next = tokio::select! {
+                next = watched.next() => next,
+                () = &mut expired => return false,
+                () = &mut drained => return true,
+            };
+            // A poll without partitions has nothing to wait for.
+            self.is_due = next.is_none();
+            while let Some(at) = next {
+                if let Ok(partition) = &mut self.partitions[at]
+                    && let Err(refusal) = partition.refresh(self.settings.any_replica)
+                {
+                    self.refuse(at, refusal);
+                }
+                changed.push(at);
+                next = watched.next().now_or_never().flatten();
+            }
+            changed.sort_unstable();
+        }
+    }
+
+    /// Reads those of the `changed` partitions that have new records, until the response is full. Reads run at the same
+    /// time as far as the response has space for their largest results.
+    async fn read(&mut self, mut changed: &[usize]) {
+        let bytes_max = self.settings.bytes_max.clamp(1, BYTES_MAX);
+        let mut is_full = false;
+        while !changed.is_empty() && !is_full {
+            let mut free = bytes_max.saturating_sub(self.bytes);
+            let mut reads = Vec::new();
+            while let [at, rest @ ..] = changed {
+                if let Ok(partition) = &self.partitions[*at]
+                    && partition.has_news()
+                {
+                    let share = partition.bytes_wanted();
+                    if reads.len() >= READS_AT_ONCE || (share > free && !reads.is_empty()) {
+                        break;
+                    }
+                    reads.push((*at, partition.read(share.min(free))));
+                    free = free.saturating_sub(share);
+                }
+                changed = rest;
+            }
+            for (at, read) in reads {
+                match (read.await, &mut self.partitions[at]) {
+                    (Ok(answer), Ok(partition)) => {
+                        let others = self.bytes - partition.bytes();
+                        let total = others + answer.bytes.len();
+                        if others == 0 || total <= bytes_max {
+                            self.bytes = total;
+                            partition.keep(answer);
+                            // The read has reached a limit, or the end of a segment.
+                            self.is_due |= partition.has_news();
+                        }
+                        is_full |= total >= bytes_max;
+                    }
+                    (Err(error), _) => self.refuse(at, error.into()),
+                    (Ok(_), Err(_)) => unreachable!("a refused partition is not read"),
+                }
+            }
+        }
+        self.is_due |= is_full;
+    }
+
+    fn refuse(&mut self, at: usize, refusal: Refusal) {
+        if let Ok(partition) = std::mem::replace(&mut self.partitions[at], Err(refusal)) {
+            self.bytes -= partition.bytes();
+        }
+        self.is_due = true;
+    }
+}

@@ -1,0 +1,181 @@
+//! One partition of a poll: checks the client's position, and keeps the batches that were read.
+
+use std::sync::Arc;
+
+use flowstone_protocol::{BrokerId, Error, LeaderEpoch, Offset, ProducerId, TopicPartition};
+use flowstone_replication::{OffsetQuery, ReadAnswer, ReadBytes, ReplicaStatus};
+
+use super::PollSettings;
+use crate::access::{Caller, Operation};
+use crate::node::Node;
+use crate::partitions::open::OpenPartition;
+use crate::records::leader_epoch::{Refusal, check};
+use crate::records::offsets::{confirm_leadership, query_replica};
+use crate::records::preferred_replica::preferred_replica;
+use crate::records::read::{PartitionReader, ReadFrom};
+use crate::routing::find;
+
+/// A client's position in a partition.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct PollFrom {
+    pub(crate) tp: TopicPartition,
+    pub(crate) offset: Offset,
+    /// Maximum size of the partition's batches. The first batch may be larger.
+    pub(crate) bytes_max: usize,
+    /// Epoch of the leader, according to the client's metadata.
+    pub(crate) leader_epoch: Option<LeaderEpoch>,
+    /// Epoch of the last record that the client has read.
+    pub(crate) last_epoch: Option<LeaderEpoch>,
+}
+
+/// Result of a poll for one partition.
+#[derive(Debug)]
+pub(crate) struct Polled {
+    pub(crate) log_start: Offset,
+    pub(crate) high_watermark: Offset,
+    pub(crate) last_stable_offset: Offset,
+    pub(crate) content: Content,
+}
+
+/// What a poll has found at the client's position.
+#[derive(Debug)]
+pub(crate) enum Content {
+    /// There are no new records, or the response has no space for them.
+    Nothing,
+    /// Verified batches, and the aborted transactions in them as producer and first offset.
+    Batches { bytes: ReadBytes, aborted: Vec<(ProducerId, Offset)> },
+    /// The client has read records that this log does not have. Both agree at most up to `end`, where `epoch` ends.
+    Diverged { epoch: LeaderEpoch, end: Offset },
+    /// The client should read from the replica on this broker.
+    Nearer(BrokerId),
+}
+
+/// State of one partition during a poll.
+pub(super) struct PolledPartition {
+    partition: Arc<OpenPartition>,
+    reader: PartitionReader,
+    from: PollFrom,
+    committed: bool,
+    /// Status of the replica at the last check.
+    status: ReplicaStatus,
+    /// Result of the last read, not verified yet.
+    answer: Option<Box<ReadAnswer>>,
+    /// Result that replaces the records, if the client must continue at another offset or broker.
+    redirect: Option<Box<Content>>,
+}
+
+impl PolledPartition {
+    /// Finds the replica, and checks that it may serve the caller.
+    pub(super) fn open(node: &Node, caller: &Caller, settings: &PollSettings, from: PollFrom) -> Result<Self, Refusal> {
+        let &PollSettings { committed, any_replica, .. } = settings;
+        let partition = find(node, caller, Operation::Read, from.tp)?;
+        let status = partition.replica.status();
+        check(&status, from.leader_epoch, any_replica)?;
+        let start =
+            ReadFrom { offset: from.offset, last_epoch: None, any_replica, known_high_watermark: None, committed };
+        let reader = PartitionReader::new(Arc::clone(&partition), start);
+        Ok(Self { partition, reader, from, committed, status, answer: None, redirect: None })
+    }
+
+    /// Returns whether [`Self::ask_leader`] has anything to check.
+    pub(super) fn must_ask_leader(&self, nearer: &[BrokerId]) -> bool {
+        self.status.is_ready() && (self.is_beyond_end() || self.doubtful_epoch().is_some() || !nearer.is_empty())
+    }
+
+    /// Returns the epoch of the client's last record, if that record may be missing in this log.
+    fn doubtful_epoch(&self) -> Option<LeaderEpoch> {
+        self.from.last_epoch.filter(|epoch| *epoch != self.status.leader_epoch() || self.is_beyond_end())
+    }
+
+    /// Returns whether the client's offset is above the end of the log. Only a leader knows that.
+    fn is_beyond_end(&self) -> bool {
+        self.status.is_ready() && self.from.offset > self.status.end_offset
+    }
+
+    /// Checks whether the client's history has diverged from the log, and whether a `nearer` broker can serve it.
+    pub(super) async fn ask_leader(&mut self, node: &Node, nearer: &[BrokerId]) -> Result<(), Refusal> {
+        if self.is_beyond_end() {
+            // A deposed leader must not call the offset invalid: the client would give up a position that is valid at
+            // the new leader.
+            confirm_leadership(node, &self.partition).await?;
+        }
+        if let Some(epoch) = self.doubtful_epoch() {
+            let end = query_replica(node, &self.partition, OffsetQuery::EpochEnd(epoch)).await?;
+            let end = end.ok_or(Refusal::NewerEpoch)?;
+            if end.leader_epoch < epoch || end.offset < self.from.offset {
+                self.redirect = Some(Box::new(Content::Diverged { epoch: end.leader_epoch, end: end.offset }));
+                return Ok(());
+            }
+        }
+        if (self.status.log_start..=self.status.high_watermark).contains(&self.from.offset) {
+            self.redirect = preferred_replica(node, &self.partition, nearer).await.map(Content::Nearer).map(Box::new);
+        }
+        Ok(())
+    }
+
+    pub(super) fn is_redirected(&self) -> bool {
+        self.redirect.is_some()
+    }
+
+    /// Waits until the replica's status differs from the one at the last check.
+    pub(super) fn progressed(&self) -> impl Future<Output = ()> + Send + use<> {
+        let (partition, seen) = (Arc::clone(&self.partition), self.status.clone());
+        async move {
+            partition.replica.progressed(&seen).await;
+        }
+    }
+
+    /// Reads the replica's status again, and checks that it may still serve the client.
+    pub(super) fn refresh(&mut self, any_replica: bool) -> Result<(), Refusal> {
+        self.status = self.partition.replica.status();
+        check(&self.status, self.from.leader_epoch, any_replica)
+    }
+
+    /// Returns whether a read would find more batches, or an offset outside the log.
+    pub(super) fn has_news(&self) -> bool {
+        let readable = if self.committed { self.status.last_stable_offset } else { self.status.high_watermark };
+        let next = self.answer.as_ref().map_or(self.from.offset, |answer| answer.bytes.next);
+        !self.is_redirected() && (next < readable || self.is_beyond_end())
+    }
+
+    /// Returns the size of the batches that were read.
+    pub(super) fn bytes(&self) -> usize {
+        self.answer.as_ref().map_or(0, |answer| answer.bytes.len())
+    }
+
+    /// Returns how many more bytes the client accepts from this partition.
+    pub(super) fn bytes_wanted(&self) -> usize {
+        self.from.bytes_max.saturating_sub(self.bytes())
+    }
+
+    /// Starts a read from the client's offset, for up to `more` bytes in addition to those of the last read.
+    pub(super) fn read(&self, more: usize) -> impl Future<Output = Result<ReadAnswer, Error>> + Send + use<> {
+        self.reader.read_now(self.bytes() + more)
+    }
+
+    /// Replaces the result of the last read.
+    pub(super) fn keep(&mut self, answer: ReadAnswer) {
+        self.answer = Some(Box::new(answer));
+    }
+
+    /// Verifies the batches, and returns the partition's result.
+    pub(super) async fn finish(mut self, node: &Node) -> Result<Polled, Refusal> {
+        let Some(answer) = self.answer else {
+            let ReplicaStatus { log_start, high_watermark, last_stable_offset, .. } = self.status;
+            if !self.status.is_ready() && self.from.offset > high_watermark {
+                return Err(Refusal::FollowerBehind);
+            }
+            let content = self.redirect.map_or(Content::Nothing, |content| *content);
+            return Ok(Polled { log_start, high_watermark, last_stable_offset, content });
+        };
+        let bytes_max = answer.bytes.len();
+        let mut read = Ok(*answer);
+        let ReadAnswer { bytes, log_start, high_watermark, last_stable_offset, aborted } = loop {
+            if let Some(answer) = self.reader.finish(node, read)? {
+                break answer;
+            }
+            read = self.reader.read_now(bytes_max).await;
+        };
+        Ok(Polled { log_start, high_watermark, last_stable_offset, content: Content::Batches { bytes, aborted } })
+    }
+}

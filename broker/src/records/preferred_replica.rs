@@ -1,0 +1,48 @@
+//! Chooses a replica in a client's rack, so that its records do not travel between racks.
+
+use flowstone_coordination::metadata::change::Place;
+use flowstone_coordination::metadata::table::BrokerEntry;
+use flowstone_protocol::BrokerId;
+use flowstone_replication::Reply;
+use tokio::sync::oneshot;
+
+use crate::node::Node;
+use crate::partitions::open::OpenPartition;
+
+/// Returns the live brokers in `rack` that the client can reach. Returns none if this broker is in that rack itself.
+pub(crate) fn nearer_brokers(node: &Node, rack: &str, is_reachable: impl Fn(&BrokerEntry) -> bool) -> Vec<BrokerId> {
+    if rack.is_empty() {
+        return Vec::new();
+    }
+    node.table.with(|table| {
+        if table.broker(node.id).is_some_and(|me| me.rack == rack) {
+            return Vec::new();
+        }
+        let nearer = table.brokers().filter(|broker| broker.rack == rack && !broker.fenced && is_reachable(broker));
+        nearer.map(|broker| broker.id).collect()
+    })
+}
+
+/// Returns the broker among `brokers` whose voter is in sync and has the most entries. Returns `None` if there is no
+/// such voter, or if this broker does not lead the partition.
+pub(super) async fn preferred_replica(
+    node: &Node,
+    partition: &OpenPartition,
+    brokers: &[BrokerId],
+) -> Option<BrokerId> {
+    let places: Vec<Place> = node.table.with(|table| {
+        let replicas = table.partition(partition.tp)?.replicas();
+        Some(replicas.iter().filter(|place| brokers.contains(&place.broker)).copied().collect())
+    })?;
+    if places.is_empty() {
+        return None;
+    }
+    let (sender, receiver) = oneshot::channel();
+    partition.replica.group(Reply::from(sender));
+    let members = receiver.await.ok()?.ok()?.members;
+    let in_sync = places.iter().filter_map(|place| {
+        let member = members.iter().find(|member| member.replica == place.replica)?;
+        (member.in_sync && !member.is_learner).then_some((member.matched, place.broker))
+    });
+    in_sync.max().map(|(_, broker)| broker)
+}
