@@ -1,0 +1,1 @@
+"""The servers and clients that the checks of large programs share."""
