@@ -24,4 +24,3 @@ pub use self::settings::{
     ProducerConfig, SecurityConfig, StorageConfig, TransactionConfig,
 };
 pub(crate) use self::values::split_address;
-pub(crate) use self::windows::Windows;

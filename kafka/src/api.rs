@@ -103,6 +103,11 @@ macro_rules! define_apis {
             /// All APIs in the order of their keys.
             pub const ALL: &[Self] = &[$(Self::$name,)*];
 
+            /// Returns Kafka's name of the API.
+            pub const fn name(self) -> &'static str {
+                match self { $(Self::$name => stringify!($name),)* }
+            }
+
             /// Returns the API with this key; `None` if the broker does not support it.
             pub const fn from_key(key: i16) -> Option<Self> {
                 match key {

@@ -5,6 +5,8 @@ use std::io::IoSlice;
 
 use bytes::{Buf, Bytes};
 
+use crate::ErrorCode;
+
 /// First bytes of a TLS handshake, version 1.0 to 1.3.
 const TLS: [u8; 2] = [0x16, 0x03];
 /// First bytes of HTTP requests. `PRI ` begins HTTP/2.
@@ -17,7 +19,7 @@ pub enum FrameLengthError {
     #[error("a TLS handshake on a listener without TLS: set the client's `security.protocol` to `PLAINTEXT`")]
     Tls,
     /// The bytes begin an HTTP request.
-    #[error("an HTTP request on a listener for Kafka's protocol: use the address of the HTTP server")]
+    #[error("an HTTP request on a listener for Kafka's protocol: use `listen.client` for gRPC, or `listen.admin`")]
     Http,
     /// The length is negative.
     #[error("a frame of {0} bytes: the client does not use Kafka's protocol")]
@@ -54,13 +56,14 @@ pub struct Frame {
     /// Parts of the frame, in order; none of them is empty.
     parts: VecDeque<Bytes>,
     remaining: usize,
+    first_error: ErrorCode,
 }
 
 impl Frame {
     /// Returns a frame with the content of `buffer`, and with each of `larges` inserted at its position in `buffer`.
     /// The positions must be in ascending order.
-    pub(crate) fn new(mut buffer: Bytes, larges: Vec<(usize, Bytes)>) -> Self {
-        let mut frame = Self { parts: VecDeque::with_capacity(2 * larges.len() + 1), remaining: 0 };
+    pub(crate) fn new(mut buffer: Bytes, larges: Vec<(usize, Bytes)>, first_error: ErrorCode) -> Self {
+        let mut frame = Self { parts: VecDeque::with_capacity(2 * larges.len() + 1), remaining: 0, first_error };
         let mut start = 0;
         for (place, large) in larges {
             frame.push(buffer.split_to(place - start));
@@ -76,6 +79,11 @@ impl Frame {
             self.remaining += part.len();
             self.parts.push_back(part);
         }
+    }
+
+    /// Returns the first error code in the message, at any depth; [`ErrorCode::NONE`] if it reports no error.
+    pub fn first_error(&self) -> ErrorCode {
+        self.first_error
     }
 
     /// Returns the parts that are not sent yet.

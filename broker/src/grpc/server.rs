@@ -21,7 +21,7 @@ use tonic_health::server::HealthReporter;
 
 use crate::cluster::cluster_session::ClusterSession;
 use crate::cluster::joined_cluster::JoinedCluster;
-use crate::config::{LimitsConfig, Windows};
+use crate::config::{Config, LimitsConfig};
 use crate::grpc::{
     AdminService, CoordinatorsService, EarlyAdmin, GroupsService, LogCalls, LogService, RECOVER_PATH,
     TransactionsService, starting,
@@ -85,14 +85,14 @@ impl Gate {
 /// existing ones have ended. If `cut` becomes true, it closes the remaining connections.
 pub(crate) async fn serve(
     gate: Arc<Gate>,
-    limits: LimitsConfig,
-    windows: Windows,
+    config: Config,
     listener: TcpListener,
     connections: Arc<Connections>,
     space: BufferSpace,
     mut drain: watch::Receiver<bool>,
     cut: watch::Receiver<bool>,
 ) -> Result<(), tonic::transport::Error> {
+    let (limits, windows) = (&config.limits, config.windows());
     let receiving = Receiving::new(space, limits.message_timeout);
     let clients = OnlyOn::new(Port::Client, "", GatedCalls { gate, routes: None });
     let routes = GuardedCalls { inner: clients, receiving };

@@ -5,23 +5,29 @@
 //! majority. The next request is received ahead, so the end of a connection is noticed while a response is prepared.
 
 use std::collections::VecDeque;
-use std::future::poll_fn;
+use std::future::{poll_fn, ready};
+use std::pin::pin;
 use std::sync::Arc;
 use std::task::Poll;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::Buf;
-use flowstone_kafka::{ApiKey, Frame, RequestBody, RequestError, RequestHeader, encode_response, parse_request};
+use bytestring::ByteString;
+use flowstone_kafka::messages::{ApiVersionsRequest, ProduceRequest};
+use flowstone_kafka::{
+    ApiKey, ErrorCode, Frame, RequestBody, RequestError, RequestHeader, encode_response, parse_request,
+};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, WriteHalf, split};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::call::Call;
-use super::cluster::unknown_version;
+use super::cluster::{api_versions, unknown_version};
 use super::dispatch::{handle, is_served};
 use super::frames::{FrameError, Frames, Received};
 use super::listener::Server;
+use super::metrics::Software;
 use super::records::produce::Producing;
 use crate::access::Caller;
 use crate::net::buffer_space::Reserved;
@@ -30,6 +36,8 @@ use crate::records::write::Writer;
 
 /// Maximum number of `Produce` requests of a connection that are handled at the same time.
 const PRODUCES_MAX: usize = 64;
+/// Time that a client gets to read a response once the broker shuts down.
+const LAST_RESPONSE_TIME: Duration = Duration::from_secs(1);
 
 /// Reasons why the broker closes a connection.
 #[derive(Debug, thiserror::Error)]
@@ -38,7 +46,7 @@ pub(super) enum Closed {
     Frame(#[from] FrameError),
     #[error(transparent)]
     Request(#[from] RequestError),
-    #[error("API {0} is not supported yet")]
+    #[error("API {0} is not supported")]
     NotServed(ApiKey),
     #[error("a batch with acks=0 was refused, and the client expects no answer: {0}")]
     Refused(String),
@@ -46,8 +54,8 @@ pub(super) enum Closed {
     Response(#[from] flowstone_kafka::EncodeError),
     #[error("malformed request: {0}")]
     Malformed(#[from] flowstone_kafka::DecodeError),
-    #[error("the client has not read its response within limits.idle_timeout")]
-    NotRead,
+    #[error("the client has not read its response within {0}")]
+    NotRead(&'static str),
     #[error(transparent)]
     Socket(#[from] std::io::Error),
 }
@@ -58,7 +66,8 @@ pub(super) type Handled = Result<Option<Frame>, Closed>;
 /// A request that has arrived and is not handled yet.
 struct Arrived {
     header: RequestHeader,
-    body: RequestBody,
+    /// `None` for an `ApiVersions` request in a version that the broker does not know.
+    body: Option<RequestBody>,
     reserved: Reserved,
     at: Instant,
 }
@@ -66,9 +75,11 @@ struct Arrived {
 /// A request that is being handled.
 struct Open {
     api: ApiKey,
+    version: i16,
+    arrived: Instant,
     handled: BoxFuture<'static, Handled>,
     /// Keeps the connection from counting as idle.
-    _call: CallGuard,
+    call: CallGuard,
 }
 
 /// State of one connection.
@@ -76,6 +87,9 @@ pub(super) struct Connection {
     server: Arc<Server>,
     caller: Caller,
     calls: ConnectionCalls,
+    /// Name of the client in its last request.
+    client_id: ByteString,
+    software: Software,
     producing: Producing,
     /// Requests that are being handled, in the order in which their responses leave.
     open: VecDeque<Open>,
@@ -86,14 +100,33 @@ impl Connection {
     pub(super) fn new(server: Arc<Server>, calls: ConnectionCalls) -> Self {
         let caller = Caller::anonymous(Some(calls.peer()));
         let writer = Writer::new(Arc::clone(&server.node), caller.clone(), Producing::answer);
-        Self { server, caller, calls, producing: Producing::new(writer), open: VecDeque::new(), next: None }
+        Self {
+            software: server.metrics.software(""),
+            server,
+            caller,
+            calls,
+            client_id: ByteString::new(),
+            producing: Producing::new(writer),
+            open: VecDeque::new(),
+            next: None,
+        }
     }
 
-    /// Serves the client until it closes the connection, or until the broker shuts down.
-    ///
-    /// # Errors
-    /// The reason why the broker closes the connection.
-    pub(super) async fn serve(mut self, socket: impl AsyncRead + AsyncWrite + Send) -> Result<(), Closed> {
+    /// Serves the client until it closes the connection, or until the broker shuts down. Logs the reason if the broker
+    /// closes the connection.
+    pub(super) async fn serve(mut self, socket: impl AsyncRead + AsyncWrite + Send) {
+        let address = self.calls.peer();
+        match self.exchange(socket).await {
+            Ok(()) => self.finish_writes().await,
+            Err(Closed::Socket(error) | Closed::Frame(FrameError::Socket(error))) => {
+                tracing::debug!(%address, %error, "a Kafka client's connection has ended");
+            }
+            Err(reason) => self.server.report_closed(address, &self.client_id, &reason),
+        }
+    }
+
+    /// Receives requests and sends responses until the connection ends.
+    async fn exchange(&mut self, socket: impl AsyncRead + AsyncWrite + Send) -> Result<(), Closed> {
         let (read, mut write) = split(socket);
         let limits = &self.server.node.config.limits;
         let mut frames = Frames::new(read, self.server.space.clone(), limits.message_timeout);
@@ -107,93 +140,122 @@ impl Connection {
             tokio::select! {
                 biased;
                 handled = next_handled(&mut self.producing, &mut self.open), if !self.open.is_empty() => {
-                    self.open.pop_front();
-                    if let Some(response) = handled? {
-                        self.send(&mut write, response).await?;
+                    let Open { api, version, arrived, call, .. } = self.open.pop_front().expect("it was just handled");
+                    let response = handled?;
+                    let error = response.as_ref().map_or(ErrorCode::NONE, Frame::first_error);
+                    self.server.metrics.handled(&self.software, api, version, arrived, error);
+                    if let Some(response) = response {
+                        let holds_space =
+                            frames.holds_space() || self.next.as_ref().is_some_and(|next| !next.reserved.is_empty());
+                        self.send(&mut write, response, holds_space).await?;
                     }
+                    drop(call);
                 }
-                received = frames.next(), if self.next.is_none() && !drains => match received? {
-                    Some(received) => self.receive(&mut write, received).await?,
-                    None => break,
-                },
                 () = &mut drained, if !drains => drains = true,
+                received = frames.next(), if self.next.is_none() && !drains => match received? {
+                    Some(received) => self.receive(received)?,
+                    None => return Ok(()),
+                },
             }
         }
-        self.finish_writes().await;
-        Ok(())
     }
 
-    /// Reads the header of a request. Responds to a client that asks for the supported versions in an unknown one.
-    async fn receive(
-        &mut self,
-        write: &mut WriteHalf<impl AsyncWrite>,
-        Received { frame, reserved, at }: Received,
-    ) -> Result<(), Closed> {
-        match parse_request(frame) {
-            Ok((header, _)) if !is_served(header.api) => Err(Closed::NotServed(header.api)),
-            Ok((header, body)) => {
-                self.next = Some(Arrived { header, body, reserved, at });
-                Ok(())
-            }
-            Err(RequestError::UnknownVersion(header)) if header.api == ApiKey::ApiVersions => {
-                let response = encode_response(0, header.correlation_id, &unknown_version())?;
-                self.send(write, response).await
-            }
-            Err(error) => Err(error.into()),
+    /// Reads the header of a request, and queues the request.
+    fn receive(&mut self, Received { frame, reserved, at }: Received) -> Result<(), Closed> {
+        let parsed = parse_request(frame);
+        let client_id = match &parsed {
+            Ok((header, _)) | Err(RequestError::UnknownVersion(header)) => header.client_id.as_deref(),
+            Err(RequestError::UnknownApi { client_id, .. }) => client_id.as_deref(),
+            Err(RequestError::Malformed(_)) => Some(&*self.client_id),
+        };
+        let client_id = client_id.unwrap_or_default();
+        if *client_id != *self.client_id {
+            // A copy, because a slice would keep the whole frame in memory.
+            self.client_id = client_id.into();
         }
+        let (header, body) = match parsed {
+            Ok((header, _)) if !is_served(header.api) => return Err(Closed::NotServed(header.api)),
+            Ok((header, body)) => (header, Some(body)),
+            Err(RequestError::UnknownVersion(header)) if header.api == ApiKey::ApiVersions => {
+                (RequestHeader { version: 0, ..header }, None)
+            }
+            Err(error) => return Err(error.into()),
+        };
+        self.next = Some(Arrived { header, body, reserved, at });
+        Ok(())
     }
 
     /// Starts to handle the request that has arrived, if it need not wait for earlier ones.
     fn start_next(&mut self) -> Result<(), Closed> {
         let may_start = |next: &mut Arrived| {
             let joins = next.header.api == ApiKey::Produce && self.open.len() < PRODUCES_MAX;
-            self.open.is_empty() || (joins && self.open.iter().all(|open| open.api == ApiKey::Produce))
+            self.open.back().is_none_or(|last| joins && last.api == ApiKey::Produce)
         };
         let Some(Arrived { header, body, reserved, at }) = self.next.take_if(may_start) else { return Ok(()) };
+        let RequestHeader { api, version, correlation_id: id, .. } = header;
         let call = Call {
             node: Arc::clone(&self.server.node),
             caller: self.caller.clone(),
-            api: header.api,
-            version: header.version,
-            client_id: header.client_id.unwrap_or_default(),
+            api,
+            version,
+            client_id: self.client_id.clone(),
             listener: Arc::clone(&self.server.name),
         };
-        let id = header.correlation_id;
-        let handled: BoxFuture<'static, Handled> = if header.api == ApiKey::Produce {
-            let request: flowstone_kafka::messages::ProduceRequest = body.decode()?;
-            let is_answered = request.acks != 0;
-            let version = call.version;
-            let written = self.producing.begin(call, request, reserved);
-            let handled = async move {
-                let written = written.await;
-                match written.error {
+        let handled = match (api, body) {
+            (_, None) => ready(Ok(Some(encode_response(version, id, &unknown_version())?))).boxed(),
+            (ApiKey::ApiVersions, Some(body)) => {
+                let request: ApiVersionsRequest = body.decode()?;
+                self.software = self.server.metrics.software(&request.client_software_name);
+                ready(Ok(Some(encode_response(version, id, &api_versions(&call, &request))?))).boxed()
+            }
+            (ApiKey::Produce, Some(body)) => {
+                let request: ProduceRequest = body.decode()?;
+                let is_answered = request.acks != 0;
+                let written = self.producing.begin(call, request, reserved);
+                let handled = written.map(move |written| match written.error {
                     Some(error) if !is_answered => Err(Closed::Refused(error.message)),
                     _ if !is_answered => Ok(None),
                     _ => Ok(Some(encode_response(version, id, &written.response)?)),
-                }
-            };
-            handled.boxed()
-        } else {
-            async move {
-                let handled = handle(call, id, body).await;
-                drop(reserved);
-                handled
+                });
+                handled.boxed()
             }
-            .boxed()
+            (_, Some(body)) => handle(call, id, body).inspect(move |_| drop(reserved)).boxed(),
         };
-        let metrics = Arc::clone(&self.server.metrics);
-        let handled = handled.inspect(move |handled| metrics.handled(header.api, header.version, at, handled.is_err()));
-        self.open.push_back(Open { api: header.api, handled: handled.boxed(), _call: self.calls.begin() });
+        self.open.push_back(Open { api, version, arrived: at, handled, call: self.calls.begin() });
         Ok(())
     }
 
-    async fn send(&mut self, write: &mut WriteHalf<impl AsyncWrite>, mut response: Frame) -> Result<(), Closed> {
-        let silence_max = self.server.node.config.limits.idle_timeout;
+    /// Sends a response. A consumer may process records for minutes before it reads on. It gets less time if its next
+    /// request `holds_space`, because other clients may wait for that buffer space.
+    async fn send(
+        &mut self,
+        write: &mut WriteHalf<impl AsyncWrite>,
+        mut response: Frame,
+        holds_space: bool,
+    ) -> Result<(), Closed> {
+        let node = &self.server.node;
+        let (silence_max, key) = if holds_space {
+            (node.config.limits.message_timeout, "`limits.message_timeout`")
+        } else {
+            (node.config.limits.idle_timeout, "`limits.idle_timeout`")
+        };
+        let mut too_late = pin!(async {
+            node.drained().await;
+            sleep(LAST_RESPONSE_TIME).await;
+        });
         while response.has_remaining() {
-            match timeout(silence_max, write.write_buf(&mut response)).await {
-                Ok(written) => written?,
-                Err(_) => return Err(Closed::NotRead),
-            };
+            tokio::select! {
+                biased;
+                written = timeout(silence_max, write.write_buf(&mut response)) => {
+                    written.map_err(|_| Closed::NotRead(key))??;
+                }
+                () = &mut too_late => return Err(Closed::NotRead("a second of the broker's shutdown")),
+                // A batch that is not driven would block the queue for its shard's buffer space.
+                () = poll_fn(|cx| {
+                    self.producing.drive(cx);
+                    Poll::Pending
+                }) => {}
+            }
         }
         Ok(())
     }
@@ -201,19 +263,7 @@ impl Connection {
     /// Passes the batches that have arrived to their shards, although the client is gone. A client that wants no
     /// acknowledgements may close the connection right after its last batch.
     async fn finish_writes(mut self) {
-        self.open.retain(|open| open.api == ApiKey::Produce);
-        if self.next.as_ref().is_some_and(|next| next.header.api == ApiKey::Produce) {
-            while !self.open.is_empty() && self.next.is_some() {
-                drop(next_handled(&mut self.producing, &mut self.open).await);
-                self.open.pop_front();
-                if self.start_next().is_err() {
-                    return;
-                }
-            }
-            if self.start_next().is_err() {
-                return;
-            }
-        }
+        self.open.clear();
         poll_fn(|cx| {
             self.producing.drive(cx);
             if self.producing.is_idle() { Poll::Ready(()) } else { Poll::Pending }

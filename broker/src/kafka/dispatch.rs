@@ -35,7 +35,7 @@ macro_rules! handlers {
     };
 }
 
-/// Handles one request, except `Produce`, and encodes its response.
+/// Handles one request and encodes its response. The connection handles `Produce` and `ApiVersions` itself.
 pub(super) async fn handle(call: Call, correlation_id: i32, body: RequestBody) -> Handled {
     match call.api {
         api if records::serves(api) => records::handle(call, correlation_id, body).await,
@@ -49,7 +49,7 @@ pub(super) async fn handle(call: Call, correlation_id: i32, body: RequestBody) -
 
 /// Returns whether the broker has a handler for this API.
 pub(super) fn is_served(api: ApiKey) -> bool {
-    matches!(api, ApiKey::Produce)
+    matches!(api, ApiKey::Produce | ApiKey::ApiVersions)
         || records::serves(api)
         || cluster::serves(api)
         || groups::serves(api)

@@ -6,6 +6,17 @@
 use flowstone_kafka::{ApiKey, ErrorCode as Code};
 use flowstone_protocol::{Error, ErrorCode};
 
+/// Codes that errors of the broker may become in a response to `Fetch`.
+const FETCH_CODES: [Code; 7] = [
+    Code::OFFSET_OUT_OF_RANGE,
+    Code::CORRUPT_MESSAGE,
+    Code::UNKNOWN_TOPIC_OR_PARTITION,
+    Code::NOT_LEADER_OR_FOLLOWER,
+    Code::TOPIC_AUTHORIZATION_FAILED,
+    Code::KAFKA_STORAGE_ERROR,
+    Code::UNKNOWN_TOPIC_ID,
+];
+
 /// APIs whose clients handle the same codes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Family {
@@ -51,6 +62,11 @@ const fn family(api: ApiKey) -> Family {
 
 /// Returns Kafka's code for `error` in a response of this API and version.
 pub(super) fn code(api: ApiKey, version: i16, error: &Error) -> Code {
+    let code = closest_code(api, version, error);
+    if api == ApiKey::Fetch && !FETCH_CODES.contains(&code) { Code::UNKNOWN_SERVER_ERROR } else { code }
+}
+
+fn closest_code(api: ApiKey, version: i16, error: &Error) -> Code {
     use ErrorCode as E;
     use Family::{Cluster, Coordinator, Partitions, Produce, Read};
 
@@ -67,6 +83,7 @@ pub(super) fn code(api: ApiKey, version: i16, error: &Error) -> Code {
             Cluster => Code::NOT_CONTROLLER,
         },
         E::TimedOut if family == Read => Code::NOT_LEADER_OR_FOLLOWER,
+        E::TimedOut if family == Coordinator && api != ApiKey::OffsetCommit => Code::COORDINATOR_NOT_AVAILABLE,
         E::TimedOut => Code::REQUEST_TIMED_OUT,
         E::Overloaded | E::Unspecified => match family {
             Produce => Code::NOT_ENOUGH_REPLICAS,
@@ -75,6 +92,9 @@ pub(super) fn code(api: ApiKey, version: i16, error: &Error) -> Code {
             Partitions | Cluster => Code::REQUEST_TIMED_OUT,
         },
         E::DiskFull | E::StorageFailed | E::Quarantined => match family {
+            // Clients of these versions do not know the code for storage errors.
+            Produce if version < 4 => Code::NOT_LEADER_OR_FOLLOWER,
+            Read if api == ApiKey::Fetch && version < 6 => Code::NOT_LEADER_OR_FOLLOWER,
             Produce | Read | Partitions => Code::KAFKA_STORAGE_ERROR,
             Coordinator => Code::COORDINATOR_NOT_AVAILABLE,
             Cluster => Code::REQUEST_TIMED_OUT,
@@ -92,12 +112,9 @@ pub(super) fn code(api: ApiKey, version: i16, error: &Error) -> Code {
         E::OutOfOrderSequence => Code::OUT_OF_ORDER_SEQUENCE_NUMBER,
         E::DuplicateSequence => Code::DUPLICATE_SEQUENCE_NUMBER,
         E::UnknownProducer | E::ProducerExpired => Code::UNKNOWN_PRODUCER_ID,
-        E::ProducerFenced => fenced(api, version),
-        E::TransactionAborted => match api {
-            ApiKey::Produce if version >= 11 => Code::TRANSACTION_ABORTABLE,
-            ApiKey::EndTxn | ApiKey::TxnOffsetCommit if version >= 4 => Code::TRANSACTION_ABORTABLE,
-            _ => Code::INVALID_PRODUCER_EPOCH,
-        },
+        // As in Kafka, a transaction that has timed out fences its producer's epoch.
+        E::ProducerFenced | E::TransactionAborted => fenced(api, version),
+        E::ConcurrentTransactions if api == ApiKey::TxnOffsetCommit => Code::COORDINATOR_LOAD_IN_PROGRESS,
         // Clients repeat the batch after this code, but not after `CONCURRENT_TRANSACTIONS`.
         E::ConcurrentTransactions if family == Produce && version < 12 => Code::NOT_ENOUGH_REPLICAS,
         E::ConcurrentTransactions => Code::CONCURRENT_TRANSACTIONS,
@@ -127,6 +144,7 @@ pub(super) fn code(api: ApiKey, version: i16, error: &Error) -> Code {
         E::InvalidConfig => Code::INVALID_CONFIG,
         E::PermissionDenied => match family {
             Produce | Read | Partitions => Code::TOPIC_AUTHORIZATION_FAILED,
+            Coordinator if names_transactional_id(api) => Code::TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
             Coordinator => Code::GROUP_AUTHORIZATION_FAILED,
             Cluster => Code::CLUSTER_AUTHORIZATION_FAILED,
         },
@@ -135,12 +153,16 @@ pub(super) fn code(api: ApiKey, version: i16, error: &Error) -> Code {
     }
 }
 
+const fn names_transactional_id(api: ApiKey) -> bool {
+    use ApiKey::{AddOffsetsToTxn, AddPartitionsToTxn, DescribeTransactions, EndTxn, InitProducerId};
+    matches!(api, InitProducerId | AddPartitionsToTxn | AddOffsetsToTxn | EndTxn | DescribeTransactions)
+}
+
 /// Returns the code for a producer that was replaced by a newer one with the same transactional id.
 const fn fenced(api: ApiKey, version: i16) -> Code {
     let has_own_code = match api {
         ApiKey::InitProducerId => version >= 4,
         ApiKey::AddPartitionsToTxn | ApiKey::AddOffsetsToTxn | ApiKey::EndTxn => version >= 2,
-        ApiKey::TxnOffsetCommit => version >= 3,
         _ => false,
     };
     if has_own_code { Code::PRODUCER_FENCED } else { Code::INVALID_PRODUCER_EPOCH }
@@ -158,32 +180,21 @@ mod tests {
     #[test]
     fn java_consumer_handles_every_code_of_fetch() {
         let known = [0, 1, 2, 3, 6, 9, 29, 56, 74, 75, 78, 100, 103, -1];
-        // These errors do not occur when a broker reads records.
-        let others = [
-            ErrorCode::Unsupported,
-            ErrorCode::InvalidRequest,
-            ErrorCode::MessageTooLarge,
-            ErrorCode::BatchTooLarge,
-            ErrorCode::InvalidRecord,
-            ErrorCode::InvalidTimestamp,
-            ErrorCode::UnsupportedCompression,
-            ErrorCode::InternalTopic,
-        ];
-        let is_about_reading = |code: &ErrorCode| {
-            let name = code.as_str();
-            let words = ["GROUP", "MEMBER", "TRANSACTION", "PRODUCER", "SEQUENCE", "CONFIG", "INSTANCE", "OFFSETS"];
-            let about_topics = ["INVALID_", "TOPIC_ALREADY", "OFFSET_METADATA", "NOT_ASSIGNED"];
-            !words.iter().any(|word| name.contains(word))
-                && !about_topics.iter().any(|word| name.starts_with(word))
-                && !others.contains(code)
-        };
-        let mut tried = 0;
-        for code in all_codes().filter(is_about_reading) {
+        for code in all_codes() {
             let Code(given) = super::code(ApiKey::Fetch, 13, &Error::new(code, ""));
             assert!(known.contains(&given), "{code} becomes {given}");
-            tried += 1;
         }
-        assert!(tried > 10, "{tried}");
+    }
+
+    #[test]
+    fn passing_errors_make_members_and_producers_look_for_their_coordinator() {
+        use ErrorCode::{DiskFull, NoLeader, NotLeader, Overloaded, ShuttingDown, TimedOut};
+        for api in [ApiKey::JoinGroup, ApiKey::SyncGroup, ApiKey::Heartbeat, ApiKey::InitProducerId, ApiKey::EndTxn] {
+            for error in [DiskFull, NoLeader, NotLeader, Overloaded, ShuttingDown, TimedOut] {
+                let given = code(api, 3, &Error::new(error, ""));
+                assert!([Code::COORDINATOR_NOT_AVAILABLE, Code::NOT_COORDINATOR].contains(&given), "{error} in {api}");
+            }
+        }
     }
 
     #[test]

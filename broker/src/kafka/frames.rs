@@ -21,8 +21,8 @@ const REQUEST_BYTES_MAX: usize = 16 << 20;
 const LENGTH_BYTES: usize = 4;
 /// Size of the length and the API's key behind it.
 const LENGTH_AND_KEY_BYTES: usize = LENGTH_BYTES + 2;
-/// Minimum free capacity of the buffer for a read. Small requests arrive with one system call.
-const READ_BYTES: usize = 16 << 10;
+/// Size of the buffer while the length of the next frame is unknown. Small requests arrive with one system call.
+const READ_BYTES: usize = 4 << 10;
 /// Number of bytes that a client must send within the timeout of a message. A client that sends less counts as silent.
 const PROGRESS_BYTES_MIN: usize = 1 << 20;
 
@@ -78,21 +78,31 @@ impl<S: AsyncRead + Unpin> Frames<S> {
                 if self.buffer.len() >= LENGTH_BYTES + length {
                     self.buffer.advance(LENGTH_BYTES);
                     self.deadline = None;
+                    let frame = self.buffer.split_to(length).freeze();
+                    if length > READ_BYTES {
+                        // Otherwise the connection would keep the memory of its largest frame.
+                        self.buffer = BytesMut::from(&self.buffer[..]);
+                    }
                     return Ok(Some(Received {
-                        frame: self.buffer.split_to(length).freeze(),
+                        frame,
                         reserved: self.reserved.take().unwrap_or_default(),
                         at: std::time::Instant::now(),
                     }));
                 }
-                // Large frames are received into memory of their own size.
-                self.buffer.reserve((LENGTH_BYTES + length - self.buffer.len()).max(READ_BYTES));
-            } else {
+                // Large frames are received into memory of their own size, together with the next frame's length.
+                self.buffer.reserve(LENGTH_BYTES + length + LENGTH_AND_KEY_BYTES - self.buffer.len());
+            } else if self.buffer.capacity() < READ_BYTES / 2 {
                 self.buffer.reserve(READ_BYTES);
             }
             if self.read().await? == 0 {
                 return if self.buffer.is_empty() { Ok(None) } else { Err(FrameError::Cut) };
             }
         }
+    }
+
+    /// Returns whether the frame that is arriving has buffer space, or is in the queue for it.
+    pub(super) fn holds_space(&self) -> bool {
+        self.waiting.is_some() || self.reserved.as_ref().is_some_and(|reserved| !reserved.is_empty())
     }
 
     /// Returns the length of the next frame, if enough of it has arrived to know that the length is allowed.

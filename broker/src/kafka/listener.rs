@@ -1,16 +1,20 @@
 //! Accepts the connections of Kafka clients.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use flowstone_coordination::metadata::table::MetadataTable;
 use flowstone_storage::feature_level;
 use futures::StreamExt;
+use parking_lot::Mutex;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use super::connection::{Closed, Connection};
 use super::metrics::KafkaMetrics;
+use crate::names::repeated;
 use crate::net::buffer_space::BufferSpace;
 use crate::net::connections::{Connections, Handshake, Incoming};
 use crate::node::Node;
@@ -18,6 +22,9 @@ use crate::node::Node;
 /// The shortest request is longer than this: its length, API, version, correlation id and client id.
 const HANDSHAKE: Handshake =
     Handshake { bytes: 14, missing: "no request of Kafka's protocol within limits.handshake_timeout" };
+
+/// Minimum time between two warnings about closed connections. A client that is refused tries again and again.
+const WARN_EVERY: Duration = Duration::from_secs(1);
 
 /// What all connections of one listener share.
 #[derive(Debug)]
@@ -27,6 +34,23 @@ pub(crate) struct Server {
     pub(crate) name: Arc<str>,
     pub(crate) space: BufferSpace,
     pub(crate) metrics: Arc<KafkaMetrics>,
+    /// When the last warning about a closed connection was logged.
+    pub(crate) warned: Mutex<Option<Instant>>,
+}
+
+impl Server {
+    /// Counts and logs a connection that the broker has closed. Kafka's protocol cannot give the reason to the client.
+    pub(super) fn report_closed(&self, address: SocketAddr, client_id: &str, reason: &Closed) {
+        self.metrics.closed.inc();
+        let client = repeated(client_id);
+        let mut warned = self.warned.lock();
+        if warned.is_none_or(|at| at.elapsed() >= WARN_EVERY) {
+            *warned = Some(Instant::now());
+            tracing::warn!(%address, ?client, %reason, "closed a Kafka client's connection");
+        } else {
+            tracing::debug!(%address, ?client, %reason, "closed a Kafka client's connection");
+        }
+    }
 }
 
 /// Waits until every broker of the cluster can read what Kafka clients store, and until this listener's address is in
@@ -57,14 +81,14 @@ pub(crate) async fn serve(
     listener: TcpListener,
     connections: Arc<Connections>,
     mut drain: watch::Receiver<bool>,
-    cut: watch::Receiver<bool>,
+    mut cut: watch::Receiver<bool>,
 ) {
     tokio::select! {
         // An error means that the broker has shut down completely.
         _ = drain.wait_for(|drains| *drains) => return,
         () = all_know(&server) => {}
     }
-    let mut incoming = Incoming::new(listener, connections, HANDSHAKE, cut);
+    let mut incoming = Incoming::new(listener, connections, HANDSHAKE, cut.clone());
     let mut open = JoinSet::new();
     loop {
         tokio::select! {
@@ -73,22 +97,14 @@ pub(crate) async fn serve(
             Some(_) = open.join_next(), if !open.is_empty() => {}
             accepted = incoming.next() => {
                 let Some(Ok(socket)) = accepted else { continue };
-                let calls = socket.calls();
-                let connection = Connection::new(Arc::clone(&server), calls.clone());
-                open.spawn(async move {
-                    match connection.serve(socket).await {
-                        Ok(()) => {}
-                        Err(Closed::Socket(error)) => {
-                            tracing::debug!(client = %calls.peer(), %error, "a Kafka client's connection has ended");
-                        }
-                        Err(reason) => {
-                            tracing::info!(client = %calls.peer(), %reason, "closed a Kafka client's connection");
-                        }
-                    }
-                });
+                open.spawn(Connection::new(Arc::clone(&server), socket.calls()).serve(socket));
             }
         }
     }
     drop(incoming);
-    while open.join_next().await.is_some() {}
+    tokio::select! {
+        () = async { while open.join_next().await.is_some() {} } => {}
+        _ = cut.wait_for(|cuts| *cuts) => {}
+    }
+    open.shutdown().await;
 }

@@ -1,8 +1,11 @@
-//! Metrics of the requests that speak Kafka's protocol: which APIs and versions clients use, and how long they wait.
+//! Metrics of Kafka clients: which software uses which APIs and versions, which errors it gets, and how long it waits.
 
+use std::collections::HashSet;
+use std::sync::Arc;
 use std::time::Instant;
 
-use flowstone_kafka::ApiKey;
+use flowstone_kafka::{ApiKey, ErrorCode};
+use parking_lot::Mutex;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -11,49 +14,90 @@ use prometheus_client::registry::Unit;
 
 use crate::metrics::{LATENCY_BUCKETS, Metrics};
 
+/// Maximum number of different software names. Clients choose them, and each name adds series.
+const SOFTWARE_NAMES_MAX: usize = 32;
+const SOFTWARE_NAME_BYTES_MAX: usize = 64;
+
+/// Name of a client library, as the value of a label.
+pub(super) type Software = Arc<String>;
+
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct Versioned {
-    api: String,
+struct RequestLabels {
+    api: &'static str,
     version: i16,
+    software: Software,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct Named {
-    api: String,
+struct ErrorLabels {
+    api: &'static str,
+    error: &'static str,
+    software: Software,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
+struct LatencyLabels {
+    api: &'static str,
 }
 
 /// Metrics of all listeners for Kafka's protocol.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub(crate) struct KafkaMetrics {
-    requests: Family<Versioned, Counter>,
-    closed: Family<Named, Counter>,
-    latency: Family<Named, Histogram, fn() -> Histogram>,
+    requests: Family<RequestLabels, Counter>,
+    errors: Family<ErrorLabels, Counter>,
+    latency: Family<LatencyLabels, Histogram, fn() -> Histogram>,
+    /// Number of connections that the broker closed because of the client's behaviour.
+    pub(super) closed: Counter,
+    software_names: Mutex<HashSet<Software>>,
 }
 
 impl KafkaMetrics {
     /// Creates the metrics and adds them to those of the broker.
     pub(crate) fn new(metrics: &Metrics) -> Self {
-        let requests = Family::default();
-        let closed = Family::default();
-        let latency: Family<Named, Histogram, fn() -> Histogram> =
-            Family::new_with_constructor(|| Histogram::new(LATENCY_BUCKETS));
+        let new = Self {
+            requests: Family::default(),
+            errors: Family::default(),
+            latency: Family::new_with_constructor(|| Histogram::new(LATENCY_BUCKETS)),
+            closed: Counter::default(),
+            software_names: Mutex::default(),
+        };
         metrics.register(|registry| {
-            let help = "Requests of Kafka clients, by API and version";
-            registry.register("kafka_requests", help, requests.clone());
-            let help = "Requests of Kafka clients after which the broker closed the connection, by API";
-            registry.register("kafka_requests_refused", help, closed.clone());
-            let help = "Time from the arrival of a Kafka client's request to its answer, by API";
-            registry.register_with_unit("kafka_request_latency", help, Unit::Seconds, latency.clone());
+            registry.register("kafka_requests", "Requests of Kafka clients", new.requests.clone());
+            let help = "Responses to Kafka clients that contain an error, by their first error";
+            registry.register("kafka_errors", help, new.errors.clone());
+            let help = "Time from the arrival of a Kafka client's request to its response";
+            registry.register_with_unit("kafka_request_latency", help, Unit::Seconds, new.latency.clone());
+            let help = "Connections of Kafka clients that the broker closed; the log has the reason";
+            registry.register("kafka_connections_closed", help, new.closed.clone());
         });
-        Self { requests, closed, latency }
+        new
     }
 
-    pub(super) fn handled(&self, api: ApiKey, version: i16, received: Instant, was_refused: bool) {
-        self.requests.get_or_create(&Versioned { api: api.to_string(), version }).inc();
-        let named = Named { api: api.to_string() };
-        self.latency.get_or_create(&named).observe(received.elapsed().as_secs_f64());
-        if was_refused {
-            self.closed.get_or_create(&named).inc();
+    /// Returns the label for the name that a client gives its library. The label is `unknown` for an empty name, and
+    /// `other` if the name has special characters or if there are too many names.
+    pub(super) fn software(&self, name: &str) -> Software {
+        if name.is_empty() {
+            return Arc::new("unknown".to_owned());
+        }
+        let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-._".contains(&byte);
+        if name.len() <= SOFTWARE_NAME_BYTES_MAX && name.bytes().all(is_plain) {
+            let (name, mut names) = (Arc::new(name.to_owned()), self.software_names.lock());
+            if names.len() < SOFTWARE_NAMES_MAX || names.contains(&name) {
+                names.insert(Arc::clone(&name));
+                return name;
+            }
+        }
+        Arc::new("other".to_owned())
+    }
+
+    /// Counts a request that arrived at `received`, and whose response has `error` as its first error.
+    pub(super) fn handled(&self, software: &Software, api: ApiKey, version: i16, received: Instant, error: ErrorCode) {
+        let api = api.name();
+        self.requests.get_or_create(&RequestLabels { api, version, software: Arc::clone(software) }).inc();
+        self.latency.get_or_create(&LatencyLabels { api }).observe(received.elapsed().as_secs_f64());
+        if error != ErrorCode::NONE {
+            let error = error.name().unwrap_or("other");
+            self.errors.get_or_create(&ErrorLabels { api, error, software: Arc::clone(software) }).inc();
         }
     }
 }

@@ -23,7 +23,14 @@ pub(crate) struct BufferSpace {
 /// Buffer space of one message. It is released when this value is dropped. The default value holds no space.
 #[derive(Debug, Default)]
 pub(crate) struct Reserved {
-    _permit: Option<OwnedSemaphorePermit>,
+    permit: Option<OwnedSemaphorePermit>,
+}
+
+impl Reserved {
+    /// Returns whether the message is so small that it takes nothing from the budget.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.permit.is_none()
+    }
 }
 
 impl BufferSpace {
@@ -46,17 +53,17 @@ impl BufferSpace {
     /// Reserves space for a message of `bytes` bytes. Returns `None` if there is not enough space now.
     pub(crate) fn try_reserve(&self, bytes: u32) -> Option<Reserved> {
         if bytes <= self.free_bytes_max {
-            return Some(Reserved { _permit: None });
+            return Some(Reserved { permit: None });
         }
         let permit = Arc::clone(&self.permits).try_acquire_many_owned(self.counted(bytes)).ok()?;
-        Some(Reserved { _permit: Some(permit) })
+        Some(Reserved { permit: Some(permit) })
     }
 
     /// Reserves space for a message of `bytes` bytes, and waits until there is enough.
     pub(crate) fn reserve(&self, bytes: u32) -> impl Future<Output = Reserved> + Send + use<> {
         let (permits, bytes) = (Arc::clone(&self.permits), self.counted(bytes));
         // This cannot fail, because the semaphore is never closed.
-        async move { Reserved { _permit: permits.acquire_many_owned(bytes).await.ok() } }
+        async move { Reserved { permit: permits.acquire_many_owned(bytes).await.ok() } }
     }
 
     /// Returns the space that a message takes, at most the whole budget. A message that is larger than the budget is

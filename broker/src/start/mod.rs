@@ -127,13 +127,13 @@ async fn start(config: Config, listeners: Listeners, feature_level: i32) -> Resu
     let gate = Gate::new(readiness.clone(), Arc::clone(&session));
     let connections = Connections::new(config.limits.clone(), Arc::clone(&metrics));
     let (drains, cuts) = (life.drain.subscribe(), life.cut.subscribe());
-    let (limits, windows) = (config.limits.clone(), config.windows());
     if let Some(contradiction) = config.contradicting_windows() {
         tracing::warn!("{contradiction}");
     }
     // All clients share one budget, whichever protocol they speak.
     let space = BufferSpace::new(config.limits.receiving_bytes);
-    let serving = server::serve(Arc::clone(&gate), limits, windows, client, connections, space.clone(), drains, cuts);
+    let serving =
+        server::serve(Arc::clone(&gate), Config::clone(&config), client, connections, space.clone(), drains, cuts);
     life.serving.push(life.serve("client", serving));
 
     let me = ThisBroker {
@@ -313,7 +313,7 @@ fn serve_kafka(life: &mut Life, node: &Arc<Node>, listeners: Vec<(Arc<str>, TcpL
     let connections = Connections::for_kafka(node.config.limits.clone(), &node.config.kafka, Arc::clone(&node.metrics));
     for (name, listener) in listeners {
         let (node, space, metrics) = (Arc::clone(node), space.clone(), Arc::clone(&metrics));
-        let server = Arc::new(Server { node, name, space, metrics });
+        let server = Arc::new(Server { node, name, space, metrics, warned: Default::default() });
         let (drains, cuts) = (life.drain.subscribe(), life.cut.subscribe());
         life.serving.push(tokio::spawn(kafka::listener::serve(
             server,

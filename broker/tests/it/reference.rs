@@ -75,6 +75,8 @@ async fn metrics_and_their_documentation_agree() {
     let mut documented: BTreeSet<&str> = words.filter(|word| word.starts_with("flowstone_")).collect();
     // This metric has no values if there is no consumer group. The tests of groups check it.
     assert!(documented.remove("flowstone_group_lag"), "{documented:?}");
+    // The tests of Kafka's protocol check these.
+    documented.retain(|name| !name.starts_with("flowstone_kafka_"));
     let series = metrics.lines().filter(|line| !line.starts_with('#'));
     let names = series.map(|line| line.split(['{', ' ']).next().unwrap_or_default());
     // A histogram is written under three names.

@@ -104,7 +104,7 @@ impl Value for ErrorCode {
     }
 
     fn write(&self, writer: &mut Writer) {
-        self.0.write(writer);
+        writer.put_code(*self);
     }
 }
 

@@ -3,7 +3,7 @@
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::{Field, Value, Versions};
-use crate::Frame;
+use crate::{ErrorCode, Frame};
 
 /// Minimum size in bytes of a value that becomes a separate part of the frame. Copying a shorter value costs less than
 /// one more part in a vectored write.
@@ -60,6 +60,8 @@ pub struct Writer {
     field: &'static Field,
     /// First error of a field. Writing continues after it, and [`Writer::finish`] returns it.
     error: Option<EncodeError>,
+    /// First error code that the message contains.
+    first_code: ErrorCode,
 }
 
 impl Default for Writer {
@@ -68,7 +70,16 @@ impl Default for Writer {
     fn default() -> Self {
         let mut buffer = BytesMut::with_capacity(BUFFER_BYTES);
         buffer.put_bytes(0, LENGTH_BYTES);
-        Self { buffer, parts: Vec::new(), parts_bytes: 0, version: 0, flexible: false, field: FRAME, error: None }
+        Self {
+            buffer,
+            parts: Vec::new(),
+            parts_bytes: 0,
+            version: 0,
+            flexible: false,
+            field: FRAME,
+            error: None,
+            first_code: ErrorCode::NONE,
+        }
     }
 }
 
@@ -131,12 +142,19 @@ impl Writer {
         }
         match self.error {
             Some(error) => Err(error),
-            None => Ok(Frame::new(self.buffer.freeze(), self.parts)),
+            None => Ok(Frame::new(self.buffer.freeze(), self.parts, self.first_code)),
         }
     }
 
     pub(super) fn put(&mut self, bytes: &[u8]) {
         self.buffer.put_slice(bytes);
+    }
+
+    pub(super) fn put_code(&mut self, code: ErrorCode) {
+        if self.first_code == ErrorCode::NONE {
+            self.first_code = code;
+        }
+        self.buffer.put_i16(code.0);
     }
 
     pub(super) fn put_bytes(&mut self, bytes: &Bytes) {

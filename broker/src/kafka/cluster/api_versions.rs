@@ -17,7 +17,7 @@ const FEATURES: [(&str, i16, ApiKey); 2] =
 /// Lowest level of every feature. Clients that ask in a version below 4 refuse features that may have level 0.
 const LEVEL_MIN: i16 = 1;
 
-pub(super) async fn api_versions(call: &Call, request: ApiVersionsRequest) -> ApiVersionsResponse {
+pub(in crate::kafka) fn api_versions(call: &Call, request: &ApiVersionsRequest) -> ApiVersionsResponse {
     tracing::debug!(
         caller = %call.caller,
         client = %call.client_id,

@@ -10,11 +10,10 @@ mod topic_partitions;
 mod view;
 
 pub(super) use allowed_operations::allowed_operations;
-pub(super) use api_versions::unknown_version;
+pub(super) use api_versions::{api_versions, unknown_version};
 pub(super) use endpoints::{Endpoint, endpoint};
 
 handlers! {
-    ApiVersions => api_versions::api_versions,
     DescribeCluster => describe_cluster::describe_cluster,
     DescribeTopicPartitions => topic_partitions::describe_topic_partitions,
     Metadata => metadata::metadata,
