@@ -1,7 +1,7 @@
 # Flowstone in a small image: the program, its configuration, a user of its own.
 #
 #   docker build -t flowstone .
-#   docker run -p 7070:7070 flowstone dev       # for trying out: clients on this machine reach localhost:7070
+#   docker run -p 7070:7070 -p 9092:9092 flowstone dev    # for trying out: clients on this machine reach localhost
 #
 # A broker that keeps its data:
 #
@@ -24,8 +24,8 @@ USER flowstone
 VOLUME /var/lib/flowstone
 # `dev` listens on every interface of the container, and tells clients to connect to localhost.
 ENV FLOWSTONE_DEV_LISTEN=0.0.0.0
-# Clients, peers, admin HTTP.
-EXPOSE 7070 7071 7072
+# Clients, peers, admin HTTP, Kafka clients.
+EXPOSE 7070 7071 7072 9092
 STOPSIGNAL SIGTERM
 # The broker's own program asks it whether it is ready.
 HEALTHCHECK --interval=5s --timeout=6s --start-period=30s --retries=3 \

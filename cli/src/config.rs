@@ -6,6 +6,7 @@ use crate::failure::Outcome;
 use crate::output::{self, Format, List, Row};
 use crate::stdio::say;
 use clap::{Args, Subcommand};
+use flowstone_broker::config::NEW_KEYS;
 use serde::Serialize;
 use std::path::PathBuf;
 
@@ -75,6 +76,10 @@ pub(crate) fn run(command: &ConfigCommand, common: &Common) -> Outcome {
         .map(|row| Explained { key: row.key, value: row.value, origin: row.origin.to_string() })
         .collect();
     match command {
+        ConfigCommand::Explain(_) if common.output == Format::Name => {
+            let is_listed = |row: &Explained| row.origin != "default" || !NEW_KEYS.contains(&row.key.as_str());
+            output::print(common.output, &List(explained.into_iter().filter(is_listed).collect()))
+        }
         ConfigCommand::Explain(_) => output::print(common.output, &List(explained)),
         ConfigCommand::Check(_) if common.output == Format::Table => {
             let set = explained.iter().filter(|row| row.origin != "default").count();

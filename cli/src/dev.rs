@@ -2,6 +2,7 @@
 
 mod cluster;
 mod greeting;
+mod kafka_port;
 
 use crate::args::Common;
 use crate::broker::{init_log, serve, start_failure};
@@ -9,6 +10,7 @@ use crate::failure::{Failure, Outcome};
 use crate::signals::StopSignals;
 use crate::stdio::waiting_for;
 use clap::Args;
+use flowstone_broker::config::KafkaAddress;
 use flowstone_broker::{Broker, Config, StartError};
 use greeting::{Address, Greeting};
 use std::net::{AddrParseError, IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
@@ -19,6 +21,8 @@ use std::time::Instant;
 const PORT: u16 = 7070;
 /// Highest port for clients that leaves two more ports, for peers and admin HTTP.
 const PORT_MAX: u16 = u16::MAX - 2;
+/// Difference between the ports of one broker and the ports of the next broker.
+const PORTS_APART: u16 = 100;
 const PORT_VARIABLE: &str = "FLOWSTONE_DEV_PORT";
 
 const EXAMPLES: &str = "\
@@ -46,6 +50,11 @@ pub(crate) struct DevArgs {
     // `port_of_variable` reads the variable, because clap would refuse the one that Kubernetes sets.
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(..=i64::from(PORT_MAX)))]
     port: Option<u16>,
+
+    /// Port for Kafka clients; that of the next broker is 100 higher. 0 takes any free port [default: 9092; any free
+    /// port if 9092 is in use or --port is not 7070]
+    #[arg(long, value_name = "PORT")]
+    kafka_port: Option<u16>,
 
     /// Address on which clients connect; 0.0.0.0 is every network interface. Everyone who can reach it can read, write
     /// and delete everything: there is no login yet
@@ -139,16 +148,22 @@ pub(crate) async fn run(args: DevArgs, common: &Common) -> Outcome {
         )));
     }
     let mut config = Config::dev(&data_dir, port);
+    let kafka_port = kafka_port::choose(args.listen, args.kafka_port, port == PORT, 0)?;
     let is_told = args.advertised().is_some();
     // The advertised address needs the port before the broker starts. So a free port is chosen here if the port is 0.
-    let port = if is_told && port == 0 { free_port(args.listen)? } else { port };
+    let known = |port| if is_told && port == 0 { free_port(args.listen) } else { Ok(port) };
+    let (port, kafka_port) = (known(port)?, known(kafka_port)?);
+    let for_kafka = |address| vec![KafkaAddress { name: KafkaAddress::DEFAULT_NAME.to_owned(), address }];
+    config.kafka.listen = for_kafka(SocketAddr::new(args.listen, kafka_port).to_string());
+    config.kafka.auto_create_topics = true;
     config.listen.client = SocketAddr::new(args.listen, port).to_string();
     if is_told {
         config.advertise.client = args.address(port);
+        config.kafka.advertise = for_kafka(args.address(kafka_port));
     }
     config.security.insecure = !args.listen.is_loopback();
     let advertised = config.advertise.client.clone();
-    config.log.level = args.log;
+    config.log.level = args.log.clone();
     let level = init_log(&config)?;
     let started = waiting_for(|| "waiting for the broker to check its data".to_owned(), Broker::start(config)).await;
     let broker = started.map_err(|error| match error {
@@ -164,6 +179,7 @@ pub(crate) async fn run(args: DevArgs, common: &Common) -> Outcome {
         process: std::process::id(),
         client: if advertised.is_empty() { listens.clone() } else { advertised },
         listens,
+        kafka: args.address(broker.kafka_addrs[0].port()),
         peer: None,
         admin: broker.admin_addr.to_string(),
     }]);
@@ -216,6 +232,7 @@ mod tests {
             brokers: 1,
             data_dir: None,
             port: None,
+            kafka_port: None,
             listen: Ipv4Addr::UNSPECIFIED.into(),
             advertise: Some(host("").expect("no host")),
             log: String::new(),

@@ -7,9 +7,9 @@ use flowstone_coordination::config::units::{parse_bytes, parse_duration};
 use super::kafka_addresses::{listened, shown as shown_addresses, told};
 use super::settings::Config;
 use super::values::{
-    address, addresses, advertised, assignor, broker_id, decompressed_size, log_format, log_level, parsed, path,
-    positive, positive_duration, positive32, shown, shown_duration, shown_format, shown_list, shown_path, size,
-    size_u32, size_u64, size_usize, size32, size64, text, window,
+    address, addresses, advertised, assignor, broker_id, choice, decompressed_size, log_format, log_level, parsed,
+    path, positive, positive_duration, positive32, shown, shown_choice, shown_duration, shown_format, shown_list,
+    shown_path, size, size_u32, size_u64, size_usize, size32, size64, text, window,
 };
 
 /// A configuration key of the broker, with its default and description. The reference in `docs/configuration.md` is
@@ -53,6 +53,8 @@ pub const NEW_KEYS: &[&str] = &[
     "listen.kafka",
     "advertise.kafka",
     "kafka.auto_create_topics",
+    "cluster.dense_offsets",
+    "group.initial_delay",
     "limits.kafka_connections",
     "limits.kafka_connections_per_address",
 ];
@@ -118,6 +120,14 @@ pub const KEYS: &[Key] = &[
         "Partitions of `__consumer_offsets` and `__transaction_state`, each when it is first used; fixed afterwards."
     ),
     key!(
+        "cluster.dense_offsets",
+        "auto",
+        cluster.dense_offsets,
+        choice,
+        shown_choice,
+        "Whether new topics begin at offset 0 and have no gaps after elections: `always`, `never`, or `auto`, which means if `listen.kafka` is set."
+    ),
+    key!(
         "security.insecure",
         "false",
         security.insecure,
@@ -167,7 +177,7 @@ pub const KEYS: &[Key] = &[
         kafka.connections_per_address,
         positive,
         shown,
-        "The same from one IP address. Each Kafka client has several."
+        "Connections of Kafka clients from one IP address. Each client has several."
     ),
     key!(
         "limits.streams_per_connection",

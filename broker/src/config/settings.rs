@@ -94,6 +94,8 @@ pub struct ClusterConfig {
     /// Number of partitions of `__consumer_offsets` and of `__transaction_state`. Used only when these topics are
     /// created.
     pub internal_partitions: u32,
+    /// Whether only records and transaction markers take offsets in new topics. `None`: if Kafka clients are served.
+    pub dense_offsets: Option<bool>,
 }
 
 /// Section `[security]` of the configuration.

@@ -68,9 +68,16 @@ impl Config {
         let at = |ahead: u16| format!("127.0.0.1:{}", if port == 0 { 0 } else { port.saturating_add(ahead) });
         config.node.data_dir = data_dir.into();
         config.listen = Addresses { client: at(0), peer: at(1), admin: at(2) };
-        // Nobody who tries a program wants to wait for members that do not come.
+        config.cluster.dense_offsets = Some(true);
         config.group.initial_delay = Duration::ZERO;
-        for key in ["node.data_dir", "listen.client", "listen.peer", "listen.admin", "group.initial_delay"] {
+        for key in [
+            "node.data_dir",
+            "listen.client",
+            "listen.peer",
+            "listen.admin",
+            "cluster.dense_offsets",
+            "group.initial_delay",
+        ] {
             config.origins.push((key.to_owned(), Origin::Program));
         }
         config
@@ -118,7 +125,12 @@ impl Config {
                 connections: 0,
                 connections_per_address: 0,
             },
-            cluster: ClusterConfig { seeds: Vec::new(), preferred_leaders: false, internal_partitions: 0 },
+            cluster: ClusterConfig {
+                seeds: Vec::new(),
+                preferred_leaders: false,
+                internal_partitions: 0,
+                dense_offsets: None,
+            },
             security: SecurityConfig { insecure: false },
             storage: StorageConfig {
                 shards: 0,

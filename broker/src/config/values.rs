@@ -164,6 +164,20 @@ pub(super) fn log_format(text: &str) -> Result<LogFormat, String> {
     }
 }
 
+/// Parses `always`, `never`, or `auto`, which becomes `None`.
+pub(super) fn choice(text: &str) -> Result<Option<bool>, String> {
+    match text {
+        "auto" => Ok(None),
+        "always" | "true" => Ok(Some(true)),
+        "never" | "false" => Ok(Some(false)),
+        _ => Err("must be auto, always or never".to_owned()),
+    }
+}
+
+pub(super) fn shown_choice(choice: &Option<bool>) -> String {
+    choice.map_or("auto", |is_on| if is_on { "always" } else { "never" }).to_owned()
+}
+
 pub(super) fn shown(value: &impl ToString) -> String {
     value.to_string()
 }

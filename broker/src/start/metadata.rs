@@ -24,7 +24,7 @@ use crate::cluster::controller_client::{ControllerClient, MetadataRecovery};
 use crate::cluster::controller_state::ControllerState;
 use crate::cluster::identity_file::ClusterIdentity;
 use crate::cluster::{controller_loop, heartbeat};
-use crate::config::KEYS;
+use crate::config::{Config, KEYS};
 use crate::partitions::calls::{close, open_handle, settled};
 use crate::partitions::metadata_replica::metadata_spec;
 use crate::partitions::open::{OpenPartition, Replica};
@@ -33,9 +33,6 @@ use crate::partitions::open::{OpenPartition, Replica};
 const TELL_EVERY: Duration = Duration::from_millis(200);
 /// Time without new metadata after which a starting broker registers again. It doubles with each registration.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
-
-/// Environment variable that is `1` on brokers which, as controllers, give new topics offsets without gaps.
-const DENSE_OFFSETS: &str = "FLOWSTONE_DENSE_OFFSETS";
 
 /// The metadata replica that a starting broker has opened.
 pub(super) struct OpenMetadata {
@@ -172,7 +169,7 @@ impl Joining {
             batch_bytes_max: self.config.batch_bytes_max(),
             internal_partitions: self.config.cluster.internal_partitions,
             broker_keys: KEYS.iter().map(|key| key.name).collect(),
-            control_format: control_format_of_new_topics(),
+            control_format: control_format_of_new_topics(&self.config),
             topic_defaults: self.config.topic.clone(),
         };
         if let Some(shards) = shards.upgrade() {
@@ -327,11 +324,12 @@ impl Joining {
     }
 }
 
-/// Returns the form of the log's control batches in new topics. Programs written for release 0.1.0 may expect that the
-/// first record of a topic has offset 1, so offsets without gaps have to be asked for.
-fn control_format_of_new_topics() -> ControlFormat {
-    match std::env::var(DENSE_OFFSETS).as_deref() {
-        Ok("1") => ControlFormat::WithoutOffset,
-        _ => ControlFormat::WithOffset,
+/// Returns the form of the log's control batches in new topics. Kafka's tools need offsets without gaps. A broker with
+/// a configuration of release 0.1.0 keeps that release's form, since its programs may expect a first record at offset 1.
+fn control_format_of_new_topics(config: &Config) -> ControlFormat {
+    if config.cluster.dense_offsets.unwrap_or(!config.kafka.listen.is_empty()) {
+        ControlFormat::WithoutOffset
+    } else {
+        ControlFormat::WithOffset
     }
 }

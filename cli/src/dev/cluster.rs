@@ -1,8 +1,8 @@
 //! `flowstone dev -n N`: starts each broker as a separate process. The brokers end when this process ends, even if it
 //! is killed.
 
-use super::DevArgs;
 use super::greeting::{Address, Greeting, shell_quoted};
+use super::{DevArgs, PORT, PORTS_APART, kafka_port};
 use crate::broker::SHUTDOWN_DEADLINE;
 use crate::failure::{Failure, Outcome};
 use crate::probe;
@@ -14,10 +14,10 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
-/// Difference between the ports of one broker and the ports of the next broker.
-const PORTS_APART: u16 = 100;
-/// Number of ports of each broker: for clients, peers and admin HTTP.
-const PORTS_EACH: usize = 3;
+/// Number of ports of each broker: for clients, peers, admin HTTP and Kafka clients.
+const PORTS_EACH: usize = 4;
+/// Index of the port for Kafka clients among a broker's ports.
+const KAFKA: u16 = 3;
 /// Time between two checks of the brokers' processes.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 /// Time after which the command prints which brokers are not ready yet.
@@ -27,12 +27,14 @@ const SLOW_AFTER: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 struct Planned {
     id: usize,
-    /// The broker's ports for clients, peers and admin HTTP.
+    /// The broker's ports for clients, peers, admin HTTP and Kafka clients.
     ports: [u16; PORTS_EACH],
     /// The broker's advertised address, to which clients connect.
     client: String,
     /// Address on which the broker listens for clients.
     listens: SocketAddr,
+    /// Address to which Kafka clients connect.
+    kafka: String,
     config: PathBuf,
     data_dir: PathBuf,
     /// Whether the broker's data directory has data of an earlier run.
@@ -75,6 +77,7 @@ impl Process {
             process: self.child.id(),
             client: self.planned.client.clone(),
             listens: self.planned.listens.to_string(),
+            kafka: self.planned.kafka.clone(),
             peer: Some(self.planned.peer()),
             admin: self.planned.admin(),
         }
@@ -165,7 +168,9 @@ fn plan(args: &DevArgs, first_port: u16, data_dir: &Path) -> Outcome<Vec<Planned
     for number in 0..args.brokers {
         let mut ports = [0; PORTS_EACH];
         for (port, step) in ports.iter_mut().zip(0..) {
-            if first_port > 0 {
+            if step == KAFKA {
+                *port = kafka_port::choose(args.listen, args.kafka_port, first_port == PORT, number)?;
+            } else if first_port > 0 {
                 let past_all = || {
                     Failure::usage(format!(
                         "--port {first_port} leaves no ports for {} brokers; choose a lower one",
@@ -177,7 +182,8 @@ fn plan(args: &DevArgs, first_port: u16, data_dir: &Path) -> Outcome<Vec<Planned
             }
             // Clients may connect from other machines. The ports for peers and admin HTTP are used on this machine
             // only.
-            let address = SocketAddr::new(if step == 0 { args.listen } else { Ipv4Addr::LOCALHOST.into() }, *port);
+            let is_for_clients = step == 0 || step == KAFKA;
+            let address = SocketAddr::new(if is_for_clients { args.listen } else { Ipv4Addr::LOCALHOST.into() }, *port);
             let listener = TcpListener::bind(address).map_err(|error| {
                 Failure::failed(format!(
                     "cannot listen on {address}: {error}; choose other ports with --port, or stop what listens there"
@@ -196,6 +202,7 @@ fn plan(args: &DevArgs, first_port: u16, data_dir: &Path) -> Outcome<Vec<Planned
             ports,
             client: args.address(ports[0]),
             listens: SocketAddr::new(args.listen, ports[0]),
+            kafka: args.address(ports[usize::from(KAFKA)]),
             config: data_dir.join(format!("broker-{id}.toml")),
             has_data: own_dir.exists(),
             data_dir: own_dir,
@@ -208,13 +215,16 @@ fn write_config(planned: &Planned, seeds: &str, log: &str) -> Outcome {
     let data_dir = planned.data_dir.to_string_lossy();
     let text = format!(
         "# Written by `flowstone dev -n`.\n[node]\nid = {}\ndata_dir = {}\n[listen]\nclient = {:?}\npeer = {:?}\n\
-         admin = {:?}\n[advertise]\nclient = {}\n[cluster]\nseeds = [{seeds}]\n[security]\ninsecure = {}\n[group]\ninitial_delay = \"0\"\n[log]\nlevel = {}\n",
+         admin = {:?}\nkafka = {:?}\n[advertise]\nclient = {}\nkafka = {}\n[kafka]\nauto_create_topics = true\n\
+         [cluster]\nseeds = [{seeds}]\n[security]\ninsecure = {}\n[group]\ninitial_delay = \"0\"\n[log]\nlevel = {}\n",
         planned.id,
         toml_string(&data_dir),
         planned.listens.to_string(),
         planned.peer(),
         planned.admin(),
+        SocketAddr::new(planned.listens.ip(), planned.ports[usize::from(KAFKA)]).to_string(),
         toml_string(&planned.client),
+        toml_string(&planned.kafka),
         !planned.listens.ip().is_loopback(),
         toml_string(log),
     );

@@ -18,6 +18,8 @@ pub(super) struct Address {
     pub(super) client: String,
     /// Address on which the broker listens for clients.
     pub(super) listens: String,
+    /// Address to which Kafka clients connect.
+    pub(super) kafka: String,
     /// Address on which the broker listens for other brokers; `None` if there is only one broker.
     pub(super) peer: Option<String>,
     /// Address of the broker's admin HTTP listener.
@@ -39,6 +41,8 @@ pub(super) struct Greeting {
 struct Ready<'a> {
     /// The brokers' addresses, as a value for `--server`.
     server: String,
+    /// The brokers' addresses for Kafka clients, as a value for `bootstrap.servers`.
+    kafka: String,
     brokers: &'a [Address],
     data_dir: String,
     temporary: bool,
@@ -60,6 +64,7 @@ impl Greeting {
         let servers: Vec<&str> = brokers.iter().map(|broker| broker.client.as_str()).collect();
         let ready = Ready {
             server: servers.join(","),
+            kafka: brokers.iter().map(|broker| broker.kafka.as_str()).collect::<Vec<_>>().join(","),
             brokers,
             data_dir: self.data_dir.display().to_string(),
             temporary: self.is_temporary,
@@ -99,15 +104,19 @@ impl Shown for Ready<'_> {
         }
         format!(
             "flowstone {VERSION} is ready after {took} ms{count}\n{table}\
-             \n  clients     {clients}{listening}\
+             \n  clients     {clients}\
+             \n  Kafka       {kafka}{listening}\
              \n  data        {data} ({kept})\n\
              \nTry, in another terminal:\n\
              \n  {binary} topic create greetings{server}\
              \n  {binary} produce greetings /etc/hosts{server}\
              \n  {binary} consume greetings -e{server}\n\
+             \nOr with a Kafka client:\n\
+             \n  kcat -b {kafka} -C -t greetings -e\n\
              \n{last}\n",
             took = self.took_ms,
             clients = self.server,
+            kafka = self.kafka,
             data = self.data_dir,
         )
     }

@@ -4,8 +4,16 @@ use crate::page::pages;
 use std::process::Command;
 
 /// Pages that also mention flags of other programs.
-const OTHER_PROGRAMS: [&str; 5] =
-    ["ARCHITECTURE.md", "docs/from-kafka.md", "docs/install.md", "docs/performance.md", "docs/testing.md"];
+const OTHER_PROGRAMS: [&str; 8] = [
+    "ARCHITECTURE.md",
+    "docs/from-kafka.md",
+    "docs/install.md",
+    "docs/kafka.md",
+    "docs/kafka-clients.md",
+    "docs/kafka-systems.md",
+    "docs/performance.md",
+    "docs/testing.md",
+];
 
 /// Appends the help of a command and of all its subcommands to `all`.
 fn read_help(command: &[&str], all: &mut String) {
@@ -26,9 +34,6 @@ fn has(help: &str, name: &str) -> bool {
     help.match_indices(name).any(|(at, _)| is_end(&help[at + name.len()..]))
 }
 
-/// Read by the broker and not by a command, so no help has it.
-const DENSE_OFFSETS: &str = "FLOWSTONE_DENSE_OFFSETS";
-
 #[test]
 fn flags_and_variables_exist() {
     let mut help = String::new();
@@ -39,7 +44,7 @@ fn flags_and_variables_exist() {
             let name = code.split([' ', '=']).next().unwrap_or_default();
             let is_variable = name.starts_with("FLOWSTONE_") && !name.contains("__");
             if is_variable || name.starts_with("--") {
-                assert!(has(&help, name) || name == DENSE_OFFSETS, "{} names {name}, which no help has", page.name);
+                assert!(has(&help, name), "{} names {name}, which no help has", page.name);
                 checked += 1;
             }
         }

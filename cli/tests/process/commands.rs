@@ -40,6 +40,8 @@ fn dev_prints_address_and_working_commands() {
     }
     let hosts = std::fs::read("/etc/hosts").expect("every machine has it");
     assert_eq!(String::from_utf8_lossy(&printed).trim_end(), String::from_utf8_lossy(&hosts).trim_end());
+    let kafka = greeting.lines().find_map(|line| line.trim().strip_prefix("kcat -b ")?.split(' ').next());
+    std::net::TcpStream::connect(kafka.expect("a line for kcat")).expect("the broker listens for Kafka clients");
     // Ctrl-C stops the command without an error, and the command removes its temporary directory.
     kill_process(dev.pid(), Signal::INT).expect("it runs");
     dev.end().ok();

@@ -75,34 +75,31 @@ fn compose_file_runs_as_three_processes() {
     for (name, service) in &compose.services {
         let mut environment = BTreeMap::new();
         for (key, value) in &service.environment {
-            let value = match key.as_str() {
-                "FLOWSTONE_LISTEN__CLIENT" | "FLOWSTONE_LISTEN__PEER" | "FLOWSTONE_LISTEN__ADMIN" => {
-                    let (host, port) = value.split_once(':').expect("host and port");
+            let mut replace = |address: &str| {
+                let (listener, address) = address.split_at(address.find('=').map_or(0, |at| at + 1));
+                let (host, port) = address.split_once(':').expect("host and port");
+                let address = if key.starts_with("FLOWSTONE_LISTEN__") {
                     assert_eq!(host, "0.0.0.0", "other containers must reach it");
                     ports.of(name, port)
-                }
-                // Clients on the host connect to the published port, so this is the broker's advertised address.
-                "FLOWSTONE_ADVERTISE__CLIENT" => {
-                    let (host, port) = value.split_once(':').expect("host and port");
+                } else if key == "FLOWSTONE_ADVERTISE__CLIENT" || listener == "host=" {
+                    // Clients on the host connect to the published port.
                     assert_eq!(host, "localhost");
                     let published = service.ports.iter().find_map(|published| {
                         let rest = published.strip_prefix("127.0.0.1:").expect("published on this machine alone");
                         rest.split_once(':').filter(|(outside, _)| *outside == port).map(|(_, inside)| inside)
                     });
-                    let address = ports.of(name, published.expect("the advertised port is published"));
-                    servers.push(address.clone());
-                    address
-                }
-                "FLOWSTONE_ADVERTISE__PEER" | "FLOWSTONE_CLUSTER__SEEDS" => {
-                    let places = value.split(',').map(|place| {
-                        let (host, port) = place.split_once(':').expect("host and port");
-                        assert!(compose.services.contains_key(host), "{place} is no service");
-                        ports.of(host, port)
-                    });
-                    places.collect::<Vec<_>>().join(",")
-                }
-                _ => value.clone(),
+                    ports.of(name, published.expect("the advertised port is published"))
+                } else {
+                    assert!(compose.services.contains_key(host), "{address} is no service");
+                    ports.of(host, port)
+                };
+                format!("{listener}{address}")
             };
+            let items = value.split(',').map(|item| if item.contains(':') { replace(item) } else { item.to_owned() });
+            let value = items.collect::<Vec<_>>().join(",");
+            if key == "FLOWSTONE_ADVERTISE__CLIENT" {
+                servers.push(value.clone());
+            }
             environment.insert(key.clone(), value);
         }
         environment.insert("FLOWSTONE_NODE__DATA_DIR".into(), folder.path().join(name).to_string_lossy().into_owned());

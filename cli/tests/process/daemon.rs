@@ -84,6 +84,7 @@ impl Setup {
             None => Command::new(FLOWSTONE),
         };
         command.arg("broker").arg("--config").arg(&config).args(["--set", "log.format=json"]);
+        command.args(["--set", "cluster.dense_offsets=always"]);
         for assignment in &self.set {
             command.args(["--set", assignment]);
         }

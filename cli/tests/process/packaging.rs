@@ -194,7 +194,7 @@ fn systemd_unit_runs_broker_and_does_not_retry_invalid_configuration() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let mut broker = Command::new(FLOWSTONE);
     broker.args([command, "--config", shipped_config]).env("FLOWSTONE_NODE__DATA_DIR", folder.path().join("data"));
-    for listener in ["CLIENT", "PEER", "ADMIN"] {
+    for listener in ["CLIENT", "PEER", "ADMIN", "KAFKA"] {
         broker.env(format!("FLOWSTONE_LISTEN__{listener}"), "127.0.0.1:0");
     }
     let mut broker = Running::spawn(broker);
