@@ -1,6 +1,7 @@
 //! `flowstone verify`: runs a workload against a live cluster, and checks what the clients of the workload observed.
 
 mod ending;
+mod external;
 #[cfg(test)]
 mod forged;
 mod members;
@@ -73,6 +74,10 @@ pub(crate) struct VerifyArgs {
     /// Number of producers, each with a connection of its own
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=100))]
     producers: u16,
+
+    /// Shell command that runs in place of each producer, and reads too: to check another client, such as one for Kafka
+    #[arg(long, value_name = "COMMAND")]
+    with: Option<String>,
 
     /// Bytes of each record's value
     #[arg(long, value_name = "BYTES", default_value_t = 128, value_parser = clap::value_parser!(u32).range(..=1 << 20))]
@@ -240,7 +245,10 @@ async fn verify(
 /// Runs producers and readers for the configured time. Then waits until all records are read.
 async fn work(args: &VerifyArgs, bench: &Arc<Workbench>, beside: &mut Beside, signals: &mut StopSignals) -> Outcome {
     let (stop_sender, stop) = watch::channel(false);
-    let mut producers = producing::start(bench, args, &stop).await?;
+    let mut producers = match &args.with {
+        Some(command) => external::start(bench, args, command, &stop)?,
+        None => producing::start(bench, args, &stop).await?,
+    };
     let mut readers = reading::start(bench, &stop).await?;
     tokio::select! {
         () = show_acknowledged(bench) => {}

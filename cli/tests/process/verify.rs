@@ -192,3 +192,17 @@ fn unreachable_cluster_or_invalid_output_is_error() {
     }
     flowstone(&[&["verify", "-o", "name"], &nowhere[..]].concat()).fails(2, &["-o table"]);
 }
+
+#[test]
+fn external_program_that_misbehaves_is_reported() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let broker = Daemon::start(&folder.path().join("data"));
+    let with =
+        |span, command| broker.run(&["verify", "--for", span, "--heal", "2s", "--rate", "30", "--with", command]);
+    with("1h", "true").fails(1, &["ended too early"]);
+    with("1h", "echo hello; cat >/dev/null").fails(1, &["printed `hello`"]);
+    // This program acknowledges records that it never writes.
+    let lying = with("1s", "while read order id rest; do [ $order = send ] && echo stored $id $id; done");
+    assert_eq!(lying.status.code(), Some(1));
+    assert!(String::from_utf8_lossy(&lying.stdout).contains("was not written and read to its end"));
+}
