@@ -11,6 +11,7 @@ mod cluster;
 mod compaction;
 mod deliveries;
 mod growing;
+mod protocols;
 mod running;
 
 use std::error::Error;
@@ -77,9 +78,11 @@ enum Target {
     Rebalance,
     /// Compact 10 M records with 1 M keys without a broker: MB/s, memory, reads meanwhile.
     Compaction,
+    /// Write and read 1000 B records over Kafka's protocol; compare with gRPC.
+    Protocols,
 }
 
-const ALL: [Target; 16] = [
+const ALL: [Target; 17] = [
     Target::Durable,
     Target::Relaxed,
     Target::Small,
@@ -96,6 +99,7 @@ const ALL: [Target; 16] = [
     Target::Commits,
     Target::Rebalance,
     Target::Compaction,
+    Target::Protocols,
 ];
 /// Number of records that the target `latency` measures.
 const ROUND_TRIPS: u64 = 5_000;
@@ -132,6 +136,7 @@ fn run(cli: &Cli) -> Result<(), Failure> {
             Target::Deliveries => deliveries::deliveries(cli, &programs, &folder)?,
             Target::Commits => deliveries::commits(&programs, &folder)?,
             Target::Rebalance => deliveries::rebalance(cli, &programs, &folder)?,
+            Target::Protocols => protocols::protocols(cli, &programs, &folder)?,
             Target::Compaction => compaction::compaction(&folder.0.join("compaction"))?,
         };
         let mut out = io::stdout().lock();

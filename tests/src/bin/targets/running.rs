@@ -68,7 +68,9 @@ pub(crate) fn json(command: &mut Command) -> Result<Value, Failure> {
 pub(crate) struct Broker {
     child: Child,
     flowstone: PathBuf,
-    server: String,
+    pub(crate) server: String,
+    /// Address for Kafka clients; `None` for a release that does not serve them.
+    pub(crate) kafka: Option<String>,
     pub(crate) ready_after: Duration,
 }
 
@@ -86,10 +88,13 @@ impl Broker {
             .spawn()?;
         let stdout = child.stdout.take().ok_or("the broker has no output")?;
         let server = format!("127.0.0.1:{port}");
-        let mut broker = Self { child, flowstone, server, ready_after: Duration::ZERO };
+        let mut broker = Self { child, flowstone, server, kafka: None, ready_after: Duration::ZERO };
         let mut lines = BufReader::new(stdout);
         let mut line = String::new();
-        while !line.contains("is ready") {
+        while !line.contains("Ctrl-C") {
+            if let Some(address) = line.trim().strip_prefix("Kafka ") {
+                broker.kafka = Some(address.trim().to_owned());
+            }
             line.clear();
             if lines.read_line(&mut line)? == 0 {
                 return Err("the broker ended before it was ready: start flowstone dev by hand to see why".into());

@@ -1,0 +1,73 @@
+"""Measures Flowstone and Apache Kafka in turns with Kafka's own tools: one broker each, records of 1000 bytes."""
+
+import collections
+import os
+import re
+import statistics
+
+from harness import check, expect, packages
+from systems.support import apache_kafka, jvm
+
+PAIRS = int(os.environ.get("PAIRS", 5))
+RECORDS = 2_000_000
+# At this rate, each record is acknowledged before the next one is sent.
+SINGLE_RECORDS, SINGLE_RATE = 1000, 200
+
+
+class Subject:
+    """A broker under measurement."""
+
+    def __init__(self, context, address):
+        self._context, self._address = context, address
+
+    def measure(self, topic):
+        self._tool("TopicCommand", "--bootstrap-server", self._address, "--create", "--topic", topic, "--partitions", 8)
+        single = self._produce(topic, SINGLE_RECORDS, SINGLE_RATE, "linger.ms=0")
+        bulk = self._produce(topic, RECORDS, -1, "linger.ms=5", "batch.size=262144", "buffer.memory=134217728")
+        options = ["--bootstrap-server", self._address, "--topic", topic, "--messages", RECORDS]
+        headings, values = self._tool("ConsumerPerformance", *options).splitlines()[-2:]
+        read = dict(zip(headings.split(", "), values.split(", ")))
+        expect(int(read["data.consumed.in.nMsg"]) >= RECORDS, f"not all records were read: {read}")
+        self._tool("TopicCommand", "--bootstrap-server", self._address, "--delete", "--topic", topic)
+        # Otherwise the next broker would share the disk with what this one has not flushed.
+        os.sync()
+        return {
+            "in, MiB/s": bulk("MB/sec"),
+            "out, MiB/s": float(read["fetch.MB.sec"]),
+            "one by one, mean ms": single("ms avg"),
+            "one by one, p99 ms": single("ms 99th"),
+        }
+
+    def _produce(self, topic, records, rate, *settings):
+        """Returns a function that finds a figure of the result by the text after it."""
+        # Without a file, the tool spends most of its time on random bytes.
+        payload = self._context.path("payload")
+        payload.write_text("x" * 1000)
+        options = ["--topic", topic, "--num-records", records, "--payload-file", payload, "--throughput", rate]
+        options += ["--producer-props", f"bootstrap.servers={self._address}", "acks=all", *settings]
+        result = self._tool("ProducerPerformance", *options).splitlines()[-1]
+        expect(result.startswith(f"{records} records sent"), result)
+        return lambda unit: float(re.search(rf"([\d.]+) {unit}", result)[1])
+
+    def _tool(self, name, *arguments):
+        java = [packages.tool("java"), "-Xmx1g", "-cp", jvm.kafka("kafka-tools")]
+        return self._context.run([*java, f"org.apache.kafka.tools.{name}", *arguments], name=name, timeout=600)
+
+
+def spread(values):
+    return f"{statistics.median(values):.2f} ({min(values):.2f} to {max(values):.2f})"
+
+
+@check("speed", default=False)
+def speed(context):
+    kafka = Subject(context, apache_kafka.start(context, for_speed=True))
+    flowstone = Subject(context, context.cluster(1).bootstrap)
+    # The JVM of Kafka's broker compiles its code during the first run.
+    kafka.measure("warm-up")
+    rows = collections.defaultdict(list)
+    for pair in range(PAIRS):
+        theirs, ours = kafka.measure(f"load-{pair}"), flowstone.measure(f"load-{pair}")
+        for name in ours:
+            rows[name].append((theirs[name], ours[name], ours[name] / max(theirs[name], 0.01)))
+    line = "{}: Kafka {}, Flowstone {}, ratio {}"
+    return "\n".join(line.format(name, *map(spread, zip(*pairs))) for name, pairs in rows.items())
