@@ -4,7 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use flowstone_protocol::{BatchHeader, Error, ErrorCode, Marker, Offset, ProducerId, Term, Timestamp};
+use flowstone_protocol::{
+    BatchHeader, Error, ErrorCode, Marker, Offset, ProducerId, Term, Timestamp, TransactionNumber,
+};
 use flowstone_replication::{Admission, Commanded, Machine, MachineEntry};
 use flowstone_storage::AbortedTransaction;
 
@@ -14,7 +16,7 @@ use crate::groups::state::{GroupRules, GroupTable};
 use crate::internal_topics::InternalTopic;
 use crate::metadata::commands::{MetadataCommand, MetadataReply};
 use crate::metadata::table::MetadataTable;
-use crate::producers::Producers;
+use crate::producers::{ActiveProducer, Producers};
 use crate::transactions::commands::{TransactionCommand, TransactionReply};
 use crate::transactions::state::{TransactionRules, TransactionTable};
 
@@ -55,20 +57,23 @@ impl Default for MachineRules {
     }
 }
 
-/// Command to a coordinator.
+/// Command to the state machine of a partition.
 #[derive(Debug)]
 pub enum PartitionCommand {
     Metadata(MetadataCommand),
     Groups(GroupCommand),
     Transactions(TransactionCommand),
+    /// Returns the producers of a partition with users' records.
+    DescribeProducers,
 }
 
-/// Reply of a coordinator.
+/// Reply to a [`PartitionCommand`].
 #[derive(Debug)]
 pub enum PartitionReply {
     Metadata(MetadataReply),
     Groups(GroupReply),
     Transactions(TransactionReply),
+    Producers(Vec<ActiveProducer>),
 }
 
 impl PartitionMachine {
@@ -121,9 +126,9 @@ impl Machine for PartitionMachine {
     type Command = PartitionCommand;
     type Reply = Result<PartitionReply, Error>;
 
-    fn admit(&mut self, batch: &BatchHeader, _now: Timestamp) -> Admission {
+    fn admit(&mut self, batch: &BatchHeader, number: Option<TransactionNumber>, _now: Timestamp) -> Admission {
         match self {
-            Self::Records(producers) => producers.admit(batch),
+            Self::Records(producers) => producers.admit(batch, number),
             Self::Metadata(coordinator) => coordinator.admit(batch),
             Self::Groups(coordinator) => coordinator.admit(batch),
             Self::Transactions(coordinator) => coordinator.admit(batch),
@@ -210,6 +215,12 @@ impl Machine for PartitionMachine {
             (Self::Transactions(coordinator), PartitionCommand::Transactions(command)) => {
                 let Commanded { batch, reply } = coordinator.command(command, now);
                 Commanded { batch, reply: reply.map(PartitionReply::Transactions) }
+            }
+            (Self::Records(producers), PartitionCommand::DescribeProducers) => {
+                Commanded { batch: None, reply: Ok(PartitionReply::Producers(producers.describe())) }
+            }
+            (_, PartitionCommand::DescribeProducers) => {
+                Commanded { batch: None, reply: Ok(PartitionReply::Producers(Vec::new())) }
             }
             (Self::Records(_) | Self::Metadata(_) | Self::Groups(_) | Self::Transactions(_), command) => {
                 let error = Error::new(ErrorCode::Internal, format!("no coordinator here takes {command:?}"));

@@ -14,19 +14,24 @@
 //! Every later batch under a lower epoch is refused. A late batch can therefore neither join the next transaction nor
 //! open one that never ends.
 //!
+//! Producers of Kafka's older protocol keep their epoch, and their sequences continue after a marker. The coordinator
+//! numbers their transactions. Batches and markers arrive with that number, and are appended only if it is above the
+//! number of the last marker.
+//!
 //! State is removed in two ways, both determined by the log:
 //!
 //! - The leader writes an entry that removes producers which have been idle for long ([`ControlType::ProducerExpiry`]).
 //! - Beyond `PRODUCERS_MAX` producers, the one that wrote least recently is removed.
 //!
 //! A producer with an open transaction is never removed. Of a removed producer, the partition remembers enough to tell
-//! it that its state has expired.
+//! it that its state has expired, or to let it continue if its transactions are numbered.
 
 mod checkpoint;
 mod forgotten;
 mod producer;
 mod transactions;
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
@@ -35,6 +40,7 @@ use flowstone_protocol::control::decode_marker;
 use flowstone_protocol::internal::ProducersExpired;
 use flowstone_protocol::{
     BatchHeader, ControlType, Error, ErrorCode, Marker, Offset, ProducerId, RaftIndex, Sequence, Timestamp,
+    TransactionNumber,
 };
 use flowstone_replication::{Admission, MachineBody, MachineEntry};
 use flowstone_storage::planted::{Bug, is_planted};
@@ -42,6 +48,7 @@ use flowstone_storage::{AbortedTransaction, LogStart};
 use prost::Message;
 
 use forgotten::{Forgotten, Rest};
+pub use producer::ActiveProducer;
 use producer::{BATCHES_MAX, Batch, Producer, Said};
 use transactions::Transactions;
 
@@ -88,6 +95,10 @@ struct Known {
 }
 
 impl Known {
+    fn get(&self, id: ProducerId) -> Option<Cow<'_, Producer>> {
+        self.producers.get(&id).map(Cow::Borrowed).or_else(|| self.forgotten.resumed(id).map(Cow::Owned))
+    }
+
     /// Adds a producer from a checkpoint.
     fn insert(&mut self, id: ProducerId, producer: Producer) {
         match producer.open {
@@ -100,7 +111,8 @@ impl Known {
 
     fn take(&mut self, said: &Said) {
         let id = said.id();
-        let producer = self.producers.entry(id).or_insert_with(Producer::unknown);
+        let first = || self.forgotten.resumed(id).unwrap_or_else(Producer::unknown);
+        let producer = self.producers.entry(id).or_insert_with(first);
         self.idle.remove(&producer.last_index);
         self.forgotten.remove(id);
         let before = producer.open;
@@ -151,7 +163,7 @@ impl Known {
     /// Removes a producer's state, unless it has an open transaction.
     fn forget(&mut self, id: ProducerId) {
         let Some(producer) = self.producers.get(&id).filter(|producer| producer.open.is_none()) else { return };
-        let rest = Rest { epoch: producer.epoch, is_unused: producer.batches.is_empty() };
+        let rest = Rest::of(producer);
         self.idle.remove(&producer.last_index);
         self.producers.remove(&id);
         self.forgotten.push(id, rest);
@@ -173,12 +185,19 @@ impl Producers {
         Self { committed: Known::default(), overlay: HashMap::new(), idle: HashMap::new(), expiration }
     }
 
-    fn known(&self, id: ProducerId) -> Option<&Producer> {
-        self.overlay.get(&id).or_else(|| self.committed.producers.get(&id))
+    fn known(&self, id: ProducerId) -> Option<Cow<'_, Producer>> {
+        self.overlay.get(&id).map(Cow::Borrowed).or_else(|| self.committed.get(id))
     }
 
-    /// Decides whether a batch may be appended.
-    pub fn admit(&self, batch: &BatchHeader) -> Admission {
+    /// Returns the committed state of all producers, sorted by id.
+    pub fn describe(&self) -> Vec<ActiveProducer> {
+        let mut all: Vec<_> = self.committed.producers.iter().map(|(id, producer)| producer.describe(*id)).collect();
+        all.sort_unstable_by_key(|producer| producer.id);
+        all
+    }
+
+    /// Decides whether a batch may be appended. `number` is the number of the batch's transaction, if it has one.
+    pub fn admit(&self, batch: &BatchHeader, number: Option<TransactionNumber>) -> Admission {
         let id = batch.producer_id;
         if id == ProducerId::NONE {
             return Admission::Append;
@@ -216,18 +235,25 @@ impl Producers {
                 false => out_of_order(batch, "a new epoch begins at 0"),
             };
         }
+        if number.is_some() && number <= known.ended_number() && !is_planted(Bug::TakeLateBatches) {
+            // Either the batch is late, or the number is outdated. The coordinator tells which at the next attempt.
+            return refuse(
+                ErrorCode::ConcurrentTransactions,
+                format!("a transaction of producer {id} ended here while this batch was checked; send it again"),
+            );
+        }
         let (first, last) = (batch.base_sequence, batch.last_sequence());
         if let Some(original) = known.batches.iter().find(|seen| seen.first == first && seen.last == last) {
             let Batch { base_offset, index, timestamp, .. } = *original;
             return Admission::Duplicate { base_offset, index, timestamp };
         }
-        let Some(newest) = known.last() else {
-            return match begins {
+        let expected = known.next_sequence();
+        if known.batches.is_empty() {
+            return match first == expected {
                 true => self.admit_transaction(transactional),
-                false => out_of_order(batch, "a new transaction begins at 0: batches before it are missing"),
+                false => out_of_order(batch, &format!("a new transaction begins at {expected}")),
             };
-        };
-        let expected = newest.last.next();
+        }
         if first == expected {
             return Admission::Append;
         }
@@ -300,6 +326,8 @@ impl Producers {
     /// Decides whether a marker may be appended.
     pub fn admit_marker(&self, marker: &Marker) -> Admission {
         let id = marker.producer_id;
+        // The markers of a producer are ordered by this pair.
+        let position = (marker.producer_epoch, marker.number);
         let late = || {
             refuse(
                 ErrorCode::ProducerFenced,
@@ -310,7 +338,7 @@ impl Producers {
         };
         let Some(known) = self.known(id) else {
             return match self.committed.forgotten.get(id) {
-                Some(rest) if marker.producer_epoch <= rest.epoch => late(),
+                Some(rest) if position <= (rest.epoch, None) => late(),
                 // No batch of this transaction has arrived. After the marker, a late batch is refused.
                 _ => Admission::Append,
             };
@@ -327,7 +355,10 @@ impl Producers {
                 ),
             );
         }
-        match known.ended.filter(|ended| ended.epoch == marker.producer_epoch) {
+        if is_planted(Bug::RepeatMarkers) && marker.number.is_some() && marker.producer_epoch == known.epoch {
+            return Admission::Append;
+        }
+        match known.ended.filter(|ended| (ended.epoch, known.ended_number()) == position) {
             Some(ended) if ended.commit == marker.commit => {
                 Admission::Duplicate { base_offset: ended.offset, index: ended.index, timestamp: ended.timestamp }
             }
@@ -339,7 +370,7 @@ impl Producers {
                     if marker.commit { "committed" } else { "aborted" },
                 ),
             ),
-            None if marker.producer_epoch <= known.epoch => late(),
+            None if position <= (known.epoch, known.ended_number()) => late(),
             None => Admission::Append,
         }
     }
@@ -363,8 +394,7 @@ impl Producers {
     /// Adds an entry that the leader has appended, but that is not committed yet.
     pub fn appended(&mut self, entry: &MachineEntry<'_>) {
         if let Some(said) = Self::said(entry) {
-            let committed = &self.committed.producers;
-            let known = || committed.get(&said.id()).cloned().unwrap_or_else(Producer::unknown);
+            let known = || self.committed.get(said.id()).map_or_else(Producer::unknown, Cow::into_owned);
             self.overlay.entry(said.id()).or_insert_with(known).take(&said);
         }
     }

@@ -14,16 +14,18 @@
 //! and the log stores it like any other batch.
 //!
 //! ```text
-//! attributes: control and transactional bits; the producer's id and its NEXT epoch, no sequence (-1)
+//! attributes: control and transactional bits; the producer's id and the epoch of its NEXT transaction, no sequence (-1)
 //! key   | i16 version = 0 | i16 type: 0 abort, 1 commit |
-//! value | i16 version = 0 | i32 coordinator epoch |
+//! value | i16 version = 0 | i32 coordinator epoch | u64 transaction number, only if the epoch stays |
 //! ```
 
 use bytes::{BufMut, Bytes};
 
 use crate::batch::{Attributes, BatchError, BatchHeader, HEADER_BYTES, LOG_OVERHEAD, MAGIC, verify_crc};
 use crate::compression::Compression;
-use crate::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, RaftIndex, Sequence, Term, Timestamp};
+use crate::ids::{
+    LeaderEpoch, Offset, ProducerEpoch, ProducerId, RaftIndex, Sequence, Term, Timestamp, TransactionNumber,
+};
 use crate::record::{RecordBatchBuilder, RecordIter, records, seal};
 use crate::varint::{varint_bytes, write_varint};
 
@@ -242,8 +244,10 @@ pub fn decode_control(batch: &[u8]) -> Result<ControlRecord, BatchError> {
 pub struct Marker {
     /// Producer of the transaction.
     pub producer_id: ProducerId,
-    /// Epoch that follows the transaction's own. Later writes with a lower epoch are refused.
+    /// Epoch of the producer's next transaction. Later writes with a lower epoch are refused.
     pub producer_epoch: ProducerEpoch,
+    /// Number of the transaction, if the next one has the same epoch; `None` if the epoch grows.
+    pub number: Option<TransactionNumber>,
     /// Whether the transaction committed; if not, readers skip its records.
     pub commit: bool,
     /// Leader epoch of the coordinator's partition. It shows which of two coordinators is newer.
@@ -258,14 +262,17 @@ const COMMIT: i16 = 1;
 pub fn encode_marker(marker: &Marker, now: Timestamp) -> Bytes {
     let mut key = [0; KEY_BYTES];
     key[2..].copy_from_slice(&(if marker.commit { COMMIT } else { ABORT }).to_be_bytes());
-    let mut value = [0; 6];
-    value[2..].copy_from_slice(&marker.coordinator_epoch.get().to_be_bytes());
+    let mut value = vec![0; 2];
+    value.put_i32(marker.coordinator_epoch.get());
+    if let Some(number) = marker.number {
+        value.put_u64(number.get());
+    }
     let mut batch = RecordBatchBuilder::new(Compression::None)
         .producer(marker.producer_id, marker.producer_epoch, Sequence::NONE)
         .transactional()
         .control();
     if batch.append(now, Some(&key), Some(&value), []).is_err() {
-        unreachable!("ten bytes fit into a batch");
+        unreachable!("a few bytes fit into a batch");
     }
     batch.build()
 }
@@ -300,6 +307,7 @@ pub fn decode_marker(batch: &Bytes) -> Result<Marker, BatchError> {
     Ok(Marker {
         producer_id: header.producer_id,
         producer_epoch: header.producer_epoch,
+        number: value[6..].first_chunk().and_then(|number| TransactionNumber::new(u64::from_be_bytes(*number))),
         commit,
         coordinator_epoch: LeaderEpoch::new(i32::from_be_bytes([*e0, *e1, *e2, *e3])),
     })
@@ -339,6 +347,7 @@ mod tests {
             let marker = Marker {
                 producer_id: ProducerId::new(77),
                 producer_epoch: ProducerEpoch::new(3),
+                number: None,
                 commit,
                 coordinator_epoch: LeaderEpoch::new(9),
             };
@@ -352,6 +361,12 @@ mod tests {
             assert_eq!(record.value.as_deref(), Some(&[0, 0, 0, 0, 0, 9][..]));
             assert_eq!(decode_marker(&batch), Ok(marker));
             assert!(decode_control(&batch).is_err(), "it is none of the log's own");
+
+            let numbered = Marker { number: TransactionNumber::new(258), ..marker };
+            let batch = encode_marker(&numbered, Timestamp::new(1_000));
+            let record = records(batch.clone(), 0).expect("records").next().expect("one").expect("whole");
+            assert_eq!(record.value.as_deref(), Some(&[0, 0, 0, 0, 0, 9, 0, 0, 0, 0, 0, 0, 1, 2][..]));
+            assert_eq!(decode_marker(&batch), Ok(numbered));
         }
     }
 

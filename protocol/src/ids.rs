@@ -174,6 +174,10 @@ uuid_id! {
     ClusterId
 }
 
+/// Number of a transaction whose producer keeps its epoch from one transaction to the next. The coordinator counts
+/// these transactions for each transactional id, from 1. Messages have 0 for a transaction without a number.
+pub type TransactionNumber = std::num::NonZeroU64;
+
 impl Offset {
     /// The first offset of a log.
     pub const ZERO: Self = Self(0);

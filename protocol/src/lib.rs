@@ -56,6 +56,6 @@ pub use control::{ControlFormat, ControlRecord, ControlType, Marker};
 pub use error::{Error, ErrorCode, ErrorKind};
 pub use ids::{
     BrokerId, ClusterId, DirectoryId, LeaderEpoch, Offset, PartitionId, ProducerEpoch, ProducerId, RaftIndex,
-    ReplicaId, Sequence, Term, Timestamp, TopicId, TopicName, TopicNameError, TopicPartition,
+    ReplicaId, Sequence, Term, Timestamp, TopicId, TopicName, TopicNameError, TopicPartition, TransactionNumber,
 };
 pub use record::{Record, RecordBatchBuilder, RecordIter};

@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};
-use flowstone_protocol::{BatchHeader, Error, Offset, RaftIndex, Term, Timestamp};
+use flowstone_protocol::{BatchHeader, Error, Offset, RaftIndex, Term, Timestamp, TransactionNumber};
 use flowstone_replication::{
     Acks, Admission, Commanded, Event, LogConfig, Machine, MachineEntry, Permit, Produce, Reply,
 };
@@ -28,7 +28,7 @@ struct Nothing;
 impl Machine for Nothing {
     type Command = ();
     type Reply = ();
-    fn admit(&mut self, _: &BatchHeader, _: Timestamp) -> Admission {
+    fn admit(&mut self, _: &BatchHeader, _: Option<TransactionNumber>, _: Timestamp) -> Admission {
         Admission::Append
     }
     fn appended(&mut self, _: &MachineEntry<'_>) {}
@@ -77,6 +77,7 @@ fn step(c: &mut Criterion) {
                     (0..entries)
                         .map(|_| {
                             Event::Produce(Produce {
+                                number: None,
                                 batch: batch.clone(),
                                 header,
                                 acks: Acks::Quorum,

@@ -127,7 +127,12 @@ impl<M: Machine> ReplicaHandle<M> {
         permit: Permit,
         reply: Reply<Result<Produced, Error>>,
     ) {
-        self.send(Event::Produce(Produce { batch, header, acks, permit, reply }));
+        self.append(Produce { batch, header, number: None, acks, permit, reply });
+    }
+
+    /// Like [`Self::produce`], for a batch that may belong to a numbered transaction.
+    pub fn append(&self, produce: Produce) {
+        self.send(Event::Produce(produce));
     }
 
     /// Executes a command of a coordinator. The answer is sent once the command's result is committed.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use flowstone_protocol::{
     BatchHeader, BrokerId, ControlFormat, Error, LeaderEpoch, Offset, ProducerId, RaftIndex, ReplicaId, Term,
-    Timestamp, TopicPartition,
+    Timestamp, TopicPartition, TransactionNumber,
 };
 use flowstone_storage::{LogConfig, ReadBytes, RetentionConfig};
 
@@ -353,6 +353,8 @@ pub struct Produce {
     pub batch: Bytes,
     /// Header of the batch.
     pub header: BatchHeader,
+    /// Number of the batch's transaction, from its coordinator; `None` if it has none, or there is no transaction.
+    pub number: Option<TransactionNumber>,
     /// When to answer the request.
     pub acks: Acks,
     /// Share of the shard's memory budget that the batch occupies.

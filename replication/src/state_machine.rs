@@ -5,6 +5,7 @@ use std::fmt::Debug;
 use bytes::Bytes;
 use flowstone_protocol::{
     BatchHeader, ControlType, Error, ErrorCode, Marker, Offset, ProducerId, RaftIndex, Term, Timestamp,
+    TransactionNumber,
 };
 use flowstone_storage::AbortedTransaction;
 
@@ -28,8 +29,8 @@ pub trait Machine: Debug + Send + 'static {
 
     /// Leader only: decides whether a client's batch may be proposed. Takes uncommitted entries into account. Must not
     /// change the state, as the batch may still be refused for another reason. If it is appended, [`Machine::appended`]
-    /// follows.
-    fn admit(&mut self, batch: &BatchHeader, now: Timestamp) -> Admission;
+    /// follows. `number` is [`Produce::number`](crate::Produce::number).
+    fn admit(&mut self, batch: &BatchHeader, number: Option<TransactionNumber>, now: Timestamp) -> Admission;
 
     /// Leader only: decides whether a transaction's commit or abort marker may be proposed. If it is appended,
     /// [`Machine::appended`] follows.

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use flowstone_protocol::control::decode_marker;
 use flowstone_protocol::{
     BatchHeader, Compression, ControlType, Error, ErrorCode, LeaderEpoch, Marker, Offset, ProducerEpoch, ProducerId,
-    RaftIndex, RecordBatchBuilder, Sequence, Term, Timestamp,
+    RaftIndex, RecordBatchBuilder, Sequence, Term, Timestamp, TransactionNumber,
 };
 use flowstone_replication::{
     Acks, Admission, Commanded, Event, LogConfig, Machine, MachineBody, MachineEntry, OffsetQuery, ReadAnswer,
@@ -44,7 +44,7 @@ impl Machine for OneProducer {
     type Command = ();
     type Reply = ();
 
-    fn admit(&mut self, _batch: &BatchHeader, _now: Timestamp) -> Admission {
+    fn admit(&mut self, _batch: &BatchHeader, _: Option<TransactionNumber>, _now: Timestamp) -> Admission {
         Admission::Append
     }
 
@@ -141,6 +141,7 @@ fn end(shell: &mut Shell<OneProducer>, epoch: i16, commit: bool) -> Answer<()> {
     let marker = Marker {
         producer_id: ProducerId::new(7),
         producer_epoch: ProducerEpoch::new(epoch),
+        number: None,
         commit,
         coordinator_epoch: LeaderEpoch::new(1),
     };

@@ -89,11 +89,15 @@ pub enum Bug {
     GiveControlBatches,
     /// Creates logs whose control batches take no offset, although some brokers cannot read such logs.
     CreateTooNewLogs,
+    /// Appends the marker of a numbered transaction again when it is repeated, which may end the next transaction.
+    RepeatMarkers,
+    /// Accepts a batch of a numbered transaction after the transaction's marker.
+    TakeLateBatches,
 }
 
 impl Bug {
     /// All bugs that can be injected.
-    pub const ALL: [Self; 42] = [
+    pub const ALL: [Self; 44] = [
         Self::AckBeforeFlush,
         Self::VoteBeforeFlush,
         Self::ReleaseOutOfOrder,
@@ -136,6 +140,8 @@ impl Bug {
         Self::SendBackwards,
         Self::GiveControlBatches,
         Self::CreateTooNewLogs,
+        Self::RepeatMarkers,
+        Self::TakeLateBatches,
     ];
 }
 

@@ -170,6 +170,7 @@ impl Run {
             let marker = Marker {
                 producer_id: ProducerId::new(producer),
                 producer_epoch: ProducerEpoch::new(1),
+                number: None,
                 commit,
                 coordinator_epoch: LeaderEpoch::new(1),
             };

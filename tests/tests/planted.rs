@@ -12,7 +12,7 @@ use flowstone_tests::sim::{Fault, Plan, World, hear_panics, take_panic};
 /// Injected bugs. Each has a part of the expected error, and the maximum number of seeds until the bug is found. This
 /// maximum is about ten times the number that was actually needed, because any change of the simulator changes which
 /// seed finds a bug. See `docs/testing.md`.
-const FOUND_WITHIN: [(Bug, &str, u64); 42] = [
+const FOUND_WITHIN: [(Bug, &str, u64); 44] = [
     (Bug::CutWithoutMark, "", 8_000),
     (Bug::AckBeforeFlush, "committed on a quorum", 20),
     (Bug::VoteBeforeFlush, "", 800),
@@ -55,6 +55,8 @@ const FOUND_WITHIN: [(Bug, &str, u64); 42] = [
     (Bug::TearTransactions, "torn transaction", 150),
     (Bug::GiveControlBatches, "takes no offset", 50),
     (Bug::CreateTooNewLogs, "cannot read", 50),
+    (Bug::RepeatMarkers, "", 250),
+    (Bug::TakeLateBatches, "", 1_700),
 ];
 
 /// Returns the settings of a run that searches for `bug`. If the bug is in a coordinator or in compaction, the run uses

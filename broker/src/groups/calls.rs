@@ -66,7 +66,7 @@ fn check_no_classic_members(node: &Node, partition: &OpenPartition, group: &str)
     Ok(())
 }
 
-fn well_named(group: &str) -> Result<Arc<str>, Error> {
+pub(crate) fn well_named(group: &str) -> Result<Arc<str>, Error> {
     let why = match group {
         "" => "a group's name is empty; name the group",
         name if name.len() > GROUP_BYTES_MAX => "a group's name is longer than 249 bytes; choose a shorter one",

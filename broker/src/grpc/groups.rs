@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use flowstone_coordination::groups::commands::NewOffset;
 use flowstone_coordination::groups::state::CommittedOffset;
+use flowstone_coordination::transactions::state::TransactionVersion;
 use flowstone_protocol::pb::groups_server::Groups;
 use flowstone_protocol::{Error, ErrorCode, LeaderEpoch, Offset, ProducerEpoch, ProducerId, TopicPartition, pb};
 use prost::Message;
@@ -129,6 +130,7 @@ fn parse_transaction(transaction: pb::TransactionRef) -> Result<OpenTransaction,
                 id: transaction.transactional_id.into(),
                 producer: ProducerId::new(transaction.producer_id),
                 epoch: ProducerEpoch::new(epoch),
+                version: TransactionVersion::V2,
             })
         }
         _ => {

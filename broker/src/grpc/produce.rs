@@ -19,6 +19,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
+use flowstone_coordination::transactions::state::TransactionVersion;
 use flowstone_protocol::{Error, Timestamp, pb};
 use flowstone_replication::{Acks, Produced};
 use futures::Stream;
@@ -149,6 +150,7 @@ impl ProduceSession {
                 tp,
                 acks,
                 transactional_id: request.transactional_id,
+                version: TransactionVersion::V2,
                 batch: request.batch,
             }),
             Err(error) => self.writer.refuse(sender, error),

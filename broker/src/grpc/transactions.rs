@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flowstone_coordination::transactions::commands::check_id;
-use flowstone_coordination::transactions::state::Stage;
+use flowstone_coordination::transactions::state::{Stage, TransactionVersion};
 use flowstone_protocol::pb::transactions_server::Transactions;
 use flowstone_protocol::{Error, ErrorCode, ProducerEpoch, ProducerId, pb};
 use prost::Message;
@@ -81,8 +81,12 @@ async fn end(
             format!("{producer_epoch} is no epoch; send the one that InitTransactions or EndTransaction gave"),
         ));
     };
-    let transaction =
-        OpenTransaction { id: id.into(), producer: ProducerId::new(producer_id), epoch: ProducerEpoch::new(epoch) };
+    let transaction = OpenTransaction {
+        id: id.into(),
+        producer: ProducerId::new(producer_id),
+        epoch: ProducerEpoch::new(epoch),
+        version: TransactionVersion::V2,
+    };
     let (producer, epoch) = calls::end(node, caller, transaction, request.commit).await?;
     Ok(pb::EndTransactionResponse { producer_id: producer.get(), producer_epoch: epoch.get().into() })
 }
@@ -111,6 +115,7 @@ async fn list(
             .ok()
             .filter(|ms| *ms > 0)
             .map(Duration::from_millis),
+        ..Filter::default()
     };
     let transactions = calls::list(node, caller, &filter).await;
     Ok(pb::ListTransactionsResponse { transactions: transactions.into_iter().map(to_listing).collect() })

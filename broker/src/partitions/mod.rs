@@ -1,5 +1,6 @@
 //! Replicas of partitions on this broker: opening and closing them, and changing their Raft groups.
 
+pub(crate) mod added_transactions;
 pub(crate) mod calls;
 pub(crate) mod membership;
 pub(crate) mod membership_exchange;

@@ -2,47 +2,19 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
 use flowstone_coordination::config::topic::TopicConfig;
 use flowstone_coordination::metadata::wanted_replica::Peers;
 use flowstone_coordination::partition_machine::{MachineView, PartitionMachine};
-use flowstone_protocol::{Error, ProducerEpoch, ProducerId, ReplicaId, TopicPartition};
+use flowstone_protocol::{Error, ReplicaId, TopicPartition};
 use flowstone_replication::ReplicaHandle;
-use parking_lot::{Mutex, RwLock};
+use parking_lot::RwLock;
 use tokio::sync::watch;
+
+use super::added_transactions::AddedTransactions;
 
 /// Handle of a partition's replica on this broker.
 pub(crate) type Replica = ReplicaHandle<PartitionMachine>;
-
-/// Open transactions to which a coordinator has recently added this partition. Further batches of such a transaction
-/// are written without asking the coordinator again.
-#[derive(Debug, Default)]
-pub(crate) struct AddedTransactions {
-    /// Producers and when their transactions were added. Locked only briefly; no `await` while it is held.
-    added: Mutex<HashMap<ProducerId, (ProducerEpoch, Instant)>>,
-}
-
-/// Maximum number of producers in [`AddedTransactions`]. At this limit all are removed, and the coordinator is asked
-/// again.
-const ADDED_MAX: usize = 10_000;
-/// Time after which the coordinator is asked again about a transaction, because the transaction may have ended long
-/// ago.
-const ADDED_FOR: Duration = Duration::from_secs(60);
-
-impl AddedTransactions {
-    pub(crate) fn contains(&self, producer: ProducerId, epoch: ProducerEpoch) -> bool {
-        self.added.lock().get(&producer).is_some_and(|(known, since)| *known == epoch && since.elapsed() < ADDED_FOR)
-    }
-
-    pub(crate) fn insert(&self, producer: ProducerId, epoch: ProducerEpoch) {
-        let mut added = self.added.lock();
-        if added.len() >= ADDED_MAX {
-            added.clear();
-        }
-        added.insert(producer, (epoch, Instant::now()));
-    }
-}
 
 /// An open replica of a partition, with what the services need to know about the topic.
 #[derive(Debug)]

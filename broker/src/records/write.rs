@@ -16,12 +16,14 @@ use std::time::Instant;
 use bytes::Bytes;
 use flowstone_coordination::config::topic::{CompressionPolicy, TimestampPolicy, TopicConfig};
 use flowstone_coordination::metadata::table::MetadataTable;
-use flowstone_coordination::transactions::commands::{Addition, check_id};
+use flowstone_coordination::transactions::commands::{Addition, AdditionKind, check_id};
+use flowstone_coordination::transactions::state::TransactionVersion;
 use flowstone_protocol::batch::validate_produced;
 use flowstone_protocol::{
-    BatchError, BatchHeader, Compression, Error, ErrorCode, TopicPartition, ValidationLimits, rewrite,
+    BatchError, BatchHeader, Compression, Error, ErrorCode, TopicPartition, TransactionNumber, ValidationLimits,
+    rewrite,
 };
-use flowstone_replication::{Acks, Permit, Produced, Reply};
+use flowstone_replication::{Acks, Permit, Produce, Produced, Reply};
 use flowstone_storage::feature_level;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
@@ -30,6 +32,7 @@ use crate::access::{Caller, Operation, Resource};
 use crate::clock::now;
 use crate::metrics::Api;
 use crate::node::Node;
+use crate::partitions::added_transactions::Confirmation;
 use crate::partitions::open::OpenPartition;
 use crate::routing::find;
 use crate::transactions::add_partitions;
@@ -81,6 +84,8 @@ pub(crate) struct Write<T> {
     pub(crate) acks: Acks,
     /// Transactional id of the producer; empty if the batch is not part of a transaction.
     pub(crate) transactional_id: String,
+    /// Protocol of the producer's transactions. Ignored without a transactional id.
+    pub(crate) version: TransactionVersion,
     /// The record batch, as received and not checked yet.
     pub(crate) batch: Bytes,
 }
@@ -98,6 +103,7 @@ struct Checked<T> {
     sender: T,
     /// Transactional id of the producer; empty if the batch is not part of a transaction.
     transactional_id: String,
+    version: TransactionVersion,
     received: Instant,
     acks: Acks,
     partition: Arc<OpenPartition>,
@@ -166,7 +172,7 @@ impl<T: Send + 'static> Writer<T> {
     pub(crate) fn write(&mut self, write: Write<T>) {
         debug_assert!(self.preparing.is_none(), "the batch before is not done");
         let received = Instant::now();
-        let Write { sender, tp, acks, transactional_id, batch } = write;
+        let Write { sender, tp, acks, transactional_id, version, batch } = write;
         let partition = match self.check_target(tp) {
             Ok(partition) => partition,
             Err(error) => return self.refuse(sender, error),
@@ -174,7 +180,7 @@ impl<T: Send + 'static> Writer<T> {
         let rules = Rules::new(&self.node, &partition.config());
         match rules.check_inline(&batch) {
             Some(Ok((batch, header))) => {
-                self.admit(Checked { sender, transactional_id, received, acks, partition, batch, header });
+                self.admit(Checked { sender, transactional_id, version, received, acks, partition, batch, header });
             }
             Some(Err(error)) => {
                 let error = self.node.explain(error, &partition);
@@ -191,7 +197,7 @@ impl<T: Send + 'static> Writer<T> {
                         Err(Error::new(ErrorCode::Internal, "the check of this batch was cut off; send it again"))
                     }) {
                         Ok((batch, header)) => {
-                            Ok(Checked { sender, transactional_id, received, acks, partition, batch, header })
+                            Ok(Checked { sender, transactional_id, version, received, acks, partition, batch, header })
                         }
                         Err(error) => Err((sender, node.explain(error, &partition))),
                     }
@@ -246,8 +252,12 @@ impl<T: Send + 'static> Writer<T> {
             return;
         }
         let (producer, epoch) = (checked.header.producer_id, checked.header.producer_epoch);
-        if checked.transactional_id.is_empty() || checked.partition.added.contains(producer, epoch) {
-            return self.append_now(checked, permit);
+        if checked.transactional_id.is_empty() {
+            return self.append_now(checked, None, permit);
+        }
+        let leader_epoch = checked.partition.replica.status().leader_epoch();
+        if let Some(confirmation) = checked.partition.added.get(producer, epoch, leader_epoch) {
+            return self.append_now(checked, confirmation.number, permit);
         }
         let addition = Addition {
             id: checked.transactional_id.as_str().into(),
@@ -255,13 +265,13 @@ impl<T: Send + 'static> Writer<T> {
             epoch,
             partition: Some(tp),
             group: None,
+            kind: AdditionKind::before_write(checked.version),
         };
         let (node, partition) = (Arc::clone(&self.node), Arc::clone(&checked.partition));
         self.additions.push(Box::pin(async move {
             let added = add_partitions::add_for_batch(&node, addition).await;
-            if added.is_ok() {
-                partition.added.insert(producer, epoch);
-            }
+            let added =
+                added.map(|number| partition.added.insert(producer, Confirmation { epoch, number, leader_epoch }));
             (partition, added)
         }));
         self.adding.insert(tp, vec![(checked, permit)]);
@@ -287,15 +297,20 @@ impl<T: Send + 'static> Writer<T> {
         }
     }
 
-    fn append_now(&self, checked: Checked<T>, permit: Permit) {
+    fn append_now(&self, checked: Checked<T>, number: Option<TransactionNumber>, permit: Permit) {
         let Checked { sender, received, acks, partition, batch, header, .. } = checked;
         let (node, answer) = (Arc::clone(&self.node), self.answer);
         let replica = partition.replica.clone();
+        let producer = header.producer_id;
         let reply = Reply::new(move |produced: Result<Produced, Error>| {
             node.metrics.answered(Api::Produce, received, produced.as_ref().err());
+            // The coordinator's answer may have arrived after the marker of its transaction.
+            if produced.as_ref().is_err_and(|error| error.code == ErrorCode::ConcurrentTransactions) {
+                partition.added.remove(producer);
+            }
             answer(sender, produced.map_err(|error| node.explain(error, &partition)));
         });
-        replica.produce(batch, header, acks, permit, reply);
+        replica.append(Produce { batch, header, number, acks, permit, reply });
     }
 }
 

@@ -1,5 +1,5 @@
 //! Adds partitions to transactions. Before a broker writes a transactional batch, it asks the transaction's coordinator
-//! to add the batch's partition.
+//! to add the batch's partition, or to verify that a producer of version 1 has added it.
 //!
 //! Additions that arrive while a call to the same broker is in progress are sent together in the next call. So a
 //! coordinator gets at most two calls, even if very many partitions are added at the same time. The coordinator answers
@@ -12,9 +12,13 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use flowstone_coordination::internal_topics::InternalTopic;
 use flowstone_coordination::partition_machine::{PartitionCommand, PartitionReply};
-use flowstone_coordination::transactions::commands::{Addition, TransactionCommand, TransactionReply};
+use flowstone_coordination::transactions::commands::{
+    Added, Addition, AdditionKind, TransactionCommand, TransactionReply,
+};
 use flowstone_protocol::peer::{AddToTransactionRequest, AddToTransactionResponse, TransactionAddition};
-use flowstone_protocol::{BrokerId, Error, ErrorCode, ProducerEpoch, ProducerId, TopicPartition, pb};
+use flowstone_protocol::{
+    BrokerId, Error, ErrorCode, ProducerEpoch, ProducerId, TopicPartition, TransactionNumber, pb,
+};
 use futures::future::join_all;
 
 use crate::coordinator_routing::{confirmed, coordinator, coordinator_broker, submit};
@@ -49,7 +53,7 @@ type Numbered = Vec<(usize, Addition)>;
 /// - `PRODUCER_FENCED`, `TRANSACTION_ABORTED` or `UNKNOWN_TRANSACTION` if the coordinator refuses the addition;
 /// - `CONCURRENT_TRANSACTIONS` if the producer's previous transaction is still being ended;
 /// - other retriable errors if no coordinator could be reached.
-pub(crate) async fn add(node: &Arc<Node>, addition: Addition) -> Result<(), Error> {
+pub(crate) async fn add(node: &Arc<Node>, addition: Addition) -> Added {
     let began = Instant::now();
     let mut pause = RETRY_MIN;
     let mut hint = None;
@@ -90,7 +94,7 @@ pub(crate) async fn add(node: &Arc<Node>, addition: Addition) -> Result<(), Erro
 /// # Errors
 /// The errors of [`add`], but all retriable errors are replaced by `CONCURRENT_TRANSACTIONS`. This error tells the
 /// producer that the batch was not written.
-pub(crate) async fn add_for_batch(node: &Arc<Node>, addition: Addition) -> Result<(), Error> {
+pub(crate) async fn add_for_batch(node: &Arc<Node>, addition: Addition) -> Added {
     let adding = add(node, addition);
     let unwritten = |message| Err(Error::new(ErrorCode::ConcurrentTransactions, message));
     match tokio::time::timeout(ADD_BATCH_MAX, adding).await {
@@ -103,7 +107,7 @@ pub(crate) async fn add_for_batch(node: &Arc<Node>, addition: Addition) -> Resul
     }
 }
 
-async fn ask(node: &Arc<Node>, broker: BrokerId, addition: Addition) -> Result<(), Error> {
+async fn ask(node: &Arc<Node>, broker: BrokerId, addition: Addition) -> Added {
     let (receiver, begins) = node.transactions.additions.push(broker, addition)?;
     if begins {
         // On a separate task, because this caller may be cancelled while others wait for the same call.
@@ -129,11 +133,15 @@ async fn send(node: Arc<Node>, broker: BrokerId) {
     }
 }
 
-async fn add_there(node: &Node, broker: BrokerId, additions: Vec<Addition>) -> Vec<Result<(), Error>> {
+async fn add_there(node: &Node, broker: BrokerId, additions: Vec<Addition>) -> Vec<Added> {
     let count = additions.len();
     let request = AddToTransactionRequest { caller: None, additions: additions.iter().map(to_message).collect() };
     match node.control.peers.add_to_transaction(broker, request, CALL_MAX).await {
-        Ok(AddToTransactionResponse { results }) if results.len() == count => results.iter().map(result).collect(),
+        Ok(AddToTransactionResponse { results, numbers }) if results.len() == count => {
+            // Brokers of feature level 1 send no numbers.
+            let numbers = numbers.into_iter().map(TransactionNumber::new).chain(std::iter::repeat(None));
+            results.iter().zip(numbers).map(|(detail, number)| result(detail).map(|()| number)).collect()
+        }
         Ok(_) => vec![Err(Error::new(ErrorCode::Internal, "the coordinator answered something else")); count],
         Err(error) => vec![Err(error); count],
     }
@@ -159,6 +167,7 @@ fn to_message(addition: &Addition) -> TransactionAddition {
         topic_id: addition.partition.map(|tp| Bytes::copy_from_slice(&tp.topic.to_bytes())).unwrap_or_default(),
         partition: addition.partition.map_or(-1, |tp| tp.partition.get()),
         group: addition.group.as_deref().unwrap_or_default().to_owned(),
+        verify_only: addition.kind == AdditionKind::VerifyOnly,
     }
 }
 
@@ -179,6 +188,8 @@ fn from_message(addition: &TransactionAddition) -> Result<Addition, Error> {
         epoch: i16::try_from(addition.producer_epoch).map(ProducerEpoch::new).map_err(|_| odd())?,
         partition,
         group: (!addition.group.is_empty()).then(|| addition.group.as_str().into()),
+        // Producers send explicit additions to the coordinator themselves.
+        kind: if addition.verify_only { AdditionKind::VerifyOnly } else { AdditionKind::Implicit },
     })
 }
 
@@ -187,17 +198,18 @@ pub(crate) async fn answer_add(node: &Arc<Node>, request: AddToTransactionReques
     let read: Vec<Result<Addition, Error>> = request.additions.iter().map(from_message).collect();
     let additions: Vec<Addition> = read.iter().filter_map(|addition| addition.as_ref().ok().cloned()).collect();
     let mut added = add_here(node, additions).await.into_iter();
-    let results = read.into_iter().map(|addition| match addition {
-        Ok(_) => detail(added.next().unwrap_or(Ok(()))),
-        Err(error) => detail(Err(error)),
+    let answers = read.into_iter().map(|addition| match addition.and_then(|_| added.next().unwrap_or(Ok(None))) {
+        Ok(number) => (detail(Ok(())), number.map_or(0, TransactionNumber::get)),
+        Err(error) => (detail(Err(error)), 0),
     });
-    AddToTransactionResponse { results: results.collect() }
+    let (results, numbers) = answers.unzip();
+    AddToTransactionResponse { results, numbers }
 }
 
 /// Adds partitions to transactions whose coordinators are on this broker. Returns the results in the order of
 /// `additions`.
-async fn add_here(node: &Arc<Node>, additions: Vec<Addition>) -> Vec<Result<(), Error>> {
-    let mut results: Vec<Result<(), Error>> = vec![Ok(()); additions.len()];
+pub(super) async fn add_here(node: &Arc<Node>, additions: Vec<Addition>) -> Vec<Added> {
+    let mut results: Vec<Added> = vec![Ok(None); additions.len()];
     let mut partitions: Vec<(Arc<OpenPartition>, Numbered)> = Vec::new();
     for (at, addition) in additions.into_iter().enumerate() {
         match coordinator(node, InternalTopic::Transactions, &addition.id) {
@@ -217,7 +229,7 @@ async fn add_here(node: &Arc<Node>, additions: Vec<Addition>) -> Vec<Result<(), 
 
 /// Adds partitions to transactions that are all coordinated by `partition`. Returns each addition's index with its
 /// result.
-async fn add_at(node: &Arc<Node>, partition: Arc<OpenPartition>, of: Numbered) -> Vec<(usize, Result<(), Error>)> {
+async fn add_at(node: &Arc<Node>, partition: Arc<OpenPartition>, of: Numbered) -> Vec<(usize, Added)> {
     let additions = of.iter().map(|(_, addition)| addition.clone()).collect();
     let command = PartitionCommand::Transactions(TransactionCommand::Add(additions));
     let results = match submit(node, InternalTopic::Transactions, &partition, command).await {
@@ -228,7 +240,7 @@ async fn add_at(node: &Arc<Node>, partition: Arc<OpenPartition>, of: Numbered) -
     // A refused addition writes nothing, so no majority has confirmed the refusal. Another broker may have become the
     // leader without this broker knowing it. Errors that are not retriable are therefore returned only after a majority
     // has confirmed this broker's leadership.
-    let is_final = |result: &Result<(), Error>| result.as_ref().is_err_and(|error| !error.is_retriable());
+    let is_final = |result: &Added| result.as_ref().is_err_and(|error| !error.is_retriable());
     let results = match results.iter().any(is_final) {
         true => match confirmed(node, InternalTopic::Transactions, &partition).await {
             Ok(_) => results,

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use flowstone_coordination::transactions::commands::Addition;
+use flowstone_coordination::transactions::commands::{Added, Addition};
 use flowstone_protocol::{BrokerId, Error, ErrorCode};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
@@ -12,7 +12,7 @@ const CALL_ADDITIONS_MAX: usize = 1_000;
 /// Maximum number of additions that wait for the next call to one broker. Further ones fail with `OVERLOADED`.
 const WAITING_MAX: usize = 20_000;
 
-pub(super) type Waiting = (Addition, oneshot::Sender<Result<(), Error>>);
+pub(super) type Waiting = (Addition, oneshot::Sender<Added>);
 
 /// Additions to transactions that wait for a call to their coordinator, by the coordinator's broker.
 #[derive(Debug, Default)]
@@ -35,11 +35,7 @@ impl WaitingAdditions {
     ///
     /// # Errors
     /// `OVERLOADED` if the queue is full.
-    pub(super) fn push(
-        &self,
-        broker: BrokerId,
-        addition: Addition,
-    ) -> Result<(oneshot::Receiver<Result<(), Error>>, bool), Error> {
+    pub(super) fn push(&self, broker: BrokerId, addition: Addition) -> Result<(oneshot::Receiver<Added>, bool), Error> {
         let mut queues = self.queues.lock();
         let queue = queues.entry(broker).or_default();
         if queue.waiting.len() >= WAITING_MAX {
@@ -68,6 +64,7 @@ impl WaitingAdditions {
 
 #[cfg(test)]
 mod tests {
+    use flowstone_coordination::transactions::commands::AdditionKind;
     use flowstone_protocol::{ProducerEpoch, ProducerId};
 
     use super::*;
@@ -77,7 +74,14 @@ mod tests {
         let (waiting, broker) = (WaitingAdditions::default(), BrokerId::new(1));
         let (producer, epoch) = (ProducerId::new(7), ProducerEpoch::new(0));
         let push = || {
-            let addition = Addition { id: "t".into(), producer, epoch, partition: None, group: None };
+            let addition = Addition {
+                id: "t".into(),
+                producer,
+                epoch,
+                partition: None,
+                group: None,
+                kind: AdditionKind::Implicit,
+            };
             waiting.push(broker, addition).expect("not full")
         };
         let count = || waiting.next(broker).map(|call| call.len());

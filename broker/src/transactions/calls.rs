@@ -10,9 +10,10 @@ use flowstone_coordination::internal_topics::InternalTopic;
 use flowstone_coordination::partition_machine::{MachineView, PartitionCommand, PartitionReply};
 use flowstone_coordination::transactions::commands::{TransactionCommand, TransactionReply, check_id};
 use flowstone_coordination::transactions::open_times::OpenTimes;
-use flowstone_coordination::transactions::state::{Stage, Transaction, TransactionTable};
+use flowstone_coordination::transactions::state::{Stage, Transaction, TransactionTable, TransactionVersion};
 use flowstone_protocol::{Error, ErrorCode, ProducerEpoch, ProducerId, Timestamp, TopicPartition};
 use futures::future::join_all;
+use regex::Regex;
 use tokio::time::Instant;
 
 use super::led::led_tables;
@@ -36,6 +37,8 @@ pub(crate) struct OpenTransaction {
     pub(crate) id: Arc<str>,
     pub(crate) producer: ProducerId,
     pub(crate) epoch: ProducerEpoch,
+    /// Protocol of the request that names the transaction.
+    pub(crate) version: TransactionVersion,
 }
 
 /// Registers a new producer for a transactional id, and ends the open transaction of the previous producer. Returns the
@@ -50,12 +53,22 @@ pub(crate) async fn init(
     id: &str,
     timeout: Duration,
 ) -> Result<(ProducerId, ProducerEpoch), Error> {
-    let until = Instant::now() + INIT_MAX;
+    after_ending(node, id, INIT_MAX, || init_at_once(node, caller, id, timeout, None)).await
+}
+
+/// Repeats `attempt` while it fails because the previous transaction of `id` is being ended, for at most `wait`.
+pub(super) async fn after_ending<T, F: Future<Output = Result<T, Error>>>(
+    node: &Node,
+    id: &str,
+    wait: Duration,
+    attempt: impl Fn() -> F,
+) -> Result<T, Error> {
+    let until = Instant::now() + wait;
     loop {
         let partition = coordinator(node, InternalTopic::Transactions, id)?;
         let MachineView::Transactions(view) = &partition.view else { return Err(odd_answer()) };
         let mut changes = view.changes();
-        match init_at_once(node, caller, id, timeout, None).await {
+        match attempt().await {
             Err(error) if error.code == ErrorCode::ConcurrentTransactions && Instant::now() < until => {
                 drop(tokio::time::timeout_at(until, changes.changed()).await);
             }
@@ -103,7 +116,7 @@ pub(crate) async fn init_at_once(
 /// - `PRODUCER_FENCED` if another producer has taken over the transactional id, or an operator has aborted the
 ///   transaction;
 /// - `TRANSACTION_ABORTED` if the transaction cannot be committed because it exceeded its timeout;
-/// - `INVALID_TRANSACTION_STATE` if the transaction was already ended the other way;
+/// - `INVALID_TRANSACTION_STATE` if the transaction was already ended the other way, or in version 1 never began;
 /// - `CONCURRENT_TRANSACTIONS` if the producer's previous transaction is still being ended;
 /// - `NOT_COORDINATOR` if this broker does not coordinate the id.
 pub(crate) async fn end(
@@ -112,10 +125,11 @@ pub(crate) async fn end(
     transaction: OpenTransaction,
     commit: bool,
 ) -> Result<(ProducerId, ProducerEpoch), Error> {
-    let OpenTransaction { id, producer, epoch } = transaction;
+    let OpenTransaction { id, producer, epoch, version } = transaction;
     check_id(&id)?;
     caller.check(Operation::Write, Resource::TransactionalId(&id))?;
-    let command = TransactionCommand::End { id: id.to_string(), producer, epoch, commit, fresh: fresh_producer() };
+    let command =
+        TransactionCommand::End { id: id.to_string(), producer, epoch, commit, version, fresh: fresh_producer() };
     match decided(node, &id, command).await? {
         TransactionReply::Producer { producer, epoch } => Ok((producer, epoch)),
         _ => Err(odd_answer()),
@@ -143,6 +157,10 @@ pub(crate) struct Filter {
     /// Stages of the transactions to return; `None` for all stages.
     pub(crate) stages: Option<Vec<Stage>>,
     pub(crate) open_longer_than: Option<Duration>,
+    /// Producer ids of the transactions to return; empty for all.
+    pub(crate) producers: BTreeSet<ProducerId>,
+    /// Pattern that the transactional ids must match.
+    pub(crate) pattern: Option<Regex>,
 }
 
 /// A transaction as shown to clients.
@@ -176,12 +194,15 @@ pub(crate) async fn list(node: &Node, caller: &Caller, filter: &Filter) -> Vec<L
                     clocks.open_for(id).is_some_and(|open_for| open_for.as_millis() > least.as_millis())
                 });
                 is_old
+                    && (filter.producers.is_empty() || filter.producers.contains(&it.producer))
                     && filter.stages.as_ref().is_none_or(|stages| stages.contains(&it.stage))
                     && caller.check(Operation::Describe, Resource::TransactionalId(id)).is_ok()
             });
             transactions.extend(wanted.map(|(id, it)| listed(id, it, clocks)));
         });
     }
+    // A pattern may be slow, so it is matched without the lock of a table.
+    transactions.retain(|it| filter.pattern.as_ref().is_none_or(|pattern| pattern.is_match(&it.id)));
     transactions.sort_by(|a, b| a.id.cmp(&b.id));
     transactions.truncate(LISTED_MAX);
     transactions
@@ -236,7 +257,7 @@ async fn decided(node: &Node, id: &str, command: TransactionCommand) -> Result<T
     }
 }
 
-fn odd_answer() -> Error {
+pub(super) fn odd_answer() -> Error {
     Error::new(ErrorCode::Internal, "the coordinator answered something else; this is a defect of the broker")
 }
 

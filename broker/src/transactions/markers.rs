@@ -10,7 +10,9 @@ use flowstone_coordination::partition_machine::{PartitionCommand, PartitionReply
 use flowstone_coordination::transactions::state::Decision;
 use flowstone_coordination::transactions::upkeep::marker_of;
 use flowstone_protocol::peer::{TransactionMarker, WriteMarkersRequest, WriteMarkersResponse};
-use flowstone_protocol::{BrokerId, Error, ErrorCode, LeaderEpoch, ProducerEpoch, ProducerId, TopicPartition};
+use flowstone_protocol::{
+    BrokerId, Error, ErrorCode, LeaderEpoch, ProducerEpoch, ProducerId, TopicPartition, TransactionNumber,
+};
 use flowstone_replication::Reply;
 use futures::future::join_all;
 use tokio::sync::oneshot;
@@ -54,6 +56,7 @@ pub(super) async fn write(
             topic_id: Bytes::copy_from_slice(&tp.topic.to_bytes()),
             partition: tp.partition.get(),
             groups: Vec::new(),
+            number: decision.number.map_or(0, TransactionNumber::get),
         };
         let request = WriteMarkersRequest { caller: None, markers: tps.iter().map(marker).collect() };
         match node.control.peers.write_markers(broker, request, CALL_MAX).await {
@@ -70,8 +73,8 @@ pub(super) async fn write(
 async fn mark(node: &Arc<Node>, tp: TopicPartition, decision: Decision, coordinator: LeaderEpoch) -> Result<(), Error> {
     let partition = local_replica(node, tp)?;
     if InternalTopic::named(&partition.topic) == Some(InternalTopic::Groups) {
-        let Decision { producer, epoch, commit } = decision;
-        let command = GroupCommand::EndPending { producer, epoch, commit };
+        let Decision { producer, epoch, number, commit } = decision;
+        let command = GroupCommand::EndPending { producer, epoch, number, commit };
         // Large numbers of offsets are handled by several commands.
         while let PartitionReply::Groups(GroupReply::More) =
             submit(node, InternalTopic::Groups, &partition, PartitionCommand::Groups(command.clone())).await?
@@ -82,7 +85,11 @@ async fn mark(node: &Arc<Node>, tp: TopicPartition, decision: Decision, coordina
     let (sender, receiver) = oneshot::channel();
     partition.replica.marker(marker, Reply::from(sender));
     let stopped = || Error::new(ErrorCode::ShuttingDown, "this broker is shutting down; try again when it is back");
-    receiver.await.unwrap_or_else(|_| Err(stopped()))
+    let written = receiver.await.unwrap_or_else(|_| Err(stopped()));
+    if decision.number.is_some() {
+        partition.added.remove(decision.producer);
+    }
+    written
 }
 
 /// Answers another broker that coordinates a transaction: writes the transaction's markers to partitions that this
@@ -92,7 +99,12 @@ pub(crate) async fn answer_markers(node: &Arc<Node>, request: WriteMarkersReques
     let marks = request.markers.iter().map(|marker| async move {
         let tp = TopicPartition::from_fields(&marker.topic_id, marker.partition).ok_or_else(odd)?;
         let epoch = i16::try_from(marker.producer_epoch).map(ProducerEpoch::new).map_err(|_| odd())?;
-        let decision = Decision { producer: ProducerId::new(marker.producer_id), epoch, commit: marker.commit };
+        let decision = Decision {
+            producer: ProducerId::new(marker.producer_id),
+            epoch,
+            number: TransactionNumber::new(marker.number),
+            commit: marker.commit,
+        };
         mark(node, tp, decision, LeaderEpoch::new(marker.coordinator_epoch)).await
     });
     WriteMarkersResponse { results: join_all(marks).await.into_iter().map(detail).collect() }

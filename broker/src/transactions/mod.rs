@@ -3,12 +3,15 @@
 //!
 //! [`calls`] has the functions that producers and operators call. [`add_partitions`] adds a partition to a transaction
 //! before the first write to it. The [`driver`] aborts transactions that exceed their timeout. It uses [`markers`] to
-//! end transactions in all their partitions.
+//! end transactions in all their partitions. Producers of version 1 add their partitions themselves, with
+//! [`announce`].
 
 pub(crate) mod add_partitions;
 mod additions;
+pub(crate) mod announce;
 pub(crate) mod calls;
 pub(crate) mod driver;
 mod led;
 pub(crate) mod markers;
+pub(crate) mod producers;
 pub(crate) mod progress;

@@ -19,8 +19,8 @@ use flowstone_coordination::internal_topics::InternalTopic;
 use flowstone_coordination::partition_machine::{
     MachineRules, MachineView, PartitionCommand, PartitionMachine, PartitionReply,
 };
-use flowstone_coordination::transactions::commands::{Addition, TransactionCommand, TransactionReply};
-use flowstone_coordination::transactions::state::Transaction;
+use flowstone_coordination::transactions::commands::{Addition, AdditionKind, TransactionCommand, TransactionReply};
+use flowstone_coordination::transactions::state::{Transaction, TransactionVersion};
 
 /// Partitions of each group's only member, and of each transaction.
 pub(crate) const PARTITIONS: i32 = 8;
@@ -196,12 +196,24 @@ impl Transactions {
         let id = Arc::clone(&self.ids[number % self.ids.len()]);
         let none = (ProducerId::new(-1), ProducerEpoch::new(-1));
         let (producer, epoch) = self.read(&id, |it| (it.producer, it.epoch)).unwrap_or(none);
-        let addition =
-            |number| Addition { id: Arc::clone(&id), producer, epoch, partition: Some(partition(number)), group: None };
+        let addition = |number| Addition {
+            id: Arc::clone(&id),
+            producer,
+            epoch,
+            partition: Some(partition(number)),
+            group: None,
+            kind: AdditionKind::Implicit,
+        };
         let (_, added) = self.step(TransactionCommand::Add((0..PARTITIONS).map(addition).collect()))?;
         let fresh = ProducerId::new(producer.get() ^ (1 << 40));
-        let (_, decided) =
-            self.step(TransactionCommand::End { id: id.to_string(), producer, epoch, commit: true, fresh })?;
+        let (_, decided) = self.step(TransactionCommand::End {
+            id: id.to_string(),
+            producer,
+            epoch,
+            commit: true,
+            version: TransactionVersion::V2,
+            fresh,
+        })?;
         let Some(decision) = self.read(&id, Transaction::decision).flatten() else {
             unreachable!("a transaction of {PARTITIONS} partitions is decided, and not yet ended")
         };

@@ -23,14 +23,16 @@ use std::sync::Arc;
 
 use flowstone_protocol::{
     Error, ErrorCode, LeaderEpoch, Offset, ProducerEpoch, ProducerId, Timestamp, TopicId, TopicPartition,
+    TransactionNumber,
 };
 
 use self::draft::Draft;
 use self::offsets::CommitRules;
 use super::assignment::Assignor;
 use super::records::GroupLogRecord;
-use super::state::{Generation, Group, GroupTable, Member};
+use super::state::{Generation, Group, GroupTable, Member, TransactionEnd};
 use super::unread::ExpiredTopics;
+use crate::transactions::state::Owner;
 
 /// Longest metadata of a committed offset, in bytes.
 pub const METADATA_BYTES_MAX: usize = 4096;
@@ -69,6 +71,8 @@ pub enum GroupCommand {
         /// Epoch of the producer's next transaction. Pending offsets with a lower epoch are committed or discarded.
         /// Offsets with a lower epoch that arrive later are refused.
         epoch: ProducerEpoch,
+        /// Set if the producer keeps its epoch. The same then holds for offsets of `epoch` up to this number.
+        number: Option<TransactionNumber>,
         commit: bool,
     },
     /// Sets offsets of a group without members; `None` removes an offset.
@@ -156,8 +160,8 @@ pub struct Commit {
     /// Id and epoch of the committing member; `None` for a commit to a group without members.
     pub member: Option<(Arc<str>, i32)>,
     pub offsets: Vec<(TopicPartition, NewOffset)>,
-    /// Producer id and epoch of the transaction that contains the offsets; `None` if they take effect at once.
-    pub transaction: Option<(ProducerId, ProducerEpoch)>,
+    /// Transaction that contains the offsets; `None` if they take effect at once.
+    pub transaction: Option<Owner>,
 }
 
 /// Reply to a [`GroupCommand`].
@@ -197,8 +201,8 @@ pub fn decide(table: &GroupTable, command: GroupCommand, now: Timestamp) -> Resu
             offsets::commit(table, commit, CommitRules { is_admitted, negative_removes: true }, now)
         }
         GroupCommand::DeleteOffsets { group, partitions } => offsets::delete_offsets(table, &group, &partitions),
-        GroupCommand::EndPending { producer, epoch, commit } => {
-            Ok(offsets::end_pending(table, producer, epoch, commit, now))
+        GroupCommand::EndPending { producer, epoch, number, commit } => {
+            Ok(offsets::end_pending(table, producer, TransactionEnd { epoch, number }, commit, now))
         }
         GroupCommand::Reset { group, offsets, dry_run } => offsets::reset(table, &group, offsets, dry_run, now),
         GroupCommand::Delete { group } => offsets::delete(table, &group),

@@ -10,10 +10,11 @@ use flowstone_protocol::internal::{
 };
 use flowstone_protocol::{
     Error, ErrorCode, LeaderEpoch, Offset, PartitionId, ProducerEpoch, ProducerId, Timestamp, TopicId, TopicPartition,
+    TransactionNumber,
 };
 use prost::Message;
 
-use super::state::{CommittedOffset, Generation, Group, Member, PendingOffset};
+use super::state::{CommittedOffset, Generation, Group, Member, PendingOffset, TransactionEnd};
 use crate::coordinator::LoggedRecord;
 
 /// One record of `__consumer_offsets`, which sets the value of its key. A record without a value removes the key.
@@ -152,6 +153,7 @@ pub(super) fn show_pending(
         Value::PendingOffset(PendingOffsetValue {
             offset: Some(offset_value(&pending.offset)),
             producer_epoch: pending.epoch.get().into(),
+            number: pending.number.map_or(0, TransactionNumber::get),
         })
     });
     record(Key::PendingOffset(key), value)
@@ -159,9 +161,14 @@ pub(super) fn show_pending(
 
 /// Returns the record with the end of a producer's last transaction in this partition of `__consumer_offsets`; `None`
 /// removes it.
-pub(super) fn show_ended(producer: ProducerId, ended: Option<(ProducerEpoch, Timestamp)>) -> GroupLogRecord {
-    let value = ended.map(|(epoch, at)| {
-        Value::Ended(EndedTransaction { producer_id: producer.get(), producer_epoch: epoch.get().into(), at: at.get() })
+pub(super) fn show_ended(producer: ProducerId, ended: Option<(TransactionEnd, Timestamp)>) -> GroupLogRecord {
+    let value = ended.map(|(TransactionEnd { epoch, number }, at)| {
+        Value::Ended(EndedTransaction {
+            producer_id: producer.get(),
+            producer_epoch: epoch.get().into(),
+            number: number.map_or(0, TransactionNumber::get),
+            at: at.get(),
+        })
     });
     record(Key::Ended(EndedTransactionKey { producer_id: producer.get() }), value)
 }

@@ -7,7 +7,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use flowstone_protocol::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Timestamp, TopicPartition};
+use flowstone_protocol::{
+    LeaderEpoch, Offset, ProducerEpoch, ProducerId, Timestamp, TopicPartition, TransactionNumber,
+};
 
 /// Smaller than the offset of any record.
 const NEVER: Offset = Offset::new(i64::MIN);
@@ -169,6 +171,23 @@ pub struct CommittedOffset {
 pub struct PendingOffset {
     pub offset: CommittedOffset,
     pub epoch: ProducerEpoch,
+    pub number: Option<TransactionNumber>,
+}
+
+/// Epoch and number of a transaction's marker. Later markers of a producer compare greater.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct TransactionEnd {
+    /// Epoch of the producer's next transaction.
+    pub epoch: ProducerEpoch,
+    /// Number of the ended transaction, if the producer keeps its epoch.
+    pub number: Option<TransactionNumber>,
+}
+
+impl TransactionEnd {
+    /// Returns whether the transaction with this epoch and number ends with this marker or before it.
+    pub fn covers(self, epoch: ProducerEpoch, number: Option<TransactionNumber>) -> bool {
+        epoch < self.epoch || (epoch == self.epoch && number.is_some() && number <= self.number)
+    }
 }
 
 /// Last finished generation of a classic group. In such a group one member, the leader, assigns the partitions.
@@ -342,9 +361,8 @@ impl Group {
 pub struct GroupTable {
     rules: Arc<GroupRules>,
     groups: HashMap<Arc<str>, Arc<Group>>,
-    /// End of each producer's last transaction in this partition: the epoch that follows the transaction's own, and the
-    /// time.
-    ended: HashMap<ProducerId, (ProducerEpoch, Timestamp)>,
+    /// End of each producer's last transaction in this partition, and its time.
+    ended: HashMap<ProducerId, (TransactionEnd, Timestamp)>,
     /// Offset of the last applied record.
     applied: Option<Offset>,
 
@@ -396,10 +414,9 @@ impl GroupTable {
         self.members
     }
 
-    /// Returns the epoch that follows that of the producer's last ended transaction in this partition; `None` if none
-    /// is known.
-    pub fn ended(&self, producer: ProducerId) -> Option<ProducerEpoch> {
-        self.ended.get(&producer).map(|(epoch, _)| *epoch)
+    /// Returns the end of the producer's last transaction in this partition; `None` if none is known.
+    pub fn ended(&self, producer: ProducerId) -> Option<TransactionEnd> {
+        self.ended.get(&producer).map(|(end, _)| *end)
     }
 
     /// Returns the producers whose last transaction ended before `before`.

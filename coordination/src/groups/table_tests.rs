@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use flowstone_protocol::{
     Error, ErrorCode, LeaderEpoch, Offset, PartitionId, ProducerEpoch, ProducerId, Timestamp, TopicId, TopicPartition,
+    TransactionNumber,
 };
 
 use super::assignment::WantedTopic;
@@ -185,7 +186,7 @@ impl World {
             group: GROUP.into(),
             member: member.map(|(id, epoch)| (id.into(), epoch)),
             offsets: offsets.iter().map(|(tp, at)| (*tp, offset(*at))).collect(),
-            transaction: transaction.map(|(id, epoch)| (ProducerId::new(id), ProducerEpoch::new(epoch))),
+            transaction: transaction.map(|(id, epoch)| (ProducerId::new(id), ProducerEpoch::new(epoch), None)),
         };
         match self.run(GroupCommand::Commit(commit))? {
             GroupReply::Offsets(errors) => Ok(errors.into_iter().map(|(_, error)| error.code).collect()),
@@ -195,7 +196,7 @@ impl World {
 
     fn end(&mut self, producer: i64, epoch: i16, commit: bool) {
         let (producer, epoch) = (ProducerId::new(producer), ProducerEpoch::new(epoch));
-        self.run(GroupCommand::EndPending { producer, epoch, commit }).expect("ended");
+        self.run(GroupCommand::EndPending { producer, epoch, number: None, commit }).expect("ended");
     }
 
     fn committed(&self, tp: TopicPartition) -> Option<i64> {
@@ -485,6 +486,31 @@ fn groups_members_and_offsets_are_limited() {
     let refused = world.commit(None, &[(tp(1, 0), 1), (tp(1, 1), 1), (tp(1, 2), 1)]);
     assert_eq!(refused, Ok(vec![ErrorCode::GroupFull]));
     assert_eq!(world.commit(None, &[(tp(1, 0), 2)]), Ok(Vec::new()), "those that are there go on");
+}
+
+#[test]
+fn numbered_marker_ends_only_its_own_offsets() {
+    let (producer, epoch, number) = (ProducerId::new(7), ProducerEpoch::new(0), TransactionNumber::new);
+    let commit = |of, at| {
+        GroupCommand::Commit(Commit {
+            group: GROUP.into(),
+            member: None,
+            offsets: vec![(tp(1, 0), offset(at))],
+            transaction: Some((producer, epoch, number(of))),
+        })
+    };
+    let end = |of, commit| GroupCommand::EndPending { producer, epoch, number: number(of), commit };
+    let mut world = World::new(&[(1, 1)]);
+    world.run(commit(1, 5)).expect("pending");
+    world.run(end(1, true)).expect("ended");
+    world.fail_over(true);
+    assert_eq!(world.run(commit(1, 6)).expect_err("late").code, ErrorCode::ConcurrentTransactions);
+    world.run(commit(2, 7)).expect("pending");
+    world.fail_over(true);
+    world.run(end(1, true)).expect("repeated");
+    assert_eq!((world.committed(tp(1, 0)), world.group().is_pending(tp(1, 0))), (Some(5), true));
+    world.run(end(2, false)).expect("ended");
+    assert_eq!((world.committed(tp(1, 0)), world.group().is_pending(tp(1, 0))), (Some(5), false));
 }
 
 #[test]
@@ -1049,12 +1075,17 @@ fn large_change_is_split_into_parts() {
                 group: Arc::clone(group),
                 member: None,
                 offsets: offsets.collect(),
-                transaction: Some((ProducerId::new(7), ProducerEpoch::new(3))),
+                transaction: Some((ProducerId::new(7), ProducerEpoch::new(3), None)),
             };
             world.run(GroupCommand::Commit(commit)).expect("taken");
         }
     }
-    let end = GroupCommand::EndPending { producer: ProducerId::new(7), epoch: ProducerEpoch::new(4), commit: true };
+    let end = GroupCommand::EndPending {
+        producer: ProducerId::new(7),
+        epoch: ProducerEpoch::new(4),
+        number: None,
+        commit: true,
+    };
     // Between two commands, offsets of the ended transaction and of the next one are refused.
     let reply = world.run(end.clone()).expect("begun");
     assert_eq!(reply, GroupReply::More);

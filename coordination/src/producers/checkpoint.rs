@@ -2,16 +2,16 @@
 
 use bytes::Bytes;
 use flowstone_protocol::internal::{
-    AbortedTransactionState, ForgottenProducer, LogStartState, ProducerBatch, ProducerMarker, ProducerState,
-    ProducersCheckpoint,
+    AbortedTransactionState, ForgottenProducer, LogStartState, ProducerBatch, ProducerContinuation, ProducerMarker,
+    ProducerState, ProducersCheckpoint,
 };
 use flowstone_protocol::{
-    Error, ErrorCode, LeaderEpoch, Offset, ProducerEpoch, ProducerId, RaftIndex, Sequence, Timestamp,
+    Error, ErrorCode, LeaderEpoch, Offset, ProducerEpoch, ProducerId, RaftIndex, Sequence, Timestamp, TransactionNumber,
 };
 use prost::Message;
 
 use super::forgotten::Rest;
-use super::producer::{BATCHES_MAX, Batch, Ended, Producer};
+use super::producer::{BATCHES_MAX, Batch, Continuation, Ended, Producer};
 use super::transactions::Aborted;
 use super::{Known, LetGo};
 
@@ -29,6 +29,7 @@ pub(super) fn encode(known: &Known) -> Bytes {
         producer_id: id.get(),
         producer_epoch: rest.epoch.get().into(),
         is_unused: rest.is_unused,
+        continuation: rest.continuation.map(encode_continuation),
     });
     let log_start = known.let_go.map(|LetGo { log_start, records_end }| LogStartState {
         offset: log_start.get(),
@@ -62,6 +63,7 @@ fn state(id: ProducerId, producer: &Producer) -> ProducerState {
             timestamp: ended.timestamp.get(),
         }),
         last_index: producer.last_index.get(),
+        continuation: producer.continuation.map(encode_continuation),
     }
 }
 
@@ -86,7 +88,11 @@ pub(super) fn decode(bytes: &[u8]) -> Result<Known, Error> {
         });
     }
     for forgotten in forgotten {
-        let rest = Rest { epoch: epoch(forgotten.producer_epoch)?, is_unused: forgotten.is_unused };
+        let rest = Rest {
+            epoch: epoch(forgotten.producer_epoch)?,
+            is_unused: forgotten.is_unused,
+            continuation: forgotten.continuation.map(decode_continuation).transpose()?,
+        };
         known.forgotten.push(ProducerId::new(forgotten.producer_id), rest);
     }
     known.let_go = log_start.map(|LogStartState { offset, records_end }| LetGo {
@@ -127,8 +133,18 @@ fn producer(state: ProducerState) -> Result<Producer, Error> {
         transactional: state.transactional,
         open: (state.open_since_plus_one > 0).then(|| Offset::new(state.open_since_plus_one - 1)),
         ended,
+        continuation: state.continuation.map(decode_continuation).transpose()?,
         last_index: RaftIndex::new(if state.last_index > 0 { state.last_index } else { last_of_batches }),
     })
+}
+
+fn encode_continuation(Continuation { ended, next }: Continuation) -> ProducerContinuation {
+    ProducerContinuation { ended_number: ended.get(), next_sequence: next.get() }
+}
+
+fn decode_continuation(stored: ProducerContinuation) -> Result<Continuation, Error> {
+    let ended = TransactionNumber::new(stored.ended_number).ok_or_else(|| malformed("has a transaction number 0"))?;
+    Ok(Continuation { ended, next: Sequence::new(stored.next_sequence) })
 }
 
 fn epoch(epoch: i32) -> Result<ProducerEpoch, Error> {

@@ -5,6 +5,8 @@ use std::collections::{BTreeMap, HashMap};
 
 use flowstone_protocol::{ProducerEpoch, ProducerId};
 
+use super::producer::{Continuation, Producer};
+
 /// Maximum number of removed producers that are remembered. Beyond it, the oldest ones are forgotten.
 const FORGOTTEN_MAX: usize = 10_000;
 
@@ -14,6 +16,15 @@ pub(super) struct Rest {
     pub(super) epoch: ProducerEpoch,
     /// Whether the producer has written nothing under this epoch, so that it may still begin it.
     pub(super) is_unused: bool,
+    /// Set if the producer numbers its transactions. It may then continue with this epoch.
+    pub(super) continuation: Option<Continuation>,
+}
+
+impl Rest {
+    pub(super) fn of(producer: &Producer) -> Self {
+        let continuation = producer.ended_number().map(|ended| Continuation { ended, next: producer.next_sequence() });
+        Self { epoch: producer.epoch, is_unused: producer.batches.is_empty(), continuation }
+    }
 }
 
 /// The producers whose state was removed last.
@@ -36,6 +47,12 @@ impl Eq for Forgotten {}
 impl Forgotten {
     pub(super) fn get(&self, id: ProducerId) -> Option<Rest> {
         self.rests.get(&id).map(|(_, rest)| *rest)
+    }
+
+    /// Returns the state with which a removed producer continues; `None` unless it numbers its transactions.
+    pub(super) fn resumed(&self, id: ProducerId) -> Option<Producer> {
+        let Rest { epoch, continuation, .. } = self.get(id).filter(|rest| rest.continuation.is_some())?;
+        Some(Producer { epoch, transactional: true, continuation, ..Producer::unknown() })
     }
 
     pub(super) fn push(&mut self, id: ProducerId, rest: Rest) {

@@ -2,7 +2,9 @@
 
 use std::collections::VecDeque;
 
-use flowstone_protocol::{LeaderEpoch, Marker, Offset, ProducerEpoch, ProducerId, RaftIndex, Sequence, Timestamp};
+use flowstone_protocol::{
+    LeaderEpoch, Marker, Offset, ProducerEpoch, ProducerId, RaftIndex, Sequence, Timestamp, TransactionNumber,
+};
 use flowstone_replication::MachineEntry;
 
 /// Number of remembered batches per producer. A producer has at most this many batches in flight, so every repeated
@@ -31,7 +33,7 @@ impl Batch {
 /// End of a producer's last transaction in this partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Ended {
-    /// Epoch of the marker: the transaction's epoch plus one.
+    /// Epoch of the marker: that of the producer's next transaction.
     pub(super) epoch: ProducerEpoch,
     pub(super) commit: bool,
     pub(super) coordinator: LeaderEpoch,
@@ -39,6 +41,30 @@ pub(super) struct Ended {
     pub(super) offset: Offset,
     pub(super) index: RaftIndex,
     pub(super) timestamp: Timestamp,
+}
+
+/// Where a producer continues after a transaction that has ended without a new epoch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Continuation {
+    /// Number of the transaction that has ended.
+    pub(super) ended: TransactionNumber,
+    /// First sequence of the next transaction.
+    pub(super) next: Sequence,
+}
+
+/// A producer of a partition, as shown to operators.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ActiveProducer {
+    pub id: ProducerId,
+    pub epoch: ProducerEpoch,
+    /// [`Sequence::NONE`] if the producer has written nothing with this epoch.
+    pub last_sequence: Sequence,
+    /// Timestamp of the producer's last batch or marker.
+    pub last_timestamp: Timestamp,
+    /// Epoch of the coordinator that wrote the last marker; [`LeaderEpoch::NONE`] without a marker.
+    pub coordinator: LeaderEpoch,
+    /// First offset of the producer's open transaction.
+    pub open_since: Option<Offset>,
 }
 
 /// State of one producer.
@@ -53,6 +79,8 @@ pub(super) struct Producer {
     /// First offset of the producer's open transaction; `None` if none is open.
     pub(super) open: Option<Offset>,
     pub(super) ended: Option<Ended>,
+    /// Set once a numbered transaction of this epoch has ended here.
+    pub(super) continuation: Option<Continuation>,
     /// Raft index of the producer's last entry in the log.
     pub(super) last_index: RaftIndex,
 }
@@ -61,7 +89,7 @@ pub(super) struct Producer {
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Said {
     Wrote { id: ProducerId, epoch: ProducerEpoch, transactional: bool, batch: Batch },
-    Ended { id: ProducerId, ended: Ended },
+    Ended { id: ProducerId, ended: Ended, number: Option<TransactionNumber> },
 }
 
 impl Said {
@@ -93,7 +121,7 @@ impl Said {
             index: entry.index,
             timestamp: entry.header.max_timestamp,
         };
-        Self::Ended { id: marker.producer_id, ended }
+        Self::Ended { id: marker.producer_id, ended, number: marker.number }
     }
 
     pub(super) fn id(&self) -> ProducerId {
@@ -112,6 +140,7 @@ impl Producer {
             transactional: false,
             open: None,
             ended: None,
+            continuation: None,
             last_index: RaftIndex::default(),
         }
     }
@@ -120,10 +149,7 @@ impl Producer {
     pub(super) fn take(&mut self, said: &Said) {
         match *said {
             Said::Wrote { epoch, transactional, batch, .. } => {
-                if self.epoch != epoch {
-                    self.epoch = epoch;
-                    self.batches.clear();
-                }
+                self.enter(epoch);
                 if self.batches.len() == BATCHES_MAX {
                     self.batches.pop_front();
                 }
@@ -134,14 +160,47 @@ impl Producer {
                 }
                 self.last_index = batch.index;
             }
-            Said::Ended { ended, .. } => {
-                self.epoch = ended.epoch;
+            Said::Ended { ended, number, .. } => {
+                self.enter(ended.epoch);
+                self.continuation = number.map(|ended| Continuation { ended, next: self.next_sequence() });
                 self.batches.clear();
                 self.transactional = true;
                 self.open = None;
                 self.ended = Some(ended);
                 self.last_index = ended.index;
             }
+        }
+    }
+
+    /// Sets the epoch. Sequences of a new epoch begin at 0.
+    fn enter(&mut self, epoch: ProducerEpoch) {
+        if self.epoch != epoch {
+            self.epoch = epoch;
+            self.batches.clear();
+            self.continuation = None;
+        }
+    }
+
+    /// Returns the sequence with which the next batch of this epoch must begin.
+    pub(super) fn next_sequence(&self) -> Sequence {
+        let after_marker = || self.continuation.map_or(Sequence::new(0), |continuation| continuation.next);
+        self.last().map_or_else(after_marker, |batch| batch.last.next())
+    }
+
+    /// Returns the number of the last transaction of this epoch that has ended here.
+    pub(super) fn ended_number(&self) -> Option<TransactionNumber> {
+        self.continuation.map(|continuation| continuation.ended)
+    }
+
+    pub(super) fn describe(&self, id: ProducerId) -> ActiveProducer {
+        let timestamp = self.last().map(|batch| batch.timestamp).or(self.ended.map(|ended| ended.timestamp));
+        ActiveProducer {
+            id,
+            epoch: self.epoch,
+            last_sequence: self.last().map_or(Sequence::new(self.next_sequence().get() - 1), |batch| batch.last),
+            last_timestamp: timestamp.unwrap_or(Timestamp::NONE),
+            coordinator: self.ended.map_or(LeaderEpoch::NONE, |ended| ended.coordinator),
+            open_since: self.open,
         }
     }
 

@@ -31,6 +31,8 @@ struct Partition {
     end: i64,
     index: u64,
     high_watermark: i64,
+    /// Transaction number with which batches and markers are sent.
+    number: Option<TransactionNumber>,
 }
 
 type Told = Result<i64, Result<i64, ErrorCode>>;
@@ -73,7 +75,7 @@ impl Partition {
     }
 
     fn take(&mut self, header: BatchHeader) -> Told {
-        let admission = self.producers.admit(&header);
+        let admission = self.producers.admit(&header, self.number);
         self.told(admission, header, None)
     }
 
@@ -86,6 +88,7 @@ impl Partition {
         let marker = Marker {
             producer_id: ProducerId::new(id),
             producer_epoch: ProducerEpoch::new(epoch),
+            number: self.number,
             commit,
             coordinator_epoch: LeaderEpoch::new(coordinator),
         };
@@ -499,4 +502,63 @@ fn aborted_transactions_are_limited() {
     assert_eq!(partition.send(8, 0, 0, 1), Ok(2 * count), "what is written plainly is taken");
     partition.producers.committed.transactions.prune(Offset::new(2));
     assert_eq!(partition.write(7, 0, 0), Ok(2 * count + 1), "the log start has passed one");
+}
+
+impl Partition {
+    fn numbered(&mut self, number: u64) -> &mut Self {
+        self.number = TransactionNumber::new(number);
+        self
+    }
+
+    fn reopen(&mut self) {
+        self.commit_all();
+        let before = self.producers.committed.clone();
+        self.producers.restore(&self.producers.checkpoint()).expect("own checkpoint");
+        assert_eq!(self.producers.committed, before);
+    }
+}
+
+#[test]
+fn numbered_transaction_continues_sequences_and_refuses_late_requests() {
+    let expire = |partition: &mut Partition| {
+        partition.expire();
+        assert_eq!(partition.producers.describe(), []);
+        partition.reopen();
+    };
+    for between in [|_: &mut Partition| {}, Partition::reopen, expire] {
+        let mut partition = Partition::default();
+        assert_eq!(partition.numbered(1).write(7, 0, 0), Ok(0));
+        assert_eq!(partition.numbered(1).end(7, 0, true), Ok(1));
+        assert_eq!(partition.numbered(1).end(7, 0, true), Err(Ok(1)));
+        between(&mut partition);
+        assert_eq!(partition.numbered(1).write(7, 0, 1), refused(ErrorCode::ConcurrentTransactions));
+        assert!(partition.numbered(2).end(7, 0, false).is_ok(), "a transaction without a batch here");
+        between(&mut partition);
+        for sequence in [0, 2] {
+            assert_eq!(partition.numbered(3).write(7, 0, sequence), refused(ErrorCode::OutOfOrderSequence));
+        }
+        let first = partition.numbered(3).write(7, 0, 1).expect("appended");
+        for (number, commit) in [(0, false), (1, true), (2, false)] {
+            assert!(partition.numbered(number).end(7, 0, commit).is_err(), "marker {number} is repeated");
+        }
+        partition.reopen();
+        assert_eq!(partition.producers.describe()[0].open_since, Some(Offset::new(first)));
+        // A timeout raises the epoch.
+        assert_eq!(partition.numbered(0).end(7, 1, false), Ok(first + 1));
+        assert_eq!(partition.numbered(3).write(7, 0, 2), refused(ErrorCode::ProducerFenced));
+        assert_eq!(partition.numbered(4).write(7, 1, 0), Ok(first + 2));
+    }
+}
+
+#[test]
+fn sequences_wrap_across_a_marker() {
+    let mut partition = Partition::default();
+    let large = BatchHeader { attributes: transactional(), last_offset_delta: i32::MAX - 1, ..header(7, 0, 0, 1) };
+    assert_eq!(partition.numbered(1).take(large), Ok(0));
+    assert!(partition.end(7, 0, true).is_ok());
+    let wrapping = BatchHeader { attributes: transactional(), ..header(7, 0, i32::MAX, 3) };
+    assert!(partition.numbered(2).take(wrapping).is_ok());
+    assert!(partition.end(7, 0, true).is_ok());
+    assert_eq!(partition.numbered(3).write(7, 0, 0), refused(ErrorCode::OutOfOrderSequence));
+    assert!(partition.write(7, 0, 2).is_ok());
 }

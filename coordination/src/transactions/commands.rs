@@ -4,14 +4,14 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use flowstone_protocol::{Error, ErrorCode, ProducerEpoch, ProducerId, Timestamp, TopicPartition};
+use flowstone_protocol::{Error, ErrorCode, ProducerEpoch, ProducerId, Timestamp, TopicPartition, TransactionNumber};
 
-use super::state::{Cut, Decision, Owner, Stage, Transaction, TransactionTable};
+use super::state::{Cut, Decision, Owner, Stage, Transaction, TransactionTable, TransactionVersion};
 use crate::coordinator::PIECE_BYTES;
 use flowstone_storage::planted::{Bug, is_planted};
 
 /// Maximum number of partitions in one transaction.
-const PARTITIONS_MAX: usize = 10_000;
+pub const PARTITIONS_MAX: usize = 10_000;
 /// Maximum number of consumer groups whose offsets are in one transaction.
 const GROUPS_MAX: usize = 1_000;
 /// Maximum length of a transactional id, in bytes.
@@ -32,7 +32,14 @@ pub enum TransactionCommand {
     /// Adds partitions and consumer groups to transactions, before a producer writes to them.
     Add(Vec<Addition>),
     /// Commits or aborts a transaction, as its producer requests.
-    End { id: String, producer: ProducerId, epoch: ProducerEpoch, commit: bool, fresh: ProducerId },
+    End {
+        id: String,
+        producer: ProducerId,
+        epoch: ProducerEpoch,
+        commit: bool,
+        version: TransactionVersion,
+        fresh: ProducerId,
+    },
     /// Aborts the transaction of this owner, because it has been open for longer than its timeout.
     TimeOut { id: Arc<str>, owner: Owner, fresh: ProducerId },
     /// Aborts a transaction, as an operator requests.
@@ -52,7 +59,32 @@ pub struct Addition {
     pub epoch: ProducerEpoch,
     pub partition: Option<TopicPartition>,
     pub group: Option<Arc<str>>,
+    pub kind: AdditionKind,
 }
+
+/// Who requests an [`Addition`], and what it may change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AdditionKind {
+    /// A broker has received a write of version 2. Begins a transaction of that version if none is open.
+    Implicit,
+    /// A producer of version 1 announces a write. Begins a transaction of that version if none is open.
+    Explicit,
+    /// A broker has received a write of version 1. Changes nothing, and fails unless the write was announced.
+    VerifyOnly,
+}
+
+impl AdditionKind {
+    /// Returns the kind of addition that a broker requests before it writes for a producer of this version.
+    pub const fn before_write(version: TransactionVersion) -> Self {
+        match version {
+            TransactionVersion::V1 => Self::VerifyOnly,
+            TransactionVersion::V2 => Self::Implicit,
+        }
+    }
+}
+
+/// Result of an [`Addition`]: the number of the open transaction, if it has one.
+pub type Added = Result<Option<TransactionNumber>, Error>;
 
 /// Reply to a [`TransactionCommand`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -65,7 +97,7 @@ pub enum TransactionReply {
     /// The markers of the previous transaction are still being written. Try again.
     Busy,
     /// Result of each addition, in the same order.
-    Added(Vec<Result<(), Error>>),
+    Added(Vec<Added>),
     Done,
 }
 
@@ -81,8 +113,8 @@ pub(super) fn decide(table: &TransactionTable, command: TransactionCommand, now:
         TransactionCommand::Init { id, timeout, fresh } => init(table, &id, timeout, fresh),
         TransactionCommand::Renew { id, known, timeout, fresh } => renew(table, &id, known, timeout, fresh),
         TransactionCommand::Add(additions) => Ok(add(table, additions, now)),
-        TransactionCommand::End { id, producer, epoch, commit, fresh } => {
-            end(table, &id, (producer, epoch), commit, fresh)
+        TransactionCommand::End { id, producer, epoch, commit, version, fresh } => {
+            end(table, &id, (producer, epoch), commit, version, fresh)
         }
         TransactionCommand::TimeOut { id, owner, fresh } => {
             let is_it = |it: &&Arc<Transaction>| it.stage == Stage::Ongoing && it.open_owner() == Some(owner);
@@ -155,6 +187,8 @@ fn init(table: &TransactionTable, id: &str, timeout: Duration, fresh: ProducerId
             groups: Default::default(),
             last_ended: None,
             cut: Cut::None,
+            version: TransactionVersion::V2,
+            numbered: 0,
         };
         return Ok((vec![(id.into(), Some(first))], producer(fresh, ProducerEpoch::new(0))));
     };
@@ -238,7 +272,16 @@ fn next_of(transaction: &Transaction, fresh: ProducerId) -> (ProducerId, Produce
 /// Returns the transaction after the decision to commit or abort it. Its markers are written next; without partitions,
 /// it is complete at once.
 fn decided(transaction: &Transaction, commit: bool, cut: Cut, fresh: ProducerId) -> Transaction {
-    let (next, epoch) = next_of(transaction, fresh);
+    decided_with(transaction, commit, cut, next_of(transaction, fresh))
+}
+
+/// Like [`decided`], with the producer id and epoch of the next transaction.
+fn decided_with(
+    transaction: &Transaction,
+    commit: bool,
+    cut: Cut,
+    (next, epoch): (ProducerId, ProducerEpoch),
+) -> Transaction {
     let stage = match (transaction.partitions.is_empty(), commit) {
         (false, true) => Stage::PrepareCommit,
         (false, false) => Stage::PrepareAbort,
@@ -332,6 +375,7 @@ fn add(table: &TransactionTable, additions: Vec<Addition>, now: Timestamp) -> De
                 continue;
             }
         };
+        let mut number = known.and_then(Transaction::number);
         if grows {
             let place = match (place, known) {
                 (None, Some(known)) if bytes < PIECE_BYTES => {
@@ -348,8 +392,9 @@ fn add(table: &TransactionTable, additions: Vec<Addition>, now: Timestamp) -> De
                 }
             };
             grow(&mut changed[place].1, addition, now);
+            number = changed[place].1.number();
         }
-        results.push(Ok(()));
+        results.push(Ok(number));
     }
     let changed = changed.into_iter().map(|(id, transaction)| (id, Some(transaction))).collect();
     (changed, TransactionReply::Added(results))
@@ -361,8 +406,7 @@ fn bytes_of(transaction: &Transaction) -> usize {
     ID_BYTES_MAX + transaction.partitions.len() * PARTITION_BYTES + groups
 }
 
-/// Returns whether the addition changes the transaction. It does not if the transaction already contains the partition
-/// or group.
+/// Returns whether the addition needs a record in the log.
 ///
 /// # Errors
 /// If the addition is refused.
@@ -373,14 +417,21 @@ fn grows(known: &Transaction, addition: &Addition) -> Result<bool, Error> {
         Whose::Ended if known.cut == Cut::TimedOut => return Err(timed_out(id, known)),
         Whose::Ended | Whose::Older => return Err(fenced(id, known, from)),
     }
+    let has_partition = addition.partition.is_none_or(|tp| known.partitions.contains(&tp));
+    let has_group = addition.group.as_ref().is_none_or(|group| known.groups.contains(group));
+    let is_added = known.stage == Stage::Ongoing && has_partition && has_group;
+    if addition.kind == AdditionKind::VerifyOnly && !is_added {
+        return Err(Error::new(
+            ErrorCode::InvalidTransactionState,
+            format!("no open transaction of `{id}` contains this partition or group; add it before writing"),
+        ));
+    }
     if known.stage.is_preparing() {
         return Err(Error::new(
             ErrorCode::ConcurrentTransactions,
             format!("the transaction of `{id}` before this one is being ended; try again in a moment"),
         ));
     }
-    let has_partition = addition.partition.is_none_or(|tp| known.partitions.contains(&tp));
-    let has_group = addition.group.as_ref().is_none_or(|group| known.groups.contains(group));
     let is_full = (!has_partition && known.partitions.len() >= PARTITIONS_MAX)
         || (!has_group && known.groups.len() >= GROUPS_MAX);
     if is_full {
@@ -389,13 +440,17 @@ fn grows(known: &Transaction, addition: &Addition) -> Result<bool, Error> {
             format!("a transaction has at most {PARTITIONS_MAX} partitions and {GROUPS_MAX} groups; make smaller ones"),
         ));
     }
-    Ok(known.stage != Stage::Ongoing || !has_partition || !has_group)
+    // An explicit addition is always written, for the reason given at `end_keeping_epoch`.
+    Ok(!is_added || addition.kind == AdditionKind::Explicit)
 }
 
 fn grow(transaction: &mut Transaction, addition: Addition, now: Timestamp) {
     if transaction.stage != Stage::Ongoing {
         transaction.stage = Stage::Ongoing;
         transaction.started_at = now;
+        let is_numbered = addition.kind == AdditionKind::Explicit;
+        transaction.version = if is_numbered { TransactionVersion::V1 } else { TransactionVersion::V2 };
+        transaction.numbered += u64::from(is_numbered);
     }
     let is_lost = is_planted(Bug::WriteUnadded) && !transaction.partitions.is_empty();
     transaction.partitions.extend(addition.partition.filter(|_| !is_lost));
@@ -407,9 +462,13 @@ fn end(
     id: &str,
     from: (ProducerId, ProducerEpoch),
     commit: bool,
+    version: TransactionVersion,
     fresh: ProducerId,
 ) -> Result<Decided, Error> {
     let Some((key, known)) = table.key(id).zip(table.get(id)) else { return Err(unknown(id)) };
+    // A transaction of version 2 always ends with a new epoch, because nothing else refuses its late batches. Flink
+    // commits such transactions with requests of version 1, from another producer.
+    let needs_epoch = known.stage == Stage::Ongoing && known.version == TransactionVersion::V2;
     match whose(known, from) {
         Whose::Older if !is_planted(Bug::ObeyZombies) => Err(fenced(id, known, from)),
         Whose::Ended => match (known.cut, known.last_ended) {
@@ -426,6 +485,10 @@ fn end(
                 ),
             )),
         },
+        Whose::Current if version == TransactionVersion::V1 && !needs_epoch => {
+            let next = end_keeping_epoch(id, known, commit)?;
+            Ok((vec![(Arc::clone(key), Some(next))], producer(known.producer, known.epoch)))
+        }
         Whose::Current if known.stage.is_preparing() => Err(Error::new(
             ErrorCode::ConcurrentTransactions,
             format!("the transaction of `{id}` before this one is being ended; try again in a moment"),
@@ -439,6 +502,27 @@ fn end(
             let reply = producer(next.producer, next.epoch);
             Ok((vec![(Arc::clone(key), Some(next))], reply))
         }
+    }
+}
+
+/// Returns the state after a producer of version 1 has requested the end of its transaction.
+///
+/// A repeated request writes the unchanged state again, so that a majority confirms the answer. Otherwise:
+///
+/// 1. A coordinator commits a transaction, and is replaced without noticing.
+/// 2. The producer begins its next transaction at the new coordinator, and sends the commit to the old one.
+/// 3. The old one takes the request for a repetition and reports success, although nothing commits the transaction.
+fn end_keeping_epoch(id: &str, known: &Transaction, commit: bool) -> Result<Transaction, Error> {
+    match known.stage {
+        Stage::Ongoing => Ok(decided_with(known, commit, Cut::None, (known.producer, known.epoch))),
+        _ if known.last_ended == Some((known.epoch, commit)) => Ok(known.clone()),
+        _ => Err(Error::new(
+            ErrorCode::InvalidTransactionState,
+            format!(
+                "no transaction of `{id}` is open: there is nothing to {}",
+                if commit { "commit" } else { "abort" }
+            ),
+        )),
     }
 }
 

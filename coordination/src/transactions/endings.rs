@@ -131,7 +131,8 @@ mod tests {
     use super::*;
 
     fn ending(id: i64) -> Ending {
-        let decision = Decision { producer: ProducerId::new(id), epoch: ProducerEpoch::new(1), commit: true };
+        let decision =
+            Decision { producer: ProducerId::new(id), epoch: ProducerEpoch::new(1), number: None, commit: true };
         (tp(0), LeaderEpoch::new(1), id.to_string().into(), decision)
     }
 

@@ -17,10 +17,10 @@ use rand::rngs::SmallRng;
 use rand::seq::IteratorRandom;
 use rand::{Rng, SeedableRng};
 
-use super::commands::{Addition, TransactionCommand, TransactionReply};
+use super::commands::{Addition, AdditionKind, TransactionCommand, TransactionReply};
 use super::open_times::OpenTimes;
 use super::records::TransactionRecord;
-use super::state::{Decision, Owner, TransactionTable};
+use super::state::{Decision, Owner, TransactionTable, TransactionVersion};
 use super::table_tests::{apply, table, tp};
 use crate::coordinator::StateMachine;
 use crate::producers::Producers;
@@ -132,7 +132,7 @@ impl Partition {
             .transactional();
         batch.append(Timestamp::new(1), None, Some(&write.value.to_be_bytes()), []).expect("fits");
         let header = BatchHeader::parse(&batch.build()).expect("built here");
-        let admission = self.machine.admit(&header);
+        let admission = self.machine.admit(&header, None);
         self.offer(admission, header, None, write.value)
     }
 
@@ -140,6 +140,7 @@ impl Partition {
         let marker = Marker {
             producer_id: decision.producer,
             producer_epoch: decision.epoch,
+            number: None,
             commit: decision.commit,
             coordinator_epoch: LeaderEpoch::new(coordinator),
         };
@@ -394,11 +395,12 @@ impl Model {
                     epoch: write.owner.1,
                     partition: Some(tp(write.partition as i32)),
                     group: None,
+                    kind: AdditionKind::Implicit,
                 };
                 self.command(TransactionCommand::Add(vec![addition]), |answer| {
                     let Ok(TransactionReply::Added(mut results)) = answer else { panic!("{answer:?}") };
                     match results.remove(0).map_err(|error| error.code) {
-                        Ok(()) => Some(Message::Added(write, None)),
+                        Ok(_) => Some(Message::Added(write, None)),
                         Err(ErrorCode::ConcurrentTransactions) => Some(Message::Add(write)),
                         Err(code) => Some(Message::Added(write, Some(code))),
                     }
@@ -438,7 +440,14 @@ impl Model {
             Message::End { client, owner, commit } => {
                 let fresh = self.fresh();
                 let (producer, epoch) = owner;
-                let command = TransactionCommand::End { id: "t".to_owned(), producer, epoch, commit, fresh };
+                let command = TransactionCommand::End {
+                    id: "t".to_owned(),
+                    producer,
+                    epoch,
+                    commit,
+                    version: TransactionVersion::V2,
+                    fresh,
+                };
                 self.command(command, |answer| {
                     let answer = answer.map(|reply| match reply {
                         TransactionReply::Producer { producer, epoch } => (producer, epoch),

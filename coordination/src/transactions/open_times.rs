@@ -107,7 +107,8 @@ fn elapsed(since: Timestamp, wall: Timestamp) -> Duration {
 mod tests {
     use flowstone_protocol::{ProducerEpoch, ProducerId};
 
-    use super::super::commands::{Addition, TransactionCommand};
+    use super::super::commands::{Addition, AdditionKind, TransactionCommand};
+    use super::super::state::TransactionVersion;
     use super::super::table_tests::{apply, table, tp};
     use super::*;
     use crate::coordinator::StateMachine;
@@ -131,6 +132,7 @@ mod tests {
             epoch: ProducerEpoch::new(0),
             partition: Some(tp(0)),
             group: None,
+            kind: AdditionKind::Implicit,
         }]);
         for command in [init, add] {
             let (records, reply) = table.decide(command, at);
@@ -194,7 +196,14 @@ mod tests {
         let mut times = OpenTimes::default();
         times.look(&table, wall(), began);
         let (producer, fresh) = (ProducerId::new(7), ProducerId::new(8));
-        let end = |epoch| TransactionCommand::End { id: "t".to_owned(), producer, epoch, commit: true, fresh };
+        let end = |epoch| TransactionCommand::End {
+            id: "t".to_owned(),
+            producer,
+            epoch,
+            commit: true,
+            version: TransactionVersion::V2,
+            fresh,
+        };
         let (records, _) = table.decide(end(ProducerEpoch::new(0)), wall());
         apply(&mut table, records);
         let later = began + 10 * SECOND;
@@ -210,6 +219,7 @@ mod tests {
             epoch: ProducerEpoch::new(1),
             partition: Some(tp(0)),
             group: None,
+            kind: AdditionKind::Implicit,
         }]);
         times.look(&table, wall(), later);
         assert_eq!(times.open_for("t", later), None);

@@ -10,11 +10,8 @@ use flowstone_protocol::{
 };
 use prost::{DecodeError, Message};
 
-use super::state::{Cut, Stage, Transaction};
+use super::state::{Cut, Stage, Transaction, TransactionVersion};
 use crate::coordinator::LoggedRecord;
-
-/// Protocol version of producers. 2 means that each transaction has its own epoch; no other version exists.
-const PROTOCOL_VERSION: i32 = 2;
 
 /// One record of `__transaction_state`. A record without a value removes the transactional id.
 #[derive(Clone, Debug, PartialEq)]
@@ -58,7 +55,8 @@ pub(super) fn to_value(transaction: &Transaction) -> TransactionValue {
         updated_at: transaction.updated_at.get(),
         partitions,
         groups: transaction.groups.iter().map(|group| group.to_string()).collect(),
-        protocol_version: PROTOCOL_VERSION,
+        protocol_version: transaction.version as i32,
+        number: transaction.numbered,
         last_ended_epoch: transaction.last_ended.map_or(-1, |(epoch, _)| epoch.get().into()),
         last_ended_commit: transaction.last_ended.is_some_and(|(_, commit)| commit),
         fenced_reason: transaction.cut.as_str().to_owned(),
@@ -74,9 +72,11 @@ pub(super) fn from_value(value: &TransactionValue) -> Result<Transaction, Error>
         let text = format!("{what} is not known; start the release that wrote it, or a newer one");
         Error::new(ErrorCode::Unsupported, text)
     };
-    if value.protocol_version != PROTOCOL_VERSION {
-        return Err(unknown(&format!("version {} of how producers take part", value.protocol_version)));
-    }
+    let version = match value.protocol_version {
+        1 => TransactionVersion::V1,
+        2 => TransactionVersion::V2,
+        other => return Err(unknown(&format!("version {other} of the transaction protocol"))),
+    };
     let epoch =
         |epoch: i32| i16::try_from(epoch).map(ProducerEpoch::new).map_err(|_| unknown(&format!("epoch {epoch}")));
     let mut partitions = BTreeSet::new();
@@ -101,5 +101,7 @@ pub(super) fn from_value(value: &TransactionValue) -> Result<Transaction, Error>
         groups: value.groups.iter().map(|group| group.as_str().into()).collect(),
         last_ended,
         cut: Cut::named(&value.fenced_reason),
+        version,
+        numbered: value.number,
     })
 }

@@ -9,6 +9,9 @@
 //! ```
 //!
 //! At the last epoch but one, the next transaction gets a new producer id, and the markers use the last epoch.
+//!
+//! A transaction of [`TransactionVersion::V1`] keeps the epoch if its producer ends it. A number distinguishes it from
+//! the next one. A timeout, an operator and a takeover raise the epoch in both versions.
 
 mod machine;
 
@@ -17,7 +20,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
 
-use flowstone_protocol::{Offset, ProducerEpoch, ProducerId, Timestamp, TopicPartition, pb};
+use flowstone_protocol::{Offset, ProducerEpoch, ProducerId, Timestamp, TopicPartition, TransactionNumber, pb};
 
 /// Limits of transactions, from this broker's configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -38,6 +41,16 @@ impl Default for TransactionRules {
             ids_max: 100_000,
         }
     }
+}
+
+/// Protocol by which a producer begins and ends transactions. The numbers are those of Kafka's `transaction.version`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[repr(i32)]
+pub enum TransactionVersion {
+    /// The producer adds partitions before it writes to them, and keeps its epoch. Needs feature level 2.
+    V1 = 1,
+    /// The first write adds a partition, and each transaction has its own epoch.
+    V2 = 2,
 }
 
 /// State of a transaction. The numbers are those of [`pb::TransactionState`].
@@ -143,21 +156,32 @@ pub struct Transaction {
     pub last_ended: Option<(ProducerEpoch, bool)>,
     /// Why the previous transaction ended, or why the previous producer is fenced.
     pub cut: Cut,
+    /// Protocol of the open or last transaction.
+    pub version: TransactionVersion,
+    /// Number of transactions of version 1 that have begun.
+    pub numbered: u64,
 }
 
-/// Producer id and epoch of a transaction. No other transaction has the same pair.
-pub type Owner = (ProducerId, ProducerEpoch);
+/// Producer id, epoch and number of a transaction. No other transaction has the same three values.
+pub type Owner = (ProducerId, ProducerEpoch, Option<TransactionNumber>);
 
 /// Content of the markers that end a decided transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Decision {
     pub producer: ProducerId,
-    /// The transaction's epoch plus one.
+    /// The transaction's epoch plus one, or its own epoch if `number` is set.
     pub epoch: ProducerEpoch,
+    /// Number of the transaction, if the producer keeps its epoch.
+    pub number: Option<TransactionNumber>,
     pub commit: bool,
 }
 
 impl Transaction {
+    /// Returns the number of the open or last transaction; `None` if it has an epoch of its own.
+    pub(super) fn number(&self) -> Option<TransactionNumber> {
+        TransactionNumber::new(self.numbered).filter(|_| self.version == TransactionVersion::V1)
+    }
+
     /// Returns the producer id of the last ended transaction.
     pub(super) fn ended_producer(&self) -> ProducerId {
         self.previous.unwrap_or(self.producer)
@@ -166,19 +190,21 @@ impl Transaction {
     /// Returns the content of the markers that are being written; `None` if there is no decided transaction.
     pub fn decision(&self) -> Option<Decision> {
         let (epoch, commit) = self.last_ended.filter(|_| self.stage.is_preparing())?;
-        Some(Decision {
-            producer: self.ended_producer(),
-            epoch: ProducerEpoch::new(epoch.get().saturating_add(1)),
-            commit,
+        let producer = self.ended_producer();
+        Some(match (producer, epoch) == (self.producer, self.epoch) {
+            true => Decision { producer, epoch, number: self.number(), commit },
+            false => {
+                Decision { producer, epoch: ProducerEpoch::new(epoch.get().saturating_add(1)), number: None, commit }
+            }
         })
     }
 
     /// Returns the owner of the transaction that is open or whose markers are being written; `None` if there is none.
     pub fn open_owner(&self) -> Option<Owner> {
         match self.stage {
-            Stage::Ongoing => Some((self.producer, self.epoch)),
+            Stage::Ongoing => Some((self.producer, self.epoch, self.number())),
             Stage::PrepareCommit | Stage::PrepareAbort => {
-                self.last_ended.map(|(epoch, _)| (self.ended_producer(), epoch))
+                self.last_ended.map(|(epoch, _)| (self.ended_producer(), epoch, self.number()))
             }
             Stage::Empty | Stage::CompleteCommit | Stage::CompleteAbort => None,
         }

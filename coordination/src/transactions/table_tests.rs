@@ -6,12 +6,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flowstone_protocol::{
-    ErrorCode, Offset, PartitionId, ProducerEpoch, ProducerId, Timestamp, TopicId, TopicPartition,
+    ErrorCode, Offset, PartitionId, ProducerEpoch, ProducerId, Timestamp, TopicId, TopicPartition, TransactionNumber,
 };
 
-use super::commands::{Addition, TransactionCommand, TransactionReply, check_id};
+use super::commands::{Addition, AdditionKind, TransactionCommand, TransactionReply, check_id};
 use super::records::{self, TransactionRecord};
-use super::state::{Cut, Decision, Stage, Transaction, TransactionRules, TransactionTable};
+use super::state::{Cut, Decision, Stage, Transaction, TransactionRules, TransactionTable, TransactionVersion};
 use crate::coordinator::{LoggedRecord, PIECE_BYTES, StateMachine};
 
 /// Step of the test clock. The transaction timeout is a hundred steps.
@@ -52,6 +52,8 @@ fn at(stage: Stage, cut: Cut) -> TransactionTable {
         groups: BTreeSet::new(),
         last_ended: (stage != Stage::Empty).then_some((ProducerEpoch::new(4), commit)),
         cut,
+        version: TransactionVersion::V2,
+        numbered: 0,
     };
     let mut table = table();
     apply(&mut table, vec![TransactionRecord { id: id(), value: Some(records::to_value(&it)) }]);
@@ -84,7 +86,8 @@ fn outcome(table: &TransactionTable, command: TransactionCommand, now: Timestamp
         Ok(TransactionReply::Producer { producer, epoch }) => format!("{state} > {producer}/{epoch}"),
         Ok(TransactionReply::Busy) => format!("{state} > busy"),
         Ok(TransactionReply::Added(results)) => match &results[0] {
-            Ok(()) => format!("{state} > added"),
+            Ok(None) => format!("{state} > added"),
+            Ok(Some(number)) => format!("{state} > added to {number}"),
             Err(error) => {
                 assert!(!changed, "a refusal changes nothing");
                 format!("{}", error.code)
@@ -102,16 +105,24 @@ fn addition(producer: i64, epoch: i16, partition: i32) -> TransactionCommand {
         epoch: ProducerEpoch::new(epoch),
         partition: Some(tp(partition)),
         group: None,
+        kind: AdditionKind::Implicit,
     }])
 }
 
 fn ended(producer: i64, epoch: i16, commit: bool) -> TransactionCommand {
     let (producer, epoch) = (ProducerId::new(producer), ProducerEpoch::new(epoch));
-    TransactionCommand::End { id: "t".to_owned(), producer, epoch, commit, fresh: FRESH }
+    TransactionCommand::End {
+        id: "t".to_owned(),
+        producer,
+        epoch,
+        commit,
+        version: TransactionVersion::V2,
+        fresh: FRESH,
+    }
 }
 
 fn written(epoch: i16, commit: bool) -> TransactionCommand {
-    let decision = Decision { producer: ProducerId::new(7), epoch: ProducerEpoch::new(epoch), commit };
+    let decision = Decision { producer: ProducerId::new(7), epoch: ProducerEpoch::new(epoch), number: None, commit };
     TransactionCommand::Written { id: id(), decision }
 }
 
@@ -130,7 +141,7 @@ fn every_state_answers_every_command() {
     const BUSY: &str = "CONCURRENT_TRANSACTIONS";
     const INVALID: &str = "INVALID_TRANSACTION_STATE";
     let timed_out = |epoch| {
-        let owner = (ProducerId::new(7), ProducerEpoch::new(epoch));
+        let owner = (ProducerId::new(7), ProducerEpoch::new(epoch), None);
         TransactionCommand::TimeOut { id: id(), owner, fresh: FRESH }
     };
     let unused = now().after(TransactionRules::default().id_expiration);
@@ -298,7 +309,8 @@ fn last_epoch_is_for_marker_and_next_transaction_gets_new_producer_id() {
     }
     let mut table = ways.swap_remove(0);
     assert_eq!(outcome(&table, ended(7, i16::MAX - 1, true), now()), "= > 99/0", "the same again");
-    let written = Decision { producer: ProducerId::new(7), epoch: ProducerEpoch::new(i16::MAX), commit: true };
+    let written =
+        Decision { producer: ProducerId::new(7), epoch: ProducerEpoch::new(i16::MAX), number: None, commit: true };
     let (records, _) = table.decide(TransactionCommand::Written { id: id(), decision: written }, now());
     apply(&mut table, records);
     let (records, _) = table.decide(addition(99, 0, 4), now());
@@ -358,6 +370,7 @@ fn large_additions_are_limited_per_command() {
         epoch: ProducerEpoch::new(5),
         partition: Some(tp(9_999)),
         group: None,
+        kind: AdditionKind::Implicit,
     };
     let mut left: Vec<Addition> = ids.iter().map(one).collect();
     let mut steps = 0;
@@ -429,4 +442,57 @@ fn producer_that_renews_its_epoch_does_not_fence_itself() {
     apply(&mut table, records);
     assert_eq!(outcome(&table, renew(5), now()), "= > 7/6", "a repeated request");
     assert_eq!(outcome(&table, renew(4), now()), FENCED);
+}
+
+#[test]
+fn version_1_numbers_transactions_and_keeps_epoch_until_timeout() {
+    use AdditionKind::{Explicit, Implicit, VerifyOnly};
+    const INVALID: &str = "INVALID_TRANSACTION_STATE";
+    let (producer, epoch, number) = (ProducerId::new(7), ProducerEpoch::new(5), TransactionNumber::new);
+    let add = |kind, at| {
+        TransactionCommand::Add(vec![Addition {
+            id: id(),
+            producer,
+            epoch,
+            partition: Some(tp(at)),
+            group: None,
+            kind,
+        }])
+    };
+    let version = TransactionVersion::V1;
+    let end = |commit| TransactionCommand::End { id: "t".to_owned(), producer, epoch, commit, version, fresh: FRESH };
+    let marked = |of| TransactionCommand::Written {
+        id: id(),
+        decision: Decision { producer, epoch, number: number(of), commit: true },
+    };
+    let time_out = |of| TransactionCommand::TimeOut { id: id(), owner: (producer, epoch, number(of)), fresh: FRESH };
+    let steps = [
+        (end(true), INVALID),
+        (add(VerifyOnly, 0), INVALID),
+        (add(Explicit, 0), "Ongoing 7/5 > added to 1"),
+        (add(VerifyOnly, 0), "= > added to 1"),
+        (add(VerifyOnly, 1), INVALID),
+        (add(Implicit, 1), "Ongoing 7/5 > added to 1"),
+        (end(true), "PrepareCommit 7/5 > 7/5"),
+        (add(VerifyOnly, 0), INVALID),
+        (add(Explicit, 0), "CONCURRENT_TRANSACTIONS"),
+        (marked(1), "CompleteCommit 7/5 > done"),
+        (end(true), "CompleteCommit 7/5 > 7/5"),
+        (end(false), INVALID),
+        (add(Explicit, 0), "Ongoing 7/5 > added to 2"),
+        (time_out(1), "= > done"),
+        (end(true), "PrepareCommit 7/5 > 7/5"),
+        (marked(1), "= > done"),
+        (marked(2), "CompleteCommit 7/5 > done"),
+        (add(Explicit, 0), "Ongoing 7/5 > added to 3"),
+        (time_out(3), "PrepareAbort 7/6 > done"),
+        (end(true), "TRANSACTION_ABORTED"),
+        (written(6, false), "CompleteAbort 7/6 > done"),
+    ];
+    let mut table = at(Stage::Empty, Cut::None);
+    for (step, (command, wanted)) in steps.into_iter().enumerate() {
+        assert_eq!(outcome(&table, command.clone(), now()), wanted, "step {step}");
+        let (records, _) = table.decide(command, now());
+        apply(&mut table, records);
+    }
 }

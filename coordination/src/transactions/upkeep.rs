@@ -76,6 +76,7 @@ pub fn marker_of(decision: Decision, coordinator: LeaderEpoch) -> Marker {
     Marker {
         producer_id: decision.producer,
         producer_epoch: decision.epoch,
+        number: decision.number,
         commit: decision.commit,
         coordinator_epoch: coordinator,
     }

@@ -66,7 +66,7 @@ impl<M: Machine> Replica<M> {
             return Err(error);
         }
         // A duplicate is recognized first, even if the topic's settings would refuse the batch by now.
-        match self.machine.admit(&produce.header, now) {
+        match self.machine.admit(&produce.header, produce.number, now) {
             Admission::Append => {}
             Admission::Duplicate { base_offset, index, timestamp } => return Ok((index, base_offset, timestamp)),
             Admission::Refuse(error) => return Err(error),

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use flowstone_protocol::{
     BatchHeader, Compression, ControlType, Error, ErrorCode, Offset, ProducerEpoch, ProducerId, RaftIndex,
-    RecordBatchBuilder, Sequence, Term, Timestamp,
+    RecordBatchBuilder, Sequence, Term, Timestamp, TransactionNumber,
 };
 use flowstone_replication::{Admission, Commanded, Machine, MachineBody, MachineEntry};
 use flowstone_storage::LogStart;
@@ -64,7 +64,7 @@ impl Machine for Ledger {
     type Command = ();
     type Reply = ();
 
-    fn admit(&mut self, batch: &BatchHeader, _now: Timestamp) -> Admission {
+    fn admit(&mut self, batch: &BatchHeader, _: Option<TransactionNumber>, _now: Timestamp) -> Admission {
         match self.in_flight.get(&key(batch)).or_else(|| self.committed.get(&key(batch))) {
             Some(&(base_offset, index)) if batch.has_producer() => {
                 Admission::Duplicate { base_offset, index, timestamp: Timestamp::new(1_000) }
@@ -194,7 +194,7 @@ impl Machine for Counter {
     type Command = i64;
     type Reply = i64;
 
-    fn admit(&mut self, _batch: &BatchHeader, _now: Timestamp) -> Admission {
+    fn admit(&mut self, _batch: &BatchHeader, _: Option<TransactionNumber>, _now: Timestamp) -> Admission {
         Admission::Refuse(Error::new(ErrorCode::InternalTopic, "counts by commands alone"))
     }
 

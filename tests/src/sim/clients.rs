@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use flowstone_checker::payload::Run;
 use flowstone_checker::{Asked, Isolation, LogId, Mark, Observed, ReaderId, SenderId, SenderKind, ValueId, View};
+use flowstone_coordination::transactions::state::TransactionVersion;
 use flowstone_protocol::batch::split_batches;
 use flowstone_protocol::record::records;
 use flowstone_protocol::{
@@ -55,6 +56,7 @@ pub(crate) enum Request {
     Transact {
         group: usize,
         id: String,
+        version: TransactionVersion,
         batch: Bytes,
         header: BatchHeader,
     },
@@ -465,7 +467,9 @@ impl World {
                     running.outbox.reply(move |it| Out::Answered { operation, answer: Answer::HighWatermark(it) });
                 handle.read_index(reply);
             }
-            Request::Transact { id, batch, header, .. } => self.on_transact(broker, operation, tp, id, batch, header),
+            Request::Transact { id, version, batch, header, .. } => {
+                self.on_transact(broker, operation, tp, (id, version), batch, header)
+            }
             Request::Ask(ask) => self.on_ask(broker, operation, tp, &ask),
             Request::Trim(to) => {
                 let reply = running.outbox.reply(move |it| Out::Answered { operation, answer: Answer::Trimmed(it) });

@@ -27,7 +27,7 @@ use flowstone_coordination::metadata::wanted_replica::WantedReplica;
 use flowstone_coordination::partition_machine::{PartitionCommand, PartitionMachine, PartitionReply};
 use flowstone_protocol::{
     BatchHeader, BrokerId, ClusterId, ControlFormat, DirectoryId, Error, LeaderEpoch, Marker, Offset, ProducerId,
-    ReplicaId, Term, Timestamp, TopicId, TopicPartition,
+    ReplicaId, Term, Timestamp, TopicId, TopicPartition, TransactionNumber,
 };
 use flowstone_replication::membership_plan::PlanStep;
 use flowstone_replication::{Admission, Commanded, GroupStatus, Health, Machine, MachineEntry, Start};
@@ -101,8 +101,8 @@ impl Machine for LogMachine {
     type Command = Command;
     type Reply = Result<Answer, Error>;
 
-    fn admit(&mut self, batch: &BatchHeader, now: Timestamp) -> Admission {
-        self.0.admit(batch, now)
+    fn admit(&mut self, batch: &BatchHeader, number: Option<TransactionNumber>, now: Timestamp) -> Admission {
+        self.0.admit(batch, number, now)
     }
 
     fn admit_marker(&mut self, marker: &Marker, now: Timestamp) -> Admission {

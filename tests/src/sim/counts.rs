@@ -99,6 +99,8 @@ counts! {
     commanded,
     /// Transactions whose producer received a successful commit.
     transactions_committed,
+    /// Transactions of version 1 after which the producer continued with the same epoch.
+    epochs_kept,
     /// Transactions that are known to be aborted.
     transactions_aborted,
     /// Transactions whose producer learned that they had timed out.

@@ -4,7 +4,8 @@
 use std::time::Duration;
 
 use crate::sim::coordination::{Command, GroupDuty, GroupsView, Joining};
-use flowstone_protocol::{Error, Offset, ProducerEpoch, ProducerId, Term, TopicPartition};
+use flowstone_coordination::transactions::state::TransactionVersion;
+use flowstone_protocol::{Error, Offset, ProducerEpoch, ProducerId, Term, TopicPartition, TransactionNumber};
 
 use super::broker::{View, broker_id};
 use super::groups::Kind;
@@ -26,13 +27,13 @@ pub(crate) struct Committing {
     pub(crate) tp: TopicPartition,
     pub(crate) offset: Offset,
     /// Transaction that the commit belongs to. The offset takes effect only when this transaction commits.
-    pub(crate) transaction: Option<(String, (ProducerId, ProducerEpoch))>,
+    pub(crate) transaction: Option<(String, (ProducerId, ProducerEpoch), TransactionVersion)>,
 }
 
 impl Committing {
-    pub(crate) fn command(&self) -> Command {
+    pub(crate) fn command(&self, number: Option<TransactionNumber>) -> Command {
         let member = self.member.as_ref().map(|(member, epoch)| (member.as_str(), *epoch));
-        let owner = self.transaction.as_ref().map(|(_, owner)| *owner);
+        let owner = self.transaction.as_ref().map(|&(_, (producer, epoch), _)| (producer, epoch, number));
         Command::commit_offsets(&self.group, member, &[(self.tp, self.offset)], owner)
     }
 }
@@ -77,31 +78,44 @@ impl World {
                 handle.read_index(reply);
             }
             Ask::Commit(committing) => match &committing.transaction {
-                None => handle.command(committing.command(), asked),
-                Some((id, owner)) => {
+                None => handle.command(committing.command(None), asked),
+                Some((id, owner, version)) => {
                     // The coordinator's partition must first be added to the transaction, so that it receives the
                     // transaction's marker.
-                    let errand =
-                        Errand::Add { id: id.clone(), owner: *owner, tp, group: Some(committing.group.clone()) };
+                    let errand = Errand::Add {
+                        id: id.clone(),
+                        owner: *owner,
+                        tp,
+                        group: Some(committing.group.clone()),
+                        version: *version,
+                    };
                     let until = self.now + ADD_MAX;
                     let purpose = Purpose::Commit { operation, tp, committing: committing.clone(), until };
                     self.errand(broker, errand, purpose, Duration::ZERO);
                 }
             },
             Ask::Expire => handle.command(Command::expire_offsets(), asked),
-            Ask::Init { .. } | Ask::End { .. } | Ask::Abort { .. } => {
+            Ask::Init { .. } | Ask::Add { .. } | Ask::End { .. } | Ask::Abort { .. } => {
                 unreachable!("{ask:?} is nothing for a coordinator of groups")
             }
         }
     }
 
     /// Commits an offset within a transaction, after the coordinator's partition was added to the transaction.
-    pub(crate) fn commit_added(&mut self, broker: usize, operation: u64, tp: TopicPartition, committing: &Committing) {
+    pub(crate) fn commit_added(
+        &mut self,
+        broker: usize,
+        operation: u64,
+        tp: TopicPartition,
+        committing: &Committing,
+        number: Option<TransactionNumber>,
+    ) {
         let it = &self.brokers[broker];
         let (Some(running), Some(handle)) = (&it.running, it.handle(tp)) else {
             return self.answer(broker, operation, Answer::Asked(Err(nobody_there())));
         };
-        handle.command(committing.command(), running.outbox.reply(move |result| Out::Asked { operation, result }));
+        handle
+            .command(committing.command(number), running.outbox.reply(move |result| Out::Asked { operation, result }));
     }
 
     /// Answers the heartbeat of a group member with the member's assignment. Returns an error to the member if this

@@ -7,6 +7,7 @@ use crate::sim::coordination::{Answer, Command, LogMachine};
 use bytes::Bytes;
 use flowstone_protocol::{
     BatchHeader, ControlType, Error, Marker, Offset, ProducerId, RaftIndex, ReplicaId, Term, Timestamp, TopicPartition,
+    TransactionNumber,
 };
 use flowstone_replication::{Admission, Commanded, Machine, MachineBody, MachineEntry};
 use flowstone_storage::AbortedTransaction;
@@ -114,11 +115,11 @@ impl Machine for SimMachine {
     type Command = Command;
     type Reply = Result<Answer, Error>;
 
-    fn admit(&mut self, batch: &BatchHeader, now: Timestamp) -> Admission {
+    fn admit(&mut self, batch: &BatchHeader, number: Option<TransactionNumber>, now: Timestamp) -> Admission {
         if is_planted(Bug::NoDeduplication) {
             return Admission::Append;
         }
-        self.inner.admit(batch, now)
+        self.inner.admit(batch, number, now)
     }
 
     fn admit_marker(&mut self, marker: &Marker, now: Timestamp) -> Admission {

@@ -8,6 +8,7 @@ use crate::sim::coordination::{Answered, Joining, MemberView};
 use flowstone_checker::{
     Asked, GroupId, Kind as Anomaly, Mark, SenderId, SenderKind, TransactionEnd, TransactionId, ValueId, View,
 };
+use flowstone_coordination::transactions::state::TransactionVersion;
 use flowstone_protocol::batch::split_batches;
 use flowstone_protocol::{
     BatchHeader, Compression, Error, ErrorCode, Offset, ProducerEpoch, ProducerId, RecordBatchBuilder, Sequence, Term,
@@ -18,7 +19,7 @@ use super::clients::{Client, Operation, READ_BYTES, Request};
 use super::group_coordinators::Committing;
 use super::groups::Kind;
 use super::outbox::Answer;
-use super::transactions::{Ask, may_pass};
+use super::transactions::{Ask, ends_epoch, may_pass};
 use super::world::World;
 
 /// Name of the only consumer group with members.
@@ -50,6 +51,11 @@ pub(crate) struct Member {
     wakes_at: Duration,
     waits_for: Option<Wait>,
     owner: Option<(ProducerId, ProducerEpoch, SenderId)>,
+    version: TransactionVersion,
+    /// Next sequence for each partition.
+    sequences: BTreeMap<usize, i32>,
+    /// Whether an offset commit of this epoch may still be under way.
+    has_unanswered_commit: bool,
     work: Option<Work>,
     is_finished: bool,
 }
@@ -69,6 +75,7 @@ enum Wait {
     Read(usize),
     LogStart(usize),
     Init,
+    Add,
     Write,
     Commit,
     End,
@@ -105,6 +112,7 @@ struct Made {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Step {
+    Add,
     Write,
     Commit,
     End(bool),
@@ -175,6 +183,9 @@ impl World {
                 wakes_at,
                 waits_for: None,
                 owner: None,
+                version: TransactionVersion::V2,
+                sequences: BTreeMap::new(),
+                has_unanswered_commit: false,
                 work: None,
                 is_finished: false,
             })));
@@ -379,6 +390,12 @@ impl World {
         let is_anothers = it.work.as_ref().is_some_and(|work| self.is_anothers(client, it, work.group));
         let work = it.work.as_mut()?;
         match work.step {
+            Step::Add => {
+                let (producer, epoch, _) = owner?;
+                let tps = [work.made.as_ref()?.sink, self.group_with(Kind::Groups)?].map(|group| self.groups[group].tp);
+                let ask = Ask::Add { id, owner: (producer, epoch), tps: tps.into(), group: Some(GROUP.to_owned()) };
+                self.ask_transactions(client, it, Wait::Add, ask);
+            }
             Step::Write => {
                 let made = work.made.as_ref()?;
                 let (sink, request) = (made.sink, made.request.clone());
@@ -395,7 +412,7 @@ impl World {
                     return Some(Duration::from_millis(1));
                 }
                 let transaction = match (&work.made, owner) {
-                    (Some(_), Some((producer, epoch, _))) => Some((id, (producer, epoch))),
+                    (Some(_), Some((producer, epoch, _))) => Some((id, (producer, epoch), it.version)),
                     _ => None,
                 };
                 let asked = transaction.is_none().then(|| self.ask_committed(work.group)).flatten();
@@ -428,7 +445,7 @@ impl World {
                 }
                 let transactions = self.group_with(Kind::Transactions)?;
                 it.waits_for = Some(Wait::End);
-                let ask = Ask::End { id, owner: (producer, epoch), commit };
+                let ask = Ask::End { id, owner: (producer, epoch), commit, version: it.version };
                 self.ask(client, transactions, it.believes[1], Request::Ask(ask), 0, None);
             }
         }
@@ -541,6 +558,13 @@ impl World {
                     return None;
                 }
                 it.owner = Some((producer, epoch, self.history.sender(SenderKind::IDEMPOTENT)));
+                it.version = self.transaction_version();
+                it.sequences.clear();
+                it.has_unanswered_commit = false;
+                return Some(Duration::from_micros(100));
+            }
+            (Wait::Add, Answer::Asked(Ok(Answered::Added(Ok(_))))) => {
+                it.work.as_mut()?.step = Step::Write;
                 return Some(Duration::from_micros(100));
             }
             (Wait::Write, Answer::Produced(Ok(produced))) => {
@@ -558,7 +582,7 @@ impl World {
             (Wait::End, Answer::Asked(Ok(Answered::Producer { producer, epoch }))) => {
                 return self.on_work_ended(it, (producer, epoch));
             }
-            (_, Answer::Asked(Err(error))) => error,
+            (_, Answer::Asked(Err(error) | Ok(Answered::Added(Err(error))))) => error,
             (_, Answer::Member(Err(error)) | Answer::Offset(Err(error))) => error,
             (_, Answer::Produced(Err(error)) | Answer::Read(Err(error)) | Answer::HighWatermark(Err(error))) => error,
             (_, Answer::Asked(Ok(Answered::Busy))) => return Some(self.random.millis(10, 200)),
@@ -577,17 +601,25 @@ impl World {
             let sink = self.random.index(self.plan.groups);
             let value = self.history.send_in(transaction, sender, self.logs[sink], self.now);
             self.history.derived(value, self.logs[group], from, to);
-            let mut builder =
-                RecordBatchBuilder::new(Compression::None).producer(producer, epoch, Sequence::new(0)).transactional();
+            let sequence = it.sequences.get(&sink).copied().unwrap_or(0);
+            it.sequences.insert(sink, sequence + 1);
+            let mut builder = RecordBatchBuilder::new(Compression::None)
+                .producer(producer, epoch, Sequence::new(sequence))
+                .transactional();
             let wall = self.brokers[0].clock.wall();
             let appended = builder.append(wall, None, Some(&self.run_id().encode(value, 0)), []);
             appended.expect("one record is far below any limit");
             let batch = builder.build();
             let header = BatchHeader::parse(&batch).expect("just built");
-            let request = Request::Transact { group: sink, id: it.transactional_id(), batch, header };
+            let request =
+                Request::Transact { group: sink, id: it.transactional_id(), version: it.version, batch, header };
             Made { transaction, value, sink, request, is_written: false, may_be_committed: false, asked: None }
         });
-        let step = if made.is_some() { Step::Write } else { Step::Commit };
+        let step = match (&made, it.version) {
+            (None, _) => Step::Commit,
+            (Some(_), TransactionVersion::V1) => Step::Add,
+            (Some(_), TransactionVersion::V2) => Step::Write,
+        };
         it.work = Some(Work { group, to, step, is_forged: false, is_anothers: false, made });
     }
 
@@ -618,10 +650,16 @@ impl World {
 
     fn on_work_ended(&mut self, it: &mut Member, (producer, epoch): (ProducerId, ProducerEpoch)) -> Option<Duration> {
         let work = it.work.take()?;
-        if let Some(owner) = &mut it.owner {
-            (owner.0, owner.1) = (producer, epoch);
-        }
         let made = work.made?;
+        match it.version {
+            TransactionVersion::V2 => {
+                it.owner = it.owner.map(|(_, _, sender)| (producer, epoch, sender));
+                it.sequences.clear();
+            }
+            TransactionVersion::V1 if made.is_written && !it.has_unanswered_commit => self.counts.epochs_kept += 1,
+            // Only a new epoch keeps a late request out of the next transaction.
+            TransactionVersion::V1 => it.owner = None,
+        }
         if work.step == Step::End(true) {
             self.end_made(&made, TransactionEnd::Committed);
             self.counts.transactional_offset_commits += 1;
@@ -692,8 +730,9 @@ impl World {
         self.note("member refused", &[it.number as u64], || format!("member {}: {wait:?}: {error}", it.id()));
         let pause = self.random.millis(5, 150);
         if may_pass(error) && !matches!(error.code, ErrorCode::StaleMemberEpoch | ErrorCode::NotAssigned) {
+            it.has_unanswered_commit |= wait == Wait::Commit && error.code == ErrorCode::TimedOut;
             match wait {
-                Wait::Init | Wait::End if error.code != ErrorCode::ConcurrentTransactions => {
+                Wait::Init | Wait::Add | Wait::End if error.code != ErrorCode::ConcurrentTransactions => {
                     it.believes[1] = self.other_broker(self.group_with(Kind::Transactions)?, operation.broker);
                 }
                 Wait::Join | Wait::Report | Wait::Leave | Wait::Fetch(_) | Wait::Commit => {
@@ -720,6 +759,7 @@ impl World {
                 return None;
             }
             (Wait::Init, _) => self.fail(&format!("w{}: no producer is given: {error:?}", it.number)),
+            _ if it.version == TransactionVersion::V1 && ends_epoch(error) => self.drop_work(it),
             (_, ErrorCode::UnknownMember | ErrorCode::FencedInstance) => {
                 it.is_out();
                 self.counts.members_fenced += 1;

@@ -4,7 +4,8 @@
 use std::sync::{Arc, Mutex, PoisonError};
 
 use crate::sim::coordination::{Answer as CoordinatorAnswer, Answered, MemberView};
-use flowstone_protocol::{BrokerId, Error, Marker, Offset, Term, TopicPartition};
+use flowstone_coordination::transactions::commands::Added;
+use flowstone_protocol::{BrokerId, Error, Marker, Offset, ProducerId, Term, TopicPartition};
 use flowstone_replication::{
     GroupMessage, GroupStatus, PeerTransport, Produced, PullAnswer, PullRequest, ReadAnswer, ReplicaHandle, Reply,
 };
@@ -29,10 +30,12 @@ pub(crate) enum Out {
     Pulled { question: u64, answer: Result<PullAnswer, Error> },
     /// Answer to a client.
     Answered { operation: u64, answer: Answer },
+    /// Result of appending a transactional batch of this producer to this partition.
+    Transacted { operation: u64, of: (TopicPartition, ProducerId), result: Result<Produced, Error> },
     /// Result of a command that the broker has submitted itself.
     Commanded { result: Commanded },
     /// Answer to a call of another broker for a transaction.
-    ErrandDone { to: usize, life: u64, number: u64, result: Result<(), Error> },
+    ErrandDone { to: usize, life: u64, number: u64, result: Added },
     /// Result of one step in which a coordinator applies a transaction's marker to pending offsets. Another broker has
     /// sent the marker.
     EndPending { to: usize, life: u64, number: u64, marker: Marker, result: Commanded },

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use crate::sim::coordination::Answered;
 use bytes::Bytes;
+use flowstone_coordination::transactions::state::TransactionVersion;
 use flowstone_protocol::{
     BatchHeader, Compression, Error, ErrorCode, LeaderEpoch, Marker, Offset, ProducerEpoch, ProducerId,
     RecordBatchBuilder, Sequence,
@@ -111,7 +112,7 @@ impl World {
     /// # Errors
     /// The coordinator's error code.
     pub fn end_with(&mut self, id: &str, owner: Owner, commit: bool) -> Result<Owner, ErrorCode> {
-        let request = Request::Ask(Ask::End { id: id.to_owned(), owner, commit });
+        let request = Request::Ask(Ask::End { id: id.to_owned(), owner, commit, version: TransactionVersion::V2 });
         owner_from(self.ask_until_answered(self.partition_of(Kind::Transactions), &request))
     }
 
@@ -136,7 +137,7 @@ impl World {
     pub fn write_with(&mut self, id: &str, owner: Owner, sequence: i32) -> Result<Offset, ErrorCode> {
         let (batch, header) = self.one_record(owner, sequence, true);
         let group = self.partition_of(Kind::Keyed);
-        let request = Request::Transact { group, id: id.to_owned(), batch, header };
+        let request = Request::Transact { group, id: id.to_owned(), version: TransactionVersion::V2, batch, header };
         offset_from(self.ask_until_answered(group, &request))
     }
 
@@ -163,6 +164,7 @@ impl World {
         let marker = Marker {
             producer_id: owner.0,
             producer_epoch: owner.1,
+            number: None,
             commit,
             coordinator_epoch: LeaderEpoch::new(coordinator),
         };
@@ -220,7 +222,7 @@ impl World {
             member: None,
             tp: self.groups[0].tp,
             offset: Offset::new(offset),
-            transaction: of.map(|(id, owner)| (id.to_owned(), owner)),
+            transaction: of.map(|(id, owner)| (id.to_owned(), owner, TransactionVersion::V2)),
         });
         match self.ask_until_answered(self.partition_of(Kind::Groups), &Request::Ask(ask)) {
             Answer::Asked(Ok(Answered::Offsets(refused))) => {

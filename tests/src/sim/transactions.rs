@@ -7,8 +7,13 @@ use std::time::Duration;
 
 use crate::sim::coordination::{Answered, Command, EndTurn, Joining, TransactionDuty};
 use bytes::Bytes;
-use flowstone_protocol::{BatchHeader, Error, ErrorCode, Marker, ProducerEpoch, ProducerId, TopicPartition};
-use flowstone_replication::{Acks, Permit};
+use flowstone_coordination::transactions::commands::{Added, AdditionKind};
+use flowstone_coordination::transactions::state::TransactionVersion;
+use flowstone_protocol::{
+    BatchHeader, Error, ErrorCode, Marker, ProducerEpoch, ProducerId, TopicPartition, TransactionNumber,
+};
+use flowstone_replication::{Acks, Permit, Produce, Produced};
+use flowstone_storage::feature_level;
 use flowstone_storage::planted::{Bug, is_planted};
 
 use super::broker::{View, broker_id};
@@ -36,6 +41,14 @@ pub(crate) enum Ask {
         id: String,
         owner: (ProducerId, ProducerEpoch),
         commit: bool,
+        version: TransactionVersion,
+    },
+    /// Request of a producer of version 1 to add partitions and a consumer group to its transaction.
+    Add {
+        id: String,
+        owner: (ProducerId, ProducerEpoch),
+        tps: Vec<TopicPartition>,
+        group: Option<String>,
     },
     /// An operator's request to abort the open transaction of a transactional id.
     Abort {
@@ -63,17 +76,20 @@ pub(crate) enum Ask {
 impl Ask {
     pub(crate) fn kind(&self) -> Kind {
         match self {
-            Self::Init { .. } | Self::End { .. } | Self::Abort { .. } => Kind::Transactions,
+            Self::Init { .. } | Self::Add { .. } | Self::End { .. } | Self::Abort { .. } => Kind::Transactions,
             _ => Kind::Groups,
         }
     }
 
     /// Returns whether the network may deliver the request late and more than once. Other requests arrive in order,
     /// because each group member has its own stream.
+    ///
+    /// Version 1 cannot tell a late end or offset commit from one of the next transaction, so these are never late.
     fn may_come_late(&self) -> bool {
         match self {
-            Self::Init { .. } | Self::End { .. } | Self::Abort { .. } | Self::Report { .. } => true,
-            Self::Commit(committing) => committing.transaction.is_some(),
+            Self::End { version: TransactionVersion::V1, .. } => false,
+            Self::Init { .. } | Self::Add { .. } | Self::End { .. } | Self::Abort { .. } | Self::Report { .. } => true,
+            Self::Commit(committing) => matches!(committing.transaction, Some((_, _, TransactionVersion::V2))),
             Self::Join(_) | Self::Leave { .. } | Self::Fetch { .. } | Self::Expire => false,
         }
     }
@@ -82,8 +98,14 @@ impl Ask {
 /// A call that one broker makes to another for a transaction.
 #[derive(Debug, Clone)]
 pub(crate) enum Errand {
-    /// Adds the partition `tp` to the transaction of the transactional id `id`.
-    Add { id: String, owner: (ProducerId, ProducerEpoch), tp: TopicPartition, group: Option<String> },
+    /// Adds the partition `tp` to the transaction of the transactional id `id`, or verifies that it was added.
+    Add {
+        id: String,
+        owner: (ProducerId, ProducerEpoch),
+        tp: TopicPartition,
+        group: Option<String>,
+        version: TransactionVersion,
+    },
     /// Writes the marker of a transaction that has ended to the partition `tp`.
     Mark { tp: TopicPartition, marker: Marker },
 }
@@ -106,8 +128,9 @@ pub(crate) struct Transacting {
     errands: BTreeMap<u64, (Errand, Purpose)>,
     /// Attempts to write the markers of a transaction. Each has the partitions that have not answered yet.
     turns: BTreeMap<u64, (EndTurn, BTreeSet<TopicPartition>)>,
-    /// Open transactions to which a partition was already added, by partition and producer.
-    added: BTreeMap<(TopicPartition, ProducerId), ProducerEpoch>,
+    /// Open transactions to which a partition was already added, by partition and producer. A marker does not always
+    /// remove its entry, so that partitions often get outdated numbers.
+    added: BTreeMap<(TopicPartition, ProducerId), (ProducerEpoch, Option<TransactionNumber>)>,
     /// Time for which the next call of `coordinate` is scheduled.
     looks_at: Option<Duration>,
 }
@@ -118,11 +141,25 @@ pub(crate) fn may_pass(error: &Error) -> bool {
     error.is_retriable() || matches!(error.code, ErrorCode::Quarantined | ErrorCode::StorageFailed)
 }
 
+/// Returns whether a producer of version 1 needs a new epoch after this error.
+pub(crate) fn ends_epoch(error: &Error) -> bool {
+    use ErrorCode::{InvalidTransactionState, ProducerFenced, TransactionAborted, UnknownTransaction};
+    matches!(error.code, ProducerFenced | TransactionAborted | UnknownTransaction | InvalidTransactionState)
+}
+
 pub(crate) fn nobody_there() -> Error {
     Error::new(ErrorCode::NotLeader, "nobody leads there; ask another one")
 }
 
 impl World {
+    /// Chooses the protocol of a producer that has got a new epoch. Version 1 is that of Kafka clients.
+    pub(crate) fn transaction_version(&mut self) -> TransactionVersion {
+        match self.feature_level >= feature_level::KAFKA_CLIENTS && self.random.one_in(2) {
+            true => TransactionVersion::V1,
+            false => TransactionVersion::V2,
+        }
+    }
+
     /// Handles a transactional batch that arrived at a broker. Before the first write, the broker adds the partition to
     /// the transaction.
     pub(crate) fn on_transact(
@@ -130,28 +167,53 @@ impl World {
         broker: usize,
         operation: u64,
         tp: TopicPartition,
-        id: String,
+        (id, version): (String, TransactionVersion),
         batch: Bytes,
         header: BatchHeader,
     ) {
         let owner = (header.producer_id, header.producer_epoch);
         let Some(running) = &self.brokers[broker].running else { return };
-        if running.transacting.added.get(&(tp, owner.0)) == Some(&owner.1) {
-            return self.append(broker, operation, tp, batch, header);
+        if let Some(&(_, number)) = running.transacting.added.get(&(tp, owner.0)).filter(|added| added.0 == owner.1) {
+            return self.append(broker, operation, tp, batch, header, number);
         }
         let until = self.now + ADD_MAX;
         let purpose = Purpose::Write { operation, tp, batch, header, until };
-        self.errand(broker, Errand::Add { id, owner, tp, group: None }, purpose, Duration::ZERO);
+        self.errand(broker, Errand::Add { id, owner, tp, group: None, version }, purpose, Duration::ZERO);
     }
 
-    fn append(&mut self, broker: usize, operation: u64, tp: TopicPartition, batch: Bytes, header: BatchHeader) {
+    fn append(
+        &mut self,
+        broker: usize,
+        operation: u64,
+        tp: TopicPartition,
+        batch: Bytes,
+        header: BatchHeader,
+        number: Option<TransactionNumber>,
+    ) {
         let it = &self.brokers[broker];
         let (Some(running), Some(handle)) = (&it.running, it.handle(tp)) else {
             self.answer(broker, operation, Answer::Produced(Err(nobody_there())));
             return;
         };
-        let reply = running.outbox.reply(move |it| Out::Answered { operation, answer: Answer::Produced(it) });
-        handle.produce(batch, header, Acks::Quorum, Permit::unbounded(), reply);
+        let reply =
+            running.outbox.reply(move |result| Out::Transacted { operation, of: (tp, header.producer_id), result });
+        handle.append(Produce { batch, header, number, acks: Acks::Quorum, permit: Permit::unbounded(), reply });
+    }
+
+    /// Answers a transactional batch. If its number may be outdated, the next batch asks the coordinator again.
+    pub(crate) fn on_appended(
+        &mut self,
+        broker: usize,
+        operation: u64,
+        of: (TopicPartition, ProducerId),
+        result: Result<Produced, Error>,
+    ) {
+        if let (Err(error), Some(running)) = (&result, &mut self.brokers[broker].running)
+            && error.code == ErrorCode::ConcurrentTransactions
+        {
+            running.transacting.added.remove(&of);
+        }
+        self.answer(broker, operation, Answer::Produced(result));
     }
 
     /// Sends a broker's answer to a client. The network may lose it.
@@ -171,7 +233,10 @@ impl World {
         let fresh = self.fresh();
         let command = match ask {
             Ask::Init { id } => Command::init_transactions(id, TRANSACTION_TIMEOUT, fresh),
-            Ask::End { id, owner, commit } => Command::end_transaction(id, *owner, *commit, fresh),
+            Ask::Add { id, owner, tps, group } => {
+                Command::add_to_transaction(id, *owner, tps, group.as_deref(), AdditionKind::Explicit)
+            }
+            Ask::End { id, owner, commit, version } => Command::end_transaction(id, *owner, *commit, *version, fresh),
             Ask::Abort { id } => Command::abort_transaction(id, fresh),
             _ => return self.on_group_ask(broker, operation, tp, ask),
         };
@@ -255,11 +320,12 @@ impl World {
             return self.send_errand_done(to, from, life, number, Err(nobody_there()));
         };
         match errand {
-            Errand::Add { id, owner, tp, group } => {
-                let command = Command::add_to_transaction(&id, owner, tp, group.as_deref());
+            Errand::Add { id, owner, tp, group, version } => {
+                let kind = AdditionKind::before_write(version);
+                let command = Command::add_to_transaction(&id, owner, &[tp], group.as_deref(), kind);
                 let reply = running.outbox.reply(move |result: Commanded| {
                     let result = result.and_then(|answer| answer).and_then(|answer| match answer.told() {
-                        Answered::Added(mut results) => results.pop().unwrap_or(Ok(())),
+                        Answered::Added(added) => added,
                         told => unreachable!("an addition is answered with {told:?}"),
                     });
                     Out::ErrandDone { to: from, life, number, result }
@@ -271,9 +337,20 @@ impl World {
                     running.outbox.reply(move |result| Out::EndPending { to: from, life, number, marker, result });
                 handle.command(Command::end_pending(&marker), reply);
             }
-            Errand::Mark { marker, .. } => {
-                let reply = running.outbox.reply(move |result| Out::ErrandDone { to: from, life, number, result });
+            Errand::Mark { tp, marker } => {
+                let reply = running.outbox.reply(move |result: Result<(), Error>| Out::ErrandDone {
+                    to: from,
+                    life,
+                    number,
+                    result: result.map(|()| None),
+                });
                 handle.marker(marker, reply);
+                if marker.number.is_some()
+                    && self.random.one_in(2)
+                    && let Some(running) = &mut self.brokers[to].running
+                {
+                    running.transacting.added.remove(&(tp, marker.producer_id));
+                }
             }
         }
         self.after(to);
@@ -299,20 +376,13 @@ impl World {
                 let reply = running.outbox.reply(move |result| Out::EndPending { to, life, number, marker, result });
                 return handle.command(Command::end_pending(&marker), reply);
             }
-            Ok(_) => Ok(()),
+            Ok(_) => Ok(None),
             Err(error) => Err(error),
         };
         self.send_errand_done(broker, to, life, number, result);
     }
 
-    pub(crate) fn send_errand_done(
-        &mut self,
-        broker: usize,
-        to: usize,
-        life: u64,
-        number: u64,
-        result: Result<(), Error>,
-    ) {
+    pub(crate) fn send_errand_done(&mut self, broker: usize, to: usize, life: u64, number: u64, result: Added) {
         let at = match broker == to {
             true => Some(self.now + Duration::from_micros(1)),
             false => self.network.deliveries(Node::Broker(broker), Node::Broker(to), self.now).once(),
@@ -322,7 +392,7 @@ impl World {
         }
     }
 
-    pub(crate) fn on_errand_done(&mut self, broker: usize, life: u64, number: u64, result: Result<(), Error>) {
+    pub(crate) fn on_errand_done(&mut self, broker: usize, life: u64, number: u64, result: Added) {
         if self.brokers[broker].life != life {
             return;
         }
@@ -346,11 +416,11 @@ impl World {
         });
         match purpose {
             Purpose::Write { operation, tp, batch, header, until } => match result {
-                Ok(()) => {
+                Ok(transaction) => {
                     self.counts.partitions_added += 1;
                     let Some(running) = &mut self.brokers[broker].running else { return };
-                    running.transacting.added.insert((tp, header.producer_id), header.producer_epoch);
-                    self.append(broker, operation, tp, batch, header);
+                    running.transacting.added.insert((tp, header.producer_id), (header.producer_epoch, transaction));
+                    self.append(broker, operation, tp, batch, header, transaction);
                 }
                 Err(error) if may_pass(&error) && self.now < until => {
                     let purpose = Purpose::Write { operation, tp, batch, header, until };
@@ -360,9 +430,9 @@ impl World {
                 Err(error) => self.answer(broker, operation, Answer::Produced(Err(error))),
             },
             Purpose::Commit { operation, tp, committing, until } => match result {
-                Ok(()) => {
+                Ok(transaction) => {
                     self.counts.partitions_added += 1;
-                    self.commit_added(broker, operation, tp, &committing);
+                    self.commit_added(broker, operation, tp, &committing, transaction);
                 }
                 Err(error) if may_pass(&error) && self.now < until => {
                     let purpose = Purpose::Commit { operation, tp, committing, until };
@@ -371,7 +441,7 @@ impl World {
                 }
                 Err(error) => self.answer(broker, operation, Answer::Asked(Err(error))),
             },
-            Purpose::Marked { turn, tp } => self.on_marked(broker, turn, tp, &result),
+            Purpose::Marked { turn, tp } => self.on_marked(broker, turn, tp, &result.map(drop)),
         }
         self.after(broker);
     }

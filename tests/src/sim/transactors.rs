@@ -8,6 +8,7 @@ use std::time::Duration;
 use crate::sim::coordination::Answered;
 use bytes::Bytes;
 use flowstone_checker::{Kind as Anomaly, SenderId, SenderKind, TransactionEnd, TransactionId, ValueId};
+use flowstone_coordination::transactions::state::TransactionVersion;
 use flowstone_protocol::control::decode_marker;
 use flowstone_protocol::{
     BatchHeader, Compression, Error, ErrorCode, Offset, ProducerEpoch, ProducerId, RecordBatchBuilder, Sequence,
@@ -17,8 +18,8 @@ use flowstone_replication::ReadAnswer;
 use super::clients::{Client, Operation, Request};
 use super::groups::Kind;
 use super::outbox::Answer;
-use super::transactions::{Ask, may_pass};
-use super::world::World;
+use super::transactions::{Ask, ends_epoch, may_pass};
+use super::world::{Event, World};
 
 /// Marks a request to the coordinator, in the field for sequence numbers. For other requests, that field has the number
 /// of the write.
@@ -34,6 +35,8 @@ pub(crate) struct Transactor {
     keeper: bool,
     believes: usize,
     owner: Option<Owner>,
+    /// Next sequence for each partition.
+    sequences: BTreeMap<usize, i32>,
     open: Option<Open>,
     is_asking: bool,
     wakes_at: Duration,
@@ -45,6 +48,7 @@ struct Owner {
     producer: ProducerId,
     epoch: ProducerEpoch,
     sender: SenderId,
+    version: TransactionVersion,
 }
 
 /// An open transaction, as far as its producer knows.
@@ -52,6 +56,10 @@ struct Owner {
 struct Open {
     transaction: TransactionId,
     writes: Vec<Write>,
+    /// Whether the producer must still add its partitions. Only producers of version 1 do that.
+    must_add: bool,
+    /// Whether the producer aborts without waiting for its last write, which then races with the marker.
+    is_hasty: bool,
     /// Number of the write before which the producer pauses. `None` if it does not pause.
     naps_before: Option<usize>,
     vanishes: bool,
@@ -129,6 +137,10 @@ impl Transactor {
         self.open.is_none() && !self.is_asking && (self.is_finished || !self.keeper)
     }
 
+    fn keeps_epoch(&self) -> bool {
+        self.owner.is_some_and(|owner| owner.version == TransactionVersion::V1)
+    }
+
     fn id(&self) -> String {
         format!("t{}", self.id)
     }
@@ -145,6 +157,7 @@ impl World {
                     keeper,
                     believes,
                     owner: None,
+                    sequences: BTreeMap::new(),
                     open: None,
                     is_asking: false,
                     wakes_at,
@@ -182,7 +195,7 @@ impl World {
             self.interfere(client, it);
         }
         if it.open.is_none() {
-            it.open = Some(self.new_transaction(&owner));
+            it.open = Some(self.new_transaction(&owner, &mut it.sequences));
         }
         let open = it.open.as_mut()?;
         if let Some(commit) = open.ends {
@@ -192,7 +205,13 @@ impl World {
             if commit {
                 self.history.committing(open.transaction);
             }
-            let ask = Ask::End { id: it.id(), owner: (owner.producer, owner.epoch), commit };
+            let ask = Ask::End { id: it.id(), owner: (owner.producer, owner.epoch), commit, version: owner.version };
+            self.ask_coordinator(client, it, ask);
+            return None;
+        }
+        if open.must_add {
+            let tps = open.writes.iter().map(|write| self.groups[write.group].tp).collect();
+            let ask = Ask::Add { id: it.id(), owner: (owner.producer, owner.epoch), tps, group: None };
             self.ask_coordinator(client, it, ask);
             return None;
         }
@@ -211,7 +230,7 @@ impl World {
 
     /// Sends the next batches of the transaction, one at a time to each partition.
     fn write_on(&mut self, client: usize, it: &mut Transactor) -> Option<Duration> {
-        let id = it.id();
+        let (id, version) = (it.id(), it.owner?.version);
         let mut again = None;
         let open = it.open.as_mut()?;
         let mut busy: Vec<usize> = Vec::new();
@@ -238,7 +257,13 @@ impl World {
             }
             write.is_asked = true;
             let (group, broker) = (write.group, write.believes);
-            let request = Request::Transact { group, id: id.clone(), batch: write.batch.clone(), header: write.header };
+            let request =
+                Request::Transact { group, id: id.clone(), version, batch: write.batch.clone(), header: write.header };
+            if open.is_hasty && at + 1 == open.writes.len() {
+                let (operation, late) = (self.new_number(), self.random.millis(0, 200));
+                self.schedule(late, Event::Request { broker, operation, request });
+                return self.spoil(it);
+            }
             self.ask(client, group, broker, request, at as i32, None);
         }
         again
@@ -262,16 +287,19 @@ impl World {
         self.ask(client, group, it.believes, Request::Ask(Ask::Abort { id: it.id() }), OF_NOBODY, None);
     }
 
-    fn new_transaction(&mut self, owner: &Owner) -> Open {
+    fn new_transaction(&mut self, owner: &Owner, sequences: &mut BTreeMap<usize, i32>) -> Open {
         let transaction = self.history.transaction();
         let count = 1 + self.random.index(4);
-        let mut sequences = vec![0; self.plan.groups];
+        let keeps_epoch = owner.version == TransactionVersion::V1;
+        if !keeps_epoch {
+            sequences.clear();
+        }
         let mut writes = Vec::new();
         for _ in 0..count {
             let group = self.random.index(self.plan.groups);
             let records = 1 + self.random.below(2) as i32;
-            let sequence = Sequence::new(sequences[group]);
-            sequences[group] += records;
+            let sequence = Sequence::new(sequences.get(&group).copied().unwrap_or(0));
+            sequences.insert(group, sequence.get() + records);
             let mut builder = RecordBatchBuilder::new(Compression::None)
                 .producer(owner.producer, owner.epoch, sequence)
                 .transactional();
@@ -294,6 +322,8 @@ impl World {
         Open {
             transaction,
             writes,
+            must_add: keeps_epoch,
+            is_hasty: keeps_epoch && self.random.one_in(10),
             naps_before,
             vanishes: self.random.one_in(20),
             commits: !self.random.one_in(6),
@@ -399,6 +429,8 @@ impl World {
                 self.spoil(it)
             }
             ErrorCode::UnknownTransaction => self.spoil(it),
+            // The transaction has ended, or a replaced coordinator does not know it.
+            ErrorCode::InvalidTransactionState if it.keeps_epoch() => self.spoil(it),
             _ => {
                 self.fail(&format!("t{}: a write in a transaction is refused: {error:?}", it.id));
                 None
@@ -421,6 +453,7 @@ impl World {
     ) -> Option<Duration> {
         let ends = it.open.as_ref().and_then(|open| open.ends);
         let answer = match answer {
+            Answer::Asked(Ok(Answered::Added(Err(error)))) => Err(error),
             Answer::Asked(answer) => answer,
             _ => Err(Error::new(ErrorCode::TimedOut, "nobody answered; try again")),
         };
@@ -435,8 +468,15 @@ impl World {
             }
             (Ok(Answered::Producer { producer, epoch }), Some(commit)) => {
                 let owner = it.owner.as_mut()?;
-                (owner.producer, owner.epoch) = (producer, epoch);
                 let sender = owner.sender;
+                if owner.version == TransactionVersion::V2 {
+                    (owner.producer, owner.epoch) = (producer, epoch);
+                } else if it.open.as_ref()?.writes.iter().all(|write| write.is_done) {
+                    self.counts.epochs_kept += 1;
+                } else {
+                    // The next sequences are unknown. Kafka's clients request a new epoch then, too.
+                    it.owner = None;
+                }
                 // The transaction may have ended before the producer was fenced. A repeated request then returns an
                 // epoch that is older than the one of the producer that has fenced it.
                 let newest = self.fences.newest.get(&it.id).copied();
@@ -448,6 +488,10 @@ impl World {
                 }
                 self.give_up(client, it, if commit { TransactionEnd::Committed } else { TransactionEnd::Aborted });
                 Some(self.random.millis(1, 300))
+            }
+            (Ok(Answered::Added(_)), _) => {
+                it.open.as_mut()?.must_add = false;
+                Some(Duration::from_micros(100))
             }
             (Ok(_), _) => Some(self.random.millis(10, 200)),
             (Err(error), _) if may_pass(&error) => {
@@ -461,6 +505,11 @@ impl World {
                     it.owner = None;
                 }
                 Some(self.random.millis(10, 200))
+            }
+            // In version 1, the error may concern an empty transaction that a late addition has begun. So it says
+            // nothing about the outcome of this one.
+            (Err(error), _) if it.keeps_epoch() && it.open.is_some() && ends_epoch(&error) => {
+                self.on_fenced(client, it)
             }
             (Err(error), None) => {
                 self.fail(&format!("t{}: no producer is given: {error:?}", it.id));
@@ -509,6 +558,7 @@ impl World {
             self.fences.fenced.push(fenced);
         }
         self.fences.senders.entry(it.id).or_default().push(sender);
-        it.owner = Some(Owner { producer, epoch, sender });
+        it.owner = Some(Owner { producer, epoch, sender, version: self.transaction_version() });
+        it.sequences.clear();
     }
 }

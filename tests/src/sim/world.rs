@@ -8,6 +8,7 @@ use std::fmt::Display;
 use std::time::{Duration, Instant};
 
 use flowstone_checker::{History, LogId};
+use flowstone_coordination::transactions::commands::Added;
 use flowstone_protocol::{ControlType, Error, ErrorCode, Offset, RaftIndex, ReplicaId, Term, TopicPartition};
 use flowstone_replication::{GroupMessage, JobKind, PeerBody, PullAnswer, PullRequest, PullWhat, Reply, Role};
 use flowstone_storage::LogStart;
@@ -67,7 +68,7 @@ pub(crate) enum Event {
     MoveBehind,
     ErrandBegins { broker: usize, life: u64, number: u64 },
     Errand { to: usize, from: usize, life: u64, number: u64, errand: Errand },
-    ErrandDone { broker: usize, life: u64, number: u64, result: Result<(), Error> },
+    ErrandDone { broker: usize, life: u64, number: u64, result: Added },
     Coordinate { broker: usize, life: u64 },
     Upgrade { broker: usize },
 }
@@ -791,6 +792,7 @@ impl World {
                     Ok(Err(error)) | Err(error) => error.to_string(),
                 });
             }
+            Out::Transacted { operation, of, result } => self.on_appended(broker, operation, of, result),
             Out::ErrandDone { to, life, number, result } => self.send_errand_done(broker, to, life, number, result),
             Out::EndPending { to, life, number, marker, result } => {
                 self.on_end_pending(broker, to, life, number, &marker, result);

@@ -8,7 +8,7 @@ use flowstone_coordination::groups::commands::{Commit, GroupCommand, GroupReply,
 use flowstone_coordination::groups::state::{CommittedOffset, Group};
 use flowstone_coordination::internal_topics::InternalTopic;
 use flowstone_coordination::partition_machine::{MachineView, PartitionCommand, PartitionReply};
-use flowstone_coordination::transactions::commands::Addition;
+use flowstone_coordination::transactions::commands::{Addition, AdditionKind};
 use flowstone_protocol::{Error, ErrorCode, ProducerId, TopicPartition};
 
 use super::members::led_groups;
@@ -163,15 +163,22 @@ async fn prepared(
     let OffsetCommit { group, member, offsets, transaction } = wanted;
     let (group, partition) = coordinated(node, caller, Operation::Read, &group)?;
     let Checked { offsets, refused } = checked(node, caller, offsets).await;
-    let producer = transaction.as_ref().map(|transaction| (transaction.producer, transaction.epoch));
-    if let Some(OpenTransaction { id, producer, epoch }) = transaction {
+    let mut owner = None;
+    if let Some(OpenTransaction { id, producer, epoch, version }) = transaction {
         caller.check(Operation::Write, Resource::TransactionalId(&id))?;
         // Adds the group's partition of `__consumer_offsets` to the transaction, so that the partition gets the
-        // transaction's marker when it ends.
-        let addition = Addition { id, producer, epoch, partition: Some(partition.tp), group: Some(Arc::clone(&group)) };
-        add_partitions::add(node, addition).await?;
+        // transaction's marker when it ends. In version 1, only verifies that the producer has added it.
+        let addition = Addition {
+            id,
+            producer,
+            epoch,
+            partition: Some(partition.tp),
+            group: Some(Arc::clone(&group)),
+            kind: AdditionKind::before_write(version),
+        };
+        owner = Some((producer, epoch, add_partitions::add(node, addition).await?));
     }
-    Ok((partition, Commit { group, member, offsets, transaction: producer }, refused))
+    Ok((partition, Commit { group, member, offsets, transaction: owner }, refused))
 }
 
 /// Counts the accepted offsets of a commit of `count` offsets, and adds the others to `refused`.

@@ -4,28 +4,36 @@
 //! response follows when all of them are answered. Meanwhile the next request's batches are appended, so a client with
 //! several open requests does not wait for each commit.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::task::Context;
 use std::time::Duration;
 
+use bytes::Bytes;
+use flowstone_coordination::transactions::commands::check_id;
 use flowstone_kafka::ErrorCode;
 use flowstone_kafka::messages::{
-    LeaderIdAndEpoch, PartitionProduceResponse, ProduceRequest, ProduceResponse, TopicProduceResponse,
+    LeaderIdAndEpoch, NodeEndpoint, PartitionProduceResponse, ProduceRequest, ProduceResponse, TopicProduceResponse,
 };
-use flowstone_protocol::{BrokerId, Error, ErrorCode as Problem, PartitionId, Timestamp, TopicPartition};
+use flowstone_protocol::{
+    BatchHeader, BrokerId, Compression, Error, ErrorCode as Problem, PartitionId, Timestamp, TopicPartition,
+};
 use flowstone_replication::{Acks, Produced};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::kafka::call::Call;
+use crate::kafka::cluster::{Endpoint, endpoint};
 use crate::kafka::topic_names::{TopicName, topic_id};
+use crate::kafka::transactions::version::transaction_version;
 use crate::net::buffer_space::Reserved;
 use crate::partitions::open::Slot;
 use crate::records::write::{Write, Writer};
 
 /// Minimum time for which the broker waits for a majority. Clients that ask for less only want to be answered soon.
 const TIMEOUT_MIN: Duration = Duration::from_millis(100);
+/// First version in which batches may be compressed with zstd.
+const ZSTD_SINCE: i16 = 7;
 
 /// Writes the batches of one connection.
 pub(in crate::kafka) struct Producing {
@@ -59,7 +67,8 @@ struct State {
 impl Batches {
     fn answer(&self, at: usize, result: Result<Produced, Error>) {
         let mut state = self.state.lock();
-        if state.results[at].replace(result).is_none() {
+        // The results are gone if the request was answered at its timeout.
+        if state.results.get_mut(at).is_some_and(|slot| slot.replace(result).is_none()) {
             state.open -= 1;
         }
         if state.open == 0 {
@@ -119,7 +128,12 @@ impl Producing {
         let state = State { results: vec![None; count], open: count, reserved: Some(reserved) };
         let batches = Arc::new(Batches { state: Mutex::new(state), done: Notify::new() });
         let acks = acks(request.acks);
-        let transactional_id = request.transactional_id.unwrap_or_default().to_string();
+        let transactional_id = match request.transactional_id.as_deref() {
+            None | Some("") => Ok(String::new()),
+            // Checked here already, because each batch gets a copy.
+            Some(id) => check_id(id).map(|()| id.to_owned()),
+        };
+        let version = transaction_version(&call);
         let mut topics = Vec::with_capacity(request.topic_data.len());
         let mut at = 0;
         for topic in request.topic_data {
@@ -130,18 +144,18 @@ impl Producing {
                 let place = PartitionId::new(partition.index);
                 let sender = Sender { batches: Arc::clone(&batches), at };
                 at += 1;
-                match (&id, &acks, partition.records) {
-                    (Ok(topic), Ok(acks), Some(batch)) => {
-                        let tp = TopicPartition { topic: *topic, partition: place };
+                let checked = acks.clone().and_then(|acks| {
+                    Ok((acks, id.clone()?, transactional_id.clone()?, batch(&call, partition.records)?))
+                });
+                match checked {
+                    Ok((acks, topic, transactional_id, batch)) => {
+                        let tp = TopicPartition { topic, partition: place };
                         partitions.push((partition.index, Some(tp)));
-                        let (acks, transactional_id) = (*acks, transactional_id.clone());
-                        self.waiting.push_back(Write { sender, tp, acks, transactional_id, batch });
+                        self.waiting.push_back(Write { sender, tp, acks, transactional_id, version, batch });
                     }
-                    (id, acks, records) => {
+                    Err(error) => {
                         partitions.push((partition.index, None));
-                        let missing = records.is_none().then(no_records);
-                        let error = id.as_ref().err().or(acks.as_ref().err()).cloned().or(missing);
-                        self.writer.refuse(sender, error.unwrap_or_else(no_records));
+                        self.writer.refuse(sender, error);
                     }
                 }
             }
@@ -154,7 +168,7 @@ impl Producing {
                 drop(tokio::time::timeout(timeout, batches.done.notified()).await);
             }
             let results = std::mem::take(&mut batches.state.lock().results);
-            written(&call, topics, results)
+            written(&call, topics, results, acks.is_ok())
         }
     }
 }
@@ -168,14 +182,27 @@ fn acks(acks: i16) -> Result<Acks, Error> {
     }
 }
 
-fn no_records() -> Error {
-    Error::new(Problem::InvalidRecord, "the request has no records for this partition; send a batch")
+/// Returns the batch of a partition, if this version of the request may contain it.
+fn batch(call: &Call, records: Option<Bytes>) -> Result<Bytes, Error> {
+    let missing = || Error::new(Problem::InvalidRecord, "the request has no records for this partition; send a batch");
+    let batch = records.ok_or_else(missing)?;
+    let is_zstd = |header: BatchHeader| header.attributes.compression() == Ok(Compression::Zstd);
+    if call.version < ZSTD_SINCE && BatchHeader::parse(&batch).is_ok_and(is_zstd) {
+        let what = format!("zstd needs version {ZSTD_SINCE} of `Produce`; use a newer client or another compression");
+        return Err(Error::new(Problem::UnsupportedCompression, what));
+    }
+    Ok(batch)
 }
 
 /// A topic of a request, and its partitions with their numbers. The second value is `None` for a refused partition.
 type Topic = (TopicName, Vec<(i32, Option<TopicPartition>)>);
 
-fn written(call: &Call, topics: Vec<Topic>, results: Vec<Option<Result<Produced, Error>>>) -> Written {
+fn written(
+    call: &Call,
+    topics: Vec<Topic>,
+    results: Vec<Option<Result<Produced, Error>>>,
+    has_valid_acks: bool,
+) -> Written {
     let mut results = results.into_iter();
     let mut first = None;
     let mut responses = Vec::with_capacity(topics.len());
@@ -196,7 +223,7 @@ fn written(call: &Call, topics: Vec<Topic>, results: Vec<Option<Result<Produced,
                     ..PartitionProduceResponse::default()
                 },
                 Err(error) => {
-                    let error_code = call.code(&error);
+                    let error_code = if has_valid_acks { call.code(&error) } else { ErrorCode::INVALID_REQUIRED_ACKS };
                     let refused = PartitionProduceResponse {
                         index,
                         error_code,
@@ -213,7 +240,16 @@ fn written(call: &Call, topics: Vec<Topic>, results: Vec<Option<Result<Produced,
         }
         responses.push(TopicProduceResponse { name: name.name, topic_id: name.id, partition_responses: answers });
     }
-    Written { response: ProduceResponse { responses, ..ProduceResponse::default() }, error: first }
+    let node_endpoints = leader_endpoints(call, &responses);
+    Written { response: ProduceResponse { responses, node_endpoints, throttle_time_ms: 0 }, error: first }
+}
+
+/// Returns the addresses of the leaders that the responses name (KIP-951).
+fn leader_endpoints(call: &Call, responses: &[TopicProduceResponse]) -> Vec<NodeEndpoint> {
+    let partitions = responses.iter().flat_map(|topic| &topic.partition_responses);
+    let leaders: BTreeSet<_> = partitions.map(|it| it.current_leader.leader_id).filter(|id| *id >= 0).collect();
+    let endpoints = leaders.into_iter().filter_map(|leader| endpoint(call, BrokerId::new(leader)));
+    endpoints.map(|Endpoint { broker, host, port, rack }| NodeEndpoint { node_id: broker, host, port, rack }).collect()
 }
 
 fn not_in_time() -> Error {
@@ -226,7 +262,10 @@ fn leader(call: &Call, tp: Option<TopicPartition>, code: ErrorCode) -> LeaderIdA
     match tp {
         Some(tp) if code == ErrorCode::NOT_LEADER_OR_FOLLOWER => {
             let led = call.node.leader(tp);
-            LeaderIdAndEpoch { leader_id: led.by.map_or(-1, BrokerId::get), leader_epoch: led.epoch.get() }
+            let other = led.by.filter(|leader| *leader != call.node.id && endpoint(call, *leader).is_some());
+            other
+                .map(|leader| LeaderIdAndEpoch { leader_id: leader.get(), leader_epoch: led.epoch.get() })
+                .unwrap_or_default()
         }
         _ => LeaderIdAndEpoch::default(),
     }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use flowstone_kafka::messages::{InitProducerIdRequest, InitProducerIdResponse};
-use flowstone_protocol::{Error, ProducerEpoch, ProducerId};
+use flowstone_protocol::{Error, ErrorCode, ProducerEpoch, ProducerId};
 
 use crate::kafka::call::Call;
 use crate::producer_ids::fresh_producer;
@@ -25,6 +25,11 @@ pub(super) async fn init_producer_id(call: &Call, request: InitProducerIdRequest
 }
 
 async fn producer(call: &Call, request: &InitProducerIdRequest) -> Result<(ProducerId, ProducerEpoch), Error> {
+    if (request.producer_id == ProducerId::NONE.get()) != (request.producer_epoch == ProducerEpoch::NONE.get())
+        && request.transactional_id.is_some()
+    {
+        return Err(Error::new(ErrorCode::InvalidRequest, "send both the producer id and its epoch, or neither"));
+    }
     let Some(id) = &request.transactional_id else {
         // An idempotent producer raises its epoch on its own. If it asks again, it wants to begin anew.
         return Ok((fresh_producer(), ProducerEpoch::new(0)));

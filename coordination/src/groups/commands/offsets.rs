@@ -4,13 +4,14 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use flowstone_protocol::{Error, ErrorCode, ProducerEpoch, ProducerId, Timestamp, TopicId, TopicPartition};
+use flowstone_protocol::{Error, ErrorCode, ProducerId, Timestamp, TopicId, TopicPartition};
 
 use super::super::records::{GroupLogRecord, show_ended, show_group, show_member, show_offset, show_pending};
-use super::super::state::{CommittedOffset, Group, GroupTable, Member, PendingOffset};
+use super::super::state::{CommittedOffset, Group, GroupTable, Member, PendingOffset, TransactionEnd};
 use super::super::unread::ExpiredTopics;
 use super::{Commit, Decided, GroupReply, METADATA_BYTES_MAX, NewOffset, check_room, find, stale, unknown_group};
 use crate::coordinator::PIECE_BYTES;
+use crate::transactions::state::Owner;
 use flowstone_storage::planted::{Bug, is_planted};
 
 /// How long the end of a producer's transaction is remembered: far longer than any transaction may be open.
@@ -78,8 +79,8 @@ pub(super) fn commit(table: &GroupTable, commit: Commit, rules: CommitRules, now
         }
         None => None,
     };
-    if let Some((producer, epoch)) = commit.transaction {
-        check_transaction(table, producer, epoch)?;
+    if let Some(owner) = commit.transaction {
+        check_transaction(table, owner)?;
     }
     let mut room = table.rules().offsets_max.saturating_sub(group.map_or(0, Group::offset_count));
     let (mut records, mut errors) = (Vec::new(), Vec::new());
@@ -100,7 +101,7 @@ pub(super) fn commit(table: &GroupTable, commit: Commit, rules: CommitRules, now
             _ => None,
         });
         let is_known = match commit.transaction {
-            Some((producer, _)) => {
+            Some((producer, ..)) => {
                 group.is_some_and(|group| group.pending.get(&producer).is_some_and(|pending| pending.contains_key(&tp)))
             }
             None => group.is_some_and(|group| group.offsets.contains_key(&tp)),
@@ -118,8 +119,8 @@ pub(super) fn commit(table: &GroupTable, commit: Commit, rules: CommitRules, now
         let offset = committed(wanted, now);
         records.push(match commit.transaction {
             Some(_) if is_planted(Bug::CommitPendingAtOnce) => show_offset(&commit.group, tp, Some(&offset)),
-            Some((producer, epoch)) => {
-                show_pending(producer, &commit.group, tp, Some(&PendingOffset { offset, epoch }))
+            Some((producer, epoch, number)) => {
+                show_pending(producer, &commit.group, tp, Some(&PendingOffset { offset, epoch, number }))
             }
             None => show_offset(&commit.group, tp, Some(&offset)),
         });
@@ -185,7 +186,7 @@ fn too_many(table: &GroupTable) -> Error {
 
 /// Refuses offsets of a transaction that has ended. Also refuses offsets of a new transaction while the producer's
 /// previous one still has pending offsets.
-fn check_transaction(table: &GroupTable, producer: ProducerId, epoch: ProducerEpoch) -> Result<(), Error> {
+fn check_transaction(table: &GroupTable, (producer, epoch, number): Owner) -> Result<(), Error> {
     let fenced = || {
         let what = format!(
             "the transaction under producer epoch {epoch} has ended: the producer was taken over, or its transaction was \
@@ -193,17 +194,22 @@ fn check_transaction(table: &GroupTable, producer: ProducerId, epoch: ProducerEp
         );
         Error::new(ErrorCode::ProducerFenced, what)
     };
-    if table.ended(producer).is_some_and(|ended| epoch < ended) {
+    if table.ended(producer).is_some_and(|ended| epoch < ended.epoch) {
         return Err(fenced());
     }
+    if table.ended(producer).is_some_and(|ended| ended.covers(epoch, number)) {
+        // Either the offsets are late, or the number is outdated. The coordinator tells which at the next attempt.
+        let what = "a transaction of the producer ended while these offsets were checked; send them again";
+        return Err(Error::new(ErrorCode::ConcurrentTransactions, what));
+    }
     for name in table.in_transaction(producer) {
-        // All pending offsets of a producer have the same epoch: this function refuses any other.
+        // All pending offsets of a producer belong to one transaction: this function refuses any other.
         let pending = table.group(name).and_then(|group| group.pending.get(&producer)?.values().next());
         let Some(pending) = pending else { continue };
         if pending.epoch > epoch {
             return Err(fenced());
         }
-        if pending.epoch < epoch {
+        if (pending.epoch, pending.number) != (epoch, number) {
             let what = "the producer's last transaction has not ended here yet; try again in a moment";
             return Err(Error::new(ErrorCode::ConcurrentTransactions, what));
         }
@@ -214,19 +220,19 @@ fn check_transaction(table: &GroupTable, producer: ProducerId, epoch: ProducerEp
 pub(super) fn end_pending(
     table: &GroupTable,
     producer: ProducerId,
-    epoch: ProducerEpoch,
+    end: TransactionEnd,
     commit: bool,
     now: Timestamp,
 ) -> Decided {
     let mut piece = Piece::default();
     // The first command of a large change writes this, so that no late offset is accepted between two commands.
-    if table.ended(producer).is_none_or(|ended| ended < epoch) {
-        piece.push(show_ended(producer, Some((epoch, now))));
+    if table.ended(producer).is_none_or(|ended| ended < end) {
+        piece.push(show_ended(producer, Some((end, now))));
     }
     for name in table.in_transaction(producer) {
         let Some(group) = table.group(name) else { continue };
         let pending = group.pending.get(&producer).into_iter().flatten();
-        for (tp, pending) in pending.filter(|(_, pending)| pending.epoch < epoch) {
+        for (tp, pending) in pending.filter(|(_, pending)| end.covers(pending.epoch, pending.number)) {
             if piece.is_full() {
                 return piece.more();
             }

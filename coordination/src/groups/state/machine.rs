@@ -6,10 +6,10 @@ use bytes::Bytes;
 use flowstone_protocol::internal::group_record_key::Key;
 use flowstone_protocol::internal::group_record_value::Value;
 use flowstone_protocol::internal::{GroupRecordKey, GroupRecordValue, GroupsCheckpoint};
-use flowstone_protocol::{Error, ErrorCode, Offset, ProducerId, Timestamp};
+use flowstone_protocol::{Error, ErrorCode, Offset, ProducerId, Timestamp, TransactionNumber};
 use prost::Message;
 
-use super::{Group, GroupTable, PendingOffset};
+use super::{Group, GroupTable, PendingOffset, TransactionEnd};
 use crate::coordinator::StateMachine;
 use crate::groups::commands::{self, GroupCommand, GroupReply};
 use crate::groups::records::{self, GroupLogRecord, malformed};
@@ -144,10 +144,11 @@ impl GroupTable {
                 match value {
                     Some(Value::PendingOffset(value)) => {
                         let epoch = records::parse_epoch(value.producer_epoch, at)?;
+                        let number = TransactionNumber::new(value.number);
                         let offset = records::parse_offset(value.offset.ok_or_else(|| malformed(at, "offset"))?);
                         let group = self.group_mut(&key.group);
                         let before = group.pending.entry(producer).or_default();
-                        if before.insert(tp, PendingOffset { offset, epoch }).is_none() {
+                        if before.insert(tp, PendingOffset { offset, epoch, number }).is_none() {
                             *group.pending_counts.entry(tp).or_default() += 1;
                         }
                         let groups = self.in_transactions.entry(producer).or_default();
@@ -161,7 +162,11 @@ impl GroupTable {
             }
             (Key::Ended(key), Some(Value::Ended(value))) => {
                 let epoch = records::parse_epoch(value.producer_epoch, at)?;
-                self.ended.insert(ProducerId::new(key.producer_id), (epoch, Timestamp::new(value.at)));
+                let number = TransactionNumber::new(value.number);
+                self.ended.insert(
+                    ProducerId::new(key.producer_id),
+                    (TransactionEnd { epoch, number }, Timestamp::new(value.at)),
+                );
             }
             (Key::Ended(key), None) => drop(self.ended.remove(&ProducerId::new(key.producer_id))),
             (Key::Group(_) | Key::Member(_) | Key::Ended(_), Some(_)) => return Err(malformed(at, "value")),

@@ -18,9 +18,11 @@ use flowstone_coordination::partition_machine::{
     MachineRules, MachineView, PartitionCommand, PartitionMachine, PartitionReply,
 };
 use flowstone_coordination::producers::Producers;
-use flowstone_coordination::transactions::commands::{Addition, TransactionCommand, TransactionReply};
+use flowstone_coordination::transactions::commands::{
+    Added, Addition, AdditionKind, TransactionCommand, TransactionReply,
+};
 use flowstone_coordination::transactions::endings::{Endings, Turn};
-use flowstone_coordination::transactions::state::{TransactionRules, TransactionTable};
+use flowstone_coordination::transactions::state::{Owner, TransactionRules, TransactionTable, TransactionVersion};
 use flowstone_coordination::transactions::upkeep::{begin_decided, due, marker_of};
 use flowstone_protocol::{Error, LeaderEpoch, Marker, Offset, ProducerEpoch, ProducerId, Timestamp, TopicPartition};
 
@@ -124,8 +126,8 @@ pub(crate) enum Answered {
     },
     /// The previous transaction of this transactional id is still being ended. The producer must try again.
     Busy,
-    /// Results of adding partitions to a transaction, one for each partition.
-    Added(Vec<Result<(), Error>>),
+    /// Result of adding partitions to a transaction: the first error, if there is one.
+    Added(Added),
     /// The command was carried out and has no other result.
     Done,
     /// The member has joined the group. This is its member epoch.
@@ -145,7 +147,9 @@ impl Answer {
             PartitionReply::Transactions(reply) => match reply {
                 TransactionReply::Producer { producer, epoch } => Answered::Producer { producer, epoch },
                 TransactionReply::Busy => Answered::Busy,
-                TransactionReply::Added(results) => Answered::Added(results),
+                TransactionReply::Added(results) => {
+                    Answered::Added(results.into_iter().try_fold(None, |_, added| added))
+                }
                 TransactionReply::Done => Answered::Done,
             },
             PartitionReply::Groups(reply) => match reply {
@@ -154,7 +158,7 @@ impl Answer {
                 GroupReply::Offsets(refused) => Answered::Offsets(refused),
                 GroupReply::More | GroupReply::Expired { more: true } => Answered::More,
             },
-            PartitionReply::Metadata(_) => Answered::Other,
+            PartitionReply::Metadata(_) | PartitionReply::Producers(_) => Answered::Other,
         }
     }
 }
@@ -195,16 +199,18 @@ impl Command {
         Self::transactions(TransactionCommand::Init { id: id.to_owned(), timeout, fresh })
     }
 
-    /// Returns the command that adds a partition to a transaction, before the first write to the partition. If the
-    /// partition belongs to `__consumer_offsets`, `group` is the consumer group whose offsets are committed.
+    /// Returns the command that adds partitions to a transaction, before the first write to them. If one of them
+    /// belongs to `__consumer_offsets`, `group` is the consumer group whose offsets are committed.
     pub(crate) fn add_to_transaction(
         id: &str,
         (producer, epoch): (ProducerId, ProducerEpoch),
-        tp: TopicPartition,
+        tps: &[TopicPartition],
         group: Option<&str>,
+        kind: AdditionKind,
     ) -> Self {
-        let addition = Addition { id: id.into(), producer, epoch, partition: Some(tp), group: group.map(Into::into) };
-        Self::transactions(TransactionCommand::Add(vec![addition]))
+        let addition =
+            |&tp| Addition { id: id.into(), producer, epoch, partition: Some(tp), group: group.map(Into::into), kind };
+        Self::transactions(TransactionCommand::Add(tps.iter().map(addition).collect()))
     }
 
     /// Returns the command with which a producer commits or aborts its transaction.
@@ -212,9 +218,10 @@ impl Command {
         id: &str,
         (producer, epoch): (ProducerId, ProducerEpoch),
         commit: bool,
+        version: TransactionVersion,
         fresh: ProducerId,
     ) -> Self {
-        Self::transactions(TransactionCommand::End { id: id.to_owned(), producer, epoch, commit, fresh })
+        Self::transactions(TransactionCommand::End { id: id.to_owned(), producer, epoch, commit, version, fresh })
     }
 
     /// Returns the command with which an operator aborts the open transaction of a transactional id.
@@ -259,7 +266,7 @@ impl Command {
         group: &str,
         member: Option<(&str, i32)>,
         offsets: &[(TopicPartition, Offset)],
-        transaction: Option<(ProducerId, ProducerEpoch)>,
+        transaction: Option<Owner>,
     ) -> Self {
         let new = |offset| NewOffset { offset, leader_epoch: LeaderEpoch::NONE, metadata: String::new() };
         Self::groups(GroupCommand::Commit(Commit {
@@ -273,8 +280,8 @@ impl Command {
     /// Returns the command that applies a transaction's marker to the pending offsets. Submit it again after
     /// [`Answered::More`].
     pub(crate) fn end_pending(marker: &Marker) -> Self {
-        let Marker { producer_id: producer, producer_epoch: epoch, commit, .. } = *marker;
-        Self::groups(GroupCommand::EndPending { producer, epoch, commit })
+        let Marker { producer_id: producer, producer_epoch: epoch, number, commit, .. } = *marker;
+        Self::groups(GroupCommand::EndPending { producer, epoch, number, commit })
     }
 
     /// Returns the command that deletes the expired offsets of groups without members.

@@ -1,0 +1,55 @@
+//! `AddPartitionsToTxn` and `AddOffsetsToTxn`: a producer of version 1 announces where it will write.
+
+use flowstone_coordination::transactions::commands::PARTITIONS_MAX;
+use flowstone_kafka::ErrorCode as Code;
+use flowstone_kafka::messages::{
+    AddOffsetsToTxnRequest, AddOffsetsToTxnResponse, AddPartitionsToTxnPartitionResult, AddPartitionsToTxnRequest,
+    AddPartitionsToTxnResponse, AddPartitionsToTxnTopicResult,
+};
+use flowstone_protocol::{ErrorCode, PartitionId};
+
+use super::version::transaction;
+use crate::kafka::call::Call;
+use crate::transactions::announce::{self, NotAdded};
+
+pub(super) async fn add_partitions_to_txn(
+    call: &Call,
+    request: AddPartitionsToTxnRequest,
+) -> AddPartitionsToTxnResponse {
+    let (id, topics) = (request.v3_and_below_transactional_id, request.v3_and_below_topics);
+    let transaction = transaction(call, &id, request.v3_and_below_producer_id, request.v3_and_below_producer_epoch);
+    // One partition above the limit is enough to have the request refused.
+    let named: Vec<_> = topics
+        .iter()
+        .flat_map(|topic| topic.partitions.iter().map(|index| (&*topic.name, PartitionId::new(*index))))
+        .take(PARTITIONS_MAX + 1)
+        .collect();
+    let (common, errors) = match announce::partitions(&call.node, &call.caller, &transaction, &named).await {
+        Ok(()) => (Code::NONE, Vec::new()),
+        Err(NotAdded::Request(error)) => (call.code(&error), Vec::new()),
+        Err(NotAdded::Partitions(errors)) => (Code::OPERATION_NOT_ATTEMPTED, errors),
+    };
+    let mut errors = errors.into_iter();
+    let mut result = |partition_index| {
+        let partition_error_code = match errors.next().flatten() {
+            Some(error) if error.code == ErrorCode::PermissionDenied => Code::TOPIC_AUTHORIZATION_FAILED,
+            Some(error) => call.code(&error),
+            None => common,
+        };
+        AddPartitionsToTxnPartitionResult { partition_index, partition_error_code }
+    };
+    let topics = topics.into_iter().map(|topic| AddPartitionsToTxnTopicResult {
+        name: topic.name,
+        results_by_partition: topic.partitions.into_iter().map(&mut result).collect(),
+    });
+    AddPartitionsToTxnResponse { throttle_time_ms: 0, results_by_topic_v3_and_below: topics.collect() }
+}
+
+pub(super) async fn add_offsets_to_txn(call: &Call, request: AddOffsetsToTxnRequest) -> AddOffsetsToTxnResponse {
+    let transaction = transaction(call, &request.transactional_id, request.producer_id, request.producer_epoch);
+    let added = announce::group(&call.node, &call.caller, &transaction, &request.group_id).await;
+    AddOffsetsToTxnResponse {
+        throttle_time_ms: 0,
+        error_code: added.err().map_or(Code::NONE, |error| call.code(&error)),
+    }
+}

@@ -1,0 +1,21 @@
+//! Derives the protocol of a producer's transactions from the version of its request (KIP-890).
+
+use flowstone_coordination::transactions::state::TransactionVersion;
+use flowstone_kafka::ApiKey;
+use flowstone_protocol::{ProducerEpoch, ProducerId};
+
+use crate::kafka::call::Call;
+use crate::transactions::calls::OpenTransaction;
+
+pub(in crate::kafka) fn transaction_version(call: &Call) -> TransactionVersion {
+    match (call.api, call.version) {
+        (ApiKey::Produce, 12..) | (ApiKey::TxnOffsetCommit | ApiKey::EndTxn, 5..) => TransactionVersion::V2,
+        _ => TransactionVersion::V1,
+    }
+}
+
+/// Returns the transaction that a request names.
+pub(super) fn transaction(call: &Call, id: &str, producer: i64, epoch: i16) -> OpenTransaction {
+    let (producer, epoch) = (ProducerId::new(producer), ProducerEpoch::new(epoch));
+    OpenTransaction { id: id.into(), producer, epoch, version: transaction_version(call) }
+}

@@ -1,0 +1,113 @@
+//! Calls with which producers of version 1 add partitions and consumer groups to their transaction, before they write.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use flowstone_coordination::internal_topics::InternalTopic;
+use flowstone_coordination::metadata::commands::unknown_topic;
+use flowstone_coordination::transactions::commands::{Addition, AdditionKind, PARTITIONS_MAX, check_id};
+use flowstone_protocol::{Error, ErrorCode, PartitionId, TopicPartition};
+
+use super::add_partitions::add_here;
+use super::calls::{OpenTransaction, after_ending};
+use crate::access::{Caller, Operation, Resource};
+use crate::coordinator_topics::ensured;
+use crate::groups::calls::well_named;
+use crate::names::repeated;
+use crate::node::Node;
+
+/// Maximum time that a call waits for the markers of the previous transaction. They take a few flushes, which is far
+/// less than the pause of a client that is told to try again.
+const ENDING_MAX: Duration = Duration::from_secs(1);
+
+/// Reason for which [`partitions`] has failed.
+#[derive(Debug)]
+pub(crate) enum NotAdded {
+    /// The error concerns the whole request.
+    Request(Error),
+    /// Errors of the partitions, in the order of the request; `None` for valid ones, which were not added either.
+    Partitions(Vec<Option<Error>>),
+}
+
+/// Adds partitions, each with the name of its topic, to a transaction. Begins the transaction if it is not open.
+///
+/// # Errors
+/// If the caller cannot write to one of the partitions, or the coordinator refuses the producer.
+pub(crate) async fn partitions(
+    node: &Arc<Node>,
+    caller: &Caller,
+    transaction: &OpenTransaction,
+    named: &[(&str, PartitionId)],
+) -> Result<(), NotAdded> {
+    check(caller, transaction).map_err(NotAdded::Request)?;
+    if named.len() > PARTITIONS_MAX {
+        let what = format!("a transaction has at most {PARTITIONS_MAX} partitions; make smaller ones");
+        return Err(NotAdded::Request(Error::new(ErrorCode::InvalidRequest, what)));
+    }
+    let look = || named.iter().map(|&(topic, partition)| writable(node, caller, topic, partition)).collect::<Vec<_>>();
+    let mut found = look();
+    if found.iter().any(Result::is_err) {
+        // The producer may have newer metadata than this broker.
+        node.control.caught_up_soon().await;
+        found = look();
+    }
+    if found.iter().any(Result::is_err) {
+        return Err(NotAdded::Partitions(found.into_iter().map(Result::err).collect()));
+    }
+    let tps: Vec<_> = found.into_iter().flatten().collect();
+    add(node, transaction, &tps, None).await.map_err(NotAdded::Request)
+}
+
+/// Adds the offsets of a consumer group to a transaction. Begins the transaction if it is not open.
+///
+/// # Errors
+/// If the group's name is invalid, or the coordinator refuses the producer.
+pub(crate) async fn group(
+    node: &Arc<Node>,
+    caller: &Caller,
+    transaction: &OpenTransaction,
+    group: &str,
+) -> Result<(), Error> {
+    check(caller, transaction)?;
+    let name = well_named(group)?;
+    caller.check(Operation::Read, Resource::Group(group))?;
+    let (topic, partitions) = ensured(node, InternalTopic::Groups).await?;
+    let tp = TopicPartition::new(topic, InternalTopic::partition_of(group, partitions));
+    add(node, transaction, &[tp], Some(name)).await
+}
+
+fn check(caller: &Caller, transaction: &OpenTransaction) -> Result<(), Error> {
+    check_id(&transaction.id)?;
+    caller.check(Operation::Write, Resource::TransactionalId(&transaction.id))
+}
+
+/// Returns the partition, if it exists and the caller may write to it.
+fn writable(node: &Node, caller: &Caller, name: &str, partition: PartitionId) -> Result<TopicPartition, Error> {
+    caller.check(Operation::Write, Resource::Topic(name))?;
+    node.table.with(|table| {
+        let topic = table.topic_named(name).ok_or_else(|| unknown_topic(repeated(name)))?;
+        let unknown =
+            || Error::new(ErrorCode::UnknownPartition, format!("topic `{name}` has no partition {partition}"));
+        topic.partition(partition).map(|_| TopicPartition::new(topic.id, partition)).ok_or_else(unknown)
+    })
+}
+
+async fn add(
+    node: &Arc<Node>,
+    transaction: &OpenTransaction,
+    tps: &[TopicPartition],
+    group: Option<Arc<str>>,
+) -> Result<(), Error> {
+    let addition = |tp: &TopicPartition| Addition {
+        id: Arc::clone(&transaction.id),
+        producer: transaction.producer,
+        epoch: transaction.epoch,
+        partition: Some(*tp),
+        group: group.clone(),
+        kind: AdditionKind::Explicit,
+    };
+    let additions: Vec<_> = tps.iter().map(addition).collect();
+    let attempt =
+        || async { add_here(node, additions.clone()).await.into_iter().try_for_each(|added| added.map(drop)) };
+    after_ending(node, &transaction.id, ENDING_MAX, attempt).await
+}
