@@ -6,6 +6,7 @@ import socket
 
 from .outcome import TIMEOUT, expect, wait_for
 from .paths import FLOWSTONE
+from .relay import Relay
 
 # These settings only make a small cluster and its groups start faster.
 SETTINGS = {"cluster.internal_partitions": 3, "group.initial_delay": "0s", "log.format": "text"}
@@ -14,18 +15,21 @@ SETTINGS = {"cluster.internal_partitions": 3, "group.initial_delay": "0s", "log.
 class Broker:
     """One broker. Its addresses and its data directory stay the same over restarts."""
 
-    def __init__(self, context, id):
+    def __init__(self, context, id, relayed):
         self._context = context
         self.id = id
         self.client, self.peer, self.admin, self.kafka = (f"127.0.0.1:{context.free_port()}" for _ in range(4))
         self.data = context.path(f"data-{id}")
         self.settings = {"node.id": id, "node.data_dir": self.data}
         self.settings |= {f"listen.{name}": getattr(self, name) for name in ("client", "peer", "admin", "kafka")}
+        self.relay = Relay(context, self.kafka) if relayed else None
+        if relayed:
+            self.settings["advertise.kafka"] = self.relay.address
         self.process = None
         self._runs = []
 
     def start(self):
-        options = [f"--set={key}={value}" for key, value in self.settings.items()]
+        options = ["--config=/dev/null", *(f"--set={key}={value}" for key, value in self.settings.items())]
         self.process = self._context.start([FLOWSTONE, "broker", *options], name=f"broker-{self.id}")
         self._runs.append(self.process)
 
@@ -71,10 +75,10 @@ class Broker:
 class Cluster:
     """`bootstrap` has the addresses for Kafka clients, `servers` those for the `flowstone` command."""
 
-    def __init__(self, context, size, settings):
+    def __init__(self, context, size, settings, relayed):
         self._context = context
-        self.brokers = [Broker(context, id) for id in range(1, size + 1)]
-        self.bootstrap = ",".join(broker.kafka for broker in self.brokers)
+        self.brokers = [Broker(context, id, relayed) for id in range(1, size + 1)]
+        self.bootstrap = ",".join(broker.relay.address if relayed else broker.kafka for broker in self.brokers)
         self.servers = ",".join(broker.client for broker in self.brokers)
         seeds = ",".join(broker.peer for broker in self.brokers)
         for broker in self.brokers:
@@ -125,6 +129,11 @@ class Cluster:
     def coordinator(self, group):
         """Returns the `Broker` that coordinates an existing group."""
         return self.broker(self.json("group", "describe", group)["coordinator"])
+
+    def committed(self, group):
+        """Returns the offsets that `flowstone group lag` shows for a group with one topic, by partition."""
+        rows = self.json("group", "lag", group)
+        return {row["partition"]: row["committed"] for row in rows if row["committed"] is not None}
 
     def expect_no_crash(self):
         for broker in self.brokers:

@@ -16,6 +16,7 @@ class Context(contextlib.ExitStack):
     def __init__(self, directory):
         super().__init__()
         self.directory = directory
+        self.clusters = []
         self._numbers = itertools.count(1)
 
     def path(self, name):
@@ -45,8 +46,11 @@ class Context(contextlib.ExitStack):
         process.send(input)
         return process.finish(timeout)
 
-    def cluster(self, size=3, settings=None):
-        """Starts a `Cluster` and waits until it is ready. `settings` maps configuration keys to values."""
-        cluster = Cluster(self, size, settings or {})
-        self.push(lambda failure, *_: None if failure else cluster.expect_no_crash())
+    def cluster(self, size=3, settings=None, relayed=False):
+        """Starts a `Cluster` and waits until it is ready. `settings` maps configuration keys to values.
+
+        With `relayed`, Kafka clients reach each broker through its `relay`.
+        """
+        cluster = Cluster(self, size, settings or {}, relayed)
+        self.clusters.append(cluster)
         return cluster

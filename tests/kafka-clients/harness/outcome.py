@@ -1,9 +1,10 @@
 """The ways in which a check fails or is skipped."""
 
+import os
 import time
 
 # Seconds after which waiting fails. Only a failing check waits this long, so it is generous.
-TIMEOUT = 120
+TIMEOUT = int(os.environ.get("KAFKA_CLIENTS_TIMEOUT", 120))
 
 
 class Failed(Exception):

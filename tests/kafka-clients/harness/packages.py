@@ -3,6 +3,7 @@
 A failed download skips the check. A failed build of our own source fails it.
 """
 
+import contextlib
 import fcntl
 import hashlib
 import os
@@ -33,9 +34,7 @@ def cached(name, inputs, build):
     """Returns a directory that `build(context)` has filled. It is built once for the same strings and files."""
     contents = [item.read_bytes() if isinstance(item, Path) else item for item in inputs]
     directory = CACHE / f"{name}-{hashlib.sha256(repr(contents).encode()).hexdigest()[:12]}"
-    CACHE.mkdir(parents=True, exist_ok=True)
-    with open(f"{directory}.lock", "w") as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX)
+    with _locked(directory):
         if directory in _unavailable:
             raise Skipped(_unavailable[directory])
         if not (directory / "complete").exists():
@@ -89,8 +88,7 @@ def maven(*artifacts):
         command += ["-Dmdep.outputFile=class-path", "-DincludeScope=runtime"]
         options = " ".join([os.environ.get("MAVEN_OPTS", ""), *JVM_OPTIONS])
         # Two Maven processes must not write to one local repository.
-        with open(CACHE / "m2.lock", "w") as lock:
-            fcntl.flock(lock, fcntl.LOCK_EX)
+        with _locked(CACHE / "m2"):
             download(context, artifacts[0], command, env={"MAVEN_OPTS": options})
 
     return (cached("maven", [str(CACHE), *artifacts], build) / "class-path").read_text().strip()
@@ -107,3 +105,31 @@ def javac(class_path, *sources):
 def java(class_path, *arguments):
     """Returns the command line of a JVM. `arguments` are further options, the main class and its arguments."""
     return [tool("java"), *JVM_OPTIONS, "-cp", class_path, *arguments]
+
+
+def go(*arguments):
+    """Returns a `go` command line that keeps modules and compiled packages in the cache."""
+    settings = [f"GOMODCACHE={CACHE}/go-modules", f"GOCACHE={CACHE}/go-build", "GOFLAGS=-modcacherw -buildvcs=false"]
+    return ["env", *settings, "CGO_ENABLED=0", tool("go"), *arguments]
+
+
+def go_build(module, package):
+    """Builds a command of a Go module, and returns its path. The module's `go.mod` pins the dependencies."""
+
+    def build(context):
+        # One build at a time: the next one then finds the common packages compiled.
+        with _locked(CACHE / "go"):
+            download(context, "Go modules", go("mod", "download"), name="go", cwd=module)
+            command = go("build", "-ldflags=-s -w", "-o", context.directory / "program", f"./{package}")
+            context.run(command, name="go", cwd=module, timeout=INSTALL_TIMEOUT)
+
+    return cached("go", [package, module / "go.mod", *sorted(module.rglob("*.go"))], build) / "program"
+
+
+@contextlib.contextmanager
+def _locked(directory):
+    """Excludes other threads and other runs of the suite."""
+    CACHE.mkdir(parents=True, exist_ok=True)
+    with open(f"{directory}.lock", "w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        yield

@@ -65,6 +65,8 @@ def _run(check, keep):
     try:
         with Context(directory) as context:
             result, detail = "ok", check.function(context) or ""
+            for cluster in context.clusters:
+                cluster.expect_no_crash()
     except Skipped as reason:
         result, detail = "SKIPPED", str(reason)
     except Failed as failure:

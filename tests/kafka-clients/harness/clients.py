@@ -1,0 +1,98 @@
+"""The Kafka clients under test: their pinned versions, their features, and how their programs start."""
+
+import functools
+import sys
+from dataclasses import dataclass
+from typing import Callable
+
+from . import packages
+from .driver import Driver
+from .paths import SUITE
+from .registry import check
+
+PROGRAMS = SUITE / "programs"
+# Version of the current Java client and of Kafka's tools. The versions of the Go clients are in `programs/go/go.mod`.
+KAFKA = "4.3.0"
+CONFLUENT_KAFKA = ["confluent-kafka==2.16.2"]
+KAFKA_PYTHON = ["kafka-python==3.0.13", "lz4==4.4.5", "zstandard==0.26.0", "python-snappy==0.7.3", "cramjam==2.15.0"]
+KAFKAJS = "kafkajs@2.2.4"
+LOGGING = ("org.slf4j:slf4j-simple:1.7.36", "org.slf4j:slf4j-api:1.7.36")
+
+
+def python(requirements, script):
+    return ["env", f"PYTHONPATH={packages.pip(*requirements)}", sys.executable, "-B", script]
+
+
+def node(script):
+    return ["env", f"NODE_PATH={packages.npm(KAFKAJS)}", packages.tool("node"), script]
+
+
+def java_class_path(version):
+    return packages.maven(f"org.apache.kafka:kafka-clients:{version}", *LOGGING)
+
+
+def java(version, main, *sources):
+    class_path = packages.javac(java_class_path(version), main, *sources)
+    # The codecs unpack native libraries into the temporary directory, and a killed JVM leaves them there.
+    return packages.java(class_path, "-Djava.io.tmpdir=.", "-Dorg.slf4j.simpleLogger.showDateTime=true", main.stem)
+
+
+def _java_client(version, calls="current"):
+    return java(version, PROGRAMS / "java/Client.java", PROGRAMS / f"java/{calls}/Calls.java")
+
+
+def _kcat():
+    packages.tool("kcat")
+    return ["bash", PROGRAMS / "kcat.sh"]
+
+
+@dataclass(frozen=True)
+class Client:
+    name: str
+    # Installs the client and returns the command line of its program.
+    install: Callable
+    # `sent`: prints where each record was stored. `read`, `copy`: has that mode. `kip-848`: has that group protocol.
+    features: set
+    codecs: tuple = ("none", "gzip", "snappy", "lz4", "zstd")
+
+
+CLIENTS = [
+    Client("kcat", _kcat, {"read"}),
+    Client(
+        "confluent-kafka",
+        lambda: python(CONFLUENT_KAFKA, PROGRAMS / "python/with_confluent_kafka.py"),
+        {"sent", "read", "copy", "kip-848"},
+    ),
+    Client(
+        "kafka-python", lambda: python(KAFKA_PYTHON, PROGRAMS / "python/with_kafka_python.py"), {"sent", "read", "copy"}
+    ),
+    Client("franz-go", lambda: [packages.go_build(PROGRAMS / "go", "franz-go")], {"sent", "copy", "kip-848"}),
+    Client("kafkajs", lambda: node(PROGRAMS / "with-kafkajs.js"), {"sent", "copy"}, ("none", "gzip")),
+    Client("java-4", lambda: _java_client(KAFKA), {"sent", "read", "copy", "kip-848"}),
+    Client("java-3.9", lambda: _java_client("3.9.1"), {"sent", "read", "copy"}),
+    Client(
+        "java-0.11",
+        lambda: _java_client("0.11.0.2", calls="2017"),
+        {"sent", "read", "copy"},
+        ("none", "gzip", "snappy", "lz4"),
+    ),
+    Client("sarama", lambda: [packages.go_build(PROGRAMS / "go", "sarama")], {"sent", "copy"}),
+]
+
+
+def check_each_client(name, needs=None, **options):
+    """Registers `function(context, driver)` as `CLIENT/name` for each client with the feature `needs`.
+
+    `options` go to every start of the client's program.
+    """
+
+    def register(function):
+        def run(client, context):
+            return function(context, Driver(context, client, options))
+
+        for client in CLIENTS:
+            if needs is None or needs in client.features:
+                check(f"{client.name}/{name}")(functools.partial(run, client))
+        return function
+
+    return register

@@ -1,0 +1,89 @@
+"""The common command line with confluent-kafka, which wraps librdkafka."""
+
+from cli import HEADERS, RECORDS_PER_TRANSACTION, commands, input_records, main, options, report, stopped
+from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, KafkaException, Producer, TopicPartition
+
+
+def new_producer(settings):
+    return Producer({"bootstrap.servers": options.bootstrap, "enable.idempotence": True} | settings)
+
+
+def new_consumer(settings):
+    settings |= {
+        "bootstrap.servers": options.bootstrap,
+        "group.id": options.group,
+        "group.protocol": options.protocol,
+        "isolation.level": options.isolation,
+        "auto.offset.reset": "earliest",
+        "check.crcs": True,
+    }
+    if options.protocol == "classic":
+        settings |= {"session.timeout.ms": 10000, "heartbeat.interval.ms": 500}
+    return Consumer(settings)
+
+
+def checked(record):
+    if record.error():
+        raise KafkaException(record.error())
+    return record
+
+
+def show(record):
+    report("record", record.partition(), record.offset(), record.key(), record.value())
+
+
+def produce():
+    def delivered(error, record):
+        if error:
+            raise KafkaException(error)
+        report("sent", record.partition(), record.offset(), record.key())
+
+    producer = new_producer({"compression.type": options.codec})
+    for key, value in input_records():
+        producer.produce(options.topic, value, key, headers=HEADERS, on_delivery=delivered)
+        producer.poll(0)
+    producer.flush()
+
+
+def consume():
+    consumer = new_consumer({"auto.commit.interval.ms": 200})
+    consumer.subscribe([options.topic])
+    while not stopped.is_set():
+        if (record := consumer.poll(0.1)) is not None:
+            show(checked(record))
+    consumer.close()
+
+
+def read():
+    consumer = new_consumer({"enable.partition.eof": True, "enable.auto.commit": False})
+    consumer.assign([TopicPartition(options.topic, 0, OFFSET_BEGINNING)])
+    while not (error := (record := consumer.poll()).error()) or error.code() != KafkaError._PARTITION_EOF:
+        show(checked(record))
+    consumer.close()
+
+
+def copy():
+    producer = new_producer({"transactional.id": options.id})
+    producer.init_transactions()
+    consumer = new_consumer({"enable.auto.commit": False})
+    consumer.subscribe([options.topic])
+    records = []
+    for command in commands():
+        if command == "begin":
+            while len(records) < RECORDS_PER_TRANSACTION:
+                records.append(checked(consumer.poll()))
+            producer.begin_transaction()
+            for record in records:
+                producer.produce(options.to, record.value(), record.key())
+            producer.flush()
+            offsets = [TopicPartition(options.topic, 0, records[-1].offset() + 1)]
+            producer.send_offsets_to_transaction(offsets, consumer.consumer_group_metadata())
+        elif command == "commit":
+            producer.commit_transaction()
+            records.clear()
+        else:
+            producer.abort_transaction()
+    consumer.close()
+
+
+main(produce, consume, read, copy)
