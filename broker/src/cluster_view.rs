@@ -43,6 +43,8 @@ pub(crate) struct PartitionView<'a> {
     /// Epoch of the leader; [`LeaderEpoch::NONE`] if unknown.
     pub(crate) leader_epoch: LeaderEpoch,
     pub(crate) replicas: &'a [Place],
+    /// Replicas that a move in progress will remove. One of them may still be the leader.
+    pub(crate) leaving: &'a [Place],
 }
 
 impl ClusterView {
@@ -110,7 +112,13 @@ impl ClusterView {
     ) -> impl Iterator<Item = PartitionView<'a>> {
         topic.entries().map(|(tp, entry)| {
             let (leader, leader_epoch) = self.leader(node, tp, entry);
-            PartitionView { partition: tp.partition, leader, leader_epoch, replicas: entry.replicas() }
+            PartitionView {
+                partition: tp.partition,
+                leader,
+                leader_epoch,
+                replicas: entry.replicas(),
+                leaving: entry.leaving(),
+            }
         })
     }
 

@@ -1,8 +1,8 @@
 //! Topics as clients name them: by name, or by id in newer versions.
 
 use bytestring::ByteString;
-use flowstone_coordination::metadata::commands::unknown_topic;
-use flowstone_protocol::{Error, ErrorCode, TopicId};
+use flowstone_coordination::metadata::commands::{unknown_topic, unknown_topic_id};
+use flowstone_protocol::{Error, TopicId};
 use uuid::Uuid;
 
 use crate::names::repeated;
@@ -25,9 +25,5 @@ pub(super) fn topic_id(node: &Node, topic: &TopicName) -> Result<TopicId, Error>
         return known.ok_or_else(|| unknown_topic(repeated(&topic.name)));
     }
     let id = TopicId::from_bytes(topic.id.into_bytes());
-    if node.table.with(|table| table.topic(id).is_some()) {
-        return Ok(id);
-    }
-    let message = format!("there is no topic with id {id}; it was deleted, or never created: look its name up again");
-    Err(Error::new(ErrorCode::UnknownTopic, message))
+    if node.table.with(|table| table.topic(id).is_some()) { Ok(id) } else { Err(unknown_topic_id(id)) }
 }

@@ -39,7 +39,7 @@ async fn topic_is_created_only_if_broker_request_and_name_allow_it() {
     for (is_on, is_allowed) in [(false, true), (true, false), (true, true)] {
         let world = start(&[("kafka.auto_create_topics", &is_on.to_string())]).await;
         let mut client = Client::of(&world).await;
-        let request = about(&["__debezium-heartbeat.a", "a b", "__cluster_metadata"]);
+        let request = about(&["__strimzi_store", "a b", "__cluster_metadata"]);
         let response = client.call(12, &MetadataRequest { allow_auto_topic_creation: is_allowed, ..request }).await;
         let codes: Vec<ErrorCode> = response.topics.iter().map(|topic| topic.error_code).collect();
         let (is_created, unknown) = (is_on && is_allowed, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);

@@ -1,13 +1,14 @@
 //! Creates the topics that clients ask for, if the broker is configured to do so.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use flowstone_kafka::ErrorCode;
-use flowstone_protocol::{ErrorCode as Refusal, TopicName as ValidName, pb};
+use flowstone_protocol::{ErrorCode as Refusal, TopicName as ValidName};
 use futures::{StreamExt, stream};
 
 use super::view::ClientView;
-use crate::admin;
+use crate::admin::creation::{Created, Layout, NewTopic, create_topic, wait_for_leaders};
 use crate::kafka::call::Call;
 use crate::kafka::topic_names::TopicName;
 
@@ -40,13 +41,17 @@ pub(super) async fn create_missing(call: &Call, view: &ClientView<'_>, named: &[
 }
 
 async fn create(call: &Call, topic: &TopicName) {
-    let request = pb::CreateTopicRequest { name: topic.name.to_string(), ..pb::CreateTopicRequest::default() };
-    match admin::topics::create(&call.node, &call.caller, request).await {
-        Ok(_) => tracing::info!(topic = %topic.name, client = %call.client_id, "created a topic for a Kafka client"),
+    let layout = Layout::Counted { partitions: 0, replicas: 0 };
+    let new = NewTopic { name: topic.name.to_string(), layout, configs: BTreeMap::new(), validate_only: false };
+    match create_topic(&call.node, &call.caller, new).await.and_then(|topic| Created::of(&topic)) {
+        Ok(created) => {
+            tracing::info!(topic = %topic.name, client = ?call.client_id, "created a topic for a Kafka client");
+            wait_for_leaders(&call.node, vec![created], CREATE_MAX).await;
+        }
         // Another client was faster.
         Err(error) if error.code == Refusal::TopicAlreadyExists => {}
         Err(error) => {
-            tracing::info!(topic = %topic.name, client = %call.client_id, %error, "cannot create a topic for a Kafka client");
+            tracing::info!(topic = %topic.name, client = ?call.client_id, %error, "cannot create a topic for a Kafka client");
         }
     }
 }

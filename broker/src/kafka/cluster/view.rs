@@ -100,7 +100,7 @@ impl<'a> ClientView<'a> {
 
     fn partition(
         &self,
-        PartitionView { partition, leader, leader_epoch, replicas }: PartitionView<'_>,
+        PartitionView { partition, leader, leader_epoch, replicas, leaving }: PartitionView<'_>,
     ) -> PartitionState {
         let (leader, error_code) = match leader.filter(|leader| self.is_alive(*leader)) {
             Some(leader) if self.endpoints.contains_key(&leader) => (leader.get(), ErrorCode::NONE),
@@ -110,15 +110,17 @@ impl<'a> ClientView<'a> {
             }
             _ => (NO_BROKER, ErrorCode::LEADER_NOT_AVAILABLE),
         };
-        let (alive, dead): (Vec<BrokerId>, Vec<BrokerId>) =
-            replicas.iter().map(|place| place.broker).partition(|broker| self.is_alive(*broker));
+        // A broker whose disk was replaced has both a new replica and a leaving one.
+        let leaving = leaving.iter().filter(|old| replicas.iter().all(|new| new.broker != old.broker));
+        let brokers: Vec<BrokerId> = replicas.iter().chain(leaving).map(|replica| replica.broker).collect();
+        let (alive, dead) = brokers.iter().copied().partition(|broker| self.is_alive(*broker));
         let ids = |brokers: Vec<BrokerId>| brokers.into_iter().map(BrokerId::get).collect();
         PartitionState {
             error_code,
             partition: partition.get(),
             leader,
             leader_epoch: leader_epoch.get(),
-            replicas: replicas.iter().map(|place| place.broker.get()).collect(),
+            replicas: ids(brokers),
             alive: ids(alive),
             dead: ids(dead),
         }
