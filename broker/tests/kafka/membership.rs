@@ -5,30 +5,70 @@ use bytestring::ByteString;
 use flowstone_coordination::internal_topics::InternalTopic;
 use flowstone_kafka::ErrorCode;
 use flowstone_kafka::messages::{
-    ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse, FindCoordinatorRequest, HeartbeatRequest,
-    JoinGroupRequest, JoinGroupRequestProtocol, JoinGroupResponse, LeaveGroupMember, LeaveGroupRequest,
-    SyncGroupRequest, SyncGroupRequestAssignment, TopicIdPartitions,
+    ConsumerGroupDescribeRequest, ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse,
+    FindCoordinatorRequest, HeartbeatRequest, JoinGroupRequest, JoinGroupRequestProtocol, JoinGroupResponse,
+    LeaveGroupMember, LeaveGroupRequest, SyncGroupRequest, SyncGroupRequestAssignment, TopicIdPartitions,
 };
 
-use crate::client::{Client, start, start_cluster, topic_id};
-use crate::world::until;
+use crate::client::{Client, prepare_cluster, start, topic_id};
+use crate::cluster;
+use crate::world::{Topic, World, until};
 
-const GROUP: &str = "readers";
+pub(crate) const GROUP: &str = "readers";
 
-/// Waits until the group has a coordinator. Returns its broker id and its port.
-async fn coordinator(client: &mut Client, group: &str) -> (i32, i32) {
+/// Returns the broker that coordinates the group, if there is one.
+async fn found(client: &mut Client, group: &str) -> Option<i32> {
     let request = FindCoordinatorRequest { coordinator_keys: vec![group.into()], ..FindCoordinatorRequest::default() };
+    let found = client.call(6, &request).await.coordinators.remove(0);
+    (found.error_code == ErrorCode::NONE).then_some(found.node_id)
+}
+
+/// Returns whether the client's broker serves the members of the group.
+async fn serves(client: &mut Client, group: &str) -> bool {
+    let request = HeartbeatRequest { group_id: group.into(), ..HeartbeatRequest::default() };
+    client.call(4, &request).await.error_code == ErrorCode::UNKNOWN_MEMBER_ID
+}
+
+/// Waits until the only broker coordinates the group.
+pub(crate) async fn coordinator(client: &mut Client, group: &str) {
     until("a coordinator", async || {
-        let found = client.call(6, &request).await.coordinators.remove(0);
-        (found.error_code == ErrorCode::NONE).then_some((found.node_id, found.port))
+        (found(client, group).await.is_some() && serves(client, group).await).then_some(())
+    })
+    .await;
+}
+
+/// Waits until a running broker coordinates [`GROUP`]. Returns its id and a connection to it.
+pub(crate) async fn coordinator_in(world: &cluster::World) -> (i32, Client) {
+    let mut any = Client::of_broker(world, world.ids()[0]).await;
+    until("a coordinator", async || {
+        let id = found(&mut any, GROUP).await.filter(|id| world.running.contains_key(id))?;
+        let mut client = Client::of_broker(world, id).await;
+        serves(&mut client, GROUP).await.then_some((id, client))
     })
     .await
 }
 
-fn join(member: &str) -> JoinGroupRequest {
+/// Starts a broker that coordinates [`GROUP`] and has the topic `orders` with four partitions.
+pub(crate) async fn started(sets: &[(&str, &str)]) -> (World, Topic, Client) {
+    let mut world = start(&[&[("group.initial_delay", "0")], sets].concat()).await;
+    let topic = world.create("orders", 4).await;
+    let mut client = Client::of(&world).await;
+    coordinator(&mut client, GROUP).await;
+    (world, topic, client)
+}
+
+/// Sends heartbeats of a member until one gets `code`.
+pub(crate) async fn heartbeat_gets(client: &mut Client, member: &JoinGroupResponse, code: ErrorCode) {
+    until("another answer to heartbeats", async || {
+        (client.call(4, &heartbeat(member)).await.error_code == code).then_some(())
+    })
+    .await;
+}
+
+pub(crate) fn join(member: &str) -> JoinGroupRequest {
     JoinGroupRequest {
         group_id: GROUP.into(),
-        session_timeout_ms: 10_000,
+        session_timeout_ms: 120_000,
         rebalance_timeout_ms: 60_000,
         member_id: member.into(),
         protocol_type: "consumer".into(),
@@ -47,7 +87,7 @@ async fn joined(client: &mut Client) -> JoinGroupResponse {
     joined
 }
 
-fn sync(joined: &JoinGroupResponse, assignments: &[(&ByteString, &'static [u8])]) -> SyncGroupRequest {
+pub(crate) fn sync(joined: &JoinGroupResponse, assignments: &[(&ByteString, &'static [u8])]) -> SyncGroupRequest {
     let assignments = assignments.iter().map(|(member, assignment)| SyncGroupRequestAssignment {
         member_id: (*member).clone(),
         assignment: Bytes::from_static(assignment),
@@ -63,7 +103,7 @@ fn sync(joined: &JoinGroupResponse, assignments: &[(&ByteString, &'static [u8])]
     }
 }
 
-fn heartbeat(joined: &JoinGroupResponse) -> HeartbeatRequest {
+pub(crate) fn heartbeat(joined: &JoinGroupResponse) -> HeartbeatRequest {
     HeartbeatRequest {
         group_id: GROUP.into(),
         generation_id: joined.generation_id,
@@ -91,7 +131,8 @@ async fn every_version_forms_a_group() {
         assert_eq!((synced.error_code, synced.assignment), (ErrorCode::NONE, Bytes::from_static(b"\x01\x00any")));
         assert_eq!(client.call(version.min(4), &heartbeat(&answer)).await.error_code, ErrorCode::NONE);
         let member = LeaveGroupMember { member_id: answer.member_id.clone(), ..LeaveGroupMember::default() };
-        let leave = LeaveGroupRequest { group_id: GROUP.into(), member_id: answer.member_id.clone(), members: vec![member] };
+        let leave =
+            LeaveGroupRequest { group_id: GROUP.into(), member_id: answer.member_id.clone(), members: vec![member] };
         let left = client.call(version.min(5), &leave).await;
         assert_eq!(left.error_code, ErrorCode::NONE, "{version}");
         assert!(left.members.iter().all(|member| member.error_code == ErrorCode::NONE), "{left:?}");
@@ -125,6 +166,8 @@ async fn members_get_what_their_leader_assigns() {
     assert_eq!(first.call(5, &request).await.assignment, &b"left"[..]);
     let (_, synced) = second.receive::<flowstone_kafka::messages::SyncGroupResponse>(5).await;
     assert_eq!(synced.assignment, &b"right"[..]);
+    let again = second.call(9, &join(&follower.member_id)).await;
+    assert_eq!(again.generation_id, follower.generation_id, "only the leader starts a round by joining again");
     let old = first.call(5, &sync(&alone, &[])).await;
     assert_eq!(old.error_code, ErrorCode::ILLEGAL_GENERATION);
 }
@@ -139,6 +182,14 @@ async fn bad_requests_to_join_are_refused() {
         (JoinGroupRequest { session_timeout_ms: -5, ..join("") }, ErrorCode::INVALID_SESSION_TIMEOUT),
         (JoinGroupRequest { session_timeout_ms: i32::MAX, ..join("") }, ErrorCode::INVALID_SESSION_TIMEOUT),
         (JoinGroupRequest { protocols: Vec::new(), ..join("") }, ErrorCode::INCONSISTENT_GROUP_PROTOCOL),
+        (
+            JoinGroupRequest { group_instance_id: Some("i".repeat(32_000).into()), ..join("") },
+            ErrorCode::INVALID_REQUEST,
+        ),
+        (
+            JoinGroupRequest { protocols: (0..65).map(|n| protocol(&n.to_string(), 0)).collect(), ..join("") },
+            ErrorCode::INVALID_REQUEST,
+        ),
         (join("nobody"), ErrorCode::UNKNOWN_MEMBER_ID),
     ];
     for (request, code) in cases {
@@ -148,12 +199,11 @@ async fn bad_requests_to_join_are_refused() {
 
 #[tokio::test]
 async fn waiting_members_are_answered_when_the_coordinator_changes() {
-    let mut world = start_cluster(3).await;
-    let ids = world.ids();
-    let mut any = Client::connect(world.brokers[&ids[0]].kafka_addrs[0]).await;
-    let (id, _) = coordinator(&mut any, GROUP).await;
-    let mut client = Client::connect(world.brokers[&id].kafka_addrs[0]).await;
-    // The first round of an empty group takes three seconds, and this one ends before.
+    let mut world = prepare_cluster(3).await;
+    let ids = [1, 2, 3];
+    ids.iter().for_each(|id| world.set(*id, "group.initial_delay", "60s"));
+    world.start_all(&ids).await;
+    let (id, mut client) = coordinator_in(&world).await;
     let given = client.call(9, &join("")).await;
     client.send(9, &join(&given.member_id)).await;
     let topic = InternalTopic::Groups.name();
@@ -168,7 +218,7 @@ async fn waiting_members_are_answered_when_the_coordinator_changes() {
     }
 }
 
-fn polling(member: &str, epoch: i32) -> ConsumerGroupHeartbeatRequest {
+pub(crate) fn polling(member: &str, epoch: i32) -> ConsumerGroupHeartbeatRequest {
     ConsumerGroupHeartbeatRequest {
         group_id: GROUP.into(),
         member_id: member.into(),
@@ -177,7 +227,7 @@ fn polling(member: &str, epoch: i32) -> ConsumerGroupHeartbeatRequest {
     }
 }
 
-fn subscribing(member: &str) -> ConsumerGroupHeartbeatRequest {
+pub(crate) fn subscribing(member: &str) -> ConsumerGroupHeartbeatRequest {
     ConsumerGroupHeartbeatRequest {
         rebalance_timeout_ms: 60_000,
         subscribed_topic_names: Some(vec!["orders".into()]),
@@ -197,21 +247,25 @@ async fn broker_assigns_partitions_to_polling_members() {
     let topic = world.create("orders", 4).await;
     let mut client = Client::of(&world).await;
     coordinator(&mut client, GROUP).await;
-    let all = |numbers: &[i32]| Some(vec![TopicIdPartitions { topic_id: topic_id(&topic), partitions: numbers.to_vec() }]);
+    let all =
+        |numbers: &[i32]| Some(vec![TopicIdPartitions { topic_id: topic_id(&topic), partitions: numbers.to_vec() }]);
 
-    let first = client.call(1, &subscribing("a")).await;
-    assert_eq!(assigned(&first), all(&[0, 1, 2, 3]), "a member that joins gets its partitions at once");
-    let owned = ConsumerGroupHeartbeatRequest { topic_partitions: all(&[0, 1, 2, 3]), ..polling("a", first.member_epoch) };
+    let first = owning(&mut client, subscribing("a"), 4).await;
+    assert_eq!(assigned(&first), all(&[0, 1, 2, 3]));
+    let owned =
+        ConsumerGroupHeartbeatRequest { topic_partitions: all(&[0, 1, 2, 3]), ..polling("a", first.member_epoch) };
     let unchanged = client.call(1, &owned).await;
     assert_eq!((assigned(&unchanged), unchanged.member_epoch), (None, first.member_epoch));
 
     let second = client.call(1, &subscribing("b")).await;
     assert_eq!(assigned(&second), Some(Vec::new()), "the first member has not given anything up yet");
-    let kept = until("fewer partitions", async || assigned(&client.call(1, &polling("a", first.member_epoch)).await)).await;
+    let kept =
+        until("fewer partitions", async || assigned(&client.call(1, &polling("a", first.member_epoch)).await)).await;
     assert_eq!(kept[0].partitions.len(), 2);
     let owned = ConsumerGroupHeartbeatRequest { topic_partitions: Some(kept), ..polling("a", first.member_epoch) };
     assert_eq!(assigned(&client.call(1, &owned).await), None);
-    let gained = until("partitions", async || assigned(&client.call(1, &polling("b", second.member_epoch)).await)).await;
+    let gained =
+        until("partitions", async || assigned(&client.call(1, &polling("b", second.member_epoch)).await)).await;
     assert_eq!(gained[0].partitions.len(), 2);
 
     assert_eq!(client.call(1, &polling("b", 1_000)).await.error_code, ErrorCode::FENCED_MEMBER_EPOCH);
@@ -226,9 +280,18 @@ async fn bad_polling_members_are_refused() {
     let mut client = Client::of(&world).await;
     coordinator(&mut client, GROUP).await;
     let cases = [
-        (ConsumerGroupHeartbeatRequest { server_assignor: Some("mine".into()), ..subscribing("a") }, ErrorCode::UNSUPPORTED_ASSIGNOR),
-        (ConsumerGroupHeartbeatRequest { subscribed_topic_regex: Some("(".into()), ..subscribing("a") }, ErrorCode::INVALID_REGULAR_EXPRESSION),
-        (ConsumerGroupHeartbeatRequest { subscribed_topic_names: None, ..subscribing("a") }, ErrorCode::INVALID_REQUEST),
+        (
+            ConsumerGroupHeartbeatRequest { server_assignor: Some("mine".into()), ..subscribing("a") },
+            ErrorCode::UNSUPPORTED_ASSIGNOR,
+        ),
+        (
+            ConsumerGroupHeartbeatRequest { subscribed_topic_regex: Some("(".into()), ..subscribing("a") },
+            ErrorCode::INVALID_REGULAR_EXPRESSION,
+        ),
+        (
+            ConsumerGroupHeartbeatRequest { subscribed_topic_names: None, ..subscribing("a") },
+            ErrorCode::INVALID_REQUEST,
+        ),
         (subscribing(""), ErrorCode::INVALID_REQUEST),
         (polling("a", -7), ErrorCode::INVALID_REQUEST),
         (polling("a", 3), ErrorCode::UNKNOWN_MEMBER_ID),
@@ -245,9 +308,147 @@ async fn kinds_of_members_do_not_mix() {
     let mut client = Client::of(&world).await;
     coordinator(&mut client, GROUP).await;
     let classic = joined(&mut client).await;
+    assert_eq!(client.call(1, &subscribing("a")).await.error_code, ErrorCode::GROUP_ID_NOT_FOUND, "not stored yet");
+    assert_eq!(client.call(5, &sync(&classic, &[])).await.error_code, ErrorCode::NONE);
     assert_eq!(client.call(1, &subscribing("a")).await.error_code, ErrorCode::GROUP_ID_NOT_FOUND);
     let leave = LeaveGroupRequest { group_id: GROUP.into(), member_id: classic.member_id, members: Vec::new() };
     assert_eq!(client.call(2, &leave).await.error_code, ErrorCode::NONE);
     assert_eq!(client.call(1, &subscribing("a")).await.error_code, ErrorCode::NONE);
     assert_eq!(client.call(9, &join("")).await.error_code, ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
+    assert_eq!(client.call(1, &polling("a", -1)).await.error_code, ErrorCode::NONE);
+    let classic = joined(&mut client).await;
+    assert_eq!(client.call(5, &sync(&classic, &[])).await.error_code, ErrorCode::NONE);
+}
+
+fn protocol(name: &str, bytes: usize) -> JoinGroupRequestProtocol {
+    JoinGroupRequestProtocol { name: name.into(), metadata: vec![7; bytes].into() }
+}
+
+#[tokio::test]
+async fn unused_member_id_expires_and_stops_delaying_the_round() {
+    let (_world, _, mut client) = started(&[("group.session_timeout_min", "100ms")]).await;
+    let leader = joined(&mut client).await;
+    client.call(5, &sync(&leader, &[])).await;
+    let given = client.call(4, &JoinGroupRequest { session_timeout_ms: 100, ..join("") }).await;
+    assert_eq!(given.error_code, ErrorCode::MEMBER_ID_REQUIRED);
+    let again = client.call(9, &JoinGroupRequest { rebalance_timeout_ms: i32::MAX, ..join(&leader.member_id) }).await;
+    assert_eq!((again.generation_id, again.members.len()), (leader.generation_id + 1, 1));
+    assert_eq!(client.call(4, &join(&given.member_id)).await.error_code, ErrorCode::UNKNOWN_MEMBER_ID);
+}
+
+#[tokio::test]
+async fn member_without_a_common_protocol_is_refused() {
+    let (_world, _, mut client) = started(&[]).await;
+    let leader = joined(&mut client).await;
+    let other_protocol = JoinGroupRequest { protocols: vec![protocol("mine", 0)], ..join("") };
+    for request in [other_protocol, JoinGroupRequest { protocol_type: "connect".into(), ..join("") }] {
+        assert_eq!(client.call(3, &request).await.error_code, ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
+    }
+    assert_eq!(client.call(4, &heartbeat(&leader)).await.error_code, ErrorCode::NONE);
+}
+
+#[tokio::test]
+async fn member_that_never_asks_for_its_assignment_is_removed() {
+    let (_world, _, mut client) = started(&[]).await;
+    let member = client.call(3, &JoinGroupRequest { rebalance_timeout_ms: 200, ..join("") }).await;
+    assert_eq!(member.error_code, ErrorCode::NONE);
+    heartbeat_gets(&mut client, &member, ErrorCode::UNKNOWN_MEMBER_ID).await;
+}
+
+#[tokio::test]
+async fn static_member_returns_without_a_round_and_fences_its_old_id() {
+    let (_world, _, mut client) = started(&[]).await;
+    let instance = || Some("one".into());
+    let request = JoinGroupRequest { group_instance_id: instance(), ..join("") };
+    let old = client.call(9, &request).await;
+    client.call(5, &sync(&old, &[(&old.member_id, b"all")])).await;
+    let new = client.call(9, &request).await;
+    assert_eq!((new.generation_id, new.skip_assignment), (old.generation_id, true));
+    assert_eq!(client.call(5, &sync(&new, &[])).await.assignment, &b"all"[..]);
+    let late = HeartbeatRequest { group_instance_id: instance(), ..heartbeat(&old) };
+    assert_eq!(client.call(4, &late).await.error_code, ErrorCode::FENCED_INSTANCE_ID);
+    let members = vec![LeaveGroupMember { group_instance_id: instance(), ..LeaveGroupMember::default() }];
+    let leave = LeaveGroupRequest { group_id: GROUP.into(), members, ..LeaveGroupRequest::default() };
+    assert_eq!(client.call(5, &leave).await.members[0].error_code, ErrorCode::NONE);
+    assert_eq!(client.call(4, &heartbeat(&new)).await.error_code, ErrorCode::UNKNOWN_MEMBER_ID);
+}
+
+#[tokio::test]
+async fn protocol_of_16_mb_is_stored_and_more_is_refused() {
+    let (world, _, mut client) = started(&[]).await;
+    let large = |member: &str, bytes| JoinGroupRequest { protocols: vec![protocol("range", bytes)], ..join(member) };
+    let leader = client.call(3, &large("", 16_000_000)).await;
+    assert_eq!(leader.members[0].metadata.len(), 16_000_000);
+    assert_eq!(client.call(3, &large("", 1_000_000)).await.error_code, ErrorCode::GROUP_MAX_SIZE_REACHED);
+    let mut too_large = sync(&leader, &[(&leader.member_id, b"")]);
+    too_large.assignments[0].assignment = vec![0; 1_000_000].into();
+    assert_eq!(client.call(5, &too_large).await.error_code, ErrorCode::GROUP_MAX_SIZE_REACHED);
+
+    let leader = client.call(3, &large(&leader.member_id, 16_000_000)).await;
+    assert_eq!(client.call(5, &sync(&leader, &[(&leader.member_id, b"all")])).await.error_code, ErrorCode::NONE);
+    let world = world.restart().await;
+    let mut client = Client::of(&world).await;
+    coordinator(&mut client, GROUP).await;
+    assert_eq!(client.call(5, &sync(&leader, &[])).await.assignment, &b"all"[..]);
+}
+
+/// Sends `request`, then heartbeats without news, until the member is given `count` partitions of one topic.
+pub(crate) async fn owning(
+    client: &mut Client,
+    mut request: ConsumerGroupHeartbeatRequest,
+    count: usize,
+) -> ConsumerGroupHeartbeatResponse {
+    until("an assignment", async || {
+        let response = client.call(1, &request).await;
+        request = polling(&request.member_id, response.member_epoch);
+        (assigned(&response)?.first()?.partitions.len() == count).then_some(response)
+    })
+    .await
+}
+
+#[tokio::test]
+async fn partitions_that_a_member_never_received_move_on_without_its_report() {
+    let (_world, _, mut client) = started(&[]).await;
+    owning(&mut client, subscribing("a"), 4).await;
+    let b = client.call(1, &subscribing("b")).await;
+    // Between two heartbeats, b is given all partitions and loses two of them.
+    client.call(1, &polling("a", -1)).await;
+    targets_are_set(&mut client).await;
+    let c = client.call(1, &subscribing("c")).await;
+    targets_are_set(&mut client).await;
+    owning(&mut client, polling("b", b.member_epoch), 2).await;
+    let given = assigned(&client.call(1, &polling("c", c.member_epoch)).await).expect("a new assignment");
+    assert_eq!(given[0].partitions.len(), 2);
+}
+
+#[tokio::test]
+async fn partitions_that_a_member_has_received_wait_for_its_report() {
+    let (_world, _, mut client) = started(&[]).await;
+    let a = owning(&mut client, subscribing("a"), 4).await;
+    let b = client.call(1, &subscribing("b")).await;
+    targets_are_set(&mut client).await;
+    // Member a has not applied its first assignment yet.
+    let report = |owned| ConsumerGroupHeartbeatRequest { topic_partitions: owned, ..polling("a", a.member_epoch) };
+    let kept = owning(&mut client, report(Some(Vec::new())), 2).await;
+    client.call(1, &report(None)).await;
+    assert_eq!(assigned(&client.call(1, &polling("b", b.member_epoch)).await), None);
+    client.call(1, &report(assigned(&kept))).await;
+    owning(&mut client, polling("b", b.member_epoch), 2).await;
+}
+
+/// Waits until the coordinator has computed the targets of the current members.
+pub(crate) async fn targets_are_set(client: &mut Client) {
+    let request = ConsumerGroupDescribeRequest { group_ids: vec![GROUP.into()], include_authorized_operations: false };
+    until("new targets", async || (client.call(1, &request).await.groups[0].group_state != "Assigning").then_some(()))
+        .await;
+}
+
+#[tokio::test]
+async fn instance_id_of_a_polling_member_is_free_once_it_has_left() {
+    let (_world, _, mut client) = started(&[]).await;
+    let named = |member| ConsumerGroupHeartbeatRequest { instance_id: Some("one".into()), ..subscribing(member) };
+    let first = owning(&mut client, named("a"), 4).await;
+    assert_eq!(client.call(1, &named("b")).await.error_code, ErrorCode::UNRELEASED_INSTANCE_ID);
+    assert_eq!(client.call(1, &polling("a", -2)).await.error_code, ErrorCode::NONE);
+    assert_eq!(assigned(&client.call(1, &named("b")).await), assigned(&first));
 }
