@@ -112,7 +112,7 @@ def transactions(context):
     numbered.write(cluster, "orders", range(3))
     producer = context.start(cluster.command("produce", "orders", "--transactional-id", "import"))
     producer.send("unfinished\n")
-    producer.wait_until("its record", lambda: len(cluster.records("orders", "--isolation", "read-uncommitted")) == 4)
+    producer.wait_until("its record", lambda: len(cluster.records("orders", "--isolation", "read_uncommitted")) == 4)
 
     [row] = tools.table("transactions list", "ProducerId", "TransactionalId", "Coordinator", "TransactionState")
     id = row.split()[0]

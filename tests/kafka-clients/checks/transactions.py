@@ -3,8 +3,9 @@
 from harness import check, expect_equal, numbered, packages, wait_for
 from harness.clients import check_each_client
 
-COMMITTED = ("--isolation", "read-committed")
-UNCOMMITTED = ("--isolation", "read-uncommitted")
+COMMITTED = ("--isolation", "read_committed")
+UNCOMMITTED = ("--isolation", "read_uncommitted")
+COPIER = {"to": "output", "group": "copiers", "id": "copier", "isolation": "read_committed"}
 
 
 @check_each_client("transactions", needs="copy")
@@ -15,15 +16,11 @@ def transactions(context, driver):
     numbered.write(cluster, "input", range(30))
     reader = driver.start("consume", cluster, "output", isolation="read_committed")
 
-    def start_copier():
-        options = {"to": "output", "group": "copiers", "id": "copier", "isolation": "read_committed"}
-        return driver.start("copy", cluster, "input", **options)
-
     def expect_copied(count):
         numbered.expect_to_receive(reader, wait_for_committed(cluster, "output", range(count)))
         wait_for(f"the committed offset {count}", lambda: cluster.committed("copiers") == {0: count})
 
-    copier = start_copier()
+    copier = driver.start("copy", cluster, "input", **COPIER)
     order(copier, "begin", "commit", "begin")
     expect_copied(10)
     order(copier, "abort", "begin")
@@ -33,7 +30,7 @@ def transactions(context, driver):
 
     # The successor aborts the open transaction, and continues from the last committed offset.
     copier.kill()
-    copier = start_copier()
+    copier = driver.start("copy", cluster, "input", **COPIER)
     order(copier, "begin", "commit")
     copier.finish()
     expect_copied(30)
@@ -43,6 +40,23 @@ def transactions(context, driver):
     numbered.expect_to_receive(driver.start("consume", cluster, "output", group="uncommitted"), everything)
     late_reader = driver.start("consume", cluster, "output", group="late", isolation="read_committed")
     numbered.expect_to_receive(late_reader, numbered.received(reader))
+
+
+@check_each_client("transaction-failover", needs="copy")
+def transaction_failover(context, driver):
+    """An open transaction outlasts the deaths of its coordinator, its group's coordinator and its leaders."""
+    cluster = context.cluster(3)
+    cluster.create_topic("input")
+    cluster.create_topic("output", 3)
+    numbered.write(cluster, "input", range(20))
+    copier = driver.start("copy", cluster, "input", **COPIER)
+    order(copier, "begin")
+    for broker in cluster.brokers:
+        broker.restart()
+        cluster.wait_until_healthy()
+    order(copier, "commit", "begin", "commit")
+    wait_for_committed(cluster, "output", range(20))
+    wait_for("the committed offset", lambda: cluster.committed("copiers") == {0: 20})
 
 
 @check("kcat/transactions")

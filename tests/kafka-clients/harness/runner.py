@@ -25,7 +25,7 @@ def main():
     )
     parser.add_argument("names", nargs="*", metavar="NAME", help="a check such as kcat/codecs, or one part: kcat")
     parser.add_argument("--list", action="store_true", help="print the names of all checks")
-    parser.add_argument("--jobs", type=int, default=3, help="checks that run at the same time (default: 3)")
+    parser.add_argument("--jobs", type=int, default=4, help="checks that run at the same time (default: 4)")
     parser.add_argument("--keep", action="store_true", help="also keep the logs and data of checks that pass")
     options = parser.parse_args()
 

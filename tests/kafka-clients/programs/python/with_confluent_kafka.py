@@ -63,7 +63,9 @@ def read():
 
 
 def copy():
-    producer = new_producer({"transactional.id": options.id})
+    # librdkafka 2.16 bootstraps again once it has lost its connection to every broker. It can then wait forever for
+    # its discarded connection to the group's coordinator, and never send TxnOffsetCommit.
+    producer = new_producer({"transactional.id": options.id, "metadata.recovery.strategy": "none"})
     producer.init_transactions()
     consumer = new_consumer({"enable.auto.commit": False})
     consumer.subscribe([options.topic])
