@@ -1,0 +1,201 @@
+//! Tests of `Produce`: what is stored, what is refused, and in which order.
+
+use bytes::Bytes;
+use flowstone_kafka::messages::{PartitionProduceData, PartitionProduceResponse, ProduceRequest, ProduceResponse};
+use flowstone_kafka::{ApiKey, ErrorCode};
+use flowstone_protocol::batch::{crc_of, verify_crc};
+use flowstone_protocol::{BatchHeader, Compression, HEADER_BYTES, RecordBatchBuilder, TimestampType};
+
+use crate::client::{Client, produce_request, start, topic_id};
+use crate::fetch::read;
+use crate::world::{batch, batch_at, build, now, sequenced, until};
+
+// Positions of fields in the header of a batch.
+const MAGIC_AT: usize = 16;
+const CRC_AT: usize = 17;
+const ATTRIBUTES_AT: usize = 21;
+const LAST_OFFSET_DELTA_AT: usize = 23;
+const RECORD_COUNT_AT: usize = 57;
+
+/// Returns the answer for the first partition of a request.
+pub(crate) async fn produce(client: &mut Client, version: i16, request: &ProduceRequest) -> PartitionProduceResponse {
+    client.call(version, request).await.responses.remove(0).partition_responses.remove(0)
+}
+
+/// Returns the batch with other bytes at a position, and with a CRC that matches them.
+fn changed(batch: &[u8], at: usize, bytes: &[u8]) -> Bytes {
+    let mut batch = batch.to_vec();
+    batch[at..at + bytes.len()].copy_from_slice(bytes);
+    let crc = crc_of(&batch);
+    batch[CRC_AT..ATTRIBUTES_AT].copy_from_slice(&crc.to_be_bytes());
+    batch.into()
+}
+
+#[tokio::test]
+async fn records_of_every_version_are_read_over_grpc() {
+    let mut world = start(&[]).await;
+    let topic = world.create("orders", 1).await;
+    let mut client = Client::of(&world).await;
+    let mut sent = Vec::new();
+    for version in ApiKey::Produce.versions().filter(|version| *version >= 3) {
+        for acks in [1, -1] {
+            let value = format!("{version} {acks}");
+            let mut request = ProduceRequest { acks, ..produce_request("orders", 0, batch(&[&value])) };
+            request.topic_data[0].topic_id = topic_id(&topic);
+            let answer = produce(&mut client, version, &request).await;
+            assert_eq!((answer.error_code, answer.base_offset), (ErrorCode::NONE, sent.len() as i64), "{value}");
+            sent.push(value);
+        }
+    }
+    assert_eq!(world.values(&topic, 0, 0).await, sent);
+    world.stop().await;
+}
+
+#[tokio::test]
+async fn append_changes_only_offset_and_epoch() {
+    let mut world = start(&[]).await;
+    world.create("orders", 1).await;
+    let mut client = Client::of(&world).await;
+    let codecs = [Compression::None, Compression::Gzip, Compression::Snappy, Compression::Lz4, Compression::Zstd];
+    for (offset, codec) in (0..).step_by(2).zip(codecs) {
+        let sent = build(RecordBatchBuilder::new(codec), &[&"a".repeat(2_000), "b"], now());
+        let answer = produce(&mut client, 12, &produce_request("orders", 0, sent.clone())).await;
+        assert_eq!((answer.base_offset, answer.log_append_time_ms), (offset, -1), "{answer:?}");
+        let stored = read(&mut client, offset).await.records.expect("records");
+        assert_eq!(stored[MAGIC_AT..], sent[MAGIC_AT..], "{codec:?}");
+        let header = BatchHeader::parse(&stored).expect("a batch");
+        assert_eq!(header.base_offset.get(), offset);
+        assert!(header.leader_epoch.get() > 0);
+    }
+    world.stop().await;
+}
+
+#[tokio::test]
+async fn log_append_time_is_stored_and_returned() {
+    let mut world = start(&[]).await;
+    world.create_with("orders", 1, &[("message.timestamp.type", "LogAppendTime")]).await.expect("created");
+    let mut client = Client::of(&world).await;
+    let (sent, before) = (batch_at(&["a"], 1_000), now());
+    let time = produce(&mut client, 12, &produce_request("orders", 0, sent.clone())).await.log_append_time_ms;
+    assert!((before..=now()).contains(&time), "{time}");
+    let stored = read(&mut client, 0).await.records.expect("records");
+    verify_crc(&stored).expect("a new CRC");
+    let header = BatchHeader::parse(&stored).expect("a batch");
+    assert_eq!((header.attributes.timestamp_type(), header.max_timestamp.get()), (TimestampType::LogAppendTime, time));
+    assert_eq!(stored[HEADER_BYTES..], sent[HEADER_BYTES..]);
+    world.stop().await;
+}
+
+#[tokio::test]
+async fn bad_batch_is_refused_and_other_partitions_are_written() {
+    let mut world = start(&[]).await;
+    let topic = world.create_with("orders", 2, &[("max.message.bytes", "10000")]).await.expect("created");
+    let mut client = Client::of(&world).await;
+    let good = batch(&["a", "b"]);
+    let mut flipped = good.to_vec();
+    flipped[good.len() - 2] ^= 1;
+    let counted = |count: i32| changed(&good, RECORD_COUNT_AT, &count.to_be_bytes());
+    let with_offsets = |count: i32| changed(&counted(count), LAST_OFFSET_DELTA_AT, &(count - 1).to_be_bytes());
+    let cases = [
+        ("wrong CRC", flipped.into(), ErrorCode::CORRUPT_MESSAGE),
+        ("cut off", good.slice(..good.len() - 1), ErrorCode::CORRUPT_MESSAGE),
+        ("too large", batch(&[&"x".repeat(10_000)]), ErrorCode::MESSAGE_TOO_LARGE),
+        ("control batch", changed(&good, ATTRIBUTES_AT, &[0, 0x20]), ErrorCode::INVALID_RECORD),
+        ("two batches", good.repeat(2).into(), ErrorCode::CORRUPT_MESSAGE),
+        ("count below the offsets", counted(1), ErrorCode::INVALID_RECORD),
+        ("count too low", with_offsets(1), ErrorCode::INVALID_RECORD),
+        ("count too high", with_offsets(3), ErrorCode::INVALID_RECORD),
+        ("count of two billion", with_offsets(i32::MAX), ErrorCode::MESSAGE_TOO_LARGE),
+    ];
+    let mut codes = Vec::new();
+    for (what, bad, _) in cases.clone() {
+        let mut request = produce_request("orders", 0, bad);
+        request.topic_data[0].partition_data.push(PartitionProduceData { index: 1, records: Some(batch(&[what])) });
+        codes.push((what, produce(&mut client, 12, &request).await.error_code));
+    }
+    assert_eq!(codes, cases.clone().map(|(what, _, code)| (what, code)));
+    assert!(world.values(&topic, 0, 0).await.is_empty());
+    assert_eq!(world.values(&topic, 1, 0).await, cases.map(|(what, ..)| what));
+    world.stop().await;
+}
+
+#[tokio::test]
+async fn batch_that_topic_or_version_does_not_allow_is_refused() {
+    let mut world = start(&[]).await;
+    world.create("orders", 1).await;
+    world.create_with("table", 1, &[("cleanup.policy", "compact")]).await.expect("created");
+    let mut client = Client::of(&world).await;
+    let zstd = build(RecordBatchBuilder::new(Compression::Zstd), &[&"a".repeat(2_000)], now());
+    let to = |topic, partition| produce_request(topic, partition, zstd.clone());
+    for (version, request, code) in [
+        (7, to("table", 0), ErrorCode::INVALID_RECORD),
+        (7, to("orders", 1), ErrorCode::UNKNOWN_TOPIC_OR_PARTITION),
+        (7, to("missing", 0), ErrorCode::UNKNOWN_TOPIC_OR_PARTITION),
+        (7, ProduceRequest { acks: 2, ..to("orders", 0) }, ErrorCode::INVALID_REQUIRED_ACKS),
+        (6, to("orders", 0), ErrorCode::UNSUPPORTED_COMPRESSION_TYPE),
+    ] {
+        assert_eq!(produce(&mut client, version, &request).await.error_code, code);
+    }
+    assert_eq!(produce(&mut client, 7, &to("orders", 0)).await.base_offset, 0);
+    world.stop().await;
+}
+
+#[tokio::test]
+async fn acks_0_gets_no_response_and_an_error_closes_the_connection() {
+    let mut world = start(&[]).await;
+    let topic = world.create("orders", 1).await;
+    let unanswered = |partition| ProduceRequest { acks: 0, ..produce_request("orders", partition, batch(&["a"])) };
+    let mut client = Client::of(&world).await;
+    client.send(12, &unanswered(0)).await;
+    assert_eq!(produce(&mut client, 12, &produce_request("orders", 0, batch(&["b"]))).await.base_offset, 1);
+    client.send(12, &unanswered(7)).await;
+    client.closed().await;
+
+    let mut leaving = Client::of(&world).await;
+    for _ in 0..200 {
+        leaving.send(12, &unanswered(0)).await;
+    }
+    drop(leaving);
+    until("the batches of a client that has left", async || {
+        (world.values(&topic, 0, 2).await.len() == 200).then_some(())
+    })
+    .await;
+    world.stop().await;
+}
+
+#[tokio::test]
+async fn pipelined_requests_are_stored_and_answered_in_order() {
+    let mut world = start(&[]).await;
+    world.create("orders", 2).await;
+    let mut client = Client::of(&world).await;
+    // Large compressed batches are checked on other threads, so small ones could overtake them.
+    let large = build(RecordBatchBuilder::new(Compression::Lz4), &[&"x".repeat(500_000)], now());
+    let mut sent = Vec::new();
+    for number in 0..200 {
+        let records = if number % 7 == 0 { large.clone() } else { batch(&["small"]) };
+        let acks = if number % 3 == 0 { -1 } else { 1 };
+        let request = ProduceRequest { acks, ..produce_request("orders", number % 2, records) };
+        sent.push((client.send(12, &request).await, i64::from(number / 2)));
+    }
+    for expected in sent {
+        let (id, response) = client.receive::<ProduceResponse>(12).await;
+        assert_eq!((id, response.responses[0].partition_responses[0].base_offset), expected);
+    }
+    world.stop().await;
+}
+
+#[tokio::test]
+async fn batch_repeated_over_the_other_protocol_gets_its_first_offset() {
+    let mut world = start(&[]).await;
+    let topic = world.create("orders", 1).await;
+    let mut client = Client::of(&world).await;
+    let batches: Vec<Bytes> = (0..5).map(|sequence| sequenced(7, 0, sequence, &["a"])).collect();
+    for batch in &batches {
+        world.produce(&topic, 0, batch.clone()).await.expect("stored");
+    }
+    for (offset, batch) in (0..).zip(batches) {
+        assert_eq!(produce(&mut client, 12, &produce_request("orders", 0, batch)).await.base_offset, offset);
+    }
+    assert_eq!(world.values(&topic, 0, 0).await.len(), 5);
+    world.stop().await;
+}
