@@ -13,10 +13,7 @@
 //! This crate must not depend on clocks, threads, sockets or files: time and random seeds are arguments.
 
 #![forbid(unsafe_code)]
-#![allow(
-    missing_docs,
-    reason = "only the crates of this workspace use it, and most fields say what they are by their names"
-)]
+#![allow(missing_docs, reason = "only this workspace uses the crate, and most field names need no comment")]
 
 pub mod config;
 pub mod coordinator;

@@ -35,7 +35,7 @@ fn codecs(criterion: &mut Criterion) {
         let input = lines(bytes);
         for codec in Compression::ALL {
             let mut compressed = Vec::new();
-            codec.compress(None, &input, &mut compressed).expect("a vector takes all");
+            codec.compress(None, &input, &mut compressed).expect("writing to a vector cannot fail");
             let mut group = criterion.benchmark_group(format!("{codec}, {} KiB", bytes >> 10));
             group.throughput(Throughput::Bytes(bytes as u64));
             let percent = 100 * compressed.len() / bytes;

@@ -431,21 +431,19 @@ pub fn validate_produced(batch: &[u8], limits: &ValidationLimits) -> Result<Batc
 #[non_exhaustive]
 pub enum BatchError {
     /// The batch or its header is incomplete. In a stream, read at least this many bytes and try again.
-    #[error("the record batch is cut short: {bytes} bytes are needed")]
+    #[error("the record batch is truncated: {bytes} bytes are needed")]
     NeedMore {
         /// Number of bytes that are needed, from the start of the batch.
         bytes: usize,
     },
     /// The batch does not have format v2.
-    #[error(
-        "record batch of format {found}, only format 2 is known: use a client that speaks it (Kafka's 0.11 or later)"
-    )]
+    #[error("record batch has format {found}, but only format 2 is supported: use a client for Kafka 0.11 or later")]
     Magic {
         /// Magic byte of the batch.
         found: i8,
     },
     /// The batch length does not match the sent bytes.
-    #[error("the record batch says that it is {header} bytes long{}", Found(.found))]
+    #[error("the record batch header declares a length of {header} bytes{}", Found(.found))]
     Length {
         /// Batch length in the header.
         header: i32,
@@ -454,7 +452,8 @@ pub enum BatchError {
     },
     /// The batch is larger than the topic accepts.
     #[error(
-        "record batch of {bytes} bytes, the topic takes at most {bytes_max}: send smaller batches or raise max.message.bytes"
+        "record batch of {bytes} bytes exceeds the topic's limit of {bytes_max}: send smaller batches or raise \
+         `max.message.bytes`"
     )]
     TooLarge {
         /// Size of the batch, in bytes.
@@ -463,9 +462,7 @@ pub enum BatchError {
         bytes_max: usize,
     },
     /// The bytes do not match the checksum.
-    #[error(
-        "record batch with a wrong CRC: {header:08x} in its header, {computed:08x} of its bytes; it was damaged on the way"
-    )]
+    #[error("record batch has a wrong CRC: {header:08x} in its header, {computed:08x} computed; the batch is damaged")]
     Crc {
         /// CRC in the header.
         header: u32,
@@ -484,7 +481,7 @@ pub enum BatchError {
         records_max: i32,
     },
     /// The record count does not match the number of records.
-    #[error("the record batch says that it has {header} records{}", Found(.found))]
+    #[error("the record batch header declares {header} records{}", Found(.found))]
     RecordCount {
         /// Record count in the header.
         header: i32,
@@ -492,7 +489,7 @@ pub enum BatchError {
         found: Option<usize>,
     },
     /// The last offset delta is not the record count minus one.
-    #[error("record batch with last offset delta {header} and {records} records")]
+    #[error("the last offset delta {header} of the record batch does not match its {records} records")]
     LastOffsetDelta {
         /// Last offset delta in the header.
         header: i32,
@@ -506,7 +503,7 @@ pub enum BatchError {
         what: &'static str,
     },
     /// Producer id, epoch and sequence are inconsistent.
-    #[error("record batch with producer id {id}, epoch {epoch}, sequence {sequence}: all three are set, or none (-1)")]
+    #[error("record batch has producer id {id}, epoch {epoch}, sequence {sequence}: set all three, or none (-1)")]
     Producer {
         /// Producer id in the header.
         id: ProducerId,
@@ -522,16 +519,18 @@ pub enum BatchError {
         id: u8,
     },
     /// The records cannot be decompressed.
-    #[error("record batch that cannot be decompressed: {0}")]
+    #[error("cannot decompress the record batch: {0}")]
     Compression(CompressionError),
     /// The decompressed records are larger than allowed.
-    #[error("record batch that decompresses to more than {bytes_max} bytes: send smaller batches")]
+    #[error("record batch decompresses to more than {bytes_max} bytes: send smaller batches")]
     DecompressedTooLarge {
         /// Maximum size of the decompressed records, in bytes.
         bytes_max: usize,
     },
     /// A record's timestamp is negative or too far in the future.
-    #[error("record {record} has the timestamp {timestamp}, allowed is 0 to {latest}: check the producer's clock")]
+    #[error(
+        "record {record} has the invalid timestamp {timestamp} (allowed is 0 to {latest}): check the producer's clock"
+    )]
     Timestamp {
         /// Index of the record within the batch, from 0.
         record: i32,
@@ -555,13 +554,13 @@ pub enum BatchError {
         problem: RecordError,
     },
     /// A control batch does not have the expected form.
-    #[error("control batch of an unknown form: {problem}")]
+    #[error("malformed control batch: {problem}")]
     Control {
         /// What is wrong with the control batch.
         problem: &'static str,
     },
     /// The type of a control record, or its format, is unknown to this version.
-    #[error("control record of type {ctype} in a form that this version does not know: upgrade this broker")]
+    #[error("control record of type {ctype} has a format that this release does not support: upgrade this broker")]
     UnknownControlType {
         /// Type of the control record.
         ctype: i16,
@@ -573,8 +572,8 @@ struct Found<'a>(&'a Option<usize>);
 impl fmt::Display for Found<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.0 {
-            Some(found) => write!(f, ", {found} are there"),
-            None => f.write_str(", which cannot be"),
+            Some(found) => write!(f, ", but the batch has {found}"),
+            None => f.write_str(", which is impossible"),
         }
     }
 }

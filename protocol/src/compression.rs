@@ -278,11 +278,11 @@ impl<'a> SnappyReader<'a> {
     fn next_block(&mut self) -> io::Result<()> {
         let block = if self.framed {
             let Some((bytes, rest)) = self.rest.split_first_chunk::<4>() else {
-                return Err(invalid("a block's length is cut short"));
+                return Err(invalid("the length field of a block is truncated"));
             };
             let bytes = u32::from_be_bytes(*bytes) as usize;
             let Some((block, rest)) = rest.split_at_checked(bytes) else {
-                return Err(invalid("a block is longer than what is there"));
+                return Err(invalid("a block is longer than the remaining input"));
             };
             self.rest = rest;
             block
@@ -295,7 +295,7 @@ impl<'a> SnappyReader<'a> {
         let bytes = snap::raw::decompress_len(block).map_err(io::Error::other)?;
         // Check the declared size against the largest possible ratio before allocating.
         if bytes > block.len().saturating_mul(SNAPPY_RATIO_MAX) {
-            return Err(invalid("a block says that it is larger than it can be"));
+            return Err(invalid("a block declares an impossible uncompressed size"));
         }
         if bytes > self.bytes_max {
             return Err(io::ErrorKind::FileTooLarge.into());
@@ -348,7 +348,7 @@ impl Read for Lz4Reader<'_> {
         self.frame.consume(bytes);
         // A second frame would start here, but the decoder's buffers fit only the first one.
         if bytes == 0 && !out.is_empty() && !self.frame.get_ref().is_empty() {
-            return Err(invalid("bytes behind the frame"));
+            return Err(invalid("trailing bytes after the frame"));
         }
         Ok(bytes)
     }

@@ -427,7 +427,7 @@ mod tests {
             error.to_status().add_header(&mut headers).expect("valid headers");
             let bytes: usize = headers.iter().map(|(name, value)| name.as_str().len() + value.len() + 32).sum();
             assert!(bytes < 8 << 10, "{bytes} bytes of headers");
-            let told = Error::from_status(&error.to_status()).expect("one of ours");
+            let told = Error::from_status(&error.to_status()).expect("a Flowstone error");
             assert_eq!(told.code, ErrorCode::InvalidConfig);
             assert!(told.message.ends_with(CUT_MARK) && told.message.starts_with(text), "{}", told.message);
         }

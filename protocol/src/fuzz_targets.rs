@@ -74,7 +74,7 @@ pub fn sealed_batch(data: &[u8]) {
         let again =
             encode_control(record.ctype, record.term, record.index, record.offset, &record.payload, record.format);
         let decoded = decode_control(&again);
-        assert_eq!(decoded, Ok(record), "a control record does not survive");
+        assert_eq!(decoded, Ok(record), "a control record does not round-trip");
     }
     let read = read_all(&batch);
     if let Ok(header) = validate_produced(&batch, &limits()) {
@@ -198,7 +198,7 @@ pub fn round_trip(data: &[u8]) {
     }
     let estimated = builder.estimated_bytes();
     let batch = builder.build();
-    assert!(batch.len() <= estimated, "{} bytes, {estimated} were told", batch.len());
+    assert!(batch.len() <= estimated, "{} bytes, estimated {estimated}", batch.len());
     let roomy = ValidationLimits { max_bytes: usize::MAX, max_decompressed_bytes: usize::MAX, ..limits() };
     assert!(validate_produced(&batch, &roomy).is_ok());
     let Ok(iter) = records(batch, usize::MAX) else { panic!("a batch of our own cannot be read") };

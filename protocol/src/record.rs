@@ -51,7 +51,7 @@ pub struct Record {
 #[non_exhaustive]
 pub enum RecordError {
     /// The batch ends within the record.
-    #[error("the batch ends within it")]
+    #[error("the batch ends in the middle of the record")]
     CutShort,
     /// A varint is longer than its type allows.
     #[error("a varint is longer than its type allows")]
@@ -60,13 +60,13 @@ pub enum RecordError {
     #[error("a length is negative or reaches beyond the record")]
     Length,
     /// The header count is negative or exceeds the record's size.
-    #[error("its header count is more than it has room for")]
+    #[error("its header count is too large for its length")]
     HeaderCount,
     /// The lengths of the record's parts do not add up to its length.
-    #[error("its parts do not add up to its length")]
+    #[error("its fields do not add up to its length")]
     Sum,
     /// The record's offset delta does not follow that of the previous record.
-    #[error("its offset delta does not follow the one before")]
+    #[error("its offset delta does not follow that of the previous record")]
     OffsetDelta,
 }
 

@@ -84,8 +84,8 @@ fn refused(batch: &[u8], code: ErrorCode) -> BatchError {
 }
 
 #[test]
-fn a_good_batch_passes() {
-    let header = check_with(&limits(), &good()).expect("it is good");
+fn valid_batch_is_accepted() {
+    let header = check_with(&limits(), &good()).expect("a valid batch");
     assert_eq!((header.record_count, header.total_bytes()), (3, HEADER_BYTES + 3 * 24));
     for (first, second) in [(0, 0), (0, NOW.get() + HOUR), (NOW.get() + HOUR, 0)] {
         assert!(check_with(&limits(), &with_timestamps(first, second)).is_ok(), "{first} {second}");
@@ -93,7 +93,7 @@ fn a_good_batch_passes() {
 }
 
 #[test]
-fn wrong_crc() {
+fn wrong_crc_is_refused() {
     for at in ATTRIBUTES..good().len() {
         let mut batch = good();
         batch[at] ^= 0x10;
@@ -103,7 +103,7 @@ fn wrong_crc() {
 }
 
 #[test]
-fn wrong_magic() {
+fn wrong_magic_is_refused() {
     for magic in [0_u8, 1, 3, 0xff] {
         let mut batch = good();
         batch[MAGIC] = magic;
@@ -112,7 +112,7 @@ fn wrong_magic() {
 }
 
 #[test]
-fn lying_length() {
+fn wrong_batch_length_is_refused() {
     let real = good().len() - 12;
     for length in [i32::MIN, -1, 0, 48, 49, real as i32 - 1, real as i32 + 1, i32::MAX] {
         let mut batch = good();
@@ -123,7 +123,7 @@ fn lying_length() {
 }
 
 #[test]
-fn cut_short_or_followed_by_another() {
+fn truncated_or_concatenated_batch_is_refused() {
     for bytes in 0..HEADER_BYTES {
         assert_eq!(refused(&good()[..bytes], ErrorCode::CorruptBatch), BatchError::NeedMore { bytes: HEADER_BYTES });
     }
@@ -133,7 +133,7 @@ fn cut_short_or_followed_by_another() {
 }
 
 #[test]
-fn lying_record_count() {
+fn wrong_record_count_is_refused() {
     for (count, found) in [(1, None), (2, None), (4, Some(3)), (50, Some(3))] {
         let batch = patched(good(), RECORD_COUNT, &i32::to_be_bytes(count));
         let batch = patched(batch, LAST_OFFSET_DELTA, &i32::to_be_bytes(count - 1));
@@ -149,7 +149,7 @@ fn lying_record_count() {
 }
 
 #[test]
-fn lying_record_count_under_compression() {
+fn wrong_record_count_of_compressed_batch_is_refused() {
     for codec in [Compression::Gzip, Compression::Snappy, Compression::Lz4, Compression::Zstd] {
         let mut compressed = Vec::new();
         assert_eq!(codec.compress(None, &good()[HEADER_BYTES..], &mut compressed), Ok(()));
@@ -163,7 +163,7 @@ fn lying_record_count_under_compression() {
 }
 
 #[test]
-fn oversized() {
+fn oversized_batch_is_refused() {
     let mut builder = RecordBatchBuilder::new(Compression::None);
     builder.append(NOW, None, Some(&[1; MAX_BYTES]), []).expect("small");
     let batch = builder.build();
@@ -173,7 +173,7 @@ fn oversized() {
 }
 
 #[test]
-fn zero_records() {
+fn batch_without_records_is_refused() {
     let batch = with_records(0, 0, &[]);
     // A produced batch cannot have the last offset delta -1. With 0, it is refused because it has no records.
     refused(&batch, ErrorCode::InvalidRecord);
@@ -182,7 +182,7 @@ fn zero_records() {
 }
 
 #[test]
-fn decompression_beyond_the_cap() {
+fn decompression_beyond_limit_is_refused() {
     // One record with 10 MB of zeros, and the same bytes as a sequence of tiny records.
     let mut builder = RecordBatchBuilder::new(Compression::None);
     builder.append(NOW, None, Some(&vec![0; 10_000_000]), []).expect("below 2 GiB");
@@ -204,7 +204,7 @@ fn decompression_beyond_the_cap() {
 }
 
 #[test]
-fn garbage_under_every_codec() {
+fn garbage_is_refused_by_every_codec() {
     for codec in [Compression::Gzip, Compression::Snappy, Compression::Lz4, Compression::Zstd] {
         let mut compressed = Vec::new();
         assert_eq!(codec.compress(None, &good()[HEADER_BYTES..], &mut compressed), Ok(()));
@@ -218,12 +218,12 @@ fn garbage_under_every_codec() {
         assert!(check_with(&limits(), &with_records(3, id, short)).is_err(), "{codec}: cut short");
         let mut trailing = compressed.clone();
         trailing.extend_from_slice(b"trailing bytes");
-        assert!(check_with(&limits(), &with_records(3, id, &trailing)).is_err(), "{codec}: bytes behind");
+        assert!(check_with(&limits(), &with_records(3, id, &trailing)).is_err(), "{codec}: trailing bytes");
     }
 }
 
 #[test]
-fn lying_lengths_inside_the_codecs() {
+fn wrong_lengths_in_compressed_data_are_refused() {
     // Raw snappy data that declares a size of 4 GiB.
     let snappy = with_records(1, 2, &[0xff, 0xff, 0xff, 0xff, 0x0f, 0, 1]);
     refused(&snappy, ErrorCode::CorruptBatch);
@@ -239,7 +239,7 @@ fn lying_lengths_inside_the_codecs() {
 }
 
 #[test]
-fn bits_that_a_plain_producer_must_not_set() {
+fn reserved_attribute_bits_are_refused() {
     for (bit, what) in [(3, "append time"), (4, "transactional"), (5, "control"), (6, "horizon"), (7, "unknown")] {
         let batch = patched(good(), ATTRIBUTES, &i16::to_be_bytes(1 << bit));
         let error = refused(&batch, ErrorCode::InvalidRecord);
@@ -250,7 +250,7 @@ fn bits_that_a_plain_producer_must_not_set() {
 }
 
 #[test]
-fn unknown_compression() {
+fn unknown_compression_is_refused() {
     for id in 5..8_u8 {
         let batch = patched(good(), ATTRIBUTES, &i16::to_be_bytes(i16::from(id)));
         assert_eq!(refused(&batch, ErrorCode::UnsupportedCompression), BatchError::UnknownCompression { id });
@@ -258,7 +258,7 @@ fn unknown_compression() {
 }
 
 #[test]
-fn timestamps_out_of_range() {
+fn timestamps_out_of_range_are_refused() {
     let latest = NOW.get() + HOUR;
     for (first, second, bad) in [
         (-1, -1, (0, -1)),
@@ -275,7 +275,7 @@ fn timestamps_out_of_range() {
 }
 
 #[test]
-fn any_timestamp_passes_where_the_topic_writes_its_own() {
+fn any_timestamp_is_accepted_with_log_append_time() {
     let any = ValidationLimits { any_timestamp: true, ..limits() };
     for timestamp in [-1, NOW.get() + 10 * 365 * 24 * HOUR] {
         let batch = with_timestamps(timestamp, timestamp);
@@ -310,7 +310,7 @@ fn missing_timestamps_pass_only_if_allowed() {
 }
 
 #[test]
-fn only_the_logs_own_control_batches_may_take_no_offset() {
+fn only_internal_control_batches_may_take_no_offset() {
     let no_offset = (-1_i32).to_be_bytes();
     let of = |attributes: i16| {
         let batch = patched(good(), LAST_OFFSET_DELTA, &no_offset);
@@ -324,7 +324,7 @@ fn only_the_logs_own_control_batches_may_take_no_offset() {
 }
 
 #[test]
-fn half_a_producer() {
+fn incomplete_producer_fields_are_refused() {
     // Producer id, epoch and sequence, and whether they are consistent.
     for (id, epoch, sequence, good_producer) in [
         (-1, -1, -1, true),
@@ -350,7 +350,7 @@ fn half_a_producer() {
 }
 
 #[test]
-fn missing_keys_on_a_compacted_topic() {
+fn missing_key_on_compacted_topic_is_refused() {
     let compacted = ValidationLimits { require_keys: true, ..limits() };
     assert_eq!(check_with(&compacted, &good()), Err(BatchError::MissingKey { record: 0 }));
     let mut builder = RecordBatchBuilder::new(Compression::Zstd);
@@ -362,7 +362,7 @@ fn missing_keys_on_a_compacted_topic() {
 
 /// Tests batches of one record, each with a different defect.
 #[test]
-fn malformed_records() {
+fn malformed_records_are_refused() {
     #[track_caller]
     fn check(what: &str, record: &[u8], problem: RecordError) {
         let expected = BatchError::Record { record: 0, problem };
@@ -401,7 +401,7 @@ fn malformed_records() {
     check("value beyond the record", &[0x0c, 0, 0, 0, 1, 0x7e, 0], RecordError::Length);
     check("key of 2 GiB", &[0x14, 0, 0, 0, 0xfe, 0xff, 0xff, 0xff, 0x0f, 1, 0], RecordError::Length);
     check("negative header count", &[0x0c, 0, 0, 0, 1, 1, 1], RecordError::HeaderCount);
-    check("a header that has no room", &[0x0c, 0, 0, 0, 1, 1, 2], RecordError::HeaderCount);
+    check("a header that does not fit", &[0x0c, 0, 0, 0, 1, 1, 2], RecordError::HeaderCount);
     check("2 billion headers", &[0x14, 0, 0, 0, 1, 1, 0xfe, 0xff, 0xff, 0xff, 0x0f], RecordError::HeaderCount);
     check("header with a null key", &[0x10, 0, 0, 0, 1, 1, 2, 1, 1], RecordError::Length);
     check("header value beyond the record", &[0x10, 0, 0, 0, 1, 1, 2, 0, 0x40], RecordError::Length);
@@ -411,7 +411,7 @@ fn malformed_records() {
 }
 
 #[test]
-fn bytes_behind_the_last_record() {
+fn bytes_after_last_record_are_refused() {
     let mut batch = good();
     batch.push(0);
     let error = refused(&sealed(batch), ErrorCode::InvalidRecord);

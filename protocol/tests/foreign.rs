@@ -140,7 +140,7 @@ fn check_foreign_rows(set: &foreign::RecordSet, base_offset: i64) {
 }
 
 #[test]
-fn their_batches_are_read_by_us() {
+fn foreign_batches_are_decoded() {
     for codec in Compression::ALL {
         for shape in SHAPES {
             let batch = foreign_batch(codec, *shape);
@@ -166,7 +166,7 @@ fn their_batches_are_read_by_us() {
 }
 
 #[test]
-fn their_plain_batches_pass_our_check() {
+fn plain_foreign_batches_pass_validation() {
     let limits = ValidationLimits::new(1 << 20, Timestamp::new(NOW));
     for codec in Compression::ALL {
         for shape in SHAPES {
@@ -177,7 +177,7 @@ fn their_plain_batches_pass_our_check() {
 }
 
 #[test]
-fn our_batches_are_read_by_them() {
+fn foreign_decoder_reads_our_batches() {
     for codec in Compression::ALL {
         for shape in SHAPES.iter().filter(|shape| !shape.control) {
             let batch = our_batch(codec, *shape);
@@ -200,7 +200,7 @@ fn our_batches_are_read_by_them() {
 }
 
 #[test]
-fn what_a_leader_rewrites_is_read_by_them() {
+fn foreign_decoder_reads_rewritten_batches() {
     for from in Compression::ALL {
         let batch = our_batch(from, SHAPES[1]);
         for to in Compression::ALL {
@@ -217,7 +217,7 @@ fn what_a_leader_rewrites_is_read_by_them() {
 }
 
 #[test]
-fn our_control_batches_are_control_batches_to_them() {
+fn foreign_decoder_recognizes_our_control_batches() {
     let (term, index, offset) = (Term::new(5), RaftIndex::new(80), Offset::new(1234));
     let batch = encode_control(ControlType::LogStart, term, index, offset, b"payload", ControlFormat::WithOffset);
     let set = decode_foreign(&batch);
@@ -241,8 +241,8 @@ fn lz4_with_linked_and_large_blocks_is_read() {
         for mode in [BlockMode::Independent, BlockMode::Linked] {
             let info = FrameInfo::new().block_size(size).block_mode(mode).content_checksum(true).block_checksums(true);
             let mut encoder = FrameEncoder::with_frame_info(info, Vec::new());
-            encoder.write_all(&input).expect("a vector takes all");
-            let frame = encoder.finish().expect("a vector takes all");
+            encoder.write_all(&input).expect("writing to a vector cannot fail");
+            let frame = encoder.finish().expect("writing to a vector cannot fail");
             let output = Compression::Lz4.decompress(&frame, input.len());
             assert!(output.as_deref() == Ok(&input[..]), "{size:?} {mode:?}");
         }
@@ -251,7 +251,7 @@ fn lz4_with_linked_and_large_blocks_is_read() {
 
 /// Older Kafka clients cannot read linked blocks, or blocks above 64 KiB.
 #[test]
-fn lz4_is_written_as_kafka_wants_it() {
+fn lz4_frames_have_the_flags_kafka_requires() {
     let mut frame = Vec::new();
     assert_eq!(Compression::Lz4.compress(None, &[7; 200_000], &mut frame), Ok(()));
     let [m0, m1, m2, m3, flags, block, ..] = frame[..] else { panic!("a frame has a header") };

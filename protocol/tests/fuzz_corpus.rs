@@ -18,7 +18,7 @@ fn corpus(target: &str) -> PathBuf {
 }
 
 #[test]
-fn every_target_takes_its_corpus() {
+fn fuzz_targets_accept_their_corpus() {
     for (name, target) in TARGETS {
         let folder = corpus(name);
         let mut inputs = 0;
@@ -35,7 +35,7 @@ fn every_target_takes_its_corpus() {
 }
 
 #[test]
-fn messages_takes_the_requests_of_all_services() {
+fn messages_target_decodes_requests_of_all_services() {
     let proto = Path::new(env!("CARGO_MANIFEST_DIR")).join("proto/flowstone");
     let mut asked = BTreeSet::new();
     for (folder, module) in [("v1", "pb"), ("peer/v1", "peer")] {
@@ -43,13 +43,13 @@ fn messages_takes_the_requests_of_all_services() {
             let text = fs::read_to_string(entry.expect("a readable folder").path()).expect("text");
             // As in `rpc Produce(stream ProduceRequest) returns (stream ProduceResponse);`.
             for call in text.lines().filter_map(|line| line.trim().strip_prefix("rpc ")) {
-                let request = call.split(['(', ')']).nth(1).expect("what it takes");
+                let request = call.split(['(', ')']).nth(1).expect("the request type");
                 asked.insert(format!("{module}::{}", request.trim_start_matches("stream ")));
             }
         }
     }
     let decoded: BTreeSet<String> = REQUESTS.iter().map(|(name, _)| (*name).to_owned()).collect();
-    assert_eq!(decoded, asked, "on the left what the target `messages` decodes, on the right what there is");
+    assert_eq!(decoded, asked, "left: the requests that the target `messages` decodes; right: all requests");
 }
 
 /// Writes the initial inputs of the corpus. Fuzzing adds others. Run it with
@@ -80,7 +80,9 @@ fn write_seeds() {
         save("batch", codec.as_str(), &batch);
         save("sealed_batch", codec.as_str(), &batch);
         let mut compressed = vec![codec.id()];
-        codec.compress(None, &b"all work and no play ".repeat(50), &mut compressed).expect("a vector takes all");
+        codec
+            .compress(None, &b"all work and no play ".repeat(50), &mut compressed)
+            .expect("writing to a vector cannot fail");
         save("decompress", codec.as_str(), &compressed);
         let mut rows = vec![codec.id()];
         rows.extend_from_slice(

@@ -14,7 +14,7 @@ const BOUND_KIB: u64 = (2 * CAP as u64 + (24 << 20) + (8 << 20)) / 1024;
 
 /// Returns the maximum size of the process's address space so far, in KiB.
 fn peak_kib() -> u64 {
-    let status = std::fs::read_to_string("/proc/self/status").expect("Linux tells");
+    let status = std::fs::read_to_string("/proc/self/status").expect("the process status is readable");
     let line = status.lines().find(|line| line.starts_with("VmPeak:")).expect("a peak");
     line.split_whitespace().nth(1).and_then(|kib| kib.parse().ok()).expect("a number")
 }
@@ -33,7 +33,7 @@ fn with_records(template: &[u8], codec: Compression, count: i32, records: &[u8])
 }
 
 #[test]
-fn lies_and_bombs_cost_little() {
+fn wrong_lengths_and_compression_bombs_use_bounded_memory() {
     let now = Timestamp::new(1_700_000_000_000);
     let mut builder = RecordBatchBuilder::new(Compression::None);
     builder.append(now, None, Some(b"template"), []).expect("small");
@@ -48,13 +48,13 @@ fn lies_and_bombs_cost_little() {
         let mut zstd = zstd::stream::write::Encoder::new(Vec::new(), 3).expect("an encoder");
         let mut lz4 = lz4_flex::frame::FrameEncoder::new(Vec::new());
         for _ in 0..256 {
-            gzip.write_all(&zeros).expect("a vector takes all");
-            zstd.write_all(&zeros).expect("a vector takes all");
-            lz4.write_all(&zeros).expect("a vector takes all");
+            gzip.write_all(&zeros).expect("writing to a vector cannot fail");
+            zstd.write_all(&zeros).expect("writing to a vector cannot fail");
+            lz4.write_all(&zeros).expect("writing to a vector cannot fail");
         }
-        bombs.push((Compression::Gzip, gzip.finish().expect("a vector takes all")));
-        bombs.push((Compression::Zstd, zstd.finish().expect("a vector takes all")));
-        bombs.push((Compression::Lz4, lz4.finish().expect("a vector takes all")));
+        bombs.push((Compression::Gzip, gzip.finish().expect("writing to a vector cannot fail")));
+        bombs.push((Compression::Zstd, zstd.finish().expect("writing to a vector cannot fail")));
+        bombs.push((Compression::Lz4, lz4.finish().expect("writing to a vector cannot fail")));
     }
     // Data with wrong sizes: snappy data of 4 GiB, a zstd frame with a window of 2 GiB, and an lz4 frame with linked
     // blocks of 4 MiB.
@@ -75,7 +75,7 @@ fn lies_and_bombs_cost_little() {
             assert_eq!(validate_produced(&batch, &limits).is_ok(), honest, "{codec} {count}");
             if let Ok(iter) = records(Bytes::from(batch), CAP) {
                 let (_, most) = iter.size_hint();
-                assert!(most.is_some_and(|most| most <= 3), "{codec}: {most:?} records are hoped for");
+                assert!(most.is_some_and(|most| most <= 3), "{codec}: the size hint is {most:?} records");
                 assert_eq!(iter.collect::<Result<Vec<_>, _>>().is_ok(), honest);
             }
         }

@@ -81,7 +81,7 @@ proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn what_is_built_passes_and_reads_back(codec in codec(), rows in rows()) {
+    fn built_batch_is_valid_and_round_trips(codec in codec(), rows in rows()) {
         let batch = build(codec, &rows);
         let header = validate_produced(&batch, &limits()).expect("a good batch");
         prop_assert_eq!(header.record_count as usize, rows.len());
@@ -90,7 +90,7 @@ proptest! {
     }
 
     #[test]
-    fn stamping_leaves_the_crc_alone(codec in codec(), rows in rows(), base in 0..i64::MAX / 2, epoch in 0..i32::MAX) {
+    fn stamping_keeps_crc_valid(codec in codec(), rows in rows(), base in 0..i64::MAX / 2, epoch in 0..i32::MAX) {
         let mut batch = build(codec, &rows).to_vec();
         let (base, epoch) = (Offset::new(base), LeaderEpoch::new(epoch));
         let prefix = flowstone_protocol::batch::stamped_prefix(&batch, base, epoch);
@@ -138,7 +138,7 @@ proptest! {
     }
 
     #[test]
-    fn mutated_batches_are_told_from_good_ones(
+    fn mutated_batches_are_detected(
         codec in codec(),
         rows in vec(row(), 1..8),
         mutations in vec((any::<prop::sample::Index>(), any::<u8>()), 1..6),
@@ -158,7 +158,7 @@ proptest! {
     }
 
     #[test]
-    fn compressed_bytes_come_back_and_the_cap_holds(codec in codec(), level in option::of(-10..30), input in bytes(100_000)) {
+    fn compression_round_trips_within_limit(codec in codec(), level in option::of(-10..30), input in bytes(100_000)) {
         let mut compressed = b"what was there before".to_vec();
         let before = compressed.len();
         codec.compress(level, &input, &mut compressed).expect("any input can be compressed");
@@ -171,14 +171,14 @@ proptest! {
     }
 
     #[test]
-    fn decompressing_noise_is_harmless(codec in 0..5_u8, noise in bytes(500)) {
+    fn decompressing_noise_does_not_panic(codec in 0..5_u8, noise in bytes(500)) {
         let mut input = vec![codec];
         input.extend_from_slice(&noise);
         fuzz_targets::decompress(&input);
     }
 
     #[test]
-    fn decompressing_damaged_streams_is_harmless(
+    fn decompressing_damaged_streams_does_not_panic(
         codec in codec(),
         input in bytes(5000),
         mutations in vec((any::<prop::sample::Index>(), any::<u8>()), 1..4),
@@ -195,7 +195,7 @@ proptest! {
     }
 
     #[test]
-    fn control_batches_come_back_the_same(
+    fn control_batches_round_trip(
         ctype in select(vec![ControlType::NoOp, ControlType::Membership, ControlType::LogStart, ControlType::ProducerExpiry]),
         term in 0..=i32::MAX as u64,
         index in any::<u64>(),
@@ -217,7 +217,7 @@ proptest! {
     /// Tests that every changed bit of a control batch is detected: in the part that the CRC covers, and in the epoch
     /// and offset, which it does not cover.
     #[test]
-    fn a_flipped_bit_in_a_control_batch_is_seen(
+    fn flipped_bit_in_control_batch_is_detected(
         at in any::<prop::sample::Index>(),
         bit in 0..8_u32,
         format in select(vec![ControlFormat::WithOffset, ControlFormat::WithoutOffset]),
@@ -237,7 +237,7 @@ proptest! {
     }
 
     #[test]
-    fn log_starts_come_back(offset in any::<i64>()) {
+    fn log_starts_round_trip(offset in any::<i64>()) {
         let payload = log_start_payload(Offset::new(offset));
         prop_assert_eq!(log_start_of(&payload), Ok(Offset::new(offset)));
         prop_assert!(log_start_of(&payload[1..]).is_err());
@@ -269,7 +269,7 @@ fn uncompressed_records_share_the_batchs_memory() {
 }
 
 #[test]
-fn records_that_do_not_shrink_are_stored_as_they_are() {
+fn incompressible_records_are_stored_uncompressed() {
     let mut builder = RecordBatchBuilder::new(Compression::Gzip);
     builder.append(Timestamp::new(1), None, Some(b"x"), []).expect("small");
     let header = BatchHeader::parse(&builder.build()).expect("a header");
@@ -277,7 +277,7 @@ fn records_that_do_not_shrink_are_stored_as_they_are() {
 }
 
 #[test]
-fn a_batch_ends_at_its_own_end() {
+fn reading_stops_at_end_of_batch() {
     let mut builder = RecordBatchBuilder::new(Compression::None);
     builder.append(Timestamp::new(1), None, Some(b"x"), []).expect("small");
     let batch = builder.build();
@@ -289,7 +289,7 @@ fn a_batch_ends_at_its_own_end() {
 }
 
 #[test]
-fn compression_names() {
+fn compression_names_are_parsed() {
     for codec in Compression::ALL {
         assert_eq!(codec.as_str().parse(), Ok(codec));
         assert_eq!(Compression::from_id(codec.id()), Some(codec));

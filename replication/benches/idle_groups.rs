@@ -42,7 +42,7 @@ impl PeerTransport for Link {
     }
 
     fn pull(&self, _from: BrokerId, _request: PullRequest, reply: Reply<Result<PullAnswer, Error>>) {
-        reply.send(Err(Error::new(ErrorCode::NoLeader, "nothing is pulled here")));
+        reply.send(Err(Error::new(ErrorCode::NoLeader, "this benchmark has no snapshot transfers")));
     }
 }
 
@@ -52,7 +52,7 @@ fn setting(name: &str, default: u64) -> u64 {
 
 /// Returns the processor time that this process has used, in steps of 10 ms.
 fn cpu_time() -> Duration {
-    let stat = std::fs::read_to_string("/proc/self/stat").expect("Linux tells");
+    let stat = std::fs::read_to_string("/proc/self/stat").expect("the process status is readable");
     let fields: Vec<_> = stat.rsplit(')').next().unwrap_or_default().split_whitespace().collect();
     let ticks: u64 = fields[11].parse::<u64>().unwrap() + fields[12].parse::<u64>().unwrap();
     Duration::from_millis(ticks * 10)

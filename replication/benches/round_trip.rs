@@ -5,7 +5,7 @@
 //! The minimum is a thread that takes a message from a queue, overwrites existing zeros with it, calls `fdatasync`, and
 //! answers.
 #![allow(missing_docs, reason = "criterion's macros make public items")]
-#![allow(clippy::print_stdout, reason = "its table is what it is for")]
+#![allow(clippy::print_stdout, reason = "the program prints a table")]
 
 #[path = "../tests/ledger/mod.rs"]
 mod ledger;

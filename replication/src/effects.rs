@@ -110,7 +110,7 @@ pub enum Event<M: Machine> {
     /// Delete segments that retention allows to delete, by the leader's clock. Also retries a failed checkpoint.
     Retain,
     /// Retry writes that were refused because the disk was full: there seems to be space again.
-    RoomAgain,
+    DiskSpaceAvailable,
     /// Flush entries that are written but not flushed yet ([`crate::FlushMode::Relaxed`]).
     FlushNow,
     /// Write a checkpoint even if no checkpoint is due.
@@ -149,7 +149,7 @@ impl<M: Machine> Event<M> {
             | Self::Tick
             | Self::Peer(_)
             | Self::Retain
-            | Self::RoomAgain
+            | Self::DiskSpaceAvailable
             | Self::FlushNow
             | Self::CheckpointNow
             | Self::Recount
@@ -167,7 +167,7 @@ pub struct HardStateNumber(pub(crate) u64);
 /// Effects that must wait for a flush stay inside the replica. The step with [`Event::Flushed`] or
 /// [`Event::HardStateFlushed`] returns them in their original order, in `send_flushed` and `answers`.
 #[derive(Debug)]
-#[must_use = "a flush that is not done is never answered"]
+#[must_use = "the replica waits forever unless the flush is run"]
 pub struct Effects<M: Machine> {
     /// Messages to other replicas that may be sent before this replica's own flush.
     pub send_now: Vec<PeerMessage>,
@@ -243,7 +243,7 @@ impl std::fmt::Display for Ended {
         match self {
             Self::Storage(error) => error.fmt(f),
             Self::Panicked(message) => write!(f, "the Raft implementation failed: {message}"),
-            Self::TermExhausted(term) => write!(f, "term {term} is the last that a log can hold"),
+            Self::TermExhausted(term) => write!(f, "term {term} is the highest that a log can store"),
             Self::HardState(message) => f.write_str(message),
         }
     }

@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use flowstone_protocol::ReplicaId;
 use flowstone_storage::hard_state::{HardStateFlushDone, HardStateFlushJob};
-use flowstone_storage::{DataDir, Disk, HardState, HardStateFile, HardStateRot, OpenError, StorageError};
+use flowstone_storage::{DataDir, Disk, HardState, HardStateDamage, HardStateFile, OpenError, StorageError};
 
 use crate::effects::HardStateNumber;
 use crate::port::SlotKey;
@@ -29,7 +29,7 @@ pub(crate) struct HardStateWriter {
     waiting: Vec<Waiter>,
     in_flight: Option<Vec<Waiter>>,
     /// Time since which a flushed index is written to the file but not flushed.
-    marked_since: Option<Instant>,
+    unflushed_since: Option<Instant>,
     /// Why the file has failed. Nothing more is written until it has been reopened.
     failed: Option<String>,
 }
@@ -45,7 +45,7 @@ pub(crate) struct Written {
 
 impl HardStateWriter {
     /// Opens the file. A damaged file is also returned, but must not be written.
-    fn open(disk: &Arc<dyn Disk>, dir: &Path, number: u32) -> Result<(Self, Option<HardStateRot>), OpenError> {
+    fn open(disk: &Arc<dyn Disk>, dir: &Path, number: u32) -> Result<(Self, Option<HardStateDamage>), OpenError> {
         let (file, _, rot) = HardStateFile::open(Arc::clone(disk), dir, number)?;
         let writer = Self {
             number,
@@ -53,7 +53,7 @@ impl HardStateWriter {
             to_append: Vec::new(),
             waiting: Vec::new(),
             in_flight: None,
-            marked_since: None,
+            unflushed_since: None,
             failed: None,
         };
         Ok((writer, rot))
@@ -104,7 +104,7 @@ impl HardStateWriter {
     /// Adds the flushed index of a replica's log. No replica waits for it; it is flushed within a second.
     pub(crate) fn mark(&mut self, replica: ReplicaId, state: HardState, now: Instant) {
         self.to_append.push((replica, state));
-        self.marked_since.get_or_insert(now);
+        self.unflushed_since.get_or_insert(now);
     }
 
     /// Drops the state of a removed replica, whose id is never reused.
@@ -113,14 +113,14 @@ impl HardStateWriter {
         self.file.forget(replica);
     }
 
-    pub(crate) fn marked_since(&self) -> Option<Instant> {
+    pub(crate) fn unflushed_since(&self) -> Option<Instant> {
         // While a flush is in progress, its completion comes first.
-        if self.in_flight.is_some() || self.failed.is_some() { None } else { self.marked_since }
+        if self.in_flight.is_some() || self.failed.is_some() { None } else { self.unflushed_since }
     }
 
     /// Appends the states of this round to the file and returns the flush to run. A flush is due if a replica waits for
-    /// one or if `flush_marks` is set.
-    pub(crate) fn write(&mut self, flush_marks: bool) -> Result<Written, StorageError> {
+    /// one or if `sync_flushed_indexes` is set.
+    pub(crate) fn write(&mut self, sync_flushed_indexes: bool) -> Result<Written, StorageError> {
         if self.failed.is_some() {
             return Ok(Written::default());
         }
@@ -129,11 +129,11 @@ impl HardStateWriter {
             self.to_append.clear();
         }
         // A file that is almost full is replaced early, while it still has space for the states that arrive meanwhile.
-        let is_due = flush_marks || !self.waiting.is_empty() || self.file.is_almost_full();
+        let is_due = sync_flushed_indexes || !self.waiting.is_empty() || self.file.is_almost_full();
         if self.in_flight.is_some() || !is_due {
             return Ok(Written::default());
         }
-        self.marked_since = None;
+        self.unflushed_since = None;
         match self.file.flush_job() {
             Some(job) => {
                 self.in_flight = Some(std::mem::take(&mut self.waiting));
@@ -159,7 +159,7 @@ impl HardStateWriter {
     /// Marks the file as failed, so that nothing more is written to it. The pending states stay in memory, as the
     /// replicas may depend on more than the file contains. Returns the replicas that waited for a flush.
     pub(crate) fn fail(&mut self, why: String) -> Vec<Waiter> {
-        self.marked_since = None;
+        self.unflushed_since = None;
         self.failed = Some(why);
         std::mem::take(&mut self.waiting)
     }

@@ -27,13 +27,13 @@ pub struct Membership {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum MembershipError {
     /// The bytes have a wrong length.
-    #[error("a membership of {0} bytes has a wrong length")]
+    #[error("the encoded membership has an invalid length of {0} bytes")]
     Length(usize),
     /// The format version of the bytes is newer than this release knows.
-    #[error("membership format {0} is not known here")]
+    #[error("unknown membership format {0}")]
     Version(u8),
     /// The kind of the membership change is unknown.
-    #[error("membership change {0} is not known here")]
+    #[error("unknown type of membership change {0}")]
     Kind(u8),
 }
 

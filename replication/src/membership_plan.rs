@@ -267,8 +267,9 @@ mod tests {
     fn leaving_leader_transfers_leadership_first() {
         let mut group = Group::new(&[1, 2, 3], 1, &[]);
         let steps = group.drive(&[4, 5, 6], &[1, 2, 3], false);
-        let transfer = steps.iter().position(|step| *step == PlanStep::TransferAway(id(4))).expect("it hands over");
-        let out = steps.iter().position(|step| *step == PlanStep::Remove(id(1))).expect("it goes");
+        let transfer =
+            steps.iter().position(|step| *step == PlanStep::TransferAway(id(4))).expect("leadership is transferred");
+        let out = steps.iter().position(|step| *step == PlanStep::Remove(id(1))).expect("the replica is removed");
         assert!(transfer < out, "{steps:?}");
         assert_eq!(group.view.membership.voters, ids(&[4, 5, 6]));
         assert_eq!(steps.last(), Some(&PlanStep::Done { removed: ids(&[1, 2, 3]) }));

@@ -56,7 +56,7 @@ const RECOVERED_TERMS: u64 = 1 << 20;
 pub(crate) enum Opened<M: Machine> {
     Replica(Box<Replica<M>>),
     /// The replica has no usable log: it must copy the whole log, or the rest of it, from other replicas.
-    Pulls {
+    NeedsSnapshot {
         machine: M,
         install: Option<Box<Install>>,
         /// Log of another replica that was found in this replica's directory.
@@ -92,7 +92,7 @@ pub(crate) fn close_log(log: Log) -> Option<RaftIndex> {
     match log.close() {
         Ok(flushed) => Some(flushed),
         Err(error) => {
-            tracing::error!(%tp, %error, "cannot close a log cleanly: the next opening recovers it");
+            tracing::error!(%tp, %error, "cannot close a log cleanly: it will be recovered when it is next opened");
             None
         }
     }
@@ -159,12 +159,16 @@ impl OpenJob {
             Ok(Begun::Pull(install)) => {
                 let Self { disk, spec, .. } = &self;
                 let kept = KeptLog::find(disk, &spec.dir).unwrap_or_else(|error| {
-                    tracing::warn!(tp = %spec.tp, %error, "cannot look for data of an earlier replica: everything is copied from others");
+                    tracing::warn!(
+                        tp = %spec.tp, %error,
+                        "cannot search for reusable data of an earlier replica: copying the whole log from other \
+                         replicas"
+                    );
                     None
                 });
                 let replaces = ReplicaIdentity::read(disk, &spec.dir).ok().map(|identity| identity.replica);
                 let replaces = replaces.filter(|&replica| replica != spec.replica);
-                return Opened::Pulls { machine, install, kept: kept.map(Box::new), replaces };
+                return Opened::NeedsSnapshot { machine, install, kept: kept.map(Box::new), replaces };
             }
             Err(unusable) => Err(unusable),
         };
@@ -191,7 +195,10 @@ impl OpenJob {
                 });
             }
             let end_offset = log.end_offset();
-            tracing::warn!(tp = %self.spec.tp, %end_offset, "records above this offset may be lost: flowstone.flush was relaxed when the machine was restarted");
+            tracing::warn!(
+                tp = %self.spec.tp, %end_offset,
+                "records above this offset may be lost: flowstone.flush was relaxed when the machine was restarted"
+            );
         }
         // Everything that was found in the log is flushed by now.
         let (disk, dir) = (&self.disk, &self.spec.dir);
@@ -201,7 +208,7 @@ impl OpenJob {
             (FlushMode::Quorum, _) => forget_relaxed(disk, dir),
         };
         if let Err(error) = noted {
-            let message = format!("cannot note in {} whether it is flushed: {error}", dir.display());
+            let message = format!("cannot record the flush mode in {}: {error}", dir.display());
             return Opened::Failed { machine, message };
         }
         match Replica::open(log, self.hard_state, machine, self.config) {
@@ -253,7 +260,7 @@ impl OpenJob {
             None => {}
         }
         let exists = Log::exists(disk, &spec.dir)
-            .map_err(|error| Unusable::Io(format!("cannot look into {}: {error}", spec.dir.display())))?;
+            .map_err(|error| Unusable::Io(format!("cannot read the directory {}: {error}", spec.dir.display())))?;
         let holds = match exists.then(|| ReplicaIdentity::read(disk, &spec.dir)) {
             None => None,
             // The previous owner is unknown. A new replica without a hard state may replace it, as it copies everything
@@ -261,7 +268,10 @@ impl OpenJob {
             Some(Err(error @ OpenError::Quarantine { .. }))
                 if self.hard_state.is_none() && spec.start == Start::Learner =>
             {
-                tracing::warn!(tp = %spec.tp, %error, "a new replica replaces one whose id cannot be read from its directory");
+                tracing::warn!(
+                    tp = %spec.tp, %error,
+                    "a new replica replaces one whose id cannot be read from its directory"
+                );
                 None
             }
             Some(identity) => Some(identity?.replica),
@@ -276,7 +286,7 @@ impl OpenJob {
                 Ok(Begun::Open { is_new: true })
             }
             (Some(holds), _) => Err(Unusable::Final(format!(
-                "the folder {} belongs to replica {holds} of {}, not to replica {}",
+                "the directory {} belongs to replica {holds} of {}, not to replica {}",
                 spec.dir.display(),
                 spec.tp,
                 spec.replica
@@ -312,8 +322,8 @@ impl OpenJob {
         let log = Log::open(Arc::clone(&self.disk), &self.spec.dir, self.spec.log.clone(), answered, self.now)?;
         if log.control_format() != self.spec.control_format {
             return Err(Unusable::Final(format!(
-                "the log in {} has control batches of another form than its topic: its offsets differ from those of the \
-                 other replicas",
+                "the log in {} uses a different control batch format than its topic: its offsets differ from those of \
+                 the other replicas",
                 self.spec.dir.display()
             )));
         }
@@ -345,13 +355,16 @@ impl OpenJob {
         // `new_checkpoint` returns an existing checkpoint of the last entry, which has the previous members.
         let checkpoint = log.new_checkpoint(last, membership.clone(), machine.clone());
         if checkpoint.applied != last {
-            return Err(final_error(format!("entry {last} can not be read")));
+            return Err(final_error(format!("cannot read entry {last}")));
         }
         let checkpoint = Checkpoint { membership, machine, ..checkpoint };
         let last_term = log.last_term();
         log.close()?;
         Log::reidentify(disk, &spec.dir, self.identity(), &checkpoint)?;
-        tracing::warn!(tp = %spec.tp, replica = %spec.replica, last_index = %last, %last_term, "a survivor's log goes on as that of the only voter: what it had not been sent is lost");
+        tracing::warn!(
+            tp = %spec.tp, replica = %spec.replica, last_index = %last, %last_term,
+            "partition recovery makes this replica the only voter: entries that it had not received are lost"
+        );
         Ok(())
     }
 
@@ -377,7 +390,10 @@ impl OpenJob {
             Ok(Some(_)) => Relaxed::Before,
             Err(error) => {
                 let error: std::io::Error = error;
-                tracing::warn!(tp = %self.spec.tp, %error, "cannot determine whether a replica acknowledged unflushed records: assuming that it did");
+                tracing::warn!(
+                    tp = %self.spec.tp, %error,
+                    "cannot determine whether a replica acknowledged unflushed records: assuming that it did"
+                );
                 Relaxed::Before
             }
         }
@@ -444,7 +460,7 @@ fn replay<M: Machine>(log: &mut Log, machine: &mut M, index: RaftIndex) -> Resul
 
 fn missing(spec: &ReplicaSpec) -> String {
     format!(
-        "the files of replica {} in {} are gone; put them back from a backup, or delete the topic",
+        "the files of replica {} in {} are missing; restore them from a backup, or delete the topic",
         spec.replica,
         spec.dir.display()
     )
@@ -493,26 +509,32 @@ fn read_note(disk: &dyn Disk, path: &Path) -> std::io::Result<Vec<u8>> {
 /// example because the broker was not registered yet. The next start must still report the loss.
 pub(crate) fn mark_stopped(data_dir: &DataDir, boot_id: &str) {
     let path = data_dir.path().join(RUNNING_FILE);
-    match are_looked_at(data_dir, &path, boot_id) {
+    match are_all_checked(data_dir, &path, boot_id) {
         Ok(true) => {}
         Ok(false) => {
-            tracing::warn!(path = %path.display(), "stopped before every replica with possible data loss was opened: the next start checks them");
+            tracing::warn!(
+                path = %path.display(),
+                "stopped before every replica with possible data loss was opened: the next start checks them"
+            );
             return;
         }
         Err(error) => {
-            tracing::warn!(%error, path = %path.display(), "cannot determine whether every replica was opened: the next start assumes that the machine crashed");
+            tracing::warn!(
+                %error, path = %path.display(),
+                "cannot determine whether every replica was opened: the next start assumes that the machine crashed"
+            );
             return;
         }
     }
     let file = data_dir.disk().open(&path, OpenMode::ReadWrite);
     if let Err(error) = file.and_then(|file| write_running(&*file, STOPPED)) {
-        tracing::warn!(%error, path = %path.display(), "cannot note that the broker stopped cleanly");
+        tracing::warn!(%error, path = %path.display(), "cannot record that the broker stopped cleanly");
     }
 }
 
 /// Returns whether every replica that may have lost data in memory was opened in this boot of the machine. Also true if
 /// no data was lost.
-fn are_looked_at(data_dir: &DataDir, running: &Path, boot_id: &str) -> std::io::Result<bool> {
+fn are_all_checked(data_dir: &DataDir, running: &Path, boot_id: &str) -> std::io::Result<bool> {
     let disk = &**data_dir.disk();
     if read_note(disk, running)? == boot_id.as_bytes() {
         return Ok(true);

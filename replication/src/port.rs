@@ -269,5 +269,5 @@ pub(crate) enum Work {
 
 /// Returns the error for requests to a shard that is stopping or has stopped.
 pub(crate) fn shutting_down() -> Error {
-    Error::new(ErrorCode::ShuttingDown, "the broker is shutting down; try again when it is back")
+    Error::new(ErrorCode::ShuttingDown, "the broker is shutting down; try again after it has restarted")
 }

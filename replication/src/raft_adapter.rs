@@ -40,7 +40,7 @@ const ELECTION_TICKS_APART: usize = 2;
 /// Upper limit for the Raft crate's election timeout. It is above every timeout that the adapter sets.
 const ELECTION_TICKS_MAX: usize = ELECTION_TICKS + ELECTION_TICKS_MORE + (ELECTION_TICKS + 1) * ELECTION_TICKS_APART;
 /// Ticks between two snapshot offers to the same follower.
-const OFFER_TICKS: u64 = 10;
+const SNAPSHOT_RETRY_TICKS: u64 = 10;
 /// Ticks without a message after which a member no longer counts as active.
 const ACTIVE_TICKS: u64 = 2 * ELECTION_TICKS as u64;
 /// Maximum number of entries that an in-sync member may lack. Entries that are sent but not acknowledged count as
@@ -86,18 +86,18 @@ pub(crate) struct RaftAdapter {
     /// Id of each member and the tick at which the leader received its last message.
     heard: Vec<(u64, u64)>,
     /// Whether this replica starts the first election of a new group at once.
-    stands_first: bool,
+    campaigns_first: bool,
 }
 
 /// Maximum number of followers in a Raft group that can be quiesced.
-pub(crate) const REST_MEMBERS: usize = 4;
+pub(crate) const QUIESCED_FOLLOWERS_MAX: usize = 4;
 
 /// State of a quiesced Raft group as one of its replicas knows it.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Rest {
     pub(crate) leads: bool,
     /// Ids of the followers if this replica leads; otherwise the id of the leader.
-    pub(crate) others: [ReplicaId; REST_MEMBERS],
+    pub(crate) others: [ReplicaId; QUIESCED_FOLLOWERS_MAX],
     pub(crate) term: Term,
     pub(crate) commit: RaftIndex,
     /// Ticks without a heartbeat after which the replica starts an election.
@@ -138,8 +138,8 @@ impl RaftAdapter {
         hard_state: HardState,
         membership: Membership,
         seed: u64,
-        offer_after_bytes: u64,
-        stands_first: bool,
+        snapshot_after_bytes: u64,
+        campaigns_first: bool,
     ) -> Result<Self, Panicked> {
         let config = Config {
             id: replica.get(),
@@ -156,9 +156,9 @@ impl RaftAdapter {
             ..Config::default()
         };
         let voters = sorted(&membership);
-        let store = RaftLog::new(log, hard_state, membership, offer_after_bytes);
+        let store = RaftLog::new(log, hard_state, membership, snapshot_after_bytes);
         let node = caught(|| RawNode::new(&config, store, &bridge::logger()))?
-            .map_err(|error| Panicked(format!("cannot open: {error}")))?;
+            .map_err(|error| Panicked(format!("cannot create the Raft node: {error}")))?;
         let mut adapter = Self {
             node,
             id: replica.get(),
@@ -171,7 +171,7 @@ impl RaftAdapter {
             timeout_of: None,
             gone: None,
             heard: Vec::new(),
-            stands_first,
+            campaigns_first,
         };
         caught(|| adapter.set_election_timeout())?;
         Ok(adapter)
@@ -283,7 +283,7 @@ impl RaftAdapter {
         // The group has never had a leader, so there is none to wait for. The election is repeated with every tick
         // until the other replicas answer.
         let raft = &mut self.node.raft;
-        if self.stands_first && raft.term <= CREATION_TERM.get() && raft.leader_id == raft::INVALID_ID {
+        if self.campaigns_first && raft.term <= CREATION_TERM.get() && raft.leader_id == raft::INVALID_ID {
             raft.election_elapsed = raft.election_elapsed.max(self.timeout - 1);
         }
     }
@@ -474,7 +474,7 @@ impl RaftAdapter {
     pub(crate) fn rest(&self) -> Option<Rest> {
         let raft = &self.node.raft;
         let (term, commit) = (Term::new(raft.term), RaftIndex::new(raft.raft_log.committed));
-        let mut others = [ReplicaId::new(raft::INVALID_ID); REST_MEMBERS];
+        let mut others = [ReplicaId::new(raft::INVALID_ID); QUIESCED_FOLLOWERS_MAX];
         match raft.state {
             StateRole::Follower
                 if raft.leader_id != raft::INVALID_ID
@@ -546,7 +546,7 @@ impl RaftAdapter {
 
     /// Returns snapshot offers to repeat, as an offer or its answer may have been lost.
     fn offers(&mut self) -> Vec<PeerMessage> {
-        if !self.is_leader() || self.ticks < self.offered_at + OFFER_TICKS {
+        if !self.is_leader() || self.ticks < self.offered_at + SNAPSHOT_RETRY_TICKS {
             return Vec::new();
         }
         self.offered_at = self.ticks;
@@ -603,7 +603,7 @@ impl RaftAdapter {
 
     /// Appends entries that another replica has committed, as if the leader had sent them. This does not count as
     /// contact to the leader: the transfer may take minutes, and the other replicas may need this replica's vote.
-    pub(crate) fn append_pulled(&mut self, message: PeerMessage) -> Result<(), Panicked> {
+    pub(crate) fn append_copied(&mut self, message: PeerMessage) -> Result<(), Panicked> {
         let elapsed = self.node.raft.election_elapsed;
         let message = to_raft_message(message);
         self.call(|node| drop(node.step(message)))?;
@@ -621,7 +621,7 @@ impl RaftAdapter {
 
     /// Tells Raft that this member could not copy the offered snapshot. The leader probes the member's log again and
     /// sends another offer.
-    pub(crate) fn offer_failed(&mut self, replica: ReplicaId) -> Result<(), Panicked> {
+    pub(crate) fn snapshot_failed(&mut self, replica: ReplicaId) -> Result<(), Panicked> {
         self.call(|node| node.report_snapshot(replica.get(), SnapshotStatus::Failure))
     }
 
@@ -743,7 +743,7 @@ impl RaftAdapter {
         let change = change.to_raft();
         let state = self
             .call(|node| node.apply_conf_change(&change))?
-            .map_err(|error| Panicked(format!("cannot change members: {error}")))?;
+            .map_err(|error| Panicked(format!("cannot change the membership: {error}")))?;
         let membership = Membership::from_raft(&state);
         self.voters = sorted(&membership);
         self.timeout_of = None;

@@ -15,7 +15,7 @@ use crate::effects::{FetchContext, FetchOrder};
 use crate::membership::{Membership, MembershipChange};
 
 /// Maximum number of entries without content that one call returns. A longer replay takes several calls.
-const HOLLOW_ENTRIES_MAX: u64 = 1_024;
+const HEADER_ONLY_ENTRIES_MAX: u64 = 1_024;
 /// Maximum number of parallel reads of the same entries for different followers.
 const SAME_READS_MAX: usize = 4;
 
@@ -32,7 +32,7 @@ pub(crate) struct RaftLog {
     // State at the opening, which the crate reads once.
     hard_state: HardState,
     membership: Membership,
-    offer_after_bytes: u64,
+    snapshot_after_bytes: u64,
     reads: RefCell<FollowerReads>,
 }
 
@@ -48,14 +48,14 @@ struct FollowerReads {
 }
 
 impl RaftLog {
-    pub(crate) fn new(log: Log, hard_state: HardState, membership: Membership, offer_after_bytes: u64) -> Self {
+    pub(crate) fn new(log: Log, hard_state: HardState, membership: Membership, snapshot_after_bytes: u64) -> Self {
         Self {
             log: RefCell::new(log),
             unreadable: RefCell::new(None),
             damaged_tail: RefCell::new(None),
             hard_state,
             membership,
-            offer_after_bytes,
+            snapshot_after_bytes,
             reads: RefCell::default(),
         }
     }
@@ -100,7 +100,7 @@ impl RaftLog {
         let mut log = self.log.borrow_mut();
         let checkpoint = log.checkpoint().applied;
         let low = RaftIndex::new(low);
-        low <= checkpoint && log.bytes_between(low, checkpoint) > self.offer_after_bytes
+        low <= checkpoint && log.bytes_between(low, checkpoint) > self.snapshot_after_bytes
     }
 
     /// Returns entries for a follower: uncommitted entries from memory, others from the result of a disk read.
@@ -200,7 +200,7 @@ impl Storage for RaftLog {
         // Only entries for followers may be delivered later, and only these need their bytes.
         if !context.can_async() {
             // A caller with a limit asks again for the rest. A caller without one needs all entries at once.
-            let limit = max_size.into().map_or(u64::MAX, |_| HOLLOW_ENTRIES_MAX);
+            let limit = max_size.into().map_or(u64::MAX, |_| HEADER_ONLY_ENTRIES_MAX);
             let high = high.min(low.saturating_add(limit));
             return (low..high).map(|index| self.hollow(index)).collect();
         }

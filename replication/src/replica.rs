@@ -113,16 +113,17 @@ impl<M: Machine> Replica<M> {
         let identity = *log.identity();
         if identity.replica != config.replica || identity.topic_partition != config.tp {
             return Err(CannotOpen(format!(
-                "the folder belongs to replica {} of {}, not to replica {} of {}",
+                "the directory belongs to replica {} of {}, not to replica {} of {}",
                 identity.replica, identity.topic_partition, config.replica, config.tp
             )));
         }
         let checkpoint = log.checkpoint();
-        let membership = Membership::decode(&checkpoint.membership)
-            .map_err(|error| CannotOpen(format!("the checkpoint at index {}: {error}", checkpoint.applied)))?;
+        let membership = Membership::decode(&checkpoint.membership).map_err(|error| {
+            CannotOpen(format!("cannot load the checkpoint at index {}: {error}", checkpoint.applied))
+        })?;
         machine.restore(&checkpoint.machine).map_err(|error| {
             CannotOpen(format!(
-                "the checkpoint at index {} holds no state of this machine: {error}",
+                "cannot restore the state machine from the checkpoint at index {}: {error}",
                 checkpoint.applied
             ))
         })?;
@@ -151,8 +152,8 @@ impl<M: Machine> Replica<M> {
             hard_state,
             members.current().clone(),
             config.seed,
-            config.offer_after_bytes,
-            config.stands_first,
+            config.snapshot_after_bytes,
+            config.campaigns_first,
         )
         .map_err(|Panicked(message)| CannotOpen(message))?;
         Ok(Self {
@@ -188,7 +189,7 @@ impl<M: Machine> Replica<M> {
         let mut outcome = self.unreadable.take().map_or(Ok(()), |error| Err(Ended::Storage(error)));
         for event in events {
             if outcome.is_err() || self.has_ended {
-                fx.answers.extend(event.refused(self.ended_error("it was opened anew")));
+                fx.answers.extend(event.refused(self.ended_error("it stopped after an earlier error")));
             } else {
                 outcome = self.on_event(event, now, &mut fx);
             }
@@ -266,7 +267,8 @@ impl<M: Machine> Replica<M> {
             if self.held.len() < HELD_MAX || matches!(event, Event::Reconfigure(_)) {
                 self.held.push(event);
             } else {
-                fx.answers.extend(event.refused(self.overloaded("too many requests wait for this partition's disk")));
+                fx.answers
+                    .extend(event.refused(self.overloaded("too many requests are waiting for this partition's disk")));
             }
             return Ok(());
         }
@@ -287,12 +289,15 @@ impl<M: Machine> Replica<M> {
             Event::CheckpointWritten(done) => self.on_checkpoint_written(done),
             Event::Counted(counted) => {
                 if let Err(error) = self.records.counted(counted) {
-                    tracing::warn!(tp = %self.config.tp, %error, "cannot count the records of a log: their number is about right");
+                    tracing::warn!(
+                        tp = %self.config.tp, %error,
+                        "cannot count the records of a log: the record count remains an estimate"
+                    );
                 }
             }
 
             Event::Retain => self.delete_old(now)?,
-            Event::RoomAgain => {
+            Event::DiskSpaceAvailable => {
                 if self.disk_full.take().is_some() {
                     tracing::info!(tp = %self.config.tp, "the disk has space again: retrying writes");
                 }
@@ -436,7 +441,7 @@ impl<M: Machine> Replica<M> {
         let vote = ready.hs().map_or(last.vote, |hs| (hs.vote != raft::INVALID_ID).then(|| ReplicaId::new(hs.vote)));
         // The commit index is not stored, so a change of only that writes nothing.
         let hard_state = ((term, vote) != (last.term, last.vote)).then(|| {
-            assert!(term >= last.term, "term goes back from {} to {term}", last.term);
+            assert!(term >= last.term, "term decreases from {} to {term}", last.term);
             self.put_hard_state(HardState { term, vote, flushed }, fx)
         });
 
@@ -478,8 +483,7 @@ impl<M: Machine> Replica<M> {
             .into_iter()
             .map(|entry| {
                 let index = entry.index;
-                raft_log::from_raft(entry)
-                    .ok_or_else(|| Ended::Panicked(format!("entry {index} has a form that no leader makes")))
+                raft_log::from_raft(entry).ok_or_else(|| Ended::Panicked(format!("entry {index} is malformed")))
             })
             .collect::<Result<Vec<LogEntry>, Ended>>()?;
         let first = entries[0].index;
@@ -493,7 +497,7 @@ impl<M: Machine> Replica<M> {
         if let Leadership::Serving { next_offset, .. } = self.leadership {
             let end_offset = log.end_offset();
             let tp = self.config.tp;
-            assert_eq!(end_offset, next_offset, "storage stamped other offsets than those promised for {tp}");
+            assert_eq!(end_offset, next_offset, "storage assigned different offsets than the leader reserved for {tp}");
         } else {
             // The bytes of a leader's batches are counted when they are accepted.
             self.flushes.add_bytes(entries.iter().map(|entry| entry.data_bytes() as u64).sum());
@@ -513,7 +517,8 @@ impl<M: Machine> Replica<M> {
             }
             let error = Error::new(
                 ErrorCode::NotLeader,
-                "leadership was lost before this was committed; it may or may not be in the log: ask for the leader and try again",
+                "leadership was lost before the write was committed; it may or may not be in the log: look up the \
+                 leader and try again",
             )
             .with_partition(self.config.tp.partition);
             self.parked.fail_all(&error, &mut fx.answers);

@@ -49,7 +49,7 @@ use tokio::sync::watch;
 
 use self::config::{Clock, ShardsConfig};
 use self::state::compaction::Compacting;
-use self::state::quiescence::{Quiet, Resting};
+use self::state::quiescence::{HeartbeatSessions, QuiescedState};
 use self::state::repair::Repairs;
 use self::state::scrub::Scrubbing;
 use self::state::slot::{Slot, State};
@@ -134,8 +134,8 @@ pub(crate) struct Shard<M: Machine> {
     ticks: u64,
     wakes: Vec<u64>,
     /// State of the quiesced Raft group for each entry of `slots`; `None` if the group is not quiesced.
-    quiet: Vec<Option<Quiet>>,
-    resting: Resting,
+    quiet: Vec<Option<QuiescedState>>,
+    resting: HeartbeatSessions,
     /// Indexes in `slots` of the replicas with a snapshot transfer.
     pulls: Vec<u32>,
     scrubbing: Scrubbing,
@@ -159,7 +159,7 @@ impl<M: Machine> Shard<M> {
         context: ShardContext,
         port: Arc<Port<M>>,
         hard_states: BTreeMap<u32, HardStateWriter>,
-        resting: Resting,
+        resting: HeartbeatSessions,
     ) -> Self {
         let ShardContext {
             config,
@@ -251,7 +251,7 @@ impl<M: Machine> Shard<M> {
         self.taken = taken;
         self.on_time(now);
         self.settle(now);
-        self.hand_out_flushes();
+        self.submit_flushes();
         self.stopping.is_some() && self.try_finish()
     }
 
@@ -276,7 +276,7 @@ impl<M: Machine> Shard<M> {
             Message::ServePull { request, reply } => self.on_serve_pull(request, reply),
             Message::SetPeers { slot, peers } => self.on_set_peers(slot, peers),
             Message::Corrupt { slot, offset } => self.on_corrupt(slot, offset),
-            Message::Pulled { slot, number, answer } => self.on_pulled(slot, number, answer),
+            Message::Pulled { slot, number, answer } => self.on_transfer_answer(slot, number, answer),
             Message::Installed { slot, installed } => self.on_installed(slot, installed),
             Message::Scrubbed { slot, scrubbed, by_read } => self.on_scrubbed(slot, scrubbed, by_read),
             Message::Compacted { slot, compaction, stepped } => self.on_compacted(slot, compaction, stepped),
@@ -304,7 +304,7 @@ impl<M: Machine> Shard<M> {
             && matches!(slot.state, State::Pulling { .. })
             && let Event::Group { reply } = event
         {
-            let result = Ok(self.pulling_status(key.index));
+            let result = Ok(self.transfer_status(key.index));
             self.answers.push(Answer::Group { reply, result });
             return;
         }
@@ -331,9 +331,10 @@ impl<M: Machine> Shard<M> {
                     State::Quarantined { message } | State::Lost(Lost { message, .. }) => {
                         Error::new(ErrorCode::Quarantined, message.clone())
                     }
-                    State::Pulling { .. } => {
-                        Error::new(ErrorCode::NotLeader, "this replica is being copied from others; ask for the leader")
-                    }
+                    State::Pulling { .. } => Error::new(
+                        ErrorCode::NotLeader,
+                        "this replica is being copied from other replicas; look up the leader and try again",
+                    ),
                     State::Free | State::Ending => gone(),
                 },
             }
@@ -348,7 +349,7 @@ impl<M: Machine> Shard<M> {
     /// Handles completion of a replica's background job.
     fn report(&mut self, key: SlotKey, event: Event<M>) {
         let slot = &mut self.slots[key.index as usize];
-        assert_eq!(slot.life, key.life, "a place is not given away while a job of its replica is in flight");
+        assert_eq!(slot.life, key.life, "a slot is not reused while a job of its replica is in flight");
         slot.jobs -= 1;
         if matches!(slot.state, State::Running(_)) {
             slot.events.push(event);
@@ -356,12 +357,12 @@ impl<M: Machine> Shard<M> {
         } else {
             // A closing or a snapshot transfer may have waited for this job.
             self.close_if_idle(key.index);
-            self.drive_pull(key.index);
+            self.drive_transfer(key.index);
         }
     }
 
     fn touch(&mut self, index: u32) {
-        self.stir(index);
+        self.apply_skipped_heartbeats(index);
         let slot = &mut self.slots[index as usize];
         if !slot.touched {
             slot.touched = true;
@@ -435,5 +436,5 @@ impl<M: Machine> Shard<M> {
 }
 
 fn gone() -> Error {
-    Error::new(ErrorCode::NotLeader, "this broker does not have the partition any more; ask for its leader")
+    Error::new(ErrorCode::NotLeader, "this broker no longer has the partition; look up the leader and try again")
 }

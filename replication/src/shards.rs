@@ -20,7 +20,7 @@ use crate::replica::Replica;
 use crate::reply::Reply;
 use crate::request::ReplicaSpec;
 use crate::shard::config::{Clock, ShardsConfig, StartError};
-use crate::shard::state::quiescence::Resting;
+use crate::shard::state::quiescence::HeartbeatSessions;
 use crate::shard::{Shard, ShardContext};
 use crate::state_machine::Machine;
 use crate::transport::{GroupMessage, PeerTransport, PullAnswer, PullRequest};
@@ -54,7 +54,7 @@ impl<M: Machine> Shards<M> {
         transport: Arc<dyn PeerTransport>,
     ) -> Result<Self, StartError> {
         let workers = ThreadPools::start(config.flush_threads, config.read_threads, config.work_threads)
-            .map_err(|source| StartError::Io { action: "start a pool's threads", source })?;
+            .map_err(|source| StartError::Io { action: "start the threads of a worker pool", source })?;
         let (all, shards) = Self::assemble(&config, data_dir, clock, Arc::new(workers), transport)?;
         for (number, shard) in shards.into_iter().enumerate() {
             let thread = std::thread::Builder::new()
@@ -74,11 +74,12 @@ impl<M: Machine> Shards<M> {
         workers: Arc<dyn Workers>,
         transport: Arc<dyn PeerTransport>,
     ) -> Result<(Self, Vec<Shard<M>>), StartError> {
-        let lost_memory = mark_running(data_dir.disk(), &data_dir, &config.boot_id)
-            .map_err(|source| StartError::Io { action: "note in the data directory that a broker runs", source })?;
+        let lost_memory = mark_running(data_dir.disk(), &data_dir, &config.boot_id).map_err(|source| {
+            StartError::Io { action: "record in the data directory that a broker is running", source }
+        })?;
         let shards = config.shards.max(1);
         let mut hard_states: Vec<BTreeMap<u32, HardStateWriter>> = (0..shards).map(|_| BTreeMap::new()).collect();
-        for number in 0..data_dir.stripes() {
+        for number in 0..data_dir.hard_state_files() {
             let writer = HardStateWriter::start(&data_dir, number)?;
             hard_states[number as usize % shards].insert(number, writer);
         }
@@ -100,7 +101,12 @@ impl<M: Machine> Shards<M> {
         let (mut ports, mut cores) = (Vec::with_capacity(shards), Vec::with_capacity(shards));
         for (number, hard_states) in hard_states.into_iter().enumerate() {
             let port = Arc::new(Port::new(config.inbox_requests_max, config.inbox_bytes_max));
-            cores.push(Shard::new(context.clone(), Arc::clone(&port), hard_states, Resting::new(number, start)));
+            cores.push(Shard::new(
+                context.clone(),
+                Arc::clone(&port),
+                hard_states,
+                HeartbeatSessions::new(number, start),
+            ));
             ports.push(port);
         }
         let all = Self {
@@ -116,7 +122,7 @@ impl<M: Machine> Shards<M> {
     }
 
     fn port(&self, tp: TopicPartition) -> &Arc<Port<M>> {
-        &self.ports[self.data_dir.stripe_of(tp) as usize % self.ports.len()]
+        &self.ports[self.data_dir.hard_state_file_of(tp) as usize % self.ports.len()]
     }
 
     /// Opens a replica, or creates it if it does not exist. The answer is the replica's handle, sent once the log is
@@ -134,7 +140,7 @@ impl<M: Machine> Shards<M> {
         let own = Arc::downgrade(port);
         let opened = Reply::new(move |place: Result<OpenedSlot, Error>| {
             opened.send(place.map(|OpenedSlot { slot, status }| {
-                let port = own.upgrade().expect("the shard that answers has its port");
+                let port = own.upgrade().expect("the responding shard has a port");
                 ReplicaHandle { port, slot, tp, status }
             }));
         });
@@ -156,7 +162,7 @@ impl<M: Machine> Shards<M> {
     pub fn deliver(&self, from: BrokerId, messages: Vec<GroupMessage>) {
         let mut by_shard: Vec<Vec<GroupMessage>> = self.ports.iter().map(|_| Vec::new()).collect();
         for message in messages {
-            by_shard[self.data_dir.stripe_of(message.tp) as usize % self.ports.len()].push(message);
+            by_shard[self.data_dir.hard_state_file_of(message.tp) as usize % self.ports.len()].push(message);
         }
         for (port, messages) in self.ports.iter().zip(by_shard).filter(|(_, messages)| !messages.is_empty()) {
             let bytes: usize = messages.iter().map(|message| message.message.bytes()).sum();

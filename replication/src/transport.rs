@@ -126,13 +126,13 @@ pub struct NoPeers;
 
 impl PeerTransport for NoPeers {
     fn send(&self, to: BrokerId, messages: Vec<GroupMessage>) {
-        tracing::debug!(%to, messages = messages.len(), "messages are dropped: there is no way to send them");
+        tracing::debug!(%to, messages = messages.len(), "dropping messages: this broker has no peer transport");
     }
 
     fn pull(&self, from: BrokerId, _request: PullRequest, reply: Reply<Result<PullAnswer, Error>>) {
         reply.send(Err(Error::new(
             ErrorCode::NoLeader,
-            format!("there is no way to broker {from}: this broker runs alone"),
+            format!("cannot reach broker {from}: this broker has no peer transport"),
         )));
     }
 }

@@ -28,7 +28,8 @@ impl std::fmt::Display for ClockJump {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(
             f,
-            "the clock jumped ahead by {} s, because it was set or the machine slept: nothing is deleted for its age for an hour",
+            "the clock jumped ahead by {} s, because it was set or the machine slept: deletion by age is paused for an \
+             hour",
             self.0.as_secs()
         )
     }
@@ -65,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn clock_that_jumps_ahead_is_doubted_for_an_hour_or_until_it_is_set_back() {
+    fn clock_that_jumps_ahead_is_distrusted_for_an_hour_or_until_it_is_set_back() {
         let (start, minute, year) = (Instant::now(), Duration::from_secs(60), Duration::from_secs(365 * 24 * 3_600));
         let wall = Timestamp::new(1_700_000_000_000);
         let mut clock = WallClock::default();

@@ -78,8 +78,8 @@ pub(crate) fn run_or_stop(run: impl FnOnce()) {
         .or_else(|| panic.downcast_ref::<&str>().copied())
         .unwrap_or("a panic without a message");
     let thread = std::thread::current();
-    let thread = thread.name().unwrap_or("without a name");
-    let why = "the process stops, so that nothing is acknowledged wrongly";
+    let thread = thread.name().unwrap_or("unnamed");
+    let why = "stopping the process to prevent wrong acknowledgements";
     tracing::error!(thread, reason = message, "a broken invariant: {why}");
     // Written to stderr as well, since the last lines of the log may be lost.
     let mut stderr = std::io::stderr().lock();

@@ -117,7 +117,7 @@ impl World {
                 assert!(u128::from(done) <= most, "{done} bytes within {took:?}");
                 done = bytes(&metrics);
             }
-            assert!(self.now - began < PATIENCE, "{done} bytes are no test of a rate: {metrics:?}");
+            assert!(self.now - began < PATIENCE, "{done} bytes are too few to test a rate: {metrics:?}");
         }
     }
 }
@@ -223,11 +223,11 @@ fn more_keys_than_memory_are_compacted_in_several_passes() {
         }
     }
     let passes = world.shards.shards().metrics().remove(0).compactions;
-    assert!(passes > 100, "{passes} passes: it had room for more keys than it should");
+    assert!(passes > 100, "{passes} passes: the offset map held more keys than its limit");
 }
 
 #[test]
-fn compaction_waits_while_the_clock_is_doubted() {
+fn compaction_waits_after_clock_jump() {
     let config =
         ShardsConfig { compaction_bytes_per_second: 1 << 40, compaction_every: Duration::from_secs(60), ..idle() };
     let (mut world, handle) =
@@ -247,6 +247,6 @@ fn compaction_waits_while_the_clock_is_doubted() {
     let began = world.now;
     while passes(&world) == 0 {
         world.pass(second);
-        assert!(world.now - began < 10 * PATIENCE, "the doubt ends after an hour");
+        assert!(world.now - began < 10 * PATIENCE, "the clock is trusted again after an hour");
     }
 }

@@ -146,9 +146,13 @@ fn full_disk_refuses_writes_but_serves_reads_and_trims() {
     assert_eq!(error.code, ErrorCode::DiskFull);
     assert!(error.is_retriable());
     assert_eq!(handle.status().health, Health::DiskFull);
-    assert!(handle.status().is_ready(), "it goes on leading");
+    assert!(handle.status().is_ready(), "the replica is still the leader");
     wait(read(&handle, 1)).unwrap().bytes.verify().unwrap();
-    assert_eq!(produce(&handle, 0).unwrap().base_offset, Offset::new(1), "what is there already can be acknowledged");
+    assert_eq!(
+        produce(&handle, 0).unwrap().base_offset,
+        Offset::new(1),
+        "a duplicate of a stored batch is acknowledged"
+    );
     assert_eq!(broker.shards.metrics()[0].replicas_ended, 0, "no crash loop");
 
     // The trim is written to the log and may use the reserve.
@@ -174,7 +178,7 @@ fn acknowledged_records_survive_power_failure() {
                 let offset = produce(handle, sequence).unwrap().base_offset;
                 let before = *acknowledged.entry((handle.tp().partition, sequence)).or_insert(offset);
                 assert_eq!(before, offset, "it was acknowledged there");
-                assert_eq!(produce(handle, sequence).unwrap().base_offset, offset, "and is there once");
+                assert_eq!(produce(handle, sequence).unwrap().base_offset, offset, "the batch is stored once");
             }
         }
         // From here on every operation fails, as if the process were gone. Then the machine restarts.

@@ -84,7 +84,7 @@ fn relaxed_mode_answers_before_the_flush() {
     assert!(shell.flush.is_none(), "no flush is ordered");
     assert!(shell.replica.is_dirty());
     shell.step([Event::FlushNow]);
-    assert!(shell.flush.is_some(), "but it comes");
+    assert!(shell.flush.is_some(), "the flush follows later");
     let event = shell.run_flush().unwrap();
     shell.step([event]);
     assert!(!shell.replica.is_dirty());
@@ -208,7 +208,7 @@ fn offsets_are_looked_up_and_trimmed() {
     assert_eq!(trim(&mut shell, TrimTo::Offset(Offset::new(5))), Ok(Offset::new(5)));
     let status = shell.replica.status();
     assert_eq!((status.log_start, status.high_watermark, status.records), (Offset::new(5), Offset::new(12), 6));
-    assert_eq!(trim(&mut shell, TrimTo::Offset(Offset::new(2))), Ok(Offset::new(5)), "never back");
+    assert_eq!(trim(&mut shell, TrimTo::Offset(Offset::new(2))), Ok(Offset::new(5)), "the log start never decreases");
     assert_eq!(trim(&mut shell, TrimTo::Offset(Offset::new(99))).unwrap_err().code, ErrorCode::OffsetOutOfRange);
     assert_eq!(answered(shell.read(4)).unwrap_err().code, ErrorCode::OffsetOutOfRange);
     assert_eq!(trim(&mut shell, TrimTo::HighWatermark), Ok(Offset::new(12)));

@@ -186,7 +186,7 @@ fn removed_leader_does_not_act_as_only_member() {
     elected(&mut place, 3, 4, message(LEADER, 2, PeerBody::TimeoutNow));
     let members = place.shell.replica.membership().voters.clone();
     assert_eq!(members, [ReplicaId::new(LEADER)], "it leads, and applies its own removal");
-    assert!(place.shell.replica.wakes_in().is_some(), "its clock goes on");
+    assert!(place.shell.replica.wakes_in().is_some(), "it still needs ticks");
 }
 
 #[test]
@@ -215,8 +215,8 @@ fn replicas_of_groups_of_any_size_open() {
             let disk = SimDisk::new(1);
             let dir = PathBuf::from(DIR);
             create(&disk.shared(), &dir, US, &voters);
-            for stands_first in [true, false] {
-                let config = flowstone_replication::ReplicaConfig { seed, stands_first, ..config(US) };
+            for campaigns_first in [true, false] {
+                let config = flowstone_replication::ReplicaConfig { seed, campaigns_first, ..config(US) };
                 let log = LogConfig::default();
                 drop(Shell::open(&disk.shared(), &dir, log, None, Ledger::default(), config).unwrap());
             }

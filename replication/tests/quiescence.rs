@@ -41,7 +41,7 @@ impl PeerTransport for Outbox {
     }
 
     fn pull(&self, _from: BrokerId, _request: PullRequest, reply: Reply<Result<PullAnswer, Error>>) {
-        reply.send(Err(Error::new(ErrorCode::NoLeader, "nothing is pulled here")));
+        reply.send(Err(Error::new(ErrorCode::NoLeader, "this benchmark has no snapshot transfers")));
     }
 }
 
@@ -56,7 +56,7 @@ struct Running {
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 struct Sent {
     heartbeats: usize,
-    beats: usize,
+    group_heartbeats: usize,
     all: usize,
 }
 
@@ -108,7 +108,7 @@ impl World {
         for at in 0..BROKERS {
             world.start(at);
         }
-        world.until_rest();
+        world.until_quiesced();
         world
     }
 
@@ -196,7 +196,7 @@ impl World {
                     for message in &messages {
                         match message.message.body {
                             PeerBody::Heartbeat { .. } => self.sent.heartbeats += 1,
-                            PeerBody::Beat(_) => self.sent.beats += 1,
+                            PeerBody::Beat(_) => self.sent.group_heartbeats += 1,
                             _ => {}
                         }
                     }
@@ -234,7 +234,7 @@ impl World {
             self.tick();
         }
         let roles: Vec<_> = (0..GROUPS).map(|group| self.roles(group)).collect();
-        panic!("waited in vain: {what}: {roles:?}");
+        panic!("timed out waiting until {what}: {roles:?}");
     }
 
     fn roles(&self, group: usize) -> Vec<Option<(Role, u64)>> {
@@ -265,18 +265,18 @@ impl World {
 
     /// Advances the clock until every group has a leader and the brokers send only group heartbeats.
     #[track_caller]
-    fn until_rest(&mut self) {
+    fn until_quiesced(&mut self) {
         for _ in 0..PATIENCE {
             self.sent = Sent::default();
             for _ in 0..12 {
                 self.tick();
             }
             if self.sent.heartbeats == 0 && self.leaders().iter().all(Option::is_some) {
-                assert!(self.sent.beats > 0);
+                assert!(self.sent.group_heartbeats > 0);
                 return;
             }
         }
-        panic!("they do not come to rest: {:?}, {:?}", self.sent, self.leaders());
+        panic!("the groups do not quiesce: {:?}, {:?}", self.sent, self.leaders());
     }
 
     fn groups_of(&self, leader: usize) -> Vec<usize> {
@@ -311,9 +311,9 @@ fn group_heartbeats_replace_all_others_when_idle() {
         // group in common.
         let sent = world.sent;
         assert_eq!(sent.heartbeats, 0, "{sent:?}");
-        assert!(sent.beats <= 101 * 6 * shards * shards && sent.beats >= 99 * 6, "{sent:?}");
-        assert!(sent.all <= 2 * sent.beats + BROKERS, "{sent:?}");
-        assert_eq!((world.leaders(), world.terms()), (leaders, terms), "nobody stood for election");
+        assert!(sent.group_heartbeats <= 101 * 6 * shards * shards && sent.group_heartbeats >= 99 * 6, "{sent:?}");
+        assert!(sent.all <= 2 * sent.group_heartbeats + BROKERS, "{sent:?}");
+        assert_eq!((world.leaders(), world.terms()), (leaders, terms), "there was no election");
     }
 }
 
@@ -333,7 +333,7 @@ fn group_stays_active_until_all_know_the_commit_index() {
         let produced = world.produce(0, leader);
         world.tick();
         world.loses_news_of_commits = false;
-        world.until_rest();
+        world.until_quiesced();
         let end = produced.blocking_recv().unwrap().unwrap().base_offset.next();
         assert_eq!(world.ends(0), [end; BROKERS], "written to after {quiet} quiet ticks");
     }
@@ -354,7 +354,7 @@ fn written_group_becomes_active_and_others_stay_quiesced() {
         }
         // The active group sends its own heartbeats to its two followers.
         assert!((1..=6).contains(&world.sent.heartbeats), "{:?}", world.sent);
-        world.until_rest();
+        world.until_quiesced();
     }
     assert_eq!(world.leader(0), Some(leader));
 }
@@ -375,7 +375,7 @@ fn silently_killed_broker_is_replaced_in_all_its_groups() {
             assert_eq!(*after, before + u64::from(groups.contains(&group)), "group {group}");
         }
         world.start(killed);
-        world.until_rest();
+        world.until_quiesced();
     }
 }
 
@@ -407,7 +407,7 @@ fn leader_that_receives_nothing_steps_down() {
         groups.iter().all(|&group| world.leader(group).is_some_and(|leader| leader != 0))
     });
     world.cut.clear();
-    world.until_rest();
+    world.until_quiesced();
 }
 
 #[test]
@@ -420,7 +420,7 @@ fn leader_whose_messages_are_lost_is_replaced() {
     });
     assert!(took <= FAILED_OVER_WITHIN, "{took} ticks");
     world.cut.clear();
-    world.until_rest();
+    world.until_quiesced();
 }
 
 #[test]
@@ -436,7 +436,7 @@ fn cut_off_follower_rejoins_without_election() {
         assert_eq!((world.leader(group), world.terms()[group]), (Some(0), terms[group]), "pre-votes are refused");
     }
     world.cut.clear();
-    world.until_rest();
+    world.until_quiesced();
     assert!(groups.iter().all(|&group| world.terms()[group] == terms[group]));
 }
 
@@ -448,7 +448,7 @@ fn restarted_follower_joins_quiesced_groups_again() {
     world.kill(2);
     world.start(2);
     // The sessions that the restarted broker does not know must end, and new sessions must begin.
-    world.until_rest();
+    world.until_quiesced();
     for group in groups {
         assert_eq!((world.leader(group), world.terms()[group]), (Some(0), terms[group]));
     }
@@ -460,9 +460,9 @@ fn groups_of_restarted_leader_elect_within_timeout() {
     let groups = world.groups_of(0);
     world.kill(0);
     world.start(0);
-    let took = world.until("somebody leads", |world| groups.iter().all(|&group| world.leader(group).is_some()));
+    let took = world.until("there is a leader", |world| groups.iter().all(|&group| world.leader(group).is_some()));
     assert!(took <= FAILED_OVER_WITHIN, "{took} ticks");
-    world.until_rest();
+    world.until_quiesced();
 }
 
 #[test]
@@ -487,12 +487,12 @@ fn paused_and_replaced_leader_acknowledges_nothing() {
         world.tick();
     }
     for answer in answers {
-        assert!(answer.blocking_recv().unwrap().is_err(), "acknowledged by one that does not lead");
+        assert!(answer.blocking_recv().unwrap().is_err(), "acknowledged by a deposed leader");
     }
     for read in reads {
-        assert!(read.blocking_recv().unwrap().is_err(), "answered by one that does not lead");
+        assert!(read.blocking_recv().unwrap().is_err(), "answered by a deposed leader");
     }
-    world.until_rest();
+    world.until_quiesced();
 }
 
 #[test]
@@ -504,7 +504,7 @@ fn leader_of_quiesced_group_confirms_reads() {
     world.deliver();
     assert!(receiver.blocking_recv().unwrap().is_ok());
     // A leader that is cut off cannot confirm its leadership, even if its group is quiesced.
-    world.until_rest();
+    world.until_quiesced();
     for other in (0..BROKERS).filter(|&other| other != leader) {
         world.cut.extend([(leader, other), (other, leader)]);
     }
@@ -525,11 +525,11 @@ fn lost_group_heartbeats_cause_no_elections() {
         world.sent = Sent::default();
         let cut = if round % 2 == 0 { (0, 1) } else { (1, 0) };
         world.cut.insert(cut);
-        while world.sent.beats == 0 {
+        while world.sent.group_heartbeats == 0 {
             world.tick();
         }
         world.cut.clear();
-        world.until_rest();
+        world.until_quiesced();
     }
-    assert_eq!((world.leaders(), world.terms()), (leaders, terms), "nobody stood for election");
+    assert_eq!((world.leaders(), world.terms()), (leaders, terms), "there was no election");
 }

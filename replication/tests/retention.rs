@@ -123,7 +123,7 @@ fn reader_at_end_continues_at_feature_level_1_and_after_it_rises() {
 }
 
 #[test]
-fn doubted_clock_deletes_nothing_by_age() {
+fn clock_jump_pauses_deletion_by_age() {
     let place = Place::<Ledger>::new();
     let mut shell = leads(&place, None);
     answered(shell.produce(batch(1, 0, 1, 10), Acks::Quorum)).expect("stored");

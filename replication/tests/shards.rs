@@ -141,8 +141,8 @@ fn acknowledged_records_survive_clean_and_unclean_stops() {
         let Broker { shards, data_dir } = broker;
         shards.shutdown();
         drop(data_dir);
-        assert_eq!(note().trim_end(), "stopped", "a clean stop is noted");
-        assert_eq!(flushed(temporary.path(), 3), Some(1 + (round as u64 + 1) * 11), "and how far the log is flushed");
+        assert_eq!(note().trim_end(), "stopped", "a clean stop is recorded");
+        assert_eq!(flushed(temporary.path(), 3), Some(1 + (round as u64 + 1) * 11), "the flushed index is recorded");
     }
 }
 
@@ -150,8 +150,9 @@ fn acknowledged_records_survive_clean_and_unclean_stops() {
 fn flushed(path: &Path, partition: i32) -> Option<u64> {
     let disk: Arc<dyn Disk> = Arc::new(RealDisk::with_process_limit());
     let replica = ReplicaId::new(1_000 + partition as u64);
-    (0..4).find_map(|stripe| {
-        let (_, found, rot) = HardStateFile::open(Arc::clone(&disk), &data_dir(path).hard_state_dir(), stripe).unwrap();
+    (0..4).find_map(|file_number| {
+        let (_, found, rot) =
+            HardStateFile::open(Arc::clone(&disk), &data_dir(path).hard_state_dir(), file_number).unwrap();
         assert_eq!(rot, None);
         found.get(&replica).map(|state| state.flushed.get())
     })
@@ -266,10 +267,10 @@ fn missing_files_quarantine_only_their_replica() {
     let lost = broker.open(1);
     let error = block_on(lost.ready()).unwrap_err();
     assert_eq!(error.code, ErrorCode::Quarantined);
-    assert!(error.message.contains(&dir.display().to_string()), "the error names the place: {error}");
+    assert!(error.message.contains(&dir.display().to_string()), "the error names the directory: {error}");
     assert!(matches!(lost.status().health, Health::Quarantined { .. }));
     assert_eq!(wait(produce(&lost, 1, 0, Acks::Quorum)).unwrap_err().code, ErrorCode::Quarantined);
-    assert!(!dir.exists(), "nothing is made in its place");
+    assert!(!dir.exists(), "no new replica is created");
     assert_eq!(wait(produce(&broker.lead(2), 1, 0, Acks::Quorum)).unwrap().base_offset, Offset::new(1));
 }
 

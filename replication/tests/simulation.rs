@@ -90,7 +90,7 @@ struct Known {
 /// One simulated process, from its start to its end.
 struct Life {
     replica: Option<Replica<Ledger>>,
-    stripe: HardStateFile,
+    hard_state_file: HardStateFile,
     flush: Option<FlushOrder>,
     checkpoint: Option<CheckpointJob>,
     /// Hard states with votes that are written to the hard-state file, but not flushed.
@@ -108,7 +108,7 @@ struct World {
     random: Random,
     disk: SimDisk,
     dir: PathBuf,
-    stripe_dir: PathBuf,
+    hard_state_dir: PathBuf,
     now: Timestamp,
     known: Known,
 }
@@ -135,14 +135,14 @@ fn run(setup: Setup) -> Checked<Seen> {
         setup,
         random: Random(setup.seed ^ 0x5eed),
         dir: PathBuf::from("/data/replica"),
-        stripe_dir: PathBuf::from("/data/hard-state"),
+        hard_state_dir: PathBuf::from("/data/hard-state"),
         disk,
         now: Timestamp::new(1_000_000),
         known: Known::default(),
     };
     let shared = world.disk.shared();
-    shared.create_dir_all(&world.stripe_dir).unwrap();
-    HardStateFile::create(&shared, &world.stripe_dir, 0).unwrap();
+    shared.create_dir_all(&world.hard_state_dir).unwrap();
+    HardStateFile::create(&shared, &world.hard_state_dir, 0).unwrap();
     create(&shared, &world.dir, REPLICA.get(), &[REPLICA.get()]);
     let mut operations = 0;
     while operations < OPERATIONS {
@@ -198,18 +198,18 @@ impl World {
     fn open(&mut self) -> Result<Life, Over> {
         self.known.seen.lives += 1;
         let shared = self.disk.shared();
-        let (stripe, found, rot) = match HardStateFile::open(shared, &self.stripe_dir, 0) {
+        let (hard_state_file, found, rot) = match HardStateFile::open(shared, &self.hard_state_dir, 0) {
             Ok(opened) => opened,
             Err(OpenError::Io { .. }) => return self.cannot_open(),
-            Err(error) => return Err(Over::Broken(format!("the hard states are not opened: {error}"))),
+            Err(error) => return Err(Over::Broken(format!("cannot open the hard states: {error}"))),
         };
         if let Some(rot) = rot {
-            return Err(Over::Broken(format!("rot in the hard states that nobody made: {rot:?}")));
+            return Err(Over::Broken(format!("the hard states are damaged without an injected fault: {rot:?}")));
         }
         let hard_state = found.get(&REPLICA).copied();
         let mut life = Life {
             replica: None,
-            stripe,
+            hard_state_file,
             flush: None,
             checkpoint: None,
             votes: Vec::new(),
@@ -236,11 +236,11 @@ impl World {
         let log = match Log::open(shared, &self.dir, Self::log_config(), flushed, self.now) {
             Ok(log) => log,
             Err(OpenError::Io { .. }) => return self.cannot_open(),
-            Err(error) => return Err(Over::Broken(format!("the log is not opened: {error}"))),
+            Err(error) => return Err(Over::Broken(format!("cannot open the log: {error}"))),
         };
         match Replica::open(log, life.hard_state, machine, self.config()) {
             Ok(replica) => life.replica = Some(replica),
-            Err(CannotOpen(why)) => return Err(Over::Broken(format!("the replica is not opened: {why}"))),
+            Err(CannotOpen(why)) => return Err(Over::Broken(format!("cannot open the replica: {why}"))),
         }
         Ok(())
     }
@@ -299,7 +299,7 @@ impl World {
         }
         self.collect(life)?;
         if !life.waiting.is_empty() || !life.trimming.is_empty() {
-            return Err(Over::Broken("it ended, and somebody waits for it still".to_owned()));
+            return Err(Over::Broken("the replica stopped with unanswered requests".to_owned()));
         }
         if self.disk.is_crashed() {
             return Err(Over::Life);
@@ -319,7 +319,7 @@ impl World {
         let Effects { send_now, send_flushed, hard_state, flushed, flush, checkpoint, answers, tickets, ended, .. } =
             effects;
         if !send_now.is_empty() || !send_flushed.is_empty() {
-            return Err(Over::Broken("alone, it talks to somebody".to_owned()));
+            return Err(Over::Broken("the only replica sent a peer message".to_owned()));
         }
         for answer in answers {
             answer.send();
@@ -349,7 +349,7 @@ impl World {
             states.push((REPLICA, state));
             life.hard_state = Some(state);
         }
-        if !states.is_empty() && life.stripe.append(&states).is_err() {
+        if !states.is_empty() && life.hard_state_file.append(&states).is_err() {
             return Err(Over::Life);
         }
         if self.disk.is_crashed() { Err(Over::Life) } else { Ok(()) }
@@ -367,13 +367,13 @@ impl World {
             1 => {
                 if let Some((job, numbers)) = life.votes_in_flight.take() {
                     let done = job.run();
-                    if life.stripe.flush_done(done).is_err() {
+                    if life.hard_state_file.flush_done(done).is_err() {
                         return Err(Over::Life);
                     }
                     self.step(life, numbers.into_iter().map(Event::HardStateFlushed).collect::<Vec<_>>())?;
-                } else if let Some(job) = life.stripe.flush_job() {
+                } else if let Some(job) = life.hard_state_file.flush_job() {
                     life.votes_in_flight = Some((job, std::mem::take(&mut life.votes)));
-                } else if life.stripe.flush().is_err() {
+                } else if life.hard_state_file.flush().is_err() {
                     return Err(Over::Life);
                 }
             }
@@ -446,7 +446,7 @@ impl World {
             }
             93..96 => {
                 self.disk.set_bytes_max(None);
-                self.step(life, [Event::RoomAgain])
+                self.step(life, [Event::DiskSpaceAvailable])
             }
             96..98 => {
                 self.disk.crash_after(self.random.below(30));
@@ -469,7 +469,7 @@ impl World {
         let hard_state = replica.hard_state();
         let Ok(flushed) = replica.into_log().close() else { return Err(Over::Life) };
         let state = HardState { flushed, ..hard_state };
-        if life.stripe.append(&[(REPLICA, state)]).and_then(|()| life.stripe.flush()).is_err() {
+        if life.hard_state_file.append(&[(REPLICA, state)]).and_then(|()| life.hard_state_file.flush()).is_err() {
             return Err(Over::Life);
         }
         self.known.seen.clean_stops += 1;
@@ -502,7 +502,7 @@ impl World {
                         self.known.was_full = true;
                     }
                     if !error.is_retriable() {
-                        return Err(Over::Broken(format!("a good batch is refused for good: {error}")));
+                        return Err(Over::Broken(format!("a valid batch got a non-retriable error: {error}")));
                     }
                 }
                 Err(TryRecvError::Empty) => life.waiting.push((key, answer)),
@@ -633,7 +633,7 @@ impl World {
         }
         for (key, (offset, batch)) in &stored {
             let Some(sent) = self.known.sent.get(key) else {
-                return Err(Over::Broken(format!("at {offset} is a batch that nobody sent: {key:?}")));
+                return Err(Over::Broken(format!("the batch at {offset} was never sent: {key:?}")));
             };
             // The log sets base offset and leader epoch, at bytes 0..8 and 12..16. All other bytes must be as sent.
             if batch[8..12] != sent[8..12] || batch[16..] != sent[16..] {

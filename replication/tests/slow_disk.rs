@@ -194,7 +194,7 @@ fn until<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
         if let Some(found) = look() {
             return found;
         }
-        assert!(began.elapsed() < PATIENCE, "waited in vain: {what}");
+        assert!(began.elapsed() < PATIENCE, "timed out waiting until {what}");
         std::thread::sleep(Duration::from_millis(5));
     }
 }
@@ -268,7 +268,7 @@ impl Cluster {
 
     /// Waits until a replica leads and serves. Returns its broker; if there are several, the one with the highest term.
     fn leader(&self, partition: i32) -> usize {
-        until("somebody leads", || {
+        until("there is a leader", || {
             let ready = (0..3).filter(|&at| self.handle(at, partition).status().is_ready());
             ready.max_by_key(|&at| self.handle(at, partition).status().term)
         })
@@ -296,7 +296,7 @@ impl Cluster {
         let sequence = self.next_sequence;
         self.next_sequence += 1;
         let began = Instant::now();
-        until("a write is taken", || {
+        until("a write is accepted", || {
             let (bytes, header) = batch(producer, sequence, 1, 900);
             let (sender, mut receiver) = oneshot::channel();
             let asked = self.leader(partition);
@@ -353,7 +353,7 @@ fn slow_disk_delays_no_other_leader_and_catches_up() {
     cluster.gates[SICK].set(false);
     for partition in [0, 1] {
         cluster.write(partition);
-        until("the broker with the slow disk has all of it", || {
+        until("the broker with the slow disk has caught up", || {
             let end = cluster.handle(cluster.leader(partition), partition).status().high_watermark;
             let status = cluster.handle(SICK, partition).status();
             (end > Offset::ZERO && status.high_watermark == end && status.end_offset == end).then_some(())

@@ -39,7 +39,7 @@ struct Network {
     /// Number of further copied ranges that arrive with a flipped bit.
     spoiled: AtomicU32,
     /// Delay of each copied range, in milliseconds.
-    pull_takes: AtomicU64,
+    transfer_delay_ms: AtomicU64,
     /// Number of ranges that brokers still return. After that they refuse requests, as if they did not know that the
     /// requested entries are committed. `None` for no limit.
     ranges_left: Mutex<Option<u32>>,
@@ -84,7 +84,7 @@ impl PeerTransport for Link {
                 .try_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1))
                 .is_ok();
         let reply = if spoil { Reply::new(move |answer: Result<_, _>| reply.send(answer.map(spoiled))) } else { reply };
-        let takes = Duration::from_millis(self.network.pull_takes.load(Ordering::Relaxed));
+        let takes = Duration::from_millis(self.network.transfer_delay_ms.load(Ordering::Relaxed));
         let reply = if takes.is_zero() {
             reply
         } else {
@@ -158,7 +158,7 @@ fn until_or<T>(what: &str, tell: impl Fn() -> String, mut look: impl FnMut() -> 
         if let Some(found) = look() {
             return found;
         }
-        assert!(began.elapsed() < PATIENCE, "waited in vain: {what}\n{}", tell());
+        assert!(began.elapsed() < PATIENCE, "timed out waiting until {what}\n{}", tell());
         std::thread::sleep(Duration::from_millis(5));
     }
 }
@@ -199,17 +199,17 @@ impl Cluster {
     /// Starts a cluster with one partition, which has a replica on each broker.
     fn founded(config: ShardsConfig, log: LogConfig) -> Self {
         let mut cluster = Self::new(config, log);
-        cluster.open_founders();
+        cluster.open_initial_voters();
         cluster
     }
 
-    fn open_founders(&mut self) {
+    fn open_initial_voters(&mut self) {
         for at in 0..3 {
-            self.open_founder(at);
+            self.open_initial_voter(at);
         }
     }
 
-    fn open_founder(&mut self, at: usize) {
+    fn open_initial_voter(&mut self, at: usize) {
         let voters = founders().into_iter().map(|(replica, _)| replica).collect();
         self.open(at, 11 + at as u64, Start::FirstVoter { voters }, &founders());
     }
@@ -283,7 +283,7 @@ impl Cluster {
     /// Waits until a replica leads and serves. Returns its broker.
     #[track_caller]
     fn leader(&self) -> usize {
-        until("somebody leads", || {
+        until("there is a leader", || {
             let cut = self.network.cut.lock().unwrap().clone();
             let there = (0..3).filter(|&at| {
                 self.brokers[at].as_ref().is_some_and(|broker| broker.handle.is_some() && !cut.contains(&broker.id))
@@ -328,7 +328,7 @@ impl Cluster {
     /// sent again in the same order. Their sequence numbers identify those that are already stored.
     #[track_caller]
     fn write_all(&self, batches: &[(Bytes, BatchHeader)]) -> Vec<Offset> {
-        until("all writes are taken", || {
+        until("all writes are accepted", || {
             let leader = self.handle(self.leader()).clone();
             let produce = |(bytes, header): &(Bytes, BatchHeader)| {
                 shell::ask(|reply| leader.produce(bytes.clone(), *header, Acks::Quorum, Permit::unbounded(), reply))
@@ -370,7 +370,7 @@ impl Cluster {
             },
         );
         let bytes: Vec<_> = which.iter().map(|&at| self.all_bytes(at)).collect();
-        assert!(bytes.iter().all(|other| *other == bytes[0]), "replicas hold other bytes");
+        assert!(bytes.iter().all(|other| *other == bytes[0]), "the replicas differ");
     }
 
     /// Returns all readable batches of a replica as bytes, from the leader's log start on.
@@ -462,7 +462,7 @@ fn killed_leader_is_replaced_and_returns_as_follower() {
         assert!(cluster.status(new).high_watermark > before.high_watermark, "what was acknowledged is there");
 
         cluster.restart(old);
-        cluster.open_founder(old);
+        cluster.open_initial_voter(old);
         cluster.write_many(20);
         cluster.until_equal(&[0, 1, 2]);
         assert_eq!(cluster.status(old).role, Role::Follower);
@@ -527,7 +527,7 @@ fn reader_waiting_at_cut_off_follower_gets_error() {
     let waiting = ReadRequest { wait: true, any_replica: true, ..ReadRequest::new(end, 1 << 20) };
     cluster.handle(follower).read(waiting, Reply::from(sender));
     cluster.cut(follower);
-    let answer = until("the reader is told", || receiver.try_recv().ok());
+    let answer = until("the reader gets an answer", || receiver.try_recv().ok());
     assert_eq!(answer.unwrap_err().code, ErrorCode::NotLeader);
 }
 
@@ -535,7 +535,7 @@ fn reader_waiting_at_cut_off_follower_gets_error() {
 fn deposed_leader_reports_no_missing_batch() {
     let mut cluster = Cluster::new(config(), LogConfig::default());
     cluster.demands_order = true;
-    cluster.open_founders();
+    cluster.open_initial_voters();
     cluster.write();
     cluster.until_equal(&[0, 1, 2]);
     let old = cluster.leader();
@@ -557,7 +557,7 @@ fn deposed_leader_reports_no_missing_batch() {
 
 #[test]
 fn returning_follower_copies_missing_entries() {
-    let config = ShardsConfig { checkpoint_entries: 200, offer_after_bytes: 64 << 10, ..config() };
+    let config = ShardsConfig { checkpoint_entries: 200, snapshot_after_bytes: 64 << 10, ..config() };
     let mut cluster = Cluster::founded(config, small_segments());
     cluster.write_many(100);
     let away = (cluster.leader() + 1) % 3;
@@ -605,7 +605,7 @@ impl Cluster {
 
 #[test]
 fn longer_uncommitted_tail_is_replaced() {
-    let config = ShardsConfig { checkpoint_entries: 10, offer_after_bytes: 16 << 10, ..config() };
+    let config = ShardsConfig { checkpoint_entries: 10, snapshot_after_bytes: 16 << 10, ..config() };
     let mut cluster = Cluster::founded(config, small_segments());
     cluster.write_many(20);
     cluster.until_equal(&[0, 1, 2]);
@@ -627,7 +627,7 @@ fn longer_uncommitted_tail_is_replaced() {
 
 #[test]
 fn uncommitted_tail_does_not_block_copy_of_whole_log() {
-    let config = ShardsConfig { checkpoint_entries: 10, offer_after_bytes: 16 << 10, ..config() };
+    let config = ShardsConfig { checkpoint_entries: 10, snapshot_after_bytes: 16 << 10, ..config() };
     let log = LogConfig { segment_bytes: 8 << 10, zero_ahead_bytes: 4 << 10, ..LogConfig::default() };
     let mut cluster = Cluster::founded(config, log);
     cluster.write_many(20);
@@ -651,7 +651,7 @@ fn uncommitted_tail_does_not_block_copy_of_whole_log() {
 
 #[test]
 fn damaged_range_is_requested_again_after_committed_entries() {
-    let config = ShardsConfig { checkpoint_entries: 10, offer_after_bytes: 16 << 10, ..config() };
+    let config = ShardsConfig { checkpoint_entries: 10, snapshot_after_bytes: 16 << 10, ..config() };
     let mut cluster = Cluster::founded(config, small_segments());
     cluster.write_many(20);
     cluster.until_equal(&[0, 1, 2]);
@@ -669,7 +669,7 @@ fn damaged_range_is_requested_again_after_committed_entries() {
 
 #[test]
 fn follower_behind_log_start_copies_whole_log() {
-    let config = ShardsConfig { checkpoint_entries: 200, offer_after_bytes: 64 << 10, ..config() };
+    let config = ShardsConfig { checkpoint_entries: 200, snapshot_after_bytes: 64 << 10, ..config() };
     let mut cluster = Cluster::founded(config, small_segments());
     cluster.write_many(100);
     let away = (cluster.leader() + 1) % 3;
@@ -695,7 +695,8 @@ fn follower_behind_log_start_copies_whole_log() {
 /// The leader is lost while a voter copies its whole log. The other replica needs that voter's vote to learn which
 /// entries are committed.
 fn a_vote_is_needed_during_a_copy(is_restarted: bool) {
-    let config = ShardsConfig { checkpoint_entries: 200, offer_after_bytes: 64 << 10, pull_bytes: 1 << 10, ..config() };
+    let config =
+        ShardsConfig { checkpoint_entries: 200, snapshot_after_bytes: 64 << 10, pull_bytes: 1 << 10, ..config() };
     let mut cluster = Cluster::founded(config, small_segments());
     cluster.write_many(100);
     let leader = cluster.leader();
@@ -716,13 +717,13 @@ fn a_vote_is_needed_during_a_copy(is_restarted: bool) {
     if is_restarted {
         cluster.kill(away, true);
         cluster.restart(away);
-        cluster.open_founder(away);
+        cluster.open_initial_voter(away);
     }
     cluster.kill(leader, true);
     until("the other one is elected", || {
         matches!(cluster.status(third).role, Role::Elected | Role::Leader).then_some(())
     });
-    assert!(cluster.status(away).end_offset < end, "it was not through before");
+    assert!(cluster.status(away).end_offset < end, "the copy was not complete yet");
     *cluster.network.ranges_left.lock().unwrap() = None;
     cluster.write();
     cluster.until_equal(&[away, third]);
@@ -762,7 +763,7 @@ impl SlowCopy {
         // One of the replicas to copy from no longer exists, so it cannot report that the data was deleted.
         let mut places = founders();
         places.push((replica_id(99), broker_id(at)));
-        cluster.network.pull_takes.store(20, Ordering::Relaxed);
+        cluster.network.transfer_delay_ms.store(20, Ordering::Relaxed);
         cluster.open(at, 99, Start::Learner, &places);
         until("it is being copied", || (cluster.metrics(at).pulled_bytes > 20_000).then_some(()));
         Self { cluster, at, places }
@@ -788,7 +789,7 @@ impl SlowCopy {
 
     /// Waits until the copy is complete. The new replica replaces the earlier one on its broker.
     fn finish(&mut self) {
-        self.cluster.network.pull_takes.store(0, Ordering::Relaxed);
+        self.cluster.network.transfer_delay_ms.store(0, Ordering::Relaxed);
         for at in 0..3 {
             self.cluster.handle(at).set_peers(self.places.clone().into());
         }
@@ -813,7 +814,7 @@ fn copy_of_trimmed_log_has_remaining_data() {
     let mut copy = SlowCopy::begin();
     // Both other replicas delete the data that the copy needs next, while the copy is running.
     let size = copy.trim_most();
-    assert!(copy.cluster.metrics(copy.at).pulled_bytes < size, "it was not through before");
+    assert!(copy.cluster.metrics(copy.at).pulled_bytes < size, "the copy was not complete yet");
     copy.finish();
     let SlowCopy { mut cluster, at, .. } = copy;
     assert!(cluster.status(at).size_bytes < size / 2, "it has what the others have");
@@ -865,7 +866,7 @@ fn single_replica_moves_across_all_brokers() {
         cluster.handle(from).set_peers(places.into());
         let removed = cluster.drive(&[11 + to as u64], &[11 + from as u64], false);
         assert_eq!(removed, [replica_id(11 + from as u64)]);
-        assert_eq!(cluster.leader(), to, "the old leader handed over before it went");
+        assert_eq!(cluster.leader(), to, "the old leader transferred leadership before its removal");
         let broker = cluster.brokers[from].as_mut().unwrap();
         broker.handle = None;
         ask(|closed| broker.shards.close(TP, true, closed));
@@ -890,7 +891,7 @@ fn invalid_membership_changes_are_refused() {
     assert_eq!(change(MembershipChange::Remove(own)).unwrap_err().code, ErrorCode::InvalidRequest);
     assert_eq!(change(MembershipChange::Promote(replica_id(77))).unwrap_err().code, ErrorCode::InvalidRequest);
     assert_eq!(change(MembershipChange::AddLearner(own)).unwrap_err().code, ErrorCode::InvalidRequest);
-    change(MembershipChange::Remove(replica_id(77))).expect("it is out already");
+    change(MembershipChange::Remove(replica_id(77))).expect("the replica is already removed");
     let follower = (leader + 1) % 3;
     let error = ask(|reply| cluster.handle(follower).change_membership(MembershipChange::Remove(own), reply));
     assert_eq!(error.unwrap_err().code, ErrorCode::NotLeader);
@@ -904,7 +905,7 @@ fn recovered_survivor_leads_alone() {
     let (before, term) = (cluster.status(0).high_watermark, cluster.status(0).term);
     cluster.kill(1, true);
     cluster.kill(2, true);
-    until("nobody leads", || (!cluster.status(0).is_ready()).then_some(()));
+    until("there is no leader", || (!cluster.status(0).is_ready()).then_some(()));
     let broker = cluster.brokers[0].as_mut().unwrap();
     broker.handle = None;
     ask(|closed| broker.shards.close(TP, false, closed));
@@ -929,7 +930,7 @@ fn replica_of_recovered_group_copies_nothing_from_old_group() {
     cluster.write_many(100);
     cluster.until_equal(&[0, 1, 2]);
     cluster.cut(0);
-    until("the others go on", || (!cluster.status(0).is_ready()).then_some(()));
+    until("the other replicas continue", || (!cluster.status(0).is_ready()).then_some(()));
     cluster.write_many(100);
     cluster.until_equal(&[1, 2]);
     let given_up = cluster.status(1).high_watermark;
@@ -973,7 +974,7 @@ fn uncommitted_batches_keep_their_byte_budget() {
         }
         assert_eq!(taken, 64);
         cluster.network.without_appends.store(false, Ordering::Relaxed);
-        until("the room is given back", || leader.try_reserve(64 << 10));
+        until("the byte budget is released", || leader.try_reserve(64 << 10));
     }
 }
 
@@ -1004,7 +1005,7 @@ fn relaxed_replica_is_lost_after_machine_restart() {
         cluster.kill(at, false);
         cluster.restart(at);
     }
-    cluster.open_founders();
+    cluster.open_initial_voters();
     cluster.write_many(10);
     cluster.until_equal(&[0, 1, 2]);
     let leader = cluster.leader();
@@ -1016,7 +1017,7 @@ fn relaxed_replica_is_lost_after_machine_restart() {
     std::fs::write(&note, kept).unwrap();
     cluster.config.boot_id = "second".to_owned();
     cluster.restart(away);
-    cluster.open_founder(away);
+    cluster.open_initial_voter(away);
     match cluster.status(away).health {
         Health::Lost { lost_memory: true, last_index, .. } => assert!(last_index.get() > 10),
         health => panic!("{health:?}"),
@@ -1026,7 +1027,7 @@ fn relaxed_replica_is_lost_after_machine_restart() {
     cluster.kill(away, false);
     std::fs::write(&note, kept).unwrap();
     cluster.restart(away);
-    cluster.open_founder(away);
+    cluster.open_initial_voter(away);
     assert!(matches!(cluster.status(away).health, Health::Lost { lost_memory: true, .. }));
 
     // The replica that replaces the lost one must not be lost when only the process is killed.
@@ -1106,7 +1107,7 @@ fn damage_found_by_timestamp_lookup_is_repaired() {
     look_up().unwrap_err();
     until("it is repaired", || (cluster.metrics(leader).repaired_ranges > 0).then_some(()));
     assert_eq!(std::fs::read(&path).unwrap()[at], good);
-    let found = until("it is found", || look_up().ok()).expect("a record of that time");
+    let found = until("the damage is found", || look_up().ok()).expect("a record of that time");
     assert_eq!(found.timestamp, Timestamp::new(1_000));
 }
 
@@ -1152,10 +1153,10 @@ impl Cluster {
     }
 
     /// Starts a cluster with one partition, with this boot id and flush mode.
-    fn founded_in(boot_id: &str, flush: FlushMode) -> Self {
+    fn bootstrapped_in(boot_id: &str, flush: FlushMode) -> Self {
         let mut cluster = Self::new(ShardsConfig { boot_id: boot_id.to_owned(), ..config() }, LogConfig::default());
         cluster.flush = flush;
-        cluster.open_founders();
+        cluster.open_initial_voters();
         cluster.write_many(10);
         cluster.until_equal(&[0, 1, 2]);
         cluster
@@ -1177,11 +1178,11 @@ impl Cluster {
 
 #[test]
 fn flush_mode_changed_after_power_failure_does_not_hide_loss() {
-    let mut cluster = Cluster::founded_in("first", FlushMode::Relaxed);
+    let mut cluster = Cluster::bootstrapped_in("first", FlushMode::Relaxed);
     let away = (cluster.leader() + 1) % 3;
     cluster.flush = FlushMode::Quorum;
     cluster.lose_memory(away, "second");
-    cluster.open_founder(away);
+    cluster.open_initial_voter(away);
     assert!(
         matches!(cluster.status(away).health, Health::Lost { lost_memory: true, .. }),
         "{:?}",
@@ -1191,13 +1192,13 @@ fn flush_mode_changed_after_power_failure_does_not_hide_loss() {
 
 #[test]
 fn clean_stop_before_opening_does_not_hide_loss() {
-    let mut cluster = Cluster::founded_in("first", FlushMode::Relaxed);
+    let mut cluster = Cluster::bootstrapped_in("first", FlushMode::Relaxed);
     let away = (cluster.leader() + 1) % 3;
     cluster.lose_memory(away, "second");
     // This happens if the broker was not registered yet, for example.
     cluster.kill(away, true);
     cluster.restart(away);
-    cluster.open_founder(away);
+    cluster.open_initial_voter(away);
     assert!(
         matches!(cluster.status(away).health, Health::Lost { lost_memory: true, .. }),
         "{:?}",
@@ -1207,17 +1208,17 @@ fn clean_stop_before_opening_does_not_hide_loss() {
 
 #[test]
 fn always_flushed_replica_is_healthy_after_machine_restart() {
-    let mut cluster = Cluster::founded_in("first", FlushMode::Quorum);
+    let mut cluster = Cluster::bootstrapped_in("first", FlushMode::Quorum);
     let away = (cluster.leader() + 1) % 3;
     cluster.flush = FlushMode::Relaxed;
     cluster.lose_memory(away, "second");
-    cluster.open_founder(away);
+    cluster.open_initial_voter(away);
     cluster.write_many(10);
     cluster.until_equal(&[0, 1, 2]);
     assert_eq!(cluster.status(away).health, Health::Ok);
     // From now on, the replica may lose data in memory.
     cluster.lose_memory(away, "third");
-    cluster.open_founder(away);
+    cluster.open_initial_voter(away);
     assert!(
         matches!(cluster.status(away).health, Health::Lost { lost_memory: true, .. }),
         "{:?}",
@@ -1226,12 +1227,12 @@ fn always_flushed_replica_is_healthy_after_machine_restart() {
 }
 
 #[test]
-fn relaxed_note_exists_while_data_may_be_lost() {
-    let mut cluster = Cluster::founded_in("first", FlushMode::Quorum);
+fn relaxed_marker_file_exists_while_data_may_be_lost() {
+    let mut cluster = Cluster::bootstrapped_in("first", FlushMode::Quorum);
     let (at, note) = (0, cluster.note_of_relaxed(0));
     assert!(!note.exists());
     cluster.reconfigure(at, FlushMode::Relaxed);
-    until("it is noted", || note.exists().then_some(()));
+    until("the relaxed mode is recorded", || note.exists().then_some(()));
     cluster.write_many(10);
     cluster.reconfigure(at, FlushMode::Quorum);
     until("all of it is flushed", || (!note.exists()).then_some(()));
@@ -1241,7 +1242,7 @@ fn relaxed_note_exists_while_data_may_be_lost() {
         cluster.reconfigure(at, FlushMode::Quorum);
     }
     cluster.reconfigure(at, FlushMode::Relaxed);
-    until("it is noted again", || note.exists().then_some(()));
+    until("the relaxed mode is recorded again", || note.exists().then_some(()));
     cluster.write_many(10);
     cluster.until_equal(&[0, 1, 2]);
     assert!(note.exists());
@@ -1254,9 +1255,9 @@ fn damaged_hard_state_file_loses_old_replicas_but_serves_new_ones() {
     cluster.write_many(100);
     cluster.until_equal(&[0, 1, 2]);
     let away = (cluster.leader() + 1) % 3;
-    let stripe = cluster.brokers[away].as_ref().unwrap().data_dir.stripe_of(TP);
+    let file_number = cluster.brokers[away].as_ref().unwrap().data_dir.hard_state_file_of(TP);
     cluster.kill(away, true);
-    let path = cluster.folders[away].path().join(format!("hard-state-{stripe:05}"));
+    let path = cluster.folders[away].path().join(format!("hard-state-{file_number:05}"));
     let file = std::fs::OpenOptions::new().read(true).write(true).open(&path).unwrap();
     let mut byte = [0];
     file.read_exact_at(&mut byte, 4096 + 40).unwrap();
@@ -1264,7 +1265,7 @@ fn damaged_hard_state_file_loses_old_replicas_but_serves_new_ones() {
     // The result must survive later starts.
     for _ in 0..2 {
         cluster.restart(away);
-        cluster.open_founder(away);
+        cluster.open_initial_voter(away);
         assert!(matches!(cluster.status(away).health, Health::Lost { lost_memory: false, .. }));
         cluster.kill(away, true);
     }
@@ -1287,7 +1288,7 @@ fn damaged_hard_state_file_loses_old_replicas_but_serves_new_ones() {
     // No data of the replaced replica may remain.
     cluster.kill(away, true);
     let disk: Arc<dyn Disk> = Arc::new(RealDisk::with_process_limit());
-    let (_, states, rot) = HardStateFile::open(disk, cluster.folders[away].path(), stripe).unwrap();
+    let (_, states, rot) = HardStateFile::open(disk, cluster.folders[away].path(), file_number).unwrap();
     assert!(rot.is_none());
     assert_eq!(states.keys().copied().collect::<Vec<_>>(), [replica_id(99)]);
 }
@@ -1303,10 +1304,10 @@ fn voter_without_files_and_hard_state_is_not_created_again() {
         cluster.until_equal(&[0, 1, 2]);
         let away = (cluster.leader() + 1) % 3;
         let data_dir = Arc::clone(&cluster.brokers[away].as_ref().unwrap().data_dir);
-        let (stripe, dir) = (data_dir.stripe_of(TP), data_dir.replica_dir(TP));
+        let (file_number, dir) = (data_dir.hard_state_file_of(TP), data_dir.replica_dir(TP));
         drop(data_dir);
         cluster.kill(away, true);
-        let path = cluster.folders[away].path().join(format!("hard-state-{stripe:05}"));
+        let path = cluster.folders[away].path().join(format!("hard-state-{file_number:05}"));
         let file = std::fs::OpenOptions::new().read(true).write(true).open(&path).unwrap();
         let mut byte = [0];
         file.read_exact_at(&mut byte, position).unwrap();
@@ -1314,7 +1315,7 @@ fn voter_without_files_and_hard_state_is_not_created_again() {
         std::fs::remove_dir_all(dir).unwrap();
         for _ in 0..2 {
             cluster.restart(away);
-            cluster.open_founder(away);
+            cluster.open_initial_voter(away);
             let health = cluster.status(away).health;
             assert!(matches!(health, Health::Lost { lost_memory: false, .. }), "{position}: {health:?}");
             cluster.kill(away, true);
@@ -1324,7 +1325,8 @@ fn voter_without_files_and_hard_state_is_not_created_again() {
 
 #[test]
 fn catching_up_follower_does_not_delay_election() {
-    let config = ShardsConfig { checkpoint_entries: 200, offer_after_bytes: 16 << 10, pull_bytes: 1 << 10, ..config() };
+    let config =
+        ShardsConfig { checkpoint_entries: 200, snapshot_after_bytes: 16 << 10, pull_bytes: 1 << 10, ..config() };
     let mut cluster = Cluster::founded(config, small_segments());
     cluster.write_many(100);
     let old = cluster.leader();
@@ -1335,7 +1337,7 @@ fn catching_up_follower_does_not_delay_election() {
     }
     cluster.until_equal(&[old, third]);
     // Copies one batch at a time, each with a delay. The whole copy takes longer than the test waits.
-    cluster.network.pull_takes.store(100, Ordering::Relaxed);
+    cluster.network.transfer_delay_ms.store(100, Ordering::Relaxed);
     cluster.join(away);
     let pulled = cluster.metrics(away).pulled_bytes;
     until("it catches up", || (cluster.metrics(away).pulled_bytes > pulled + 10_000).then_some(()));
@@ -1344,7 +1346,7 @@ fn catching_up_follower_does_not_delay_election() {
     // This replica must serve only once the other one has all committed entries, as the two are the majority.
     let leads = || matches!(cluster.status(third).role, Role::Elected | Role::Leader).then_some(());
     until_or("another leads", both, leads);
-    cluster.network.pull_takes.store(0, Ordering::Relaxed);
+    cluster.network.transfer_delay_ms.store(0, Ordering::Relaxed);
     cluster.until_equal(&[away, third]);
 }
 
@@ -1405,7 +1407,7 @@ fn replacement_replica_reuses_intact_data_of_old_one() {
     cluster.write_many(10);
     cluster.until_equal(&[0, 1, 2]);
     let (pulled, size) = (cluster.metrics(at).pulled_bytes, cluster.status(at).size_bytes);
-    assert!(size > 900_000 && pulled < 150_000, "{pulled} of {size} bytes were pulled");
+    assert!(size > 900_000 && pulled < 150_000, "{pulled} of {size} bytes were copied");
     // The replica must work like any other and acknowledge its whole log.
     cluster.kill(at, true);
     cluster.restart(at);
@@ -1433,7 +1435,7 @@ fn data_of_another_history_is_not_reused() {
 
 #[test]
 fn many_small_missing_entries_cause_no_snapshot_transfer() {
-    let config = ShardsConfig { checkpoint_entries: 10, offer_after_bytes: 256 << 10, ..config() };
+    let config = ShardsConfig { checkpoint_entries: 10, snapshot_after_bytes: 256 << 10, ..config() };
     let mut cluster = Cluster::founded(config, small_segments());
     cluster.write_many_of(200, 20_000);
     cluster.until_equal(&[0, 1, 2]);
@@ -1459,7 +1461,7 @@ fn compacted_topic() -> (ShardsConfig, LogConfig) {
         compaction_bytes_per_second: 1 << 30,
         checkpoint_bytes: 32 << 10,
         replay_entries_max: 1,
-        offer_after_bytes: 64 << 10,
+        snapshot_after_bytes: 64 << 10,
         pull_bytes: 16 << 10,
         ..config()
     };
@@ -1526,7 +1528,7 @@ fn follower_behind_compacted_log_copies_remaining_records() {
         (cluster.view(at).1 < 300).then_some(())
     });
     cluster.restart(behind);
-    cluster.open_founder(behind);
+    cluster.open_initial_voter(behind);
     let others = (0..3).filter(|&at| at != behind).count();
     assert_eq!(others, 2);
     until_or(
@@ -1541,14 +1543,14 @@ fn follower_behind_compacted_log_copies_remaining_records() {
     let by_offset = |pulls: &[(BrokerId, BrokerId, PullWhat)]| {
         pulls.iter().filter(|(by, _, what)| *by == own && matches!(what, PullWhat::Offsets { .. })).count()
     };
-    assert!(by_offset(&cluster.network.pulls.lock().unwrap()) > 1, "it came by offset, in pieces");
+    assert!(by_offset(&cluster.network.pulls.lock().unwrap()) > 1, "the log was copied in several offset ranges");
     assert_eq!(cluster.view(behind).0, expected);
     // The replica must work like any other, and be able to lead.
     cluster.write_keyed(800..900, 10);
     let expected: HashMap<i32, i32> = (0..10).map(|key| (key, 890 + key)).collect();
     for at in 0..3 {
         until("all have it", || (cluster.view(at).0 == expected).then_some(()));
-        until("what has gone is not counted", || {
+        until("removed records are not counted", || {
             (cluster.status(at).records == cluster.view(at).1 as u64).then_some(())
         });
     }
@@ -1587,7 +1589,7 @@ fn damaged_compacted_segment_is_replaced_from_another_replica() {
         }
         (cluster.metrics(at).repaired_ranges > 0).then_some(())
     });
-    until("it is whole", || {
+    until("the log is intact", || {
         let answer = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| cluster.view(at).0));
         (answer.ok()? == expected).then_some(())
     });
@@ -1609,7 +1611,7 @@ fn damaged_entries_compacted_elsewhere_are_replaced_by_remaining_records() {
     let others = [(at + 1) % 3, (at + 2) % 3];
     for other in others {
         cluster.restart(other);
-        cluster.open_founder(other);
+        cluster.open_initial_voter(other);
     }
     for other in others {
         until("it is compacted", || (cluster.metrics(other).compaction_freed_bytes > 300 << 10).then_some(()));
@@ -1618,7 +1620,7 @@ fn damaged_entries_compacted_elsewhere_are_replaced_by_remaining_records() {
     cluster.restart(at);
     let damaged = cluster.segments(at)[3].clone();
     damage(&damaged, std::fs::metadata(&damaged).unwrap().len() / 2);
-    cluster.open_founder(at);
+    cluster.open_initial_voter(at);
     until_or(
         "it is replaced",
         || format!("{:?}", cluster.metrics(at)),
@@ -1663,19 +1665,19 @@ fn leader_with_damaged_uncommitted_entry_is_replaced() {
     until("it has all of it", || (cluster.status(at).end_offset >= before.plus(300)).then_some(()));
     cluster.kill(at, false);
     cluster.restart(at);
-    cluster.open_founder(at);
+    cluster.open_initial_voter(at);
     let damaged = cluster.segments(at)[2].clone();
     damage(&damaged, std::fs::metadata(&damaged).unwrap().len() / 2);
     // A replica with fewer entries must not get this replica's vote.
     cluster.restart(others[0]);
-    cluster.open_founder(others[0]);
+    cluster.open_initial_voter(others[0]);
     until_or(
-        "it gives way",
+        "the leader steps down",
         || format!("{:?}", cluster.status(at)),
         || matches!(cluster.status(at).health, Health::Lost { .. }).then_some(()),
     );
     cluster.restart(others[1]);
-    cluster.open_founder(others[1]);
+    cluster.open_initial_voter(others[1]);
     cluster.next_sequence = 20;
     cluster.write();
     assert_ne!(cluster.leader(), at);

@@ -175,10 +175,10 @@ fn committed_reads_wait_at_last_stable_offset() {
     let answer = read(&mut shell, 0, true, true);
     assert_eq!(seen(answer), (2, 2, 4, vec![]));
     let answer = read(&mut shell, 0, false, true);
-    assert_eq!(seen(answer), (4, 2, 4, vec![]), "all of it, without a wish for what is committed alone");
+    assert_eq!(seen(answer), (4, 2, 4, vec![]), "read-uncommitted returns all records");
     for from in [2, 3, 4] {
         let answer = read(&mut shell, from, true, false);
-        assert_eq!(seen(answer), (from, 2, 4, vec![]), "nothing yet, and nothing wrong");
+        assert_eq!(seen(answer), (from, 2, 4, vec![]), "no records and no error");
     }
     let (at, within) = (read(&mut shell, 2, true, true), read(&mut shell, 3, true, true));
     let (at, within) = (unanswered(at), unanswered(within));
@@ -187,7 +187,7 @@ fn committed_reads_wait_at_last_stable_offset() {
     answered(end(&mut shell, 1, false)).unwrap();
     assert_eq!(seen(at), (6, 6, 6, vec![(7, 2)]));
     assert_eq!(seen(within), (6, 6, 6, vec![(7, 2)]));
-    assert_eq!(shell.replica.status().records, 4, "a marker is no record");
+    assert_eq!(shell.replica.status().records, 4, "a marker does not count as a record");
 }
 
 #[test]
@@ -258,7 +258,7 @@ fn producer_expiry_is_written_to_the_log() {
     assert!(shell.replica.machine().forgotten.is_empty());
     shell.now = Timestamp::new(2_000_000);
     shell.step([Event::Retain, Event::Retain]);
-    assert_eq!(shell.replica.machine().forgotten, [&b"idle"[..], &b"idle"[..]], "said until it is committed");
+    assert_eq!(shell.replica.machine().forgotten, [&b"idle"[..], &b"idle"[..]], "reported until it is committed");
     shell.step([Event::Retain]);
     assert_eq!(shell.replica.machine().forgotten.len(), 2);
 }

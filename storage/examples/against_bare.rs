@@ -2,7 +2,7 @@
 //! turn, and they are measured in alternating rounds:
 //! `cargo run --release -p flowstone-storage --example against_bare -- FOLDER [BATCH_BYTES] [FILES] [MIB]`
 // The program prints its results.
-#![allow(clippy::print_stdout, reason = "its figures are what it is for")]
+#![allow(clippy::print_stdout, reason = "the program prints measurements")]
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;

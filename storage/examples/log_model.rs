@@ -1,7 +1,7 @@
 //! Compares the log with a simple model of it, in the requested number of random operations:
 //! `cargo run --release -p flowstone-storage --example log_model -- --operations 10000000 --seed 1`
 // The program prints its results.
-#![allow(clippy::print_stdout, reason = "its figures are what it is for")]
+#![allow(clippy::print_stdout, reason = "the program prints measurements")]
 
 #[path = "../tests/model/mod.rs"]
 mod model;

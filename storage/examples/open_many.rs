@@ -1,7 +1,7 @@
 //! Measures how long it takes to open many logs after their process was killed:
 //! `cargo run --release -p flowstone-storage --example open_many -- FOLDER [LOGS]`
 // The program prints its results.
-#![allow(clippy::print_stdout, reason = "its figures are what it is for")]
+#![allow(clippy::print_stdout, reason = "the program prints measurements")]
 
 use std::path::Path;
 use std::sync::Arc;

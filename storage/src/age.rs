@@ -95,11 +95,15 @@ mod tests {
         let now = Timestamp::new(10_000);
         let second = Duration::from_secs(1);
         assert_eq!(age(Timestamp::new(9_000), None, now), second);
-        assert_eq!(age(Timestamp::new(9_000), Some(9 * second), now), second, "it is right by now");
+        assert_eq!(
+            age(Timestamp::new(9_000), Some(9 * second), now),
+            second,
+            "the timestamp is no longer in the future"
+        );
         assert_eq!(age(now, None, now), Duration::ZERO);
         assert_eq!(age(Timestamp::new(99_000), None, now), Duration::ZERO);
         assert_eq!(age(Timestamp::new(99_000), Some(second), now), second);
-        assert!(age(Timestamp::NONE, None, now) > 9 * second, "no record: as old as can be");
+        assert!(age(Timestamp::NONE, None, now) > 9 * second, "without records the age is the maximum");
         assert_eq!(age(Timestamp::NONE, Some(second), now), second, "records without timestamps");
     }
 }

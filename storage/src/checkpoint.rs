@@ -111,7 +111,7 @@ impl ReplicaIdentity {
                 offset: Offset::ZERO,
                 detail: format!("its manifest is damaged ({detail})"),
                 remedy: format!(
-                    "restore {} from a backup, or remove the folder to give the replica up",
+                    "restore {} from a backup, or remove the directory to discard the replica",
                     path.display()
                 ),
             },
@@ -188,7 +188,7 @@ impl Checkpoint {
         body.put_i64_le(self.end_offset_at_applied.get());
         small_file::put_sized(&mut body, &self.membership);
         small_file::put_sized(&mut body, &self.machine);
-        body.put_u32_le(u32::try_from(self.epochs.len()).expect("epochs are counted by an i32"));
+        body.put_u32_le(u32::try_from(self.epochs.len()).expect("the number of epochs fits an i32"));
         for start in &self.epochs {
             body.put_i32_le(start.epoch.get());
             body.put_u64_le(start.index.get());
@@ -310,20 +310,20 @@ pub fn read_file(disk: &Arc<dyn Disk>, path: &Path) -> Result<Bytes, ReadError> 
 #[derive(Debug)]
 pub(crate) enum Found {
     Valid(Box<Checkpoint>),
-    Rotten(String),
+    DamagedRange(String),
 }
 
 pub(crate) fn read(disk: &Arc<dyn Disk>, dir: &Path, applied: RaftIndex) -> Result<Found, OpenError> {
     let path = dir.join(Checkpoint::file_name(applied));
     let file = match small_file::read_file(disk, &path) {
         Ok(file) => file,
-        Err(error) if error.kind() == io::ErrorKind::InvalidData => return Ok(Found::Rotten(error.to_string())),
+        Err(error) if error.kind() == io::ErrorKind::InvalidData => return Ok(Found::DamagedRange(error.to_string())),
         Err(source) => return Err(OpenError::Io { action: "open", path, source }),
     };
     match Checkpoint::parse(&file) {
         Ok(checkpoint) if checkpoint.applied == applied => Ok(Found::Valid(Box::new(checkpoint))),
-        Ok(_) => Ok(Found::Rotten("its name is not its index".to_owned())),
-        Err(FrameError::Invalid(detail)) => Ok(Found::Rotten(detail.to_owned())),
+        Ok(_) => Ok(Found::DamagedRange("its file name does not match its index".to_owned())),
+        Err(FrameError::Invalid(detail)) => Ok(Found::DamagedRange(detail.to_owned())),
         Err(FrameError::Newer { found }) => {
             Err(OpenError::NewerFormat { path, found, known: CHECKPOINT_FORMAT_VERSION })
         }

@@ -46,7 +46,7 @@ use self::writer::{Writer, Written, remove_files};
 use crate::age::age;
 use crate::checkpoint::Checkpoint;
 use crate::disk::Disk;
-use crate::disk_space::check_room;
+use crate::disk_space::check_disk_space;
 use crate::error::StorageError;
 use crate::log::Log;
 use crate::lookup::Which;
@@ -249,7 +249,7 @@ impl Log {
             config,
             segment_bytes: self.config.segment_bytes.min(crate::log::LogConfig::SEGMENT_BYTES_MAX),
             segment_batches_max: self.config.segment_batches_max as usize,
-            room_kept_bytes: self.config.room_kept_on(&*self.disk),
+            room_kept_bytes: self.config.headroom_on(&*self.disk),
             // The memory is allocated when the first step runs.
             keys: OffsetMap::new(0, 0, limits.seed),
             noted_to: cleaning.clean_to,
@@ -390,13 +390,13 @@ impl Log {
             self.swap_in(swap, &compaction.cleaning);
         } else if matches!(compaction.phase, Phase::Ended) && self.compaction.cleaning != compaction.cleaning {
             self.compaction.cleaning = compaction.cleaning.clone();
-            self.compaction.busy.note_taken_in();
+            self.compaction.busy.mark_applied();
         }
     }
 
     pub(crate) fn swap_in(&mut self, swap: Swap, cleaning: &Cleaning) {
         self.compaction.cleaning = cleaning.clone();
-        self.compaction.busy.note_taken_in();
+        self.compaction.busy.mark_applied();
         let is_replaced = |segment: &Sealed| swap.replaced.contains(&segment.name);
         let from = self.sealed.iter().position(is_replaced);
         // Retention may have deleted some of the segments meanwhile. New segments that end before the oldest one lie
@@ -469,7 +469,7 @@ impl Compaction {
     /// After a failure, drop the compaction pass: the log is unchanged, or partly cleaned. An unfinished file remains
     /// until the next opening, or until the next pass uses its name.
     pub fn step(&mut self, bytes_max: u64) -> Result<CompactionStep, StorageError> {
-        assert!(self.swap.is_none(), "what was put in place in {} was not taken in", self.dir.display());
+        assert!(self.swap.is_none(), "the log in {} has not applied the previous segment swap", self.dir.display());
         let mut bytes = 0;
         while bytes < bytes_max && self.swap.is_none() {
             let stepped = match self.phase {
@@ -570,9 +570,9 @@ impl Compaction {
                 let batch = Bytes::copy_from_slice(read);
                 let noted = note_keys(&mut self.keys, batch, self.cleaning.clean_to)
                     .map_err(|error| self.corrupt(position, header.base_offset, error.to_string()))?;
-                if let Err(no_room_at) = noted {
+                if let Err(map_full_at) = noted {
                     // The memory is full. The next pass cleans the rest.
-                    self.noted_to = no_room_at;
+                    self.noted_to = map_full_at;
                     self.inputs.truncate(self.at + 1);
                     self.begin_cleaning();
                     break;
@@ -623,7 +623,7 @@ impl Compaction {
                 Fate::Stays => output.writer.put(&header, control, batch)?,
                 Fate::Becomes(batch) => {
                     output.is_changed = true;
-                    let header = BatchHeader::parse(&batch).expect("made a moment ago");
+                    let header = BatchHeader::parse(&batch).expect("created above");
                     output.writer.put(&header, control, &batch)?;
                 }
                 Fate::Goes => {
@@ -729,8 +729,8 @@ impl Compaction {
         let input = &self.inputs[self.at];
         let rest: u64 = self.inputs[self.at..].iter().map(|input| input.bytes).sum();
         let bytes = rest.min(self.segment_bytes.max(input.bytes));
-        check_room(&*self.disk, &self.dir, bytes, self.room_kept_bytes)?;
-        self.busy.be_sure(&self.cleaning, &self.disk, &self.dir)?;
+        check_disk_space(&*self.disk, &self.dir, bytes, self.room_kept_bytes)?;
+        self.busy.rewrite_if_unsure(&self.cleaning, &self.disk, &self.dir)?;
         let name = SegmentName { cleaned: self.cleaning.next_number, ..input.name };
         let writer = Writer::begin(&self.disk, &self.dir, name, self.control_format, input.epoch_before)?;
         self.output = Some(Output { writer, from: self.at, is_changed: false });
@@ -751,7 +751,7 @@ impl Compaction {
     fn end_output(&mut self) -> Result<(), StorageError> {
         let Some(Output { writer, from, is_changed }) = self.output.take() else { return Ok(()) };
         let last = &self.inputs[self.at - 1];
-        assert_eq!(writer.next(), last.end_offset, "{} is written to its end", writer.name().log_file());
+        assert_eq!(writer.next(), last.end_offset, "{} is written completely", writer.name().log_file());
         if writer.is_empty() {
             // These segments stay in the Raft log until records follow them.
             writer.abandon();

@@ -29,9 +29,9 @@ use crate::small_file::{self, Fields, FrameError};
 const LOCK_NAME: &str = "LOCK";
 const MANIFEST_NAME: &str = "manifest";
 const TOPICS_NAME: &str = "topics";
-const FOUNDING_NAME: &str = "founding";
-const FOUNDING_MAGIC: [u8; 8] = *b"FLOWFOUN";
-const FOUNDING_FORMAT_VERSION: u32 = 1;
+const BOOTSTRAP_NAME: &str = "founding";
+const BOOTSTRAP_MAGIC: [u8; 8] = *b"FLOWFOUN";
+const BOOTSTRAP_FORMAT_VERSION: u32 = 1;
 /// Name of a file that the broker writes. It shows whether a broker is running or has stopped cleanly.
 const RUNNING_NAME: &str = "running";
 const MANIFEST_MAGIC: [u8; 8] = *b"FLOWDATA";
@@ -41,7 +41,7 @@ pub const DATA_DIR_FORMAT_VERSION: u32 = 1;
 /// [`feature_level`](crate::feature_level).
 pub const FEATURE_LEVEL: u32 = 1;
 /// Maximum number of hard-state files. A manifest with a higher number is damaged.
-const STRIPES_MAX: u32 = 4096;
+const HARD_STATE_FILES_MAX: u32 = 4096;
 
 /// A data directory that this process has locked.
 pub struct DataDir {
@@ -61,7 +61,7 @@ impl std::fmt::Debug for DataDir {
 struct Manifest {
     id: DirectoryId,
     cluster: Option<ClusterId>,
-    stripes: u32,
+    hard_state_files: u32,
     feature_level: u32,
 }
 
@@ -71,7 +71,7 @@ impl Manifest {
         body.put_u128_le(self.id.get());
         body.put_u8(u8::from(self.cluster.is_some()));
         body.put_u128_le(self.cluster.map_or(0, ClusterId::get));
-        body.put_u32_le(self.stripes);
+        body.put_u32_le(self.hard_state_files);
         body.put_u32_le(self.feature_level);
         small_file::frame(MANIFEST_MAGIC, DATA_DIR_FORMAT_VERSION, &body)
     }
@@ -79,21 +79,25 @@ impl Manifest {
     fn decode(file: &[u8]) -> Result<Self, FrameError> {
         let mut fields = Fields(small_file::unframe(MANIFEST_MAGIC, DATA_DIR_FORMAT_VERSION, file)?);
         let id = DirectoryId::new(fields.u128()?);
-        let is_founded = fields.take(1)? != [0];
+        let is_bootstrapped = fields.take(1)? != [0];
         let cluster = ClusterId::new(fields.u128()?);
-        let manifest =
-            Self { id, cluster: is_founded.then_some(cluster), stripes: fields.u32()?, feature_level: fields.u32()? };
+        let manifest = Self {
+            id,
+            cluster: is_bootstrapped.then_some(cluster),
+            hard_state_files: fields.u32()?,
+            feature_level: fields.u32()?,
+        };
         fields.end()?;
-        if manifest.stripes == 0 || manifest.stripes > STRIPES_MAX {
-            return Err(FrameError::Invalid("impossible number of stripes"));
+        if manifest.hard_state_files == 0 || manifest.hard_state_files > HARD_STATE_FILES_MAX {
+            return Err(FrameError::Invalid("invalid number of hard-state files"));
         }
         Ok(manifest)
     }
 }
 
 impl DataDir {
-    /// Opens a data directory. If there is none, creates it with the random id `new_id` and `stripes` hard-state files.
-    /// The number of hard-state files never changes.
+    /// Opens a data directory. If there is none, creates it with the random id `new_id` and `hard_state_files`
+    /// hard-state files. The number of hard-state files never changes.
     ///
     /// Fails if another process uses the directory, if the directory cannot be written, or if a newer program created
     /// it.
@@ -101,7 +105,7 @@ impl DataDir {
         disk: Arc<dyn Disk>,
         path: &Path,
         new_id: DirectoryId,
-        stripes: u32,
+        hard_state_files: u32,
     ) -> Result<Self, DataDirError> {
         disk.create_dir_all(path).map_err(DataDirError::io(path))?;
         let lock_path = path.join(LOCK_NAME);
@@ -124,7 +128,7 @@ impl DataDir {
                 let manifest = Manifest {
                     id: new_id,
                     cluster: None,
-                    stripes: stripes.clamp(1, STRIPES_MAX),
+                    hard_state_files: hard_state_files.clamp(1, HARD_STATE_FILES_MAX),
                     feature_level: FEATURE_LEVEL,
                 };
                 Self::create(&disk, path, &manifest)?;
@@ -134,7 +138,11 @@ impl DataDir {
         };
         // Only now it is certain that the files are Flowstone's.
         if let Err(error) = disk.protect(path) {
-            tracing::warn!(path = %path.display(), %error, "other users of this machine may read the data directory: take it from them with chmod -R go-rwx");
+            tracing::warn!(
+                path = %path.display(), %error,
+                "cannot restrict access to the data directory, so other users of this machine may read it: run `chmod \
+                 -R go-rwx` on it"
+            );
         }
         Ok(Self { disk, path: path.to_owned(), manifest, _lock: lock })
     }
@@ -161,8 +169,8 @@ impl DataDir {
             return Err(DataDirError::Damaged { path: path.join(MANIFEST_NAME), detail: "it is missing" });
         }
         disk.create_dir_all(&topics).map_err(DataDirError::io(&topics))?;
-        for stripe in 0..manifest.stripes {
-            HardStateFile::create(disk, path, stripe).map_err(DataDirError::storage(path))?;
+        for file_number in 0..manifest.hard_state_files {
+            HardStateFile::create(disk, path, file_number).map_err(DataDirError::storage(path))?;
         }
         // Flush all parent directories, so that a directory with a manifest cannot be lost.
         for parent in path.ancestors().skip(1).filter(|parent| !parent.as_os_str().is_empty()) {
@@ -205,16 +213,16 @@ impl DataDir {
     /// Returns what the broker last stored with [`Self::set_founding`]: how its cluster began, and which replica of the
     /// metadata is in this directory. `None` if it has stored nothing yet.
     pub fn founding(&self) -> Result<Option<Bytes>, DataDirError> {
-        let path = self.path.join(FOUNDING_NAME);
+        let path = self.path.join(BOOTSTRAP_NAME);
         let file = match small_file::read_file(&self.disk, &path) {
             Ok(file) => file,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             Err(error) => return Err(DataDirError::io(&path)(error)),
         };
-        match small_file::unframe(FOUNDING_MAGIC, FOUNDING_FORMAT_VERSION, &file) {
+        match small_file::unframe(BOOTSTRAP_MAGIC, BOOTSTRAP_FORMAT_VERSION, &file) {
             Ok(body) => Ok(Some(Bytes::copy_from_slice(body))),
             Err(FrameError::Newer { found }) => {
-                Err(DataDirError::Newer { path: self.path.clone(), found, known: FOUNDING_FORMAT_VERSION })
+                Err(DataDirError::Newer { path: self.path.clone(), found, known: BOOTSTRAP_FORMAT_VERSION })
             }
             Err(FrameError::Invalid(detail)) => Err(DataDirError::Damaged { path, detail }),
         }
@@ -223,23 +231,23 @@ impl DataDir {
     /// Stores how the broker's cluster began and which replica of the metadata is in this directory, in the broker's
     /// own encoding. It is durable on return.
     pub fn set_founding(&self, body: &[u8]) -> Result<(), DataDirError> {
-        let path = self.path.join(FOUNDING_NAME);
-        let file = small_file::frame(FOUNDING_MAGIC, FOUNDING_FORMAT_VERSION, body);
+        let path = self.path.join(BOOTSTRAP_NAME);
+        let file = small_file::frame(BOOTSTRAP_MAGIC, BOOTSTRAP_FORMAT_VERSION, body);
         small_file::replace_file(&self.disk, &path, &file).map(|_| ()).map_err(DataDirError::io(&path))
     }
 
     /// Returns the number of hard-state files in the data directory. It never changes.
-    pub fn stripes(&self) -> u32 {
-        self.manifest.stripes
+    pub fn hard_state_files(&self) -> u32 {
+        self.manifest.hard_state_files
     }
 
     /// Returns the number of the hard-state file that has the hard state of a partition's replica. It never changes.
-    pub fn stripe_of(&self, topic_partition: TopicPartition) -> u32 {
+    pub fn hard_state_file_of(&self, topic_partition: TopicPartition) -> u32 {
         // Use CRC-32: unlike the hashers of the standard library it never changes.
         let mut hasher = crc32fast::Hasher::new();
         hasher.update(&topic_partition.topic.to_bytes());
         hasher.update(&topic_partition.partition.get().to_le_bytes());
-        hasher.finalize() % self.manifest.stripes
+        hasher.finalize() % self.manifest.hard_state_files
     }
 
     /// Returns the path of the data directory.
@@ -287,12 +295,12 @@ impl DataDir {
     /// because its votes are unknown. Returns the ids of these replicas.
     ///
     /// The new file is durable on return. A crash leaves either the damaged file or the new one.
-    pub fn renew_hard_states(&self, stripe: u32) -> Result<Vec<ReplicaId>, DataDirError> {
+    pub fn renew_hard_states(&self, file_number: u32) -> Result<Vec<ReplicaId>, DataDirError> {
         // Include replicas without a directory. Otherwise such a replica would count as new, and could vote a second
         // time in one term.
         let mut lost =
-            HardStateFile::mentioned(&self.disk, &self.path, stripe).map_err(DataDirError::storage(&self.path))?;
-        for topic_partition in self.replicas()?.into_iter().filter(|&it| self.stripe_of(it) == stripe) {
+            HardStateFile::mentioned(&self.disk, &self.path, file_number).map_err(DataDirError::storage(&self.path))?;
+        for topic_partition in self.replicas()?.into_iter().filter(|&it| self.hard_state_file_of(it) == file_number) {
             let dir = self.replica_dir(topic_partition);
             // An install may be about to replace the replica, so look into both directories.
             for dir in [&incoming_dir(&dir), &dir] {
@@ -309,7 +317,8 @@ impl DataDir {
         lost.sort_unstable();
         lost.dedup();
         let states = lost.iter().map(|&replica| (replica, HardState::LOST)).collect();
-        HardStateFile::replace(&self.disk, &self.path, stripe, &states).map_err(DataDirError::storage(&self.path))?;
+        HardStateFile::replace(&self.disk, &self.path, file_number, &states)
+            .map_err(DataDirError::storage(&self.path))?;
         Ok(lost)
     }
 
@@ -356,7 +365,7 @@ impl DataDir {
 pub enum DataDirError {
     /// Another process uses the data directory.
     #[error(
-        "the data directory {} is in use by another broker: stop that one, or choose another directory",
+        "the data directory {} is in use by another broker: stop that broker, or choose another directory",
         path.display()
     )]
     Locked {
@@ -365,7 +374,8 @@ pub enum DataDirError {
     },
     /// The user that runs this program may not write to the data directory.
     #[error(
-        "the data directory {} cannot be written ({source}): give this user the right to, or choose another directory",
+        "the data directory {} cannot be written ({source}): give this user write permission, or choose another \
+         directory",
         path.display()
     )]
     NotWritable {

@@ -99,7 +99,7 @@ pub trait DiskFile: Send + Sync + Debug {
             read if read == buffer.len() => Ok(()),
             read => Err(io::Error::new(
                 io::ErrorKind::UnexpectedEof,
-                format!("{read} of {} bytes at {position}", buffer.len()),
+                format!("read only {read} of {} bytes at position {position}", buffer.len()),
             )),
         }
     }
@@ -156,7 +156,7 @@ impl RealDisk {
             open_files: Arc::new(OpenFiles {
                 open_files_max: open_files_max.max(8),
                 open: AtomicUsize::new(0),
-                make_room_at: AtomicUsize::new(open_files_max.max(8)),
+                close_files_at: AtomicUsize::new(open_files_max.max(8)),
                 clock: AtomicU64::new(0),
                 files: Mutex::new(Vec::new()),
             }),
@@ -190,7 +190,7 @@ struct OpenFiles {
     open: AtomicUsize,
     /// Number of open files at which files are closed the next time. This is `open_files_max`, or more if only few
     /// files could be closed.
-    make_room_at: AtomicUsize,
+    close_files_at: AtomicUsize,
     /// Number of uses of all files so far. Each file stores the value at its last use, which orders the files by age.
     clock: AtomicU64,
     /// All files that callers use. Locked only while files are registered or closed, and never while waiting for the
@@ -210,9 +210,9 @@ impl OpenFiles {
 
     /// Closes the files that were not used for the longest time if the limit is reached. It closes an eighth of the
     /// limit at once, so that this is rare.
-    fn make_room(&self) {
+    fn close_files_at_limit(&self) {
         let open = self.open.load(Ordering::Relaxed);
-        if open < self.make_room_at.load(Ordering::Relaxed) {
+        if open < self.close_files_at.load(Ordering::Relaxed) {
             return;
         }
         let step = self.open_files_max.div_ceil(8);
@@ -220,7 +220,7 @@ impl OpenFiles {
         // If most files have unflushed writes, few can be closed. Trying again at each opening would find no more, so
         // raise the threshold.
         let open = self.open.load(Ordering::Relaxed);
-        self.make_room_at.store(self.open_files_max.max(open + step / 2), Ordering::Relaxed);
+        self.close_files_at.store(self.open_files_max.max(open + step / 2), Ordering::Relaxed);
     }
 
     /// Closes up to `count` files, beginning with the one that was not used for the longest time.
@@ -247,7 +247,7 @@ impl OpenFiles {
     /// Opens a file. If the process has no descriptors left, closes some files of this disk and tries again. Otherwise
     /// a flush that needs a descriptor could fail and stop a replica.
     fn open(&self, open: impl Fn() -> io::Result<File>) -> io::Result<File> {
-        self.make_room();
+        self.close_files_at_limit();
         match open() {
             Err(error) if is_out_of_descriptors(&error) => {
                 self.close_oldest(self.open_files_max.div_ceil(8));

@@ -6,7 +6,12 @@ use crate::disk::Disk;
 use crate::error::StorageError;
 
 /// Fails with [`StorageError::DiskFull`] if less than `room_kept_bytes` would be free after writing `bytes` in `dir`.
-pub(crate) fn check_room(disk: &dyn Disk, dir: &Path, bytes: u64, room_kept_bytes: u64) -> Result<(), StorageError> {
+pub(crate) fn check_disk_space(
+    disk: &dyn Disk,
+    dir: &Path,
+    bytes: u64,
+    room_kept_bytes: u64,
+) -> Result<(), StorageError> {
     let needed_bytes = bytes.saturating_add(room_kept_bytes);
     let available_bytes = disk.available_bytes(dir).map_err(StorageError::io("get free space of", dir))?;
     if available_bytes < needed_bytes {

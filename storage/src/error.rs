@@ -21,7 +21,8 @@ pub enum StorageError {
     },
     /// There is not enough disk space. Nothing was written, and the log is unchanged.
     #[error(
-        "no room on the disk that holds {}: {needed_bytes} bytes wanted, {available_bytes} available; free some, or lower the retention of topics",
+        "no room on the disk that holds {}: {needed_bytes} bytes needed, {available_bytes} available; free some space, \
+         or lower the retention of topics",
         path.display()
     )]
     DiskFull {
@@ -174,7 +175,7 @@ fn hint(source: &io::Error) -> &'static str {
     const ENFILE: i32 = rustix::io::Errno::NFILE.raw_os_error();
     match source.kind() {
         io::ErrorKind::ReadOnlyFilesystem => " (the file system is mounted read-only: remount it writable)",
-        io::ErrorKind::PermissionDenied => " (give this user the right to read and write it)",
+        io::ErrorKind::PermissionDenied => " (give this user read and write permission)",
         io::ErrorKind::StorageFull => " (free some space on this disk)",
         _ if matches!(source.raw_os_error(), Some(EMFILE | ENFILE)) => {
             " (no file descriptors left: raise the limit, e.g. `ulimit -n 65536`)"
@@ -188,7 +189,7 @@ fn hint(source: &io::Error) -> &'static str {
 #[non_exhaustive]
 pub enum ReadError {
     /// The offset lies outside the readable part of the log.
-    #[error("offset {offset} is out of range: {log_start} to {high_watermark} can be read")]
+    #[error("offset {offset} is out of range: the valid range is {log_start} to {high_watermark}")]
     OutOfRange {
         /// The offset that the reader requested.
         offset: Offset,

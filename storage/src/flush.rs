@@ -28,9 +28,9 @@ struct Shared {
     /// Waiting jobs, and whether the pool is closing. Locked only to push or pop; jobs run without the lock.
     queue: Mutex<Queue>,
     /// Notified when a job is added, or when the pool is closing.
-    job_came: Condvar,
+    not_empty: Condvar,
     /// Notified when a full queue has space for another job.
-    room_came: Condvar,
+    not_full: Condvar,
 }
 
 struct Queue {
@@ -49,8 +49,8 @@ impl FlushPool {
     pub fn new(name: &str, threads: usize) -> std::io::Result<Self> {
         let shared = Arc::new(Shared {
             queue: Mutex::new(Queue { jobs: VecDeque::new(), closing: false }),
-            job_came: Condvar::new(),
-            room_came: Condvar::new(),
+            not_empty: Condvar::new(),
+            not_full: Condvar::new(),
         });
         let mut pool = Self { shared, threads: Vec::with_capacity(threads.max(1)) };
         for number in 0..threads.max(1) {
@@ -65,11 +65,11 @@ impl FlushPool {
     pub fn submit(&self, job: Job) {
         let mut queue = self.shared.queue.lock().unwrap_or_else(PoisonError::into_inner);
         while queue.jobs.len() >= JOBS_WAITING_MAX {
-            queue = self.shared.room_came.wait(queue).unwrap_or_else(PoisonError::into_inner);
+            queue = self.shared.not_full.wait(queue).unwrap_or_else(PoisonError::into_inner);
         }
         queue.jobs.push_back(job);
         drop(queue);
-        self.shared.job_came.notify_one();
+        self.shared.not_empty.notify_one();
     }
 }
 
@@ -77,12 +77,12 @@ impl Drop for FlushPool {
     /// Runs all submitted jobs, then ends the threads of the pool.
     fn drop(&mut self) {
         self.shared.queue.lock().unwrap_or_else(PoisonError::into_inner).closing = true;
-        self.shared.job_came.notify_all();
+        self.shared.not_empty.notify_all();
         for thread in self.threads.drain(..) {
             // A pool that is dropped by one of its own jobs cannot join that thread. The thread ends by itself after
             // the job.
             if thread.thread().id() != std::thread::current().id() && thread.join().is_err() {
-                tracing::error!("a thread of a flush pool ended by a panic");
+                tracing::error!("a thread of a flush pool panicked");
             }
         }
     }
@@ -92,7 +92,7 @@ impl Shared {
     fn work(&self) {
         while let Some(job) = self.next_job() {
             if catch_unwind(AssertUnwindSafe(job)).is_err() {
-                tracing::error!("a job of a flush pool ended by a panic");
+                tracing::error!("a job of a flush pool panicked");
             }
         }
     }
@@ -102,14 +102,14 @@ impl Shared {
         loop {
             if let Some(job) = queue.jobs.pop_front() {
                 if queue.jobs.len() + 1 == JOBS_WAITING_MAX {
-                    self.room_came.notify_all();
+                    self.not_full.notify_all();
                 }
                 return Some(job);
             }
             if queue.closing {
                 return None;
             }
-            queue = self.job_came.wait(queue).unwrap_or_else(PoisonError::into_inner);
+            queue = self.not_empty.wait(queue).unwrap_or_else(PoisonError::into_inner);
         }
     }
 }
@@ -129,7 +129,7 @@ mod tests {
         for number in 0..100 {
             let ran = Arc::clone(&ran);
             pool.submit(Box::new(move || {
-                assert_ne!(number, 50, "a planted panic");
+                assert_ne!(number, 50, "an injected panic");
                 ran.fetch_add(1, Ordering::Relaxed);
             }));
         }

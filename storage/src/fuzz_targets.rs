@@ -63,7 +63,7 @@ pub fn recover_log(bytes: &[u8]) {
         Ok(log) => log,
         // The input is a control batch of a later version.
         Err(OpenError::NewerFormat { .. }) => return,
-        Err(error) => panic!("nothing durable is missing, and still: {error}"),
+        Err(error) => panic!("opening failed although no durable entry is missing: {error}"),
     };
     log.commit_to(log.last_index());
     let mut at = log.log_start();
@@ -72,7 +72,7 @@ pub fn recover_log(bytes: &[u8]) {
             Read::Bytes(read) => read,
             Read::Ticket(ticket) => ticket.run().expect("there"),
         };
-        read.verify().expect("what recovery keeps is right");
+        read.verify().expect("recovered entries are valid");
         at = read.next;
     }
     if let Ok(Lookup::Ticket(ticket)) = log.find_timestamp(NOW) {
@@ -87,7 +87,7 @@ pub fn recover_log(bytes: &[u8]) {
 /// Reads an index file with these bytes.
 pub fn read_index(bytes: &[u8]) {
     let slots = batch_index::valid_prefix(FIRST, bytes);
-    assert!(slots.len() * batch_index::SLOT_BYTES <= bytes.len(), "slots out of nothing");
+    assert!(slots.len() * batch_index::SLOT_BYTES <= bytes.len(), "more slots than the input can hold");
 }
 
 /// Opens a hard-state file with these bytes twice. Both times must give the same states.
@@ -108,7 +108,7 @@ pub fn read_hard_state(bytes: &[u8]) {
 pub fn read_checkpoint(bytes: &[u8]) {
     let file = Bytes::copy_from_slice(bytes);
     if let Ok(checkpoint) = Checkpoint::decode(&file) {
-        assert_eq!(checkpoint.encode(), file, "one form for each checkpoint");
+        assert_eq!(checkpoint.encode(), file, "each checkpoint has one encoding");
     }
 }
 
@@ -120,21 +120,22 @@ pub fn pull_range(bytes: &[u8]) {
     let dir = Path::new("/log");
     Log::create(&disk, dir, identity(), Bytes::new()).expect("a simulated disk without faults");
     let mut log = Log::open(Arc::clone(&disk), dir, LogConfig::default(), RaftIndex::new(1), NOW).expect("a new log");
-    match log.append_pulled(range, NOW) {
+    match log.append_copied(range, NOW) {
         Ok(appended) => {
             let stored: Vec<Bytes> =
-                appended.iter().map(|entry| log.stored_batch(entry.index).expect("a moment ago")).collect();
-            assert_eq!(stored.concat(), bytes, "what is taken is kept as it is");
+                appended.iter().map(|entry| log.stored_batch(entry.index).expect("created above")).collect();
+            assert_eq!(stored.concat(), bytes, "accepted bytes are stored unchanged");
             let last = log.last_index();
             log.flush().expect("a simulated disk without faults");
             drop(log);
-            let again = Log::open(disk, dir, LogConfig::default(), last, NOW).expect("what was taken opens again");
+            let again =
+                Log::open(disk, dir, LogConfig::default(), last, NOW).expect("the log reopens with the accepted bytes");
             assert_eq!(again.last_index(), last);
         }
         Err(StorageError::Refused { .. }) => {
             assert!(log.last_index() == RaftIndex::new(1) && !log.is_poisoned(), "nothing was written");
         }
-        Err(error) => panic!("refused is what it may be, not: {error}"),
+        Err(error) => panic!("expected a refusal, got: {error}"),
     }
 }
 
@@ -157,12 +158,15 @@ pub fn resume_install(bytes: &[u8]) {
     sim.set_bytes(&FIRST.log_path(&incoming), rest.to_vec());
     let resumed = Install::resume(&disk, dir, LogConfig::default()).expect("a simulated disk without faults");
     if let Some(install) = resumed {
-        assert!(install.next_index() <= install.target().applied.next(), "no more than was wanted");
+        assert!(install.next_index() <= install.target().applied.next(), "no more than was requested");
         if install.has_all() {
             // The bytes may contradict the checkpoint: then this fails.
             let _ = install.finish();
             return;
         }
     }
-    assert!(!Log::exists(&disk, dir).expect("a simulated disk without faults"), "a replica out of nothing");
+    assert!(
+        !Log::exists(&disk, dir).expect("a simulated disk without faults"),
+        "arbitrary files must not create a replica"
+    );
 }

@@ -259,7 +259,7 @@ impl Batches {
             let header =
                 BatchHeader::parse(&head).map_err(|error| source.corrupt(position, offset, error.to_string()))?;
             if header.base_offset != offset {
-                let detail = format!("a batch with base offset {}", header.base_offset);
+                let detail = format!("a batch has the unexpected base offset {}", header.base_offset);
                 return Err(source.corrupt(position, offset, detail));
             }
             give(&source, position, &header)?;

@@ -85,7 +85,7 @@ impl HardState {
 /// Unreadable part of a hard-state file. The votes of the replicas in this file may be lost, so none of these replicas
 /// may vote again under its id.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct HardStateRot {
+pub struct HardStateDamage {
     /// Byte position of the first unreadable sector.
     pub position: u64,
     /// Description of the damage.
@@ -99,7 +99,7 @@ pub struct HardStateRot {
 pub struct HardStateFile {
     disk: Arc<dyn Disk>,
     path: PathBuf,
-    stripe: u32,
+    file_number: u32,
     /// The open file; `None` if it is missing, which counts as damage.
     file: Option<Arc<dyn DiskFile>>,
     /// Number of sectors in the file, without those of the header's block.
@@ -137,7 +137,7 @@ pub struct HardStateFlushJob {
 #[derive(Debug)]
 enum FlushWhat {
     Sync { file: Arc<dyn DiskFile> },
-    Replace { disk: Arc<dyn Disk>, stripe: u32, states: HashMap<ReplicaId, HardState> },
+    Replace { disk: Arc<dyn Disk>, file_number: u32, states: HashMap<ReplicaId, HardState> },
 }
 
 impl HardStateFlushJob {
@@ -145,7 +145,7 @@ impl HardStateFlushJob {
     pub fn run(&self) -> HardStateFlushDone {
         let flushed = match &self.what {
             FlushWhat::Sync { file } => file.sync_data().map(|()| None).map_err(StorageError::io("flush", &self.path)),
-            FlushWhat::Replace { disk, stripe, states } => replace_file(disk, &self.path, *stripe, states)
+            FlushWhat::Replace { disk, file_number, states } => replace_file(disk, &self.path, *file_number, states)
                 .map(Some)
                 .map_err(StorageError::io("replace", &self.path)),
         };
@@ -169,18 +169,18 @@ struct NewFile {
 }
 
 /// Result of [`HardStateFile::open`]: the file, the last state of each replica, and the damage that was found, if any.
-pub type OpenedHardState = (HardStateFile, HashMap<ReplicaId, HardState>, Option<HardStateRot>);
+pub type OpenedHardState = (HardStateFile, HashMap<ReplicaId, HardState>, Option<HardStateDamage>);
 
 impl HardStateFile {
     /// Returns the name of the hard-state file with this number.
-    pub fn file_name(stripe: u32) -> String {
-        format!("hard-state-{stripe:05}")
+    pub fn file_name(file_number: u32) -> String {
+        format!("hard-state-{file_number:05}")
     }
 
     /// Creates a hard-state file of a new data directory. The file is durable on return.
-    pub fn create(disk: &Arc<dyn Disk>, dir: &Path, stripe: u32) -> Result<(), StorageError> {
-        let path = dir.join(Self::file_name(stripe));
-        replace_file(disk, &path, stripe, &HashMap::new()).map(|_| ()).map_err(StorageError::io("create", &path))
+    pub fn create(disk: &Arc<dyn Disk>, dir: &Path, file_number: u32) -> Result<(), StorageError> {
+        let path = dir.join(Self::file_name(file_number));
+        replace_file(disk, &path, file_number, &HashMap::new()).map(|_| ()).map_err(StorageError::io("create", &path))
     }
 
     /// Replaces an unusable hard-state file by a new one with these states. The new file is durable on return. A crash
@@ -188,19 +188,19 @@ impl HardStateFile {
     pub fn replace(
         disk: &Arc<dyn Disk>,
         dir: &Path,
-        stripe: u32,
+        file_number: u32,
         states: &HashMap<ReplicaId, HardState>,
     ) -> Result<(), StorageError> {
-        let path = dir.join(Self::file_name(stripe));
-        replace_file(disk, &path, stripe, states).map(|_| ()).map_err(StorageError::io("replace", &path))
+        let path = dir.join(Self::file_name(file_number));
+        replace_file(disk, &path, file_number, states).map(|_| ()).map_err(StorageError::io("replace", &path))
     }
 
     /// Opens a hard-state file and makes its content durable.
     ///
     /// Fails with [`OpenError::Io`] if the file cannot be read, and with [`OpenError::NewerFormat`] if a newer program
     /// wrote it. A missing or partly damaged file is left unchanged and accepts no appends.
-    pub fn open(disk: Arc<dyn Disk>, dir: &Path, stripe: u32) -> Result<OpenedHardState, OpenError> {
-        let path = dir.join(Self::file_name(stripe));
+    pub fn open(disk: Arc<dyn Disk>, dir: &Path, file_number: u32) -> Result<OpenedHardState, OpenError> {
+        let path = dir.join(Self::file_name(file_number));
         let file = match disk.open(&path, OpenMode::ReadWrite) {
             Ok(file) => Some(file),
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
@@ -213,7 +213,7 @@ impl HardStateFile {
             file.read_exact_at(&mut bytes, 0).map_err(OpenError::io("read", &path))?;
         }
         let found = match &file {
-            Some(_) => read_sectors(stripe, &bytes),
+            Some(_) => read_sectors(file_number, &bytes),
             None => Err(FrameError::Invalid("the file is missing")),
         };
         let found = match found {
@@ -222,13 +222,13 @@ impl HardStateFile {
                 return Err(OpenError::NewerFormat { path, found, known: HARD_STATE_FORMAT_VERSION });
             }
             Err(FrameError::Invalid(detail)) => {
-                Found { rot: Some(HardStateRot { position: 0, detail: detail.to_owned() }), ..Found::default() }
+                Found { rot: Some(HardStateDamage { position: 0, detail: detail.to_owned() }), ..Found::default() }
             }
         };
         let mut opened = Self {
             disk,
             path,
-            stripe,
+            file_number,
             file,
             sectors_max: found.sectors_max,
             closed: found.written.next_multiple_of(BLOCK_SECTORS),
@@ -246,15 +246,19 @@ impl HardStateFile {
             // An earlier process may have renamed this file over a full one and failed to flush the directory. From
             // here on states are reported as durable, so the name must be durable, too.
             opened.disk.sync_dir(dir).map_err(OpenError::io("flush", dir))?;
-            opened.write_again(&bytes).map_err(OpenError::io("write again", &opened.path))?;
+            opened.write_again(&bytes).map_err(OpenError::io("rewrite", &opened.path))?;
         }
         Ok((opened, found.states, found.rot))
     }
 
     /// Returns the replicas that have an entry in any readable sector of a hard-state file, even if other parts are
     /// damaged. Returns no replicas if the file does not exist. The order is arbitrary.
-    pub(crate) fn mentioned(disk: &Arc<dyn Disk>, dir: &Path, stripe: u32) -> Result<Vec<ReplicaId>, StorageError> {
-        let path = dir.join(Self::file_name(stripe));
+    pub(crate) fn mentioned(
+        disk: &Arc<dyn Disk>,
+        dir: &Path,
+        file_number: u32,
+    ) -> Result<Vec<ReplicaId>, StorageError> {
+        let path = dir.join(Self::file_name(file_number));
         let file = match disk.open(&path, OpenMode::Read) {
             Ok(file) => file,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
@@ -373,8 +377,8 @@ impl HardStateFile {
         if is_almost_full {
             self.flush_in_flight = true;
             self.late = Some(BTreeMap::new());
-            let (disk, stripe, states) = (Arc::clone(&self.disk), self.stripe, self.states.clone());
-            let what = FlushWhat::Replace { disk, stripe, states };
+            let (disk, file_number, states) = (Arc::clone(&self.disk), self.file_number, self.states.clone());
+            let what = FlushWhat::Replace { disk, file_number, states };
             return Some(HardStateFlushJob { path: self.path.clone(), what });
         }
         let end = self.closed + self.open.len() as u64;
@@ -396,7 +400,7 @@ impl HardStateFile {
 
     /// Handles the result of a flush. After a failed flush the file accepts no more writes.
     pub fn flush_done(&mut self, done: HardStateFlushDone) -> Result<(), StorageError> {
-        assert!(self.flush_in_flight, "a flush of {} ended that never began", self.path.display());
+        assert!(self.flush_in_flight, "a flush of {} completed but was never started", self.path.display());
         self.flush_in_flight = false;
         let late = self.late.take();
         let Some(NewFile { file, sectors_max, used }) = done.flushed.map_err(|error| self.poisoned_by(error))? else {
@@ -514,18 +518,18 @@ pub(crate) struct Found {
     pub(crate) written: u64,
     /// Number of sectors that were known to be flushed when the newest sector was written.
     pub(crate) durable: u64,
-    pub(crate) rot: Option<HardStateRot>,
+    pub(crate) rot: Option<HardStateDamage>,
 }
 
 /// Reads a whole hard-state file. Fails if the file's header is wrong.
-pub(crate) fn read_sectors(stripe: u32, bytes: &[u8]) -> Result<Found, FrameError> {
+pub(crate) fn read_sectors(file_number: u32, bytes: &[u8]) -> Result<Found, FrameError> {
     let header = bytes.get(..BLOCK_BYTES).ok_or(FrameError::Invalid("the file is shorter than its header"))?;
     let header_bytes = small_file::framed_bytes(header)?;
     let mut fields = Fields(small_file::unframe(FILE_MAGIC, HARD_STATE_FORMAT_VERSION, &header[..header_bytes])?);
-    let (its_stripe, sectors_max, begun_with) = (fields.u32()?, fields.u64()?, fields.u64()?);
+    let (stored_number, sectors_max, begun_with) = (fields.u32()?, fields.u64()?, fields.u64()?);
     fields.end()?;
-    if its_stripe != stripe {
-        return Err(FrameError::Invalid("it is another stripe's file"));
+    if stored_number != file_number {
+        return Err(FrameError::Invalid("its header has the number of another hard-state file"));
     }
     let (sectors, rest) = bytes[BLOCK_BYTES..].as_chunks::<SECTOR_BYTES>();
     if sectors.len() as u64 != sectors_max || !rest.is_empty() || begun_with > sectors_max {
@@ -552,7 +556,7 @@ pub(crate) fn read_sectors(stripe: u32, bytes: &[u8]) -> Result<Found, FrameErro
             }
             None if found.rot.is_none() => {
                 let detail = "a sector is neither zeros nor valid".to_owned();
-                found.rot = Some(HardStateRot { position: sector_position(number), detail });
+                found.rot = Some(HardStateDamage { position: sector_position(number), detail });
             }
             None => {}
         }
@@ -561,8 +565,8 @@ pub(crate) fn read_sectors(stripe: u32, bytes: &[u8]) -> Result<Found, FrameErro
         && number < found.durable
         && found.rot.is_none()
     {
-        let detail = "a sector that was flushed is zeros".to_owned();
-        found.rot = Some(HardStateRot { position: sector_position(number), detail });
+        let detail = "a flushed sector contains only zeros".to_owned();
+        found.rot = Some(HardStateDamage { position: sector_position(number), detail });
     }
     found.durable = found.durable.min(sectors_max);
     Ok(found)
@@ -572,22 +576,23 @@ pub(crate) fn read_sectors(stripe: u32, bytes: &[u8]) -> Result<Found, FrameErro
 fn replace_file(
     disk: &Arc<dyn Disk>,
     path: &Path,
-    stripe: u32,
+    file_number: u32,
     states: &HashMap<ReplicaId, HardState>,
 ) -> io::Result<NewFile> {
     let mut entries: Vec<_> = states.iter().map(|(replica, state)| (*replica, *state)).collect();
     // Sort the entries, so that the same states give the same bytes.
     entries.sort_unstable_by_key(|(replica, _)| *replica);
     let used = (entries.len().div_ceil(SECTOR_ENTRIES) as u64).next_multiple_of(BLOCK_SECTORS);
-    let room_max = FILE_BYTES_MAX / SECTOR_BYTES as u64 - BLOCK_SECTORS;
-    let room = (used * FILE_GROWTH).max(FILE_BYTES_MIN / SECTOR_BYTES as u64 - BLOCK_SECTORS).min(room_max).max(used);
+    let sectors_limit = FILE_BYTES_MAX / SECTOR_BYTES as u64 - BLOCK_SECTORS;
+    let room =
+        (used * FILE_GROWTH).max(FILE_BYTES_MIN / SECTOR_BYTES as u64 - BLOCK_SECTORS).min(sectors_limit).max(used);
     let mut body = BytesMut::with_capacity(20);
-    body.put_u32_le(stripe);
+    body.put_u32_le(file_number);
     body.put_u64_le(room);
     body.put_u64_le(used);
     let header = small_file::frame(FILE_MAGIC, HARD_STATE_FORMAT_VERSION, &body);
     if sector_position(room) > FILE_BYTES_MAX {
-        let problem = format!("{} replicas are more than a file may hold ({FILE_BYTES_MAX} bytes)", states.len());
+        let problem = format!("{} replicas do not fit into a hard-state file ({FILE_BYTES_MAX} bytes)", states.len());
         return Err(io::Error::new(io::ErrorKind::InvalidInput, problem));
     }
     let mut bytes = vec![0; sector_position(room) as usize];

@@ -59,7 +59,7 @@ impl SegmentInspector {
         let Some(name) = name else {
             return Err(io::Error::new(
                 io::ErrorKind::InvalidInput,
-                format!("{} is not named like a segment, <20 digits>-<20 digits>.log", path.display()),
+                format!("{} is not a segment file name: expected <20 digits>-<20 digits>.log", path.display()),
             ));
         };
         let file = disk.open(path, OpenMode::Read)?;
@@ -105,7 +105,7 @@ impl Iterator for SegmentInspector {
             Step::Clean => Some(InspectedEnd::Clean { position, zeros: self.walker.len - position }),
             Step::Bad { detail } => Some(InspectedEnd::Bad { position, detail }),
             Step::Newer { ctype } => {
-                let detail = format!("a control batch of type {ctype}, which this program does not know");
+                let detail = format!("a control batch of type {ctype}, which this release does not support");
                 Some(InspectedEnd::Bad { position, detail })
             }
         };

@@ -26,7 +26,7 @@ use crate::checkpoint::{CREATION_INDEX, CREATION_TERM, Checkpoint, EpochStart, R
 use crate::compaction::copying::{Copying, EpochCheck, SegmentsMax};
 use crate::compaction::{Cleaning, Cleanness};
 use crate::disk::{Disk, OpenMode};
-use crate::disk_space::check_room;
+use crate::disk_space::check_disk_space;
 use crate::epochs::Epochs;
 use crate::error::{OpenError, StorageError};
 use crate::incoming::{incoming_dir, remove_dir, swap_in};
@@ -190,7 +190,7 @@ impl Install {
             Ok(file) => match Progress::decode(&file) {
                 Ok(progress) => Self::reopen(disk, dir, progress, config),
                 Err(error) => Err(OpenError::Io {
-                    action: "go on with",
+                    action: "resume from",
                     path,
                     source: io::Error::new(io::ErrorKind::InvalidData, format!("{error:?}")),
                 }),
@@ -207,7 +207,7 @@ impl Install {
                 Err(StorageError::Io { action, path, source })
             }
             Err(error) => {
-                tracing::warn!(dir = %incoming.display(), %error, "an install cannot continue and begins again");
+                tracing::warn!(dir = %incoming.display(), %error, "cannot resume a snapshot transfer: restarting it");
                 Self::abandon(disk, dir)?;
                 Ok(None)
             }
@@ -217,14 +217,14 @@ impl Install {
     fn reopen(disk: &Arc<dyn Disk>, dir: &Path, progress: Progress, config: LogConfig) -> Result<Self, OpenError> {
         let path = incoming_dir(dir).join(Checkpoint::file_name(progress.applied));
         let file = small_file::read_file(disk, &path).map_err(OpenError::io("open", &path))?;
-        let invalid = |detail| OpenError::io("go on with", &path)(io::Error::new(io::ErrorKind::InvalidData, detail));
+        let invalid = |detail| OpenError::io("resume from", &path)(io::Error::new(io::ErrorKind::InvalidData, detail));
         let target = Checkpoint::decode(&file).map_err(&invalid)?;
         let end = (target.end_offset_at_applied, target.applied.next());
         let incoming = incoming_dir(dir);
         let copied = Cleaning::read(disk, &incoming)?;
         let epochs = EpochCheck::of(progress.identity.control_format, &target.epochs);
         let copying = Copying::resume(disk, &incoming, copied, end, SegmentsMax::of(&config), epochs)
-            .map_err(|()| invalid("nothing of it is there yet".to_owned()))?;
+            .map_err(|()| invalid("no segment has been copied yet".to_owned()))?;
         if copying.is_none() {
             check_start(&target, progress.first).map_err(&invalid)?;
         }
@@ -302,7 +302,7 @@ impl Install {
     }
 
     /// Returns how far the data that was copied by offset is compacted. A source needs this to decide whether it can
-    /// send the rest, see [`Log::goes_with`](crate::log::Log::goes_with).
+    /// send the rest, see [`Log::is_compatible_with`](crate::log::Log::is_compatible_with).
     pub fn held_offsets(&self) -> Option<Cleanness> {
         self.copying.as_ref().map(Copying::held)
     }
@@ -313,10 +313,10 @@ impl Install {
     /// # Panics
     /// The install needs no offsets.
     pub fn append_offsets(&mut self, batches: Bytes, cleanness: Cleanness) -> Result<(), StorageError> {
-        let room_kept_bytes = self.log.config().room_kept_on(&*self.disk);
-        check_room(&*self.disk, &self.incoming, batches.len() as u64, room_kept_bytes)?;
+        let room_kept_bytes = self.log.config().headroom_on(&*self.disk);
+        check_disk_space(&*self.disk, &self.incoming, batches.len() as u64, room_kept_bytes)?;
         let copying = self.copying.as_mut().filter(|copying| copying.wanted().is_some());
-        copying.expect("offsets are wanted").append(batches, cleanness)
+        copying.expect("the transfer is copying by offset").append(batches, cleanness)
     }
 
     /// Returns the size of the received data in bytes.
@@ -342,11 +342,11 @@ impl Install {
             }
             let epoch = Epochs::at(&self.target.epochs, entry.index).map(|start| start.epoch.term());
             if epoch != Some(Some(entry.term)) {
-                return refused(format!("its term is {}, the checkpoint has another there", entry.term));
+                return refused(format!("its term {} differs from the checkpoint's term for that index", entry.term));
             }
         }
         self.log.reserve(bytes)?;
-        self.log.append_pulled(batches, Timestamp::NONE)?;
+        self.log.append_copied(batches, Timestamp::NONE)?;
         // The entries are committed at the source, so they need not stay in memory.
         self.log.commit_to(self.log.last_index());
         Ok(())
@@ -424,7 +424,8 @@ fn check_start(target: &Checkpoint, first: Place) -> Result<(), String> {
         Ok(())
     } else {
         Err(format!(
-            "a log from entry {index}, offset {offset}, does not lead up to a checkpoint of entry {applied} with log start {log_start}"
+            "a log that starts at entry {index}, offset {offset}, does not fit a checkpoint of entry {applied} with \
+             log start {log_start}"
         ))
     }
 }

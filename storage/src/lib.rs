@@ -72,7 +72,7 @@ pub use disk::{Disk, DiskFile, OpenMode, RealDisk};
 pub use error::{OpenError, ReadError, StorageError};
 pub use flush::FlushPool;
 pub use given::{GivenFromEnd, PassedOver, WALKED_BATCHES_MAX};
-pub use hard_state::{HardState, HardStateFile, HardStateRot};
+pub use hard_state::{HardState, HardStateDamage, HardStateFile};
 pub use install::Install;
 pub use log::{Appended, EntryBody, EntryMeta, FlushDone, FlushJob, Log, LogConfig, LogEntry};
 pub use log_start::LogStart;
@@ -83,5 +83,5 @@ pub use read::{
 pub use repair::{NoRepair, Repair, RepairDone};
 pub use retention::RetentionConfig;
 pub use salvage::KeptLog;
-pub use scrub::{Rotten, ScrubJob, ScrubPosition, Scrubbed};
+pub use scrub::{DamagedRange, ScrubJob, ScrubPosition, Scrubbed};
 pub use sim_disk::SimDisk;

@@ -105,7 +105,7 @@ impl Log {
         membership: Bytes,
     ) -> Result<(), StorageError> {
         if Self::exists(disk, dir).map_err(StorageError::io("open", dir))? {
-            let source = io::Error::new(io::ErrorKind::AlreadyExists, "there is a replica");
+            let source = io::Error::new(io::ErrorKind::AlreadyExists, "a replica already exists there");
             return Err(StorageError::Io { action: "create", path: dir.to_owned(), source });
         }
         disk.create_dir_all(dir).map_err(StorageError::io("create", dir))?;

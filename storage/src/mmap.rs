@@ -22,7 +22,10 @@ pub(crate) fn map_file(file: &File, len: u64) -> io::Result<Bytes> {
     let file_len = file.metadata()?.len();
     let len = usize::try_from(len).map_err(io::Error::other)?;
     if (len as u64) > file_len {
-        return Err(io::Error::new(io::ErrorKind::InvalidInput, format!("map of {len} bytes in a file of {file_len}")));
+        return Err(io::Error::new(
+            io::ErrorKind::InvalidInput,
+            format!("cannot map {len} bytes of a file of {file_len} bytes"),
+        ));
     }
     // SAFETY: the map is read-only, and no byte changes that a reader can see. One process locks the data directory. It
     // appends after the bytes that readers can see, truncates only uncommitted bytes (which never come from a map), and

@@ -27,8 +27,8 @@ use crate::install::PROGRESS_NAME;
 use crate::log::{Flushes, Log, LogConfig, OpenLog, Tail};
 use crate::planted::{Bug, is_planted};
 use crate::recovery::{
-    Answered, CheckpointDecision, CheckpointFact, IndexFacts, SegmentDecision, SegmentFacts, WalkEnd, believed_slots,
-    decide_checkpoint, decide_no_segments, decide_segment, first_needed, keeps_spare,
+    Answered, CheckpointDecision, CheckpointFact, IndexFacts, SegmentDecision, SegmentFacts, WalkEnd,
+    decide_checkpoint, decide_no_segments, decide_segment, first_needed, keeps_spare, trusted_slots,
 };
 use crate::segment::{Active, IndexFile, Sealed, first_timestamp};
 use crate::segment_name::SegmentName;
@@ -81,7 +81,7 @@ impl Log {
 
     /// Opens a log from the files that were found in its directory, beginning with `checkpoint`. The entries that
     /// `answered` covers must exist.
-    #[allow(clippy::too_many_arguments, reason = "each is one fact, and there are two callers")]
+    #[allow(clippy::too_many_arguments, reason = "the arguments are independent, and there are only two callers")]
     pub(crate) fn open_from(
         disk: Arc<dyn Disk>,
         dir: &Path,
@@ -259,8 +259,11 @@ impl FoundFiles {
                     newest = Some(*checkpoint);
                     break;
                 }
-                Found::Rotten(detail) => {
-                    tracing::error!(dir = %dir.display(), %applied, detail, "a checkpoint is damaged: trying an older one");
+                Found::DamagedRange(detail) => {
+                    tracing::error!(
+                        dir = %dir.display(), %applied, detail,
+                        "a checkpoint is damaged: trying an older one"
+                    );
                     facts.push(CheckpointFact { applied: *applied, valid: false });
                     rot.push_str(&format!("; {} is damaged: {detail}", Checkpoint::file_name(*applied)));
                 }
@@ -271,7 +274,7 @@ impl FoundFiles {
             (CheckpointDecision::Use(applied), Some(checkpoint)) => {
                 let no_log = self.segments.is_empty() && decide_no_segments(applied, durable) != SegmentDecision::Keep;
                 if no_log {
-                    let detail = format!("no segment is left, entries up to {durable} were flushed");
+                    let detail = format!("no segment is left, although entries up to {durable} were flushed");
                     return Err(quarantine(dir, checkpoint.end_offset_at_applied, detail));
                 }
                 Ok(checkpoint)
@@ -298,7 +301,7 @@ impl FoundFiles {
         };
         let found = match checkpoint::read(disk, dir, applied)? {
             Found::Valid(found) => Some(found),
-            Found::Rotten(_) => None,
+            Found::DamagedRange(_) => None,
         };
         let same_members = found.as_ref().is_some_and(|found| found.membership == newest.membership);
         let fact = CheckpointFact { applied, valid: found.is_some() };
@@ -376,8 +379,8 @@ impl FoundFiles {
 }
 
 fn quarantine(dir: &Path, offset: Offset, detail: String) -> OpenError {
-    let remedy = "keep a copy of the folder, then restore it from a backup of this data directory, or delete the topic \
-                  and create it again (if there are other replicas, remove this one, and it is copied from them)";
+    let remedy = "keep a copy of the directory, then restore it from a backup of this data directory, or delete the \
+         topic and create it again (if there are other replicas, remove this one so that it is copied from them)";
     OpenError::Quarantine { path: dir.to_owned(), offset, detail, remedy: remedy.to_owned() }
 }
 
@@ -461,7 +464,10 @@ impl WalkedSegment {
         };
         let mut zeroed_to = self.file_bytes.max(end);
         if garbage {
-            tracing::warn!(path = %path.display(), position = end, bytes = self.file_bytes - end, "cutting a torn tail");
+            tracing::warn!(
+                path = %path.display(), position = end, bytes = self.file_bytes - end,
+                "truncating a torn tail"
+            );
             log.set_len(end).map_err(OpenError::io("cut", &path))?;
             zeroed_to = end;
         }
@@ -510,7 +516,7 @@ impl WalkedSegment {
     /// which no longer writes them to the disk because an earlier flush failed.
     fn write_again(&self, dir: &Path, durable: RaftIndex) -> Result<(), OpenError> {
         let path = self.name.log_path(dir);
-        let io = |error| OpenError::io("write again", &path)(error);
+        let io = |error| OpenError::io("rewrite", &path)(error);
         let Some(log) = &self.log else { return Ok(()) };
         let first = durable.next().get().saturating_sub(self.name.first_index.get()) as usize;
         let Some(slot) = self.slots.get(first) else { return Ok(()) };
@@ -589,7 +595,7 @@ impl LogWalk<'_> {
                         "entries in later segments were acknowledged".to_owned()
                     };
                     let detail = format!(
-                        "{} at position {}: {detail}; {answered}, {} is the last one there",
+                        "{} at position {}: {detail}; {answered}, but the last valid entry is {}",
                         name.log_file(),
                         segment.end(),
                         facts.last_valid,
@@ -649,14 +655,14 @@ impl LogWalk<'_> {
         let index_slots = valid_prefix(name, &index_bytes);
         let up_to = |index: RaftIndex| index.get().saturating_sub(name.first_index.get()) as usize;
         let durable = up_to(next.map_or(self.durable.next(), |next| next.first_index.min(self.durable.next())));
-        let believed = believed_slots(IndexFacts {
+        let believed = trusted_slots(IndexFacts {
             valid: index_slots.len(),
             applied: up_to(self.checkpoint.applied.next()),
             within_file: index_slots.partition_point(|slot| slot.end_position() <= file_bytes),
         });
         let known_epochs = self.epochs.len();
-        let believed_slots = index_slots[..believed].to_vec();
-        let mut walked = self.walk_from(name, next, &log, file_bytes, believed_slots)?;
+        let trusted_slots = index_slots[..believed].to_vec();
+        let mut walked = self.walk_from(name, next, &log, file_bytes, trusted_slots)?;
         if believed > 0 && walked.slots.len() < durable {
             // The log does not continue where the index says. The index may be wrong although its checksums are right,
             // so read the whole segment.
@@ -712,10 +718,10 @@ impl LogWalk<'_> {
                     self.note_epoch(name, slots.len(), &slot);
                     slots.push(slot);
                 }
-                Step::Clean => break (WalkEnd::Clean, "the file ends".to_owned()),
+                Step::Clean => break (WalkEnd::Clean, "unexpected end of file".to_owned()),
                 Step::Bad { detail } => break (WalkEnd::Bad, detail),
                 Step::Newer { ctype } => {
-                    tracing::error!(path = %path.display(), ctype, "a control batch of a type that is not known");
+                    tracing::error!(path = %path.display(), ctype, "found a control batch of an unknown type");
                     return Err(OpenError::NewerFormat {
                         path,
                         found: checkpoint::LOG_FORMAT_VERSION + 1,

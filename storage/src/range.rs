@@ -110,13 +110,13 @@ impl Log {
     ///
     /// Fails with [`StorageError::Refused`] if a batch has an unexpected offset or a wrong CRC, or is incomplete.
     /// Nothing is written in that case.
-    pub fn append_pulled(&mut self, batches: Bytes, now: Timestamp) -> Result<Vec<Appended>, StorageError> {
+    pub fn append_copied(&mut self, batches: Bytes, now: Timestamp) -> Result<Vec<Appended>, StorageError> {
         let first = self.last_index().next();
         let offset = BatchHeader::parse(&batches)
             .map_err(|error| StorageError::Refused { index: first, detail: error.to_string() })?
             .base_offset;
         if offset != self.end_offset {
-            let detail = format!("it was stored at offset {offset}, here it would be {}", self.end_offset);
+            let detail = format!("it has offset {offset}, expected {}", self.end_offset);
             return Err(StorageError::Refused { index: first, detail });
         }
         let entries = entries_of(batches, first, true, Some(self.control_format()))?;
@@ -165,7 +165,10 @@ impl Range {
             let header = checked.map_err(|error| (at, offset, error.to_string()))?;
             let epoch = epochs.iter().rev().find(|start| start.index <= index).map(|start| start.epoch);
             if header.base_offset != offset || epoch.is_some_and(|epoch| epoch != header.leader_epoch) {
-                let detail = format!("a batch with base offset {}, epoch {}", header.base_offset, header.leader_epoch);
+                let detail = format!(
+                    "an unexpected batch with base offset {}, epoch {}",
+                    header.base_offset, header.leader_epoch
+                );
                 return Err((at, offset, detail));
             }
             at += header.total_bytes();
@@ -219,7 +222,7 @@ fn entries_of(
             && (header.base_offset != offset || header.leader_epoch < epoch)
         {
             return Err(refused(format!(
-                "offset {} and epoch {} behind {offset} and {epoch}",
+                "it has offset {} and epoch {}, expected offset {offset} and at least epoch {epoch}",
                 header.base_offset, header.leader_epoch
             )));
         }
@@ -233,7 +236,10 @@ fn entries_of(
             // offset.
             let (ctype, format) = (record.ctype, format.unwrap_or(record.format));
             if encode_control(ctype, term, index, header.base_offset, &record.payload, format) != batch {
-                return Err(refused(format!("a control batch of entry {}, or of another form", record.index)));
+                return Err(refused(format!(
+                    "the control batch (of entry {}) has the wrong index or format",
+                    record.index
+                )));
             }
             EntryBody::Control { ctype, payload: record.payload }
         } else {

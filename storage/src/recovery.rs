@@ -82,7 +82,7 @@ pub fn keeps_spare(older: CheckpointFact, same_members: bool, log_first: Option<
     older.valid && same_members && log_first.is_some_and(|first| first <= older.applied.next())
 }
 
-/// Facts about a segment's index file, for [`believed_slots`].
+/// Facts about a segment's index file, for [`trusted_slots`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct IndexFacts {
     /// Number of index slots in the valid blocks at the beginning of the file.
@@ -99,7 +99,7 @@ pub struct IndexFacts {
 ///   machine again, and only this read checks their CRCs. Also, an index block may have reached the disk while its
 ///   unflushed batches did not.
 /// - Slots past the file's end are not trusted: reading finds out what is missing.
-pub fn believed_slots(facts: IndexFacts) -> usize {
+pub fn trusted_slots(facts: IndexFacts) -> usize {
     facts.valid.min(facts.applied).min(facts.within_file)
 }
 
@@ -223,10 +223,10 @@ mod tests {
     }
 
     #[test]
-    fn slots_above_checkpoint_or_past_file_end_are_not_believed() {
+    fn slots_above_checkpoint_or_past_file_end_are_not_trusted() {
         #[track_caller]
         fn check(valid: usize, applied: usize, within_file: usize, expected: usize) {
-            assert_eq!(believed_slots(IndexFacts { valid, applied, within_file }), expected);
+            assert_eq!(trusted_slots(IndexFacts { valid, applied, within_file }), expected);
         }
         check(0, 500, 0, 0); // missing, or of another segment
         check(127, 500, 127, 127); // the active segment's: full blocks only

@@ -29,7 +29,7 @@ impl Log {
         checkpoint: &Checkpoint,
     ) -> Result<(), OpenError> {
         if let Err(problem) = checkpoint.check() {
-            panic!("a checkpoint of {} in {}: {problem:?}", checkpoint.applied, dir.display());
+            panic!("invalid checkpoint of {} in {}: {problem:?}", checkpoint.applied, dir.display());
         }
         let old = ReplicaIdentity::read(disk, dir)?;
         if old.topic_partition != new.topic_partition {

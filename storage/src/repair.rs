@@ -18,11 +18,11 @@ use flowstone_protocol::batch::split_batches;
 use flowstone_protocol::{LeaderEpoch, Offset, RaftIndex};
 
 use crate::disk::{DiskFile, OpenMode};
-use crate::disk_space::check_room;
+use crate::disk_space::check_disk_space;
 use crate::error::StorageError;
 use crate::log::Log;
 use crate::lookup::Which;
-use crate::scrub::{Rotten, is_unreadable};
+use crate::scrub::{DamagedRange, is_unreadable};
 use crate::segment_name::SegmentName;
 use crate::slots::{SealedFiles, View};
 use crate::small_file::temporary_path;
@@ -40,7 +40,7 @@ const COPY_UNREADABLE_BYTES: u64 = 4 << 10;
 pub struct Repair {
     files: Arc<SealedFiles>,
     view: View,
-    rotten: Rotten,
+    rotten: DamagedRange,
     room_kept_bytes: u64,
     /// The new segment file. `None` until there is data to write.
     new: Option<Arc<dyn DiskFile>>,
@@ -85,7 +85,7 @@ impl Log {
     /// Begins to repair the damage that a [`ScrubJob`](crate::scrub::ScrubJob) found. Fails with [`NoRepair::Gone`] if
     /// the segment does not exist any more, is not sealed or is not fully committed. Fails with [`NoRepair::Busy`]
     /// while another repair is in progress.
-    pub fn repair(&self, rotten: &Rotten) -> Result<Repair, NoRepair> {
+    pub fn repair(&self, rotten: &DamagedRange) -> Result<Repair, NoRepair> {
         let Ok((Which::Sealed(at), _)) = self.segment_of_index(rotten.first_index) else {
             return Err(NoRepair::Gone);
         };
@@ -104,7 +104,7 @@ impl Log {
             _alone: Arc::clone(&self.repairing),
             files: Arc::clone(&segment.files),
             view: self.view(Which::Sealed(at)),
-            room_kept_bytes: self.config.room_kept_on(&*self.disk),
+            room_kept_bytes: self.config.headroom_on(&*self.disk),
             new: None,
             position: rotten.position,
             next_index: rotten.first_index,
@@ -141,7 +141,7 @@ impl RepairDone {
 
 impl Repair {
     /// Returns the index of the next entry that the repair needs. If no entry is missing, this is the index after
-    /// [`Rotten::last_index`].
+    /// [`DamagedRange::last_index`].
     pub fn next_index(&self) -> RaftIndex {
         self.next_index
     }
@@ -152,7 +152,7 @@ impl Repair {
     }
 
     /// Returns the damage that is being repaired.
-    pub fn rotten(&self) -> &Rotten {
+    pub fn rotten(&self) -> &DamagedRange {
         &self.rotten
     }
 
@@ -176,7 +176,10 @@ impl Repair {
         let all = self.rotten.last_index.next();
         if index > all || end > must_end || (index == all) != (end == must_end) {
             let left = must_end - self.position;
-            let detail = format!("{} bytes up to entry {index} where {left} up to {all} belong", batches.len());
+            let detail = format!(
+                "received {} bytes up to entry {index}, expected {left} bytes up to entry {all}",
+                batches.len()
+            );
             return Err(StorageError::Refused { index: self.next_index, detail });
         }
         let file = self.new_file()?;
@@ -201,7 +204,7 @@ impl Repair {
         let path = temporary_path(&self.files.log_path());
         let disk = self.files.disk();
         let dir = self.files.dir();
-        check_room(&**disk, dir, self.view.end, self.room_kept_bytes)?;
+        check_disk_space(&**disk, dir, self.view.end, self.room_kept_bytes)?;
         match disk.remove_file(&path) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
                 return Err(StorageError::io("remove", &path)(error));
@@ -254,7 +257,7 @@ impl Repair {
 
     fn replace(&mut self) -> Result<Outcome, StorageError> {
         if !self.has_all() {
-            let detail = format!("entries from it to {} were not pulled", self.rotten.last_index);
+            let detail = format!("the entries from there to {} were not received", self.rotten.last_index);
             return Err(StorageError::Refused { index: self.next_index, detail });
         }
         let file = self.new_file()?;
@@ -278,7 +281,7 @@ impl Repair {
     /// Reads the whole new file again. Fails if a received batch is wrong. Returns whether all other batches are valid.
     fn check(&self, file: &Arc<dyn DiskFile>) -> Result<bool, StorageError> {
         let path = temporary_path(&self.files.log_path());
-        let Rotten { segment: name, first_index, position, first_offset, .. } = self.rotten;
+        let DamagedRange { segment: name, first_index, position, first_offset, .. } = self.rotten;
         let walk = |walker: &mut Walker, behind: RaftIndex| -> Result<bool, StorageError> {
             while walker.index < behind {
                 match walker.step().map_err(StorageError::io("read", &path))? {

@@ -70,7 +70,7 @@ impl KeptLog {
     }
 
     /// Returns the index of the next entry that may be readable, after the entry `index` was not.
-    pub fn resumes_behind(&self, index: RaftIndex) -> Option<RaftIndex> {
+    pub fn resumes_after(&self, index: RaftIndex) -> Option<RaftIndex> {
         let (name, next) = self.segment_of(index).unwrap_or((*self.segments.first()?, None));
         if index < name.first_index {
             return Some(name.first_index);

@@ -37,7 +37,7 @@ impl ScrubPosition {
 
 /// Consecutive damaged batches in a sealed segment.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Rotten {
+pub struct DamagedRange {
     /// Name of the damaged segment.
     pub segment: SegmentName,
     /// Index of the first damaged entry.
@@ -65,7 +65,7 @@ pub struct Scrubbed {
     /// some time later.
     pub next: Option<ScrubPosition>,
     /// The first damaged batches that the job found, if any. The next job begins after them.
-    pub rotten: Option<Rotten>,
+    pub rotten: Option<DamagedRange>,
 }
 
 /// One step of scrubbing, to run on a thread pool.
@@ -164,7 +164,7 @@ impl ScrubJob {
             Err(StorageError::Io { source, .. })
                 if source.kind() == io::ErrorKind::NotFound && !self.files.is_retired() =>
             {
-                let run = Rotten {
+                let run = DamagedRange {
                     segment: name,
                     first_index: name.first_index,
                     last_index: name.first_index.plus(self.view.batches as u64 - 1),
@@ -236,7 +236,7 @@ impl ScrubJob {
         }
         let (from, to) = (slots.slot(first)?, slots.slot(number - 1)?);
         let name = self.files.name;
-        let rotten = Rotten {
+        let rotten = DamagedRange {
             segment: name,
             first_index: name.first_index.plus(first as u64),
             last_index: name.first_index.plus(number as u64 - 1),
@@ -270,9 +270,7 @@ impl ScrubJob {
             Ok(header) if header.total_bytes() == batch.len() => {
                 check_placed(batch, &header, offset, index, epoch).map(|_| ()).or_else(|wrong| wrong.unless_newer())
             }
-            Ok(header) => {
-                Err(format!("a batch of {} bytes where one of {} belongs", header.total_bytes(), batch.len()))
-            }
+            Ok(header) => Err(format!("a batch of {} bytes, expected {}", header.total_bytes(), batch.len())),
             Err(error) => Err(error.to_string()),
         })
     }
@@ -300,7 +298,7 @@ impl ScrubJob {
                 Err(error) if is_unreadable(&error) => error.to_string(),
                 Err(source) => return Err(ReadError::Io { path: self.files.log_path(), source }),
             };
-            let rotten = Rotten {
+            let rotten = DamagedRange {
                 segment: name,
                 first_index: walker.index,
                 last_index: RaftIndex::new(behind.get() - 1),

@@ -50,7 +50,7 @@ impl From<NoSlot> for StorageError {
     fn from(error: NoSlot) -> Self {
         match error {
             NoSlot::Failed(error) => error,
-            NoSlot::NotCached => unreachable!("a lookup that waits was told not to"),
+            NoSlot::NotCached => unreachable!("a blocking lookup never reports that it would block"),
         }
     }
 }

@@ -91,7 +91,7 @@ pub(crate) fn read_file(disk: &Arc<dyn Disk>, path: &Path) -> io::Result<Bytes> 
     let file = disk.open(path, OpenMode::Read)?;
     let len = usize::try_from(file.len()?).map_err(io::Error::other)?;
     if len > FILE_BYTES_MAX {
-        return Err(io::Error::new(io::ErrorKind::InvalidData, format!("{len} bytes are too many for this file")));
+        return Err(io::Error::new(io::ErrorKind::InvalidData, format!("the file is too large: {len} bytes")));
     }
     let mut bytes = vec![0; len];
     file.read_exact_at(&mut bytes, 0)?;
@@ -103,7 +103,7 @@ pub(crate) fn read_file(disk: &Arc<dyn Disk>, path: &Path) -> io::Result<Bytes> 
 pub(crate) fn replace_file(disk: &Arc<dyn Disk>, path: &Path, bytes: &[u8]) -> io::Result<Arc<dyn DiskFile>> {
     if bytes.len() > FILE_BYTES_MAX {
         // Reading would refuse such a file, and the old one would be lost.
-        return Err(io::Error::new(io::ErrorKind::InvalidInput, format!("{} bytes are too many", bytes.len())));
+        return Err(io::Error::new(io::ErrorKind::InvalidInput, format!("too large: {} bytes", bytes.len())));
     }
     let new = temporary_path(path);
     match disk.remove_file(&new) {

@@ -80,7 +80,7 @@ impl Walker {
         if head == &ZEROS[..head.len()] {
             return Ok(match self.first_nonzero()? {
                 None => Step::Clean,
-                Some(at) => Step::Bad { detail: format!("zeros, then other bytes at position {at}") },
+                Some(at) => Step::Bad { detail: format!("zeros are followed by other bytes at position {at}") },
             });
         }
         let header = match BatchHeader::parse(head) {
@@ -89,7 +89,7 @@ impl Walker {
         };
         let batch_bytes = header.total_bytes() as u64;
         if batch_bytes > left {
-            return Ok(Step::Bad { detail: format!("a batch of {batch_bytes} bytes where {left} are left") });
+            return Ok(Step::Bad { detail: format!("a batch of {batch_bytes} bytes, but only {left} bytes are left") });
         }
         let (offset, index, epoch) = (self.offset, self.index, self.epoch);
         let is_raft = self.is_raft;
@@ -183,7 +183,7 @@ pub(crate) fn check_placed(
 ) -> Result<Option<i16>, Wrong> {
     verify_crc(batch).map_err(|error| Wrong::Bad(error.to_string()))?;
     if header.base_offset != offset {
-        return Err(Wrong::Bad(format!("a batch with base offset {} where {offset} belongs", header.base_offset)));
+        return Err(Wrong::Bad(format!("a batch with base offset {}, expected {offset}", header.base_offset)));
     }
     let mut control = None;
     let mut is_no_op = false;
@@ -193,7 +193,7 @@ pub(crate) fn check_placed(
             error => Wrong::Bad(error.to_string()),
         })?;
         if let Some(index) = index.filter(|index| *index != record.index) {
-            return Err(Wrong::Bad(format!("a control batch of entry {} where {index} belongs", record.index)));
+            return Err(Wrong::Bad(format!("a control batch of entry {}, expected {index}", record.index)));
         }
         control = Some(record.ctype.id());
         is_no_op = record.ctype == ControlType::NoOp;

@@ -252,10 +252,10 @@ fn flipped_bit_in_sealed_segment_fails_only_its_batch() {
     let second =
         u64::from(u32::from_be_bytes(sim.bytes(&sealed).expect("there")[8..12].try_into().expect("4 bytes"))) + 12;
     sim.flip_bit(&sealed, second + 100, 3);
-    let mut log = open(&disk, last).expect("opens: it was not looked at");
+    let mut log = open(&disk, last).expect("opening does not read the damaged batch");
     log.commit_to(RaftIndex::new(last));
     let Err(ReadError::Corrupt { segment, position, offset, detail }) = read_all(&mut log) else {
-        panic!("the rot is read over");
+        panic!("the read did not detect the damage");
     };
     assert_eq!((segment, position, offset.get()), (name, second, base + 1), "{detail}");
     // Other records can still be read.
@@ -265,7 +265,7 @@ fn flipped_bit_in_sealed_segment_fails_only_its_batch() {
     };
     bytes.verify().expect("right");
     let Err(StorageError::Corrupt { position, .. }) = log.entry(RaftIndex::new((base + 1 + 2) as u64)) else {
-        panic!("the rot is taken for an entry");
+        panic!("the damaged batch was returned as an entry");
     };
     assert_eq!(position, second);
 }
@@ -279,7 +279,7 @@ fn flipped_offset_or_epoch_bit_outside_crc_is_detected() {
         for bit in 0..8 {
             sim.set_bytes(&sealed, whole.clone());
             sim.flip_bit(&sealed, position, bit);
-            let mut log = open(&disk, last).expect("opens: it was not looked at");
+            let mut log = open(&disk, last).expect("opening does not read the damaged batch");
             log.commit_to(RaftIndex::new(last));
             let base = Offset::new(
                 sealed.file_name().and_then(|name| name.to_str()).expect("a name")[..20].parse().expect("an offset"),
@@ -386,7 +386,7 @@ fn log_with_damaged_newest_checkpoint_opens_from_the_one_before() {
     assert_eq!(log.checkpoint().applied, RaftIndex::new(5));
     assert_eq!(&log.checkpoint().machine[..], b"machine");
     assert_eq!((log.committed_index(), log.last_index().get()), (RaftIndex::new(5), last));
-    assert_eq!(checkpoints(&disk), [5], "the rotten one is not taken for an older one later");
+    assert_eq!(checkpoints(&disk), [5], "the damaged checkpoint is not used as a fallback later");
     drop(log);
     assert_eq!(reopened(&disk, 1), all);
 }
@@ -523,7 +523,7 @@ fn reservation_without_descriptor_fails_and_does_not_poison() {
     let refused = log.reserve(5_000);
     assert!(matches!(refused, Err(StorageError::Io { action: "create", .. })), "{refused:?}");
     assert!(!log.is_poisoned());
-    log.reserve(5_000).expect("the next time there is one");
+    log.reserve(5_000).expect("a descriptor is free again");
     let entry = entry(&log, 1);
     log.append(&[entry], NOW).expect("appended");
 }
@@ -555,7 +555,7 @@ fn full_disk_refuses_reservations_until_space_is_free() {
         match log.reserve(1_000) {
             Ok(()) => {
                 let entry = entry(&log, 1);
-                log.append(&[entry], NOW).expect("what was reserved has room");
+                log.append(&[entry], NOW).expect("a reserved write succeeds");
                 appended += 1;
             }
             Err(error) => break error,
@@ -566,7 +566,7 @@ fn full_disk_refuses_reservations_until_space_is_free() {
     assert!(appended > 30 && !log.is_poisoned());
     assert!(log.reserve(1_000).is_err(), "still full");
     // Control batches that free disk space may use the reserve.
-    log.reserve_privileged(200).expect("the room that was kept");
+    log.reserve_privileged(200).expect("the disk headroom is usable");
     let payload = flowstone_protocol::control::log_start_payload(log.high_watermark());
     let control = EntryBody::Control { ctype: ControlType::LogStart, payload };
     let index = log.last_index().next();
@@ -576,10 +576,10 @@ fn full_disk_refuses_reservations_until_space_is_free() {
     log.commit_to(index);
     log.set_log_start(log_start);
     let checkpoint = log.new_checkpoint(index, Bytes::new(), Bytes::new());
-    log.write_checkpoint(checkpoint).expect("a checkpoint has room");
+    log.write_checkpoint(checkpoint).expect("there is disk space for a checkpoint");
     assert!(log.delete_segments_below_checkpoint().expect("deleted") > 0);
     sim.set_bytes_max(Some(sim.used_bytes() + 60_000));
-    log.reserve(1_000).expect("there is room again");
+    log.reserve(1_000).expect("there is disk space again");
 }
 
 #[test]
@@ -632,7 +632,7 @@ fn invalid_entries_are_refused_and_do_not_poison() {
         (1 << 31, EntryBody::Control { ctype: ControlType::NoOp, payload: Bytes::new() }, "above"),
         (2, EntryBody::Batch(two_batches), "a batch of"),
         (2, EntryBody::Batch(batch(1).slice(..100)), "a batch of"),
-        (2, EntryBody::Batch(Bytes::from_static(b"no batch")), "cut short"),
+        (2, EntryBody::Batch(Bytes::from_static(b"no batch")), "truncated"),
         (2, EntryBody::Batch(control), "control"),
     ] {
         let refused = log.append(&[LogEntry { index, term: Term::new(term), body }], NOW);
@@ -670,7 +670,7 @@ fn retention_deletes_whole_committed_segments() {
     let target = log.retention_target(&by_bytes(log.size_bytes() - 1_000), later).expect("one segment");
     log.set_log_start(target);
     assert_eq!(log.log_start(), target);
-    assert_eq!(log.delete_segments_below_checkpoint().expect("deleted"), 0, "no durable checkpoint says so");
+    assert_eq!(log.delete_segments_below_checkpoint().expect("deleted"), 0, "no durable checkpoint has the log start");
     let checkpoint = log.new_checkpoint(RaftIndex::new(last), Bytes::new(), Bytes::new());
     log.write_checkpoint(checkpoint).expect("written");
     let before = files(&disk, ".log").len();
@@ -726,15 +726,15 @@ fn data_directory_keeps_its_identity_when_opened_again() {
     let (folder, disk) = real();
     let path = folder.path().join("a/b");
     let mut dir = open_dir(&disk, &path).expect("made");
-    assert_eq!((dir.id(), dir.cluster(), dir.stripes()), (DirectoryId::new(42), None, 4));
+    assert_eq!((dir.id(), dir.cluster(), dir.hard_state_files()), (DirectoryId::new(42), None, 4));
     dir.set_cluster(ClusterId::new(9)).expect("noted");
     let partition = TopicPartition::new(TopicId::new(5), PartitionId::new(3));
-    let stripe = dir.stripe_of(partition);
+    let file_number = dir.hard_state_file_of(partition);
     Log::create(&disk, &dir.replica_dir(partition), identity(), Bytes::new()).expect("created");
     drop(dir);
     let mut dir = DataDir::open_or_create(Arc::clone(&disk), &path, DirectoryId::new(1), 16).expect("opens");
-    assert_eq!((dir.id(), dir.cluster(), dir.stripes()), (DirectoryId::new(42), Some(ClusterId::new(9)), 4));
-    assert_eq!(dir.stripe_of(partition), stripe);
+    assert_eq!((dir.id(), dir.cluster(), dir.hard_state_files()), (DirectoryId::new(42), Some(ClusterId::new(9)), 4));
+    assert_eq!(dir.hard_state_file_of(partition), file_number);
     assert_eq!(dir.replicas().expect("listed"), [partition]);
     let refused = dir.set_cluster(ClusterId::new(10));
     assert!(matches!(refused, Err(DataDirError::OtherCluster { .. })), "{refused:?}");
@@ -779,7 +779,10 @@ fn read_only_data_directory_is_refused() {
     disk.create_dir_all(Path::new("/data")).expect("a folder");
     sim.set_read_only(true);
     let error = open_dir(&disk, Path::new("/data")).expect_err("read-only");
-    assert!(matches!(error, DataDirError::NotWritable { .. }) && error.to_string().contains("right"), "{error}");
+    assert!(
+        matches!(error, DataDirError::NotWritable { .. }) && error.to_string().contains("write permission"),
+        "{error}"
+    );
 }
 
 #[test]
@@ -802,10 +805,11 @@ fn data_directory_opens_after_crash_during_creation() {
         sim.restart(if seed % 2 == 0 { Crash::Power } else { Crash::Process });
         let dir = open_dir(&disk, path).unwrap_or_else(|error| panic!("seed {seed}: {error}"));
         assert!(crashed || made.is_ok());
-        for stripe in 0..4 {
-            let (_, _, rot) = flowstone_storage::HardStateFile::open(Arc::clone(&disk), &dir.hard_state_dir(), stripe)
-                .unwrap_or_else(|error| panic!("seed {seed}: {error}"));
-            assert_eq!(rot, None, "seed {seed}, stripe {stripe}");
+        for file_number in 0..4 {
+            let (_, _, rot) =
+                flowstone_storage::HardStateFile::open(Arc::clone(&disk), &dir.hard_state_dir(), file_number)
+                    .unwrap_or_else(|error| panic!("seed {seed}: {error}"));
+            assert_eq!(rot, None, "seed {seed}, file {file_number}");
         }
     }
 }
@@ -821,9 +825,9 @@ fn replica_can_be_created_again_after_crash_during_creation() {
         let crashed = sim.is_crashed();
         sim.restart(if seed % 2 == 0 { Crash::Power } else { Crash::Process });
         let exists = Log::exists(&disk, Path::new(DIR)).expect("known");
-        assert!(made.is_err() || exists || crashed, "seed {seed}: what was made is there");
+        assert!(made.is_err() || exists || crashed, "seed {seed}: the created directory is kept");
         if !exists {
-            Log::create(&disk, Path::new(DIR), identity(), Bytes::new()).expect("made anew");
+            Log::create(&disk, Path::new(DIR), identity(), Bytes::new()).expect("created again");
         }
         whole += u64::from(exists);
         assert_eq!(open(&disk, 1).expect("opens").last_index(), RaftIndex::new(1), "seed {seed}");
@@ -850,7 +854,7 @@ fn many_logs_work_with_few_descriptors() {
         let mut log = Log::open(Arc::clone(&disk), &dir, config, RaftIndex::new(1), NOW).expect("opens");
         let no_op = EntryBody::Control { ctype: ControlType::NoOp, payload: Bytes::new() };
         log.append(&[LogEntry { index: RaftIndex::new(2), term: Term::new(2), body: no_op }], NOW).expect("appended");
-        log.flush().expect("flushed: what is not stays open");
+        log.flush().expect("flushed, since unflushed files stay open");
         logs.push(log);
     }
     for value in 1..20 {
@@ -987,7 +991,7 @@ fn segment_is_closed_after_clock_was_ahead() {
     assert_eq!(
         log.roll_if_due(&RetentionConfig::default(), NOW).ok(),
         Some(false),
-        "the clock was corrected: it is young from now on"
+        "the age counts from the clock correction"
     );
     assert_eq!(log.roll_if_due(&RetentionConfig::default(), NOW.after(age)).ok(), Some(true));
 }

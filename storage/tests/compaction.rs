@@ -370,12 +370,12 @@ impl Run {
             let max_bytes = [1, 500, 100_000][self.random.below(3) as usize];
             let read = self.log().read(at, max_bytes).expect("in range");
             let mut bytes = all_of(read)?;
-            bytes.verify().expect("what is read is right");
+            bytes.verify().expect("the batches read are valid");
             assert!(bytes.first <= at && bytes.next > at, "{} to {} where {at} was asked for", bytes.first, bytes.next);
             for chunk in &bytes.chunks {
                 for split in split_batches(chunk.clone()) {
                     let (_, batch) = split.expect("whole batches");
-                    verify_crc(&batch).expect("a right CRC");
+                    verify_crc(&batch).expect("a valid CRC");
                     batches.push(batch);
                 }
             }
@@ -412,7 +412,7 @@ impl Run {
             assert_eq!(record.key.as_deref(), written.key.as_deref(), "key at {offset}");
             assert_eq!(record.value.as_deref(), written.value.as_deref(), "value at {offset}");
             assert_eq!(record.timestamp.get(), written.timestamp, "timestamp at {offset}");
-            assert!(!self.must_be_gone(*offset, written), "offset {offset} should have gone: {written:?}");
+            assert!(!self.must_be_gone(*offset, written), "offset {offset} should have been removed: {written:?}");
         }
         let end = self.log().high_watermark().get();
         let (mut dropped, mut tombstones, mut aborted) = (0, 0, 0);
@@ -602,12 +602,12 @@ fn compacted_log_matches_model_through_random_passes_and_crashes() {
         ("files swapped", total.swaps),
         ("crashes", total.crashes),
         ("crashes within a pass", total.crashed_within),
-        ("records let go", total.dropped),
-        ("tombstones let go", total.tombstones_dropped),
-        ("aborted records let go", total.aborted_dropped),
+        ("records removed", total.dropped),
+        ("tombstones removed", total.tombstones_dropped),
+        ("aborted records removed", total.aborted_dropped),
         ("segments merged", total.merged),
         ("segments trimmed", total.trimmed),
-        ("markers let go", total.markers_dropped),
+        ("markers removed", total.markers_dropped),
         ("reads during a pass", total.reads_during),
     ] {
         assert!(count > 0, "no {what}: the run is vacuous");

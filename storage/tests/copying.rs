@@ -14,8 +14,8 @@ use flowstone_protocol::record::{Record, records};
 use flowstone_protocol::{Compression, ControlType, Offset, RaftIndex, RecordBatchBuilder, Term, Timestamp};
 use flowstone_storage::sim_disk::{Crash, Operation};
 use flowstone_storage::{
-    Cleanness, CompactionConfig, CompactionLimits, EntryBody, Install, Log, LogConfig, LogEntry, NoRepair, OffsetCopy,
-    OpenError, OpenMode, Read, Rotten, Settled, SimDisk, StorageError, checkpoint,
+    Cleanness, CompactionConfig, CompactionLimits, DamagedRange, EntryBody, Install, Log, LogConfig, LogEntry,
+    NoRepair, OffsetCopy, OpenError, OpenMode, Read, Settled, SimDisk, StorageError, checkpoint,
 };
 
 use crate::source::{DIR, NOW, Random, created, identity, settle};
@@ -55,7 +55,7 @@ fn compact(log: &mut Log, now: Timestamp) {
     let limits = CompactionLimits { up_to: RaftIndex::new(u64::MAX), memory_bytes: 1 << 20, seed: 3, now };
     let Some(mut pass) = log.begin_compaction(settled, limits) else { return };
     loop {
-        let step = pass.step(10_000).expect("it goes on");
+        let step = pass.step(10_000).expect("the copy resumes");
         log.compacted(&mut pass);
         if step.is_done {
             return;
@@ -245,7 +245,7 @@ fn killed_copy_continues_after_flushed_part() {
         let expected: Records = expected.range(..end.get()).map(|(offset, it)| (*offset, it.clone())).collect();
         assert_eq!(read_all(&mut copied), expected, "seed {seed}");
     }
-    assert!(resumed > 10, "{resumed} copies went on behind something");
+    assert!(resumed > 10, "{resumed} copies resumed after copied data");
 }
 
 #[test]
@@ -264,7 +264,7 @@ fn wrong_or_damaged_offset_ranges_are_refused() {
     }
     let later = log.offset_range(range.next, to, 2_000).expect("held").run().expect("read");
     assert!(matches!(install.append_offsets(later.bytes, later.cleanness), Err(StorageError::Refused { .. })));
-    install.append_offsets(range.bytes, range.cleanness).expect("what is wanted");
+    install.append_offsets(range.bytes, range.cleanness).expect("the requested range");
     assert_eq!(install.wanted_offsets(), Some((range.next, to)));
 }
 
@@ -308,7 +308,7 @@ fn sources_before_and_after_tombstone_removal_are_not_combined() {
     for seed in 0..60 {
         let (fast_sim, mut fast, _slow_sim, mut slow, all) =
             fast_and_slow(seed, if seed % 2 == 0 { Slow::Never } else { Slow::Once });
-        assert!(fast.cleanness().dropped_to > Offset::ZERO, "tombstones went");
+        assert!(fast.cleanness().dropped_to > Offset::ZERO, "tombstones were removed");
         let (checkpoint, path) = fast.newest_checkpoint_file();
         let end = checkpoint.end_offset_at_applied;
         let bytes = checkpoint::read_file(&fast_sim.shared(), &path).expect("a checkpoint");
@@ -322,7 +322,7 @@ fn sources_before_and_after_tombstone_removal_are_not_combined() {
         while let Some((from, to)) = install.wanted_offsets() {
             let source = if random.one_in(2) { &fast } else { &slow };
             let held = install.held_offsets().expect("by offset");
-            is_refused = !source.goes_with(held, from, to);
+            is_refused = !source.is_compatible_with(held, from, to);
             if is_refused {
                 break;
             }
@@ -344,7 +344,7 @@ fn sources_before_and_after_tombstone_removal_are_not_combined() {
         }
         assert!(all.len() > read_all(&mut fast).len());
     }
-    assert!(refused >= 10 && whole >= 10, "{refused} were refused, {whole} came to their end");
+    assert!(refused >= 10 && whole >= 10, "{refused} were refused, {whole} completed");
 }
 
 #[test]
@@ -366,7 +366,7 @@ fn copied_tombstone_is_kept_until_a_pass_has_seen_it() {
         // that was, with the time from which on they may be removed.
         while let Some((from, to)) = install.wanted_offsets() {
             let source = if from.get() < to.get() / 2 { &slow } else { &log };
-            assert!(source.goes_with(install.held_offsets().expect("by offset"), from, to));
+            assert!(source.is_compatible_with(install.held_offsets().expect("by offset"), from, to));
             let range = source.offset_range(from, to, 500).expect("held").run().expect("read");
             install.append_offsets(range.bytes, range.cleanness).expect("taken");
         }
@@ -385,7 +385,7 @@ fn copied_tombstone_is_kept_until_a_pass_has_seen_it() {
             }
         }
     }
-    assert!(dropped > 5, "of {dropped} tombstones went");
+    assert!(dropped > 5, "tombstones were removed in {dropped} cases");
 }
 
 #[test]
@@ -398,9 +398,9 @@ fn damaged_segment_waits_for_source_that_is_clean_enough() {
         let rotten = rot(&sim, &log);
         let mut copy = log.copy_segment(rotten.segment).expect("begun");
         while let Some((from, to)) = copy.wanted() {
-            if !slow.goes_with(copy.held(), from, to) {
+            if !slow.is_compatible_with(copy.held(), from, to) {
                 // The source can be used once its log is compacted as far as the copy.
-                assert_eq!(seed % 2, 0, "it is as clean");
+                assert_eq!(seed % 2, 0, "the copy is compacted equally far");
                 refused += 1;
                 slow.want_clean_to(copy.held().dropped_to);
                 // The request alone must make a compaction pass due.
@@ -408,7 +408,7 @@ fn damaged_segment_waits_for_source_that_is_clean_enough() {
                 let alone = settings.compaction.map(|it| CompactionConfig { dirty_per_mille_min: 1_000, ..it });
                 slow.set_config(LogConfig { compaction: alone, ..settings });
                 compact(&mut slow, NOW);
-                assert!(slow.goes_with(copy.held(), from, to));
+                assert!(slow.is_compatible_with(copy.held(), from, to));
             }
             let range = slow.offset_range(from, to, 700).expect("held").run().expect("read");
             copy.append(range.bytes, range.cleanness).expect("taken");
@@ -436,12 +436,12 @@ fn segments(sim: &SimDisk, are_cleaned: bool) -> Vec<String> {
 }
 
 /// Damages the first cleaned segment. Returns the damage that scrubbing finds.
-fn rot(sim: &SimDisk, log: &Log) -> Rotten {
-    rot_of(sim, log, &segments(sim, true)[0])
+fn rot(sim: &SimDisk, log: &Log) -> DamagedRange {
+    damage_segment(sim, log, &segments(sim, true)[0])
 }
 
 /// Damages a sealed segment. Returns the damage that scrubbing finds.
-fn rot_of(sim: &SimDisk, log: &Log, file: &str) -> Rotten {
+fn damage_segment(sim: &SimDisk, log: &Log, file: &str) -> DamagedRange {
     sim.flip_bit(&Path::new(DIR).join(file), 200, 3);
     let mut position = flowstone_storage::ScrubPosition::START;
     loop {
@@ -450,14 +450,14 @@ fn rot_of(sim: &SimDisk, log: &Log, file: &str) -> Rotten {
             assert_eq!(rotten.segment.log_file(), file);
             return rotten;
         }
-        position = scrubbed.next.expect("it is found");
+        position = scrubbed.next.expect("the damage is found");
     }
 }
 
 /// Copies all missing data from `source`.
 fn give(source: &Log, copy: &mut OffsetCopy) -> Result<(), StorageError> {
     while let Some((from, to)) = copy.wanted() {
-        assert!(source.goes_with(copy.held(), from, to), "nothing of before is left");
+        assert!(source.is_compatible_with(copy.held(), from, to), "no old data is left");
         let range = source.offset_range(from, to, 700).expect("held").run().expect("read");
         copy.append(range.bytes, range.cleanness)?;
     }
@@ -471,11 +471,11 @@ fn damaged_entries_compacted_elsewhere_are_replaced_by_offset_copy() {
         // The damaged log itself was not compacted, or only half of it.
         let how = [Slow::Never, Slow::Half][seed as usize % 2];
         let (_fast_sim, fast, sim, mut log, all) = fast_and_slow(seed, how);
-        assert!(fast.cleanness().dropped_to > Offset::ZERO, "tombstones went");
+        assert!(fast.cleanness().dropped_to > Offset::ZERO, "tombstones were removed");
         let entries = segments(&sim, false);
         // The last segment is not sealed, so it is not damaged.
-        let rotten = rot_of(&sim, &log, &entries[seed as usize % (entries.len() - 1)]);
-        assert!(rotten.first_index < fast.first_index(), "nobody has it as it was");
+        let rotten = damage_segment(&sim, &log, &entries[seed as usize % (entries.len() - 1)]);
+        assert!(rotten.first_index < fast.first_index(), "no replica has the original entries");
         let mut copy = log.copy_all_to(rotten.segment, fast.local_start().0).expect("begun");
         assert_eq!(log.copy_all_to(rotten.segment, Offset::ZERO).err(), Some(NoRepair::Busy));
         let before = log.first_index();
@@ -498,7 +498,7 @@ fn damaged_entries_compacted_elsewhere_are_replaced_by_offset_copy() {
         assert_eq!(view(&read_all(&mut log)), view(&all), "seed {seed}");
         assert!(!segments(&sim, true).is_empty() && read_all(&mut log).len() < all.len(), "it is cleaned");
     }
-    assert!(went > 10, "of {went} logs tombstones went");
+    assert!(went > 10, "tombstones were removed from {went} logs");
 }
 
 #[test]
@@ -508,7 +508,7 @@ fn power_failure_during_offset_copy_leaves_old_or_new_segments() {
         let (_fast_sim, fast, sim, mut log, all) = fast_and_slow(run % 4, Slow::Half);
         let (flushed, first) = (log.flushed_index(), log.first_index());
         let entries = segments(&sim, false);
-        let rotten = rot_of(&sim, &log, &entries[1]);
+        let rotten = damage_segment(&sim, &log, &entries[1]);
         // Reverts the damage, so that the old segment can be read as well.
         sim.flip_bit(&Path::new(DIR).join(&entries[1]), 200, 3);
         let mut copy = log.copy_all_to(rotten.segment, Offset::ZERO).expect("begun");
@@ -540,7 +540,7 @@ fn segments_above_checkpoint_or_not_yet_trimmed_are_not_replaced() {
     source::checkpoint(&mut log);
     write(&mut log, &mut random, 40, &mut Records::new());
     let entries = segments(&sim, false);
-    let rotten = rot_of(&sim, &log, &entries[entries.len() - 2]);
+    let rotten = damage_segment(&sim, &log, &entries[entries.len() - 2]);
     assert_eq!(log.copy_all_to(rotten.segment, Offset::ZERO).err(), Some(NoRepair::NoCheckpoint));
     source::checkpoint(&mut log);
     assert_eq!(log.copy_all_to(rotten.segment, Offset::new(1)).err(), Some(NoRepair::NotTrimmed));
@@ -586,7 +586,7 @@ fn offset_copy_on_full_disk_leaves_log_and_files_unchanged() {
     for run in 0..40 {
         let (_fast_sim, fast, sim, mut log, all) = fast_and_slow(run % 3, Slow::Half);
         let entries = segments(&sim, false);
-        let rotten = rot_of(&sim, &log, &entries[1]);
+        let rotten = damage_segment(&sim, &log, &entries[1]);
         let files = || {
             let mut files = sim.shared().read_dir(Path::new(DIR)).expect("a folder");
             files.sort_unstable();
@@ -618,7 +618,7 @@ fn offset_copy_on_full_disk_leaves_log_and_files_unchanged() {
                     assert_eq!(files(), before, "run {run}");
                     copy = log.copy_all_to(rotten.segment, Offset::ZERO).expect("begun");
                 }
-                give(&fast, &mut copy).expect("there is room");
+                give(&fast, &mut copy).expect("there is disk space");
                 log.copied(&mut copy);
             }
         }
@@ -629,7 +629,7 @@ fn offset_copy_on_full_disk_leaves_log_and_files_unchanged() {
         let newest = segments(&sim, false);
         let Some(sealed) = newest.len().checked_sub(2).map(|at| &newest[at]) else { continue };
         sim.set_bytes_max(None);
-        let rotten = rot_of(&sim, &log, sealed);
+        let rotten = damage_segment(&sim, &log, sealed);
         let mut copy = log.copy_all_to(rotten.segment, Offset::ZERO).expect("begun");
         for _ in 0..run {
             let Some((from, to)) = copy.wanted() else { break };
@@ -642,7 +642,10 @@ fn offset_copy_on_full_disk_leaves_log_and_files_unchanged() {
         drop(copy);
         assert_eq!(files(), before, "run {run}");
     }
-    assert!(before_it > 1 && within > 2 && whole > 5, "{before_it} and {within} had no room, {whole} had");
+    assert!(
+        before_it > 1 && within > 2 && whole > 5,
+        "{before_it} and {within} ran out of disk space, {whole} completed"
+    );
 }
 
 #[test]
@@ -650,7 +653,7 @@ fn records_deleted_during_offset_copy_do_not_return() {
     for (seed, share) in [(1, 4), (2, 2), (3, 1)] {
         let (_fast_sim, fast, sim, mut log, all) = fast_and_slow(seed, Slow::Half);
         let entries = segments(&sim, false);
-        let rotten = rot_of(&sim, &log, &entries[entries.len() - 2]);
+        let rotten = damage_segment(&sim, &log, &entries[entries.len() - 2]);
         let mut copy = log.copy_all_to(rotten.segment, Offset::ZERO).expect("begun");
         give(&fast, &mut copy).expect("taken");
         // Deletes some records of the replaced range, or all of them.
@@ -893,7 +896,7 @@ fn damaged_cleaned_segment_is_replaced_from_other_replica() {
     write(&mut other, &mut random, 120, &mut records);
     assert_eq!(records, all);
     let rotten = rot(&sim, &log);
-    assert!(log.repair(&rotten).is_err(), "its batches are no entries");
+    assert!(log.repair(&rotten).is_err(), "its batches are not Raft entries");
     let mut copy = log.copy_segment(rotten.segment).expect("begun");
     assert!(log.is_compacting(), "nothing else changes it meanwhile");
     while let Some((from, to)) = copy.wanted() {
@@ -982,6 +985,6 @@ fn unknown_control_batch_is_not_treated_as_damage() {
         sim.set_bytes(&dir.join(name), bytes);
     }
     assert_eq!(changed, 1);
-    let error = try_compact(&mut log).expect_err("it may be needed by whoever understands it");
+    let error = try_compact(&mut log).expect_err("a newer release may need it");
     assert!(matches!(error, StorageError::NewerBatch { ctype: 999, .. }), "{error}");
 }

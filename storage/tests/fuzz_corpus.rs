@@ -72,7 +72,7 @@ fn write_seeds() {
     let mut install = begun.expect("begun");
     for (name, last) in [("half_way", 5), ("whole", 9)] {
         let pulled = range(&log, install.next_index(), RaftIndex::new(last), 1 << 20).expect("readable");
-        install.append(pulled.bytes).expect("it belongs there");
+        install.append(pulled.bytes).expect("the entry follows the log");
         install.flush().expect("flushed");
         let incoming = Path::new("/data/topics/5/3.incoming");
         let part = |name: &str| other.bytes(&incoming.join(name)).expect("there");

@@ -101,7 +101,7 @@ fn flushed_hard_state_survives_crashes() {
                     let candidates = written.get(replica).into_iter().flatten().chain(flushed.get(replica));
                     assert!(
                         candidates.into_iter().any(|candidate| candidate == state),
-                        "seed {seed}: {state:?} is made up"
+                        "seed {seed}: {state:?} was never written"
                     );
                 }
                 // Opening has flushed all states in the file.
@@ -230,11 +230,11 @@ fn file_with_flipped_bit_refuses_appends() {
         sim.flip_bit(&file_path(), position, 4);
         let before = sim.bytes(&file_path());
         let (mut file, _, rot) = HardStateFile::open(Arc::clone(&disk), Path::new(DIR), 3).expect("opens");
-        let rot = rot.expect("rot is told");
+        let rot = rot.expect("the damage is reported");
         assert_eq!(rot.position, position / 512 * 512);
         let refused = file.append(&[(ReplicaId::new(1), state(9, 1, 9))]);
         assert!(matches!(refused, Err(StorageError::Poisoned { .. })), "{refused:?}");
-        assert_eq!(sim.bytes(&file_path()), before, "it is left as it was found, so that it is found again");
+        assert_eq!(sim.bytes(&file_path()), before, "the file is unchanged, so the damage is found again");
     }
 }
 

@@ -66,7 +66,7 @@ fn installed_copy_equals_source() {
         let disk = SimDisk::new(9).shared();
         let mut install = begin(&disk, &source, &log, 2).expect("begun");
         while !install.has_all() {
-            pull(&mut install, &log, max_bytes).expect("it belongs there");
+            pull(&mut install, &log, max_bytes).expect("the entry follows the log");
         }
         assert!(install.size_bytes() > 0);
         install.finish().expect("swapped in");
@@ -85,7 +85,7 @@ fn copy_of_trimmed_log_begins_at_its_first_entry() {
     let mut install = begin(&disk, &source, &log, 2).expect("begun");
     assert_eq!((install.first_index(), install.next_index()), (first, first));
     while !install.has_all() {
-        pull(&mut install, &log, 1_500).expect("it belongs there");
+        pull(&mut install, &log, 1_500).expect("the entry follows the log");
     }
     install.finish().expect("swapped in");
     check_copy(&disk, &mut log, 2);
@@ -134,7 +134,7 @@ fn wrong_batches_are_refused_and_install_continues() {
             other => panic!("{what}: {other:?}"),
         }
     }
-    install.append(right).expect("the right ones are taken after all that");
+    install.append(right).expect("valid batches are still accepted");
     install.finish().expect("swapped in");
 }
 
@@ -157,7 +157,7 @@ fn entries_of_other_term_than_checkpoint_are_refused() {
         Err(StorageError::Refused { detail, .. }) => assert!(detail.contains("term"), "{detail}"),
         other => panic!("{other:?}"),
     }
-    pull(&mut install, &log, 1 << 20).expect("the right ones are taken");
+    pull(&mut install, &log, 1 << 20).expect("valid batches are accepted");
 }
 
 #[test]
@@ -170,7 +170,7 @@ fn complete_install_takes_effect_after_crash() {
         let disk = target.shared();
         let mut install = begin(&disk, &source, &log, 2).expect("begun");
         while !install.has_all() {
-            pull(&mut install, &log, 5_000).expect("it belongs there");
+            pull(&mut install, &log, 5_000).expect("the entry follows the log");
         }
         target.crash_after(operations);
         let finished = install.finish();
@@ -181,7 +181,7 @@ fn complete_install_takes_effect_after_crash() {
             waiting += 1;
             // Another install begins and is given up.
             drop(begin(&disk, &source, &log, 3).expect("begun"));
-            Install::abandon(&disk, Path::new(DIR)).expect("given up");
+            Install::abandon(&disk, Path::new(DIR)).expect("aborted");
             check_copy(&disk, &mut log, 2);
         }
         if finished.is_ok() {
@@ -206,7 +206,7 @@ fn install_that_cannot_reach_checkpoint_is_refused() {
         assert!(!disk.exists(&incoming()).expect("asked"), "{what}");
     };
     let applied = log.checkpoint().applied;
-    refused(&file.slice(1..), first_index, first_offset, "a rotten checkpoint");
+    refused(&file.slice(1..), first_index, first_offset, "a damaged checkpoint");
     refused(&file, RaftIndex::new(1), Offset::ZERO, "the creation is no entry");
     refused(&file, RaftIndex::new(2), first_offset, "the first entry has offset 0");
     refused(&file, applied.plus(2), log.checkpoint().end_offset_at_applied, "entries are missing in between");
@@ -221,7 +221,7 @@ fn install_with_missing_entries_does_not_replace_replica() {
     let disk = target.shared();
     drop(old);
     let mut install = begin(&disk, &source, &log, 3).expect("begun");
-    pull(&mut install, &log, 500).expect("it belongs there");
+    pull(&mut install, &log, 500).expect("the entry follows the log");
     match install.finish() {
         Err(StorageError::NotInstallable { detail, .. }) => assert!(detail.contains("missing"), "{detail}"),
         other => panic!("{other:?}"),
@@ -235,7 +235,7 @@ fn install_refused_by_full_disk_continues_later() {
     let target = SimDisk::new(9);
     let disk = target.shared();
     let mut install = begin(&disk, &source, &log, 2).expect("begun");
-    pull(&mut install, &log, 900).expect("there is room");
+    pull(&mut install, &log, 900).expect("there is disk space");
     target.set_bytes_max(Some(target.used_bytes() + 100));
     for _ in 0..3 {
         match pull(&mut install, &log, 1 << 20) {
@@ -245,7 +245,7 @@ fn install_refused_by_full_disk_continues_later() {
     }
     target.set_bytes_max(None);
     while !install.has_all() {
-        pull(&mut install, &log, 900).expect("there is room again");
+        pull(&mut install, &log, 900).expect("there is disk space again");
     }
     install.finish().expect("swapped in");
     check_copy(&disk, &mut log, 2);
@@ -258,7 +258,7 @@ fn resumed_install_continues_after_flushed_entries() {
     let disk = target.shared();
     let mut install = begin(&disk, &source, &log, 2).expect("begun");
     while install.next_index() < RaftIndex::new(60) {
-        pull(&mut install, &log, 900).expect("it belongs there");
+        pull(&mut install, &log, 900).expect("the entry follows the log");
     }
     install.flush().expect("flushed");
     let next = install.next_index();
@@ -270,7 +270,7 @@ fn resumed_install_continues_after_flushed_entries() {
     let operations = target.counts().operations - before;
     assert!(operations < 10, "what was flushed is not written again, but there were {operations} operations");
     while !install.has_all() {
-        pull(&mut install, &log, 900).expect("it belongs there");
+        pull(&mut install, &log, 900).expect("the entry follows the log");
     }
     install.finish().expect("swapped in");
     check_copy(&disk, &mut log, 2);
@@ -284,7 +284,7 @@ fn install_with_damaged_files_is_removed() {
         let disk = target.shared();
         let mut install = begin(&disk, &source, &log, 2).expect("begun");
         while install.next_index() < RaftIndex::new(60) {
-            pull(&mut install, &log, 900).expect("it belongs there");
+            pull(&mut install, &log, 900).expect("the entry follows the log");
         }
         install.flush().expect("flushed");
         drop(install);
@@ -295,7 +295,7 @@ fn install_with_damaged_files_is_removed() {
         target.set_bytes(&path, bytes);
         assert!(resume(&disk).expect("no failure of the disk").is_none(), "{victim}");
         assert!(!disk.exists(&incoming()).expect("asked"), "{victim}");
-        begin(&disk, &source, &log, 2).expect("begun anew");
+        begin(&disk, &source, &log, 2).expect("restarted");
     }
 }
 
@@ -305,12 +305,12 @@ fn new_install_replaces_unfinished_one() {
     let (other_source, other) = filled(4, 1_000, 10, 90);
     let disk = SimDisk::new(9).shared();
     let mut install = begin(&disk, &other_source, &other, 2).expect("begun");
-    pull(&mut install, &other, 5_000).expect("it belongs there");
+    pull(&mut install, &other, 5_000).expect("the entry follows the log");
     install.flush().expect("flushed");
     drop(install);
     let mut install = begin(&disk, &source, &log, 3).expect("begun");
     while !install.has_all() {
-        pull(&mut install, &log, 5_000).expect("it belongs there");
+        pull(&mut install, &log, 5_000).expect("the entry follows the log");
     }
     install.finish().expect("swapped in");
     check_copy(&disk, &mut log, 3);
@@ -327,12 +327,12 @@ fn install_works_on_real_disk() {
     let config = config(2_000);
     let begun = Install::begin(&disk, &dir, identity(2), &checkpoint, first_index, first_offset, config.clone());
     let mut install = begun.expect("begun");
-    pull(&mut install, &log, 2_000).expect("it belongs there");
+    pull(&mut install, &log, 2_000).expect("the entry follows the log");
     install.flush().expect("flushed");
     drop(install);
     let mut install = Install::resume(&disk, &dir, config.clone()).expect("resumed").expect("there is one");
     while !install.has_all() {
-        pull(&mut install, &log, 2_000).expect("it belongs there");
+        pull(&mut install, &log, 2_000).expect("the entry follows the log");
     }
     install.finish().expect("swapped in");
     let mut copy = Log::open(disk, &dir, config, RaftIndex::new(1), NOW).expect("opens");
@@ -390,14 +390,14 @@ fn install_through_crashes(seed: u64, seen: &mut Seen) {
         match one_life(&disk, &source, &log, &mut random, &mut flushed, seen) {
             Ok(true) => break,
             Ok(false) => {}
-            Err(error) => assert!(target.is_crashed(), "nothing failed but this: {error}"),
+            Err(error) => assert!(target.is_crashed(), "error without an injected fault: {error}"),
         }
         let crash = if random.one_in(2) { Crash::Power } else { Crash::Process };
         seen.power_failures += u64::from(crash == Crash::Power);
         target.restart(crash);
         // Opening the replica now must give either the old one, unchanged, or the complete new one.
         let exists = Log::exists(&disk, Path::new(DIR)).expect("asked");
-        assert!(exists || !has_old, "there is always one or the other");
+        assert!(exists || !has_old, "the old or the new replica always exists");
         if exists && random.one_in(4) {
             let was_waiting = disk.exists(&incoming().join("replica")).expect("asked");
             let mut found = open(&disk, 1_000, RaftIndex::new(1));
@@ -460,7 +460,7 @@ fn one_life(
             match install.append(rotten.into()) {
                 Err(StorageError::Refused { .. }) => seen.refused += 1,
                 Err(error) => return Err(error),
-                Ok(()) => panic!("rot at {at} was taken"),
+                Ok(()) => panic!("damage at {at} was accepted"),
             }
         }
         install.append(found.bytes)?;
@@ -493,13 +493,13 @@ fn crash_during_install_leaves_old_or_new_replica() {
         }
     }
     for (what, count) in [
-        ("installs that went on", seen.resumed),
-        ("installs that went on behind what was flushed", seen.resumed_with_progress),
-        ("installs that began again", seen.begun_again),
+        ("installs resumed", seen.resumed),
+        ("installs resumed after flushed entries", seen.resumed_with_progress),
+        ("installs restarted", seen.begun_again),
         ("old replicas found", seen.old_found),
-        ("swaps finished by the next to resume", seen.swapped_by_resume),
-        ("swaps finished by the next to open", seen.swapped_by_open),
-        ("rotten pieces", seen.refused),
+        ("swaps finished on resume", seen.swapped_by_resume),
+        ("swaps finished on open", seen.swapped_by_open),
+        ("damaged chunks", seen.refused),
         ("power failures", seen.power_failures),
     ] {
         assert!(count > 0, "no {what}: the run is vacuous");

@@ -31,7 +31,7 @@ fn log_matches_model_through_random_operations_and_crashes() {
         ("crashes while opening", total.crashed_while_opening),
         ("truncations", total.truncations),
         ("unflushed entries lost", total.entries_lost),
-        ("checkpoints that were rotten", total.fell_back),
+        ("damaged checkpoints", total.fell_back),
         ("failed flushes", total.flushes_failed),
         ("failed writes", total.writes_failed),
         ("full disks", total.disk_full),

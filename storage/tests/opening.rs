@@ -131,7 +131,7 @@ fn control_batch_of_other_entry_is_cut() {
 }
 
 #[test]
-fn reservations_leave_kept_disk_space_free() {
+fn reservations_leave_disk_headroom_free() {
     let sim = SimDisk::new(1);
     let disk = sim.shared();
     let mut log = create(&disk);
@@ -140,7 +140,7 @@ fn reservations_leave_kept_disk_space_free() {
     sim.set_bytes_max(Some(sim.used_bytes() + 200_000));
     let mut reserved = 0;
     while log.reserve(1_000).is_ok() {
-        append(&mut log, 1).expect("what was reserved has room");
+        append(&mut log, 1).expect("a reserved write succeeds");
         reserved += 1;
     }
     let available = disk.available_bytes(Path::new(DIR)).expect("known");
@@ -149,20 +149,20 @@ fn reservations_leave_kept_disk_space_free() {
     assert!(reserved > 100 && available + index_bytes >= kept, "{reserved} reserved, {available} left");
     // A privileged reservation may use the reserve, but no more of it than it needs, as other logs need it too.
     let available = disk.available_bytes(Path::new(DIR)).expect("known");
-    log.reserve_privileged(20_000).expect("there is room");
+    log.reserve_privileged(20_000).expect("there is disk space");
     let left = disk.available_bytes(Path::new(DIR)).expect("known");
     assert!(available - left <= 20_000, "{available} before, {left} left");
 }
 
 #[test]
-fn kept_disk_space_grows_with_number_of_open_logs() {
+fn disk_headroom_grows_with_number_of_open_logs() {
     let sim = SimDisk::new(1);
     let disk = sim.shared();
     let mut log = create(&disk);
     let config = LogConfig { segment_bytes: 1 << 20, room_kept_bytes: 100_000, ..config() };
     log.set_config(config.clone());
     sim.set_bytes_max(Some(sim.used_bytes() + 150_000));
-    log.reserve(1_000).expect("there is room beside what is kept for one");
+    log.reserve(1_000).expect("there is disk space beyond the headroom of one log");
     let others: Vec<_> = (0..256)
         .map(|number| {
             let dir = Path::new(DIR).with_file_name(format!("other-{number}"));
@@ -170,13 +170,13 @@ fn kept_disk_space_grows_with_number_of_open_logs() {
             Log::open(sim.shared(), &dir, config.clone(), RaftIndex::new(1), NOW).expect("opens")
         })
         .collect();
-    assert_eq!(config.room_kept_on(&*disk), 200_000);
+    assert_eq!(config.headroom_on(&*disk), 200_000);
     match log.reserve(50_000) {
         Err(StorageError::DiskFull { needed_bytes, .. }) => assert!(needed_bytes > 200_000, "{needed_bytes}"),
         other => panic!("{other:?}"),
     }
     drop(others);
-    assert_eq!(config.room_kept_on(&*disk), 100_000);
+    assert_eq!(config.headroom_on(&*disk), 100_000);
     drop(log);
     assert_eq!(disk.open_logs().load(std::sync::atomic::Ordering::Relaxed), 0);
 }
@@ -243,7 +243,7 @@ fn second_flush_covers_entries_written_during_first() {
     append(&mut log, 1).expect("appended");
     assert!(log.flush_job().is_none(), "one at a time");
     assert_eq!(log.flush_done(first.run()).expect("flushed").get(), 2);
-    let second = log.flush_job().expect("what came meanwhile");
+    let second = log.flush_job().expect("entries were appended during the flush");
     assert_eq!(second.covers().get(), 3);
     assert_eq!(log.flush_done(second.run()).expect("flushed").get(), 3);
     assert!(log.flush_job().is_none(), "nothing to flush");

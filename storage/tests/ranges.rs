@@ -57,7 +57,7 @@ fn range_outside_log_fails_with_log_bounds() {
             other => panic!("{from} to {to}: {other:?}"),
         }
     }
-    range(&log, first, last, 100).expect("what is held is given");
+    range(&log, first, last, 100).expect("stored entries are returned");
 }
 
 #[test]
@@ -67,7 +67,7 @@ fn ranges_appended_to_other_log_give_same_log() {
     let (_other_sim, mut copy) = created(2, 1_000);
     while copy.last_index() < last {
         let found = range(&log, copy.last_index().next(), last, 4_000).expect("readable");
-        let appended = copy.append_pulled(found.bytes, NOW).expect("they belong there");
+        let appended = copy.append_copied(found.bytes, NOW).expect("the entries follow the log");
         assert_eq!(appended.last().map(|entry| entry.index.next()), Some(found.next));
         settle(&mut copy);
     }
@@ -87,7 +87,7 @@ fn wrong_range_is_refused_and_nothing_is_written() {
         ("a piece of a batch", whole.slice(..whole.len() - 1)),
         ("less than a header", whole.slice(..20)),
         ("nothing", Bytes::new()),
-        ("zeros behind", [&whole[..], &[0; 100]].concat().into()),
+        ("trailing zeros", [&whole[..], &[0; 100]].concat().into()),
         ("the same twice", [&whole[..], &whole[..]].concat().into()),
     ];
     for at in (0..whole.len()).step_by(97) {
@@ -96,14 +96,14 @@ fn wrong_range_is_refused_and_nothing_is_written() {
         wrong.push(("a flipped bit", flipped.into()));
     }
     for (what, bytes) in wrong {
-        match copy.append_pulled(bytes, NOW) {
+        match copy.append_copied(bytes, NOW) {
             Err(StorageError::Refused { .. }) => {}
             other => panic!("{what}: {other:?}"),
         }
         assert_eq!((copy.last_index(), copy.end_offset()), (RaftIndex::new(1), Offset::ZERO), "{what}");
         assert!(!copy.is_poisoned(), "{what}");
     }
-    copy.append_pulled(whole, NOW).expect("the right ones are taken after all that");
+    copy.append_copied(whole, NOW).expect("valid batches are still accepted");
 }
 
 /// Returns a log with a no-op, one batch for each element of `records`, and a control batch. `records` has the numbers
@@ -134,8 +134,8 @@ fn control_batch_of_other_index_or_offset_is_refused() {
         let last = other.last_index();
         let before = batches(&mut other, RaftIndex::new(2), RaftIndex::new(last.get() - 1)).concat();
         let (_copy_sim, mut copy) = created(3, 100_000);
-        copy.append_pulled(before.into(), NOW).expect("they belong there");
-        match copy.append_pulled(control.clone(), NOW) {
+        copy.append_copied(before.into(), NOW).expect("the entries follow the log");
+        match copy.append_copied(control.clone(), NOW) {
             Err(StorageError::Refused { .. }) => assert_eq!(copy.last_index().next(), last, "{what}"),
             other => panic!("{what}: {other:?}"),
         }
@@ -154,12 +154,12 @@ fn ticket_fails_after_its_entries_were_replaced() {
     log.truncate_from(first).expect("cut");
     match cut.run() {
         Err(ReadError::Corrupt { .. }) => {}
-        other => panic!("of a log that was cut: {other:?}"),
+        other => panic!("unexpected result after truncation: {other:?}"),
     }
     append_some(&mut log, &mut Random(5), 40);
     match replaced.run() {
         Err(ReadError::Corrupt { .. }) => {}
-        other => panic!("of a log that went on otherwise: {other:?}"),
+        other => panic!("unexpected result after the entries were replaced: {other:?}"),
     }
 }
 
@@ -191,10 +191,10 @@ fn damaged_batch_is_not_sent() {
     let (sim, mut log) = filled(1, 2_000, 11, 100);
     let segment = std::path::Path::new(source::DIR).join("00000000000000000000-00000000000000000002.log");
     sim.flip_bit(&segment, 300, 2);
-    let bad = (2..).map(RaftIndex::new).find(|index| log.stored_batch(*index).is_err()).expect("a rotten one");
+    let bad = (2..).map(RaftIndex::new).find(|index| log.stored_batch(*index).is_err()).expect("a damaged batch");
     match range(&log, RaftIndex::new(2), bad, 1 << 20) {
         Err(ReadError::Corrupt { position, .. }) => assert!(position <= 300, "where the batch begins: {position}"),
         other => panic!("{other:?}"),
     }
-    range(&log, bad.next(), log.last_index(), 500).expect("the rest is given");
+    range(&log, bad.next(), log.last_index(), 500).expect("the other batches are returned");
 }

@@ -54,7 +54,7 @@ fn log_gets_new_replica_id_through_crashes() {
             let mut log = open(&disk, 2_000, checkpoint.applied);
             if is_new {
                 assert_eq!(log.checkpoint(), &checkpoint);
-                assert_eq!(log.spare_checkpoint(), None, "nothing knows the old members");
+                assert_eq!(log.spare_checkpoint(), None, "the old membership is gone");
             }
             assert_eq!(batches(&mut log, RaftIndex::new(2), checkpoint.applied), all);
             drop(log);
@@ -64,7 +64,7 @@ fn log_gets_new_replica_id_through_crashes() {
             assert_eq!((log.identity(), log.checkpoint()), (&identity(99), &checkpoint));
         }
     }
-    assert!(seen[0] > 10 && seen[1] > 10, "both ends of it: {seen:?}");
+    assert!(seen[0] > 10 && seen[1] > 10, "both outcomes occur: {seen:?}");
 }
 
 #[test]

@@ -162,7 +162,7 @@ fn records_end_is_found_before_control_batches() {
     records(&mut log, &[NOW]);
     assert_eq!((end(&mut log, 305), end(&mut log, 306)), (Some(4), Some(306)));
     log.set_log_start(Offset::new(4));
-    assert_eq!((end(&mut log, 305), end(&mut log, 306)), (None, Some(306)), "what was let go before is not looked at");
+    assert_eq!((end(&mut log, 305), end(&mut log, 306)), (None, Some(306)), "deleted records are ignored");
 }
 
 #[test]
@@ -179,11 +179,11 @@ fn segment_with_future_timestamp_expires_after_retention_time() {
         assert!(now < NOW.after(200 * SECOND), "kept for {} ms", now.get() - NOW.get());
     }
     assert!(now > NOW.after(60 * SECOND), "it may be as young as when it was first seen");
-    assert_eq!(log.retention_target(&retention, now), Some(log.high_watermark()), "with all behind it");
+    assert_eq!(log.retention_target(&retention, now), Some(log.high_watermark()), "later segments are included");
 }
 
 #[test]
-fn records_beside_one_from_the_future_are_kept_as_long_as_others() {
+fn future_timestamp_does_not_shorten_retention_of_other_records() {
     let (_sim, mut log) = three_records(NOW.after(365 * DAY));
     let retention = by_time(60 * SECOND);
     let mut now = NOW;

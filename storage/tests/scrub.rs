@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use flowstone_protocol::RaftIndex;
 use flowstone_storage::sim_disk::{Crash, Operation};
 use flowstone_storage::{
-    Log, LogConfig, NoRepair, Read, ReadError, Rotten, ScrubPosition, Scrubbed, SimDisk, StorageError,
+    DamagedRange, Log, LogConfig, NoRepair, Read, ReadError, ScrubPosition, Scrubbed, SimDisk, StorageError,
 };
 use source::{DIR, Random, append_some, batches, created, filled, open, range, trim};
 
@@ -35,12 +35,12 @@ fn large_segment(sim: &SimDisk) -> PathBuf {
 }
 
 /// Scrubs the whole log once. Returns the number of bytes and the damage that was found.
-fn scrub(log: &Log, max_bytes: u64) -> (u64, Vec<Rotten>) {
+fn scrub(log: &Log, max_bytes: u64) -> (u64, Vec<DamagedRange>) {
     let (mut bytes, mut rotten) = (0, Vec::new());
     let mut at = Some(ScrubPosition::START);
     while let Some(job) = at.and_then(|at| log.scrub_job(at, max_bytes)) {
-        let found = job.run().expect("the disk answers");
-        assert!(found.bytes > 0 || found.rotten.is_some(), "it gets on");
+        let found = job.run().expect("the disk is readable");
+        assert!(found.bytes > 0 || found.rotten.is_some(), "scrubbing makes progress");
         assert!(found.rotten.is_some() || found.bytes < max_bytes + 3_000, "{} of {max_bytes}", found.bytes);
         bytes += found.bytes;
         rotten.extend(found.rotten);
@@ -50,7 +50,7 @@ fn scrub(log: &Log, max_bytes: u64) -> (u64, Vec<Rotten>) {
 }
 
 /// Repairs damage with batches from `peer`, in pieces of about `max_bytes`.
-fn repair(log: &mut Log, peer: &Log, rotten: &Rotten, max_bytes: usize) -> Result<bool, StorageError> {
+fn repair(log: &mut Log, peer: &Log, rotten: &DamagedRange, max_bytes: usize) -> Result<bool, StorageError> {
     let mut repair = log.repair(rotten).expect("to be repaired");
     while !repair.has_all() {
         let found = range(peer, repair.next_index(), rotten.last_index, max_bytes).expect("the peer has it");
@@ -69,7 +69,7 @@ fn repair_all(log: &mut Log, peer: &Log) -> usize {
         for run in rotten {
             repair(log, peer, &run, 700).expect("repaired");
         }
-        assert!(rounds < 10, "still rotten");
+        assert!(rounds < 10, "still damaged");
     }
     unreachable!("the loop above ends")
 }
@@ -137,7 +137,7 @@ fn damage_is_found_by_offset_of_damaged_batch() {
                 let [run] = &rotten[..] else { panic!("{at}: {rotten:?}") };
                 let job =
                     log.scrub_job_at(run.first_offset).unwrap_or_else(|| panic!("seed {seed}: no job for {run:?}"));
-                let found = job.run().expect("the disk answers").rotten;
+                let found = job.run().expect("the disk is readable").rotten;
                 assert_eq!(found.map(|found| found.first_index), Some(run.first_index), "seed {seed}: {run:?}");
                 sim.flip_bit(&path, at as u64, 1);
             }
@@ -161,7 +161,7 @@ fn flipped_bit_is_located_and_repaired() {
         let found = range(&peer, run.first_index, run.last_index, 1 << 20).expect("the peer has it");
         let mut repair = log.repair(run).expect("to be repaired");
         repair.append(found.bytes).expect("as it was");
-        assert!(log.repaired(repair.finish()).expect("repaired"), "{at}: whole again");
+        assert!(log.repaired(repair.finish()).expect("repaired"), "{at}: intact again");
         assert_eq!(sim.bytes(&path).expect("there"), right, "{at}");
         read_at(&mut log, run.first_index).expect("readable again");
     }
@@ -255,8 +255,8 @@ fn bad_sector_damages_only_its_batches() {
     let (_, rotten) = scrub(&log, 1 << 20);
     let [run] = &rotten[..] else { panic!("{rotten:?}") };
     for index in (log.first_index().get()..=log.last_index().get()).map(RaftIndex::new) {
-        let is_rotten = (run.first_index..=run.last_index).contains(&index);
-        assert_eq!(log.stored_batch(index).is_err(), is_rotten, "{index} of {run:?}");
+        let is_damaged = (run.first_index..=run.last_index).contains(&index);
+        assert_eq!(log.stored_batch(index).is_err(), is_damaged, "{index} of {run:?}");
     }
     assert!(repair(&mut log, &peer, run, 1 << 20).expect("repaired"));
     assert_eq!(sim.bytes(&path).expect("there"), right);
@@ -308,14 +308,14 @@ fn scrub_after_corrupt_read_finds_whole_damaged_run() {
         .collect();
     assert!(bad.len() > 2, "a run: {bad:?}");
     for asked in &bad {
-        let Err(ReadError::Corrupt { offset, .. }) = read_at(&mut log, *asked) else { panic!("{asked} is rotten") };
+        let Err(ReadError::Corrupt { offset, .. }) = read_at(&mut log, *asked) else { panic!("{asked} is damaged") };
         let job = log.scrub_job_at(offset).expect("it is sealed");
-        let Scrubbed { rotten: Some(run), .. } = job.run().expect("the disk answers") else { panic!("{asked}") };
+        let Scrubbed { rotten: Some(run), .. } = job.run().expect("the disk is readable") else { panic!("{asked}") };
         assert_eq!((run.first_index, run.last_index), (bad[0], bad[bad.len() - 1]), "from {asked}");
     }
     let fine = log.entry_meta(bad[0]).expect("held").base_offset.plus(-1);
     let job = log.scrub_job_at(fine).expect("it is sealed");
-    assert_eq!(job.run().expect("the disk answers").rotten, None);
+    assert_eq!(job.run().expect("the disk is readable").rotten, None);
     repair_all(&mut log, &peer);
     check_same(&mut log, &mut peer);
 }
@@ -352,7 +352,7 @@ fn damage_in_active_segment_is_repaired_after_sealing() {
     assert!(log.scrub_job_at(offset).is_none(), "not sealed");
     assert!(log.seal().expect("sealed"));
     assert!(!log.seal().expect("nothing to seal"));
-    let found = log.scrub_job(ScrubPosition::START, 1 << 20).expect("sealed").run().expect("the disk answers");
+    let found = log.scrub_job(ScrubPosition::START, 1 << 20).expect("sealed").run().expect("the disk is readable");
     let run = found.rotten.expect("rotten");
     assert!(repair(&mut log, &peer, &run, 1 << 20).expect("repaired"));
     log.flush().expect("flushed");
@@ -376,7 +376,7 @@ fn wrong_repair_batches_are_refused_and_old_file_stays() {
     flipped[80] ^= 1;
     let wrong = [
         ("later ones", later),
-        ("more than is rotten", more),
+        ("more than is damaged", more),
         ("a piece", right.slice(..right.len() - 1)),
         ("a flipped bit", flipped.into()),
     ];
@@ -386,11 +386,11 @@ fn wrong_repair_batches_are_refused_and_old_file_stays() {
             Err(StorageError::Refused { .. }) => assert_eq!(repair.next_index(), first, "{what}"),
             other => panic!("{what}: {other:?}"),
         }
-        repair.append(right.clone()).expect("the right ones are taken after that");
+        repair.append(right.clone()).expect("valid batches are still accepted");
     }
     let done = log.repair(&run).expect("to be repaired").finish();
     match log.repaired(done) {
-        Err(StorageError::Refused { index, .. }) => assert_eq!(index, first, "nothing was pulled"),
+        Err(StorageError::Refused { index, .. }) => assert_eq!(index, first, "nothing was received"),
         other => panic!("{other:?}"),
     }
     assert_eq!(sim.bytes(&path).expect("there"), bytes);
@@ -414,7 +414,7 @@ fn repair_on_full_disk_is_refused_before_writing() {
     assert!(segments(&sim, ".new").is_empty());
     assert!(!log.is_poisoned());
     sim.set_bytes_max(None);
-    assert!(repair(&mut log, &peer, &run, 1 << 20).expect("there is room again"));
+    assert!(repair(&mut log, &peer, &run, 1 << 20).expect("there is disk space again"));
 }
 
 #[test]
@@ -432,7 +432,7 @@ fn segment_deleted_during_repair_does_not_return() {
     repair.append(found.bytes).expect("as it was");
     let done = repair.finish();
     log.repaired(done).expect("nothing to do any more");
-    assert!(!sim.shared().exists(&path).expect("asked"), "deleted is deleted");
+    assert!(!sim.shared().exists(&path).expect("asked"), "the segment stays deleted");
     assert!(segments(&sim, ".new").is_empty());
     match log.repair(&run) {
         Err(NoRepair::Gone) => {}
@@ -476,7 +476,7 @@ fn crash_during_repair_leaves_old_or_new_file() {
         for _ in 0..=random.below(3) {
             sim.flip_bit(&path, random.below(right.len() as u64), 3);
         }
-        let rotten_bytes = sim.bytes(&path).expect("there");
+        let damaged_bytes = sim.bytes(&path).expect("there");
         let last = log.last_index();
         source::checkpoint(&mut log);
         let runs = scrub(&log, 1 << 20).1;
@@ -498,7 +498,7 @@ fn crash_during_repair_leaves_old_or_new_file() {
         assert_eq!(found.len(), right.len(), "seed {seed}");
         outcomes.insert(match () {
             () if found == right => "new",
-            () if found == rotten_bytes => "old",
+            () if found == damaged_bytes => "old",
             // Only some of several damaged ranges were repaired.
             () => "between",
         });

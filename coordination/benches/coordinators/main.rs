@@ -29,7 +29,7 @@ fn steps(c: &mut Criterion) {
     group.bench_function(format!("a transaction over {PARTITIONS} partitions, three steps, {TABLE} ids"), |b| {
         b.iter(|| {
             turn += 1;
-            black_box(transactions.commit(turn).expect("the id's own"))
+            black_box(transactions.commit(turn).expect("the producer owns the id"))
         });
     });
     group.finish();

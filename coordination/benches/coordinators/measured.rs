@@ -147,7 +147,7 @@ impl Groups {
         let (reply, bytes) = self.step(GroupCommand::Commit(commit))?;
         match reply {
             GroupReply::Offsets(refused) if refused.is_empty() => Ok(bytes),
-            other => unreachable!("a commit of what the member owns is answered {other:?}"),
+            other => unreachable!("unexpected answer to a commit of owned partitions: {other:?}"),
         }
     }
 }

@@ -388,7 +388,7 @@ mod tests {
             }
             carry_out(&mut cluster, &plan);
             rounds += 1;
-            assert!(rounds < 50, "no end");
+            assert!(rounds < 50, "balancing does not terminate");
         }
         let counts = counts(&cluster);
         assert!(rounds > 3, "{rounds} rounds");
@@ -419,7 +419,7 @@ mod tests {
     fn replicas_sharing_rack_are_separated_despite_equal_counts() {
         let mut cluster = Cluster::of_racks(&["a", "a", "b", "b"]);
         cluster.create_on("t", &[&[1, 2], &[4, 3]]);
-        assert_eq!(plan(cluster.table(), &HashMap::new(), 0, false).moves, [], "no more than may be moved");
+        assert_eq!(plan(cluster.table(), &HashMap::new(), 0, false).moves, [], "the move limit holds");
         let plan = plan(cluster.table(), &HashMap::new(), 9, false);
         assert_eq!(plan.moves.len(), 2);
         for planned in &plan.moves {

@@ -156,7 +156,7 @@ impl PartitionEntry {
 
     /// Returns a copy without initial voters, so that no replica can be created as a voter any more.
     #[must_use]
-    pub fn without_founders(&self) -> Self {
+    pub fn without_initial_voters(&self) -> Self {
         let assignment = Assignment { founders: Founders::These(Vec::new()), ..self.assignment() };
         Self::new(assignment).with_leader(self.leader())
     }
@@ -400,7 +400,7 @@ mod tests {
         assert_eq!(founders(&moving), [1, 2, 3], "the group's first members do not change");
         assert!(moving.is_founder(ReplicaId::new(1)) && !moving.is_founder(ReplicaId::new(4)));
 
-        assert_eq!(Assignment::progressed(&moving, false, &[ReplicaId::new(1)]), None, "nobody may go yet");
+        assert_eq!(Assignment::progressed(&moving, false, &[ReplicaId::new(1)]), None, "no replica may be removed yet");
 
         let caught_up = PartitionEntry::new(Assignment::progressed(&moving, true, &[]).expect("news"));
         assert_eq!(numbers(&caught_up), (vec![4, 2, 3], vec![1], true));
@@ -426,18 +426,18 @@ mod tests {
             entry = PartitionEntry::new(Assignment::progressed(&entry, true, &gone).expect("news"));
         }
         assert_eq!(founders(&entry), [0u64; 0]);
-        assert!(!entry.is_founder(ReplicaId::new(4)), "what comes later begins as a learner");
+        assert!(!entry.is_founder(ReplicaId::new(4)), "a later replica starts as a learner");
     }
 
     #[test]
     fn cancel_restores_replicas_until_removal_is_allowed() {
         assert_eq!(Assignment::cancelled(&at_rest(&[1])), Err(NotCancelled::AtRest));
         let moving = PartitionEntry::new(Assignment::moved(&at_rest(&[1, 2, 3]), places(&[3, 4, 5])));
-        let back = PartitionEntry::new(Assignment::cancelled(&moving).expect("there is a way back"));
+        let back = PartitionEntry::new(Assignment::cancelled(&moving).expect("the move can be cancelled"));
         assert_eq!(numbers(&back), (vec![1, 2, 3], vec![4, 5], true));
         let gone = [ReplicaId::new(4), ReplicaId::new(5)];
         let done = Assignment::progressed(&back, false, &gone).expect("news");
-        assert_eq!(PartitionEntry::new(done), at_rest(&[1, 2, 3]), "as if nothing had been");
+        assert_eq!(PartitionEntry::new(done), at_rest(&[1, 2, 3]), "the original assignment is restored");
 
         let caught_up = PartitionEntry::new(Assignment::progressed(&moving, true, &[]).expect("news"));
         assert_eq!(Assignment::cancelled(&caught_up), Err(NotCancelled::PastReturn));
@@ -448,11 +448,11 @@ mod tests {
         let grown = PartitionEntry::new(Assignment::moved(&at_rest(&[1]), places(&[1, 2, 3])));
         assert_eq!(numbers(&grown), (vec![1, 2, 3], vec![], false));
         assert!(!grown.is_changing());
-        assert_eq!(founders(&grown), [1], "those who came later are no founders");
+        assert_eq!(founders(&grown), [1], "later replicas are not initial voters");
         // Shrinking back can be cancelled until the leaving replicas may be removed.
         let shrinking = PartitionEntry::new(Assignment::moved(&grown, places(&[1])));
         assert_eq!(numbers(&shrinking), (vec![1], vec![2, 3], false));
-        assert_eq!(PartitionEntry::new(Assignment::cancelled(&shrinking).expect("there is a way back")), grown);
+        assert_eq!(PartitionEntry::new(Assignment::cancelled(&shrinking).expect("the move can be cancelled")), grown);
     }
 
     #[test]
@@ -460,7 +460,7 @@ mod tests {
         let turned = PartitionEntry::new(Assignment::moved(&at_rest(&[1, 2, 3]), places(&[2, 1, 3])));
         assert!(!turned.is_changing());
         assert_eq!(numbers(&turned), (vec![2, 1, 3], vec![], false));
-        assert_eq!(turned, at_rest(&[2, 1, 3]), "it takes no more room than before");
+        assert_eq!(turned, at_rest(&[2, 1, 3]), "the entry does not grow");
     }
 
     #[test]
@@ -474,7 +474,7 @@ mod tests {
         let moving = PartitionEntry::new(Assignment::moved(&entry, places(&[4, 2, 3])));
         let replaced = PartitionEntry::new(Assignment::replaced(&moving, place(4), place(9)));
         assert_eq!(numbers(&replaced), (vec![9, 2, 3], vec![1, 4], false));
-        let back = PartitionEntry::new(Assignment::cancelled(&replaced).expect("there is a way back"));
+        let back = PartitionEntry::new(Assignment::cancelled(&replaced).expect("the move can be cancelled"));
         assert_eq!(numbers(&back), (vec![1, 2, 3], vec![9, 4], true));
     }
 
@@ -483,7 +483,7 @@ mod tests {
         let recovered = PartitionEntry::new(Assignment::recovered(place(9), ReplicaId::new(1), places(&[7, 8])));
         assert_eq!(numbers(&recovered), (vec![9, 7, 8], vec![], false));
         assert_eq!(recovered.recovered(), Some(Recovered { replica: ReplicaId::new(9), from: ReplicaId::new(1) }));
-        assert_eq!(founders(&recovered), [0u64; 0], "nobody but the survivor begins with a vote");
+        assert_eq!(founders(&recovered), [0u64; 0], "only the survivor starts as a voter");
         let moved = PartitionEntry::new(Assignment::moved(&recovered, places(&[7, 8])));
         assert!(moved.recovered().is_some(), "its broker may still have to learn of it");
         let moved = PartitionEntry::new(Assignment::progressed(&moved, true, &[ReplicaId::new(9)]).expect("news"));

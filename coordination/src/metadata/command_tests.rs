@@ -36,7 +36,7 @@ fn observers(cluster: &Cluster) -> Vec<i32> {
 fn progress(cluster: &mut Cluster, tp: TopicPartition, may_remove: bool, removed: &[ReplicaId]) {
     let wanted = entry(cluster, tp).replicas().iter().map(|place| place.replica).collect();
     let progress = MoveProgress { tp, may_remove, removed: removed.to_vec(), wanted, seed: cluster.draw() };
-    cluster.run(MetadataCommand::MoveProgress(progress)).expect("taken in");
+    cluster.run(MetadataCommand::MoveProgress(progress)).expect("registered");
 }
 
 fn recovery(
@@ -56,7 +56,7 @@ fn restarted_broker_keeps_replica_and_changes_address() {
     let written = cluster.log.len();
     let same = |cluster: &Cluster, id: i32| registration(id, id as u128, "", cluster.incarnation(id));
     let again = same(&cluster, 4);
-    cluster.run(MetadataCommand::RegisterBroker(again)).expect("it said so before");
+    cluster.run(MetadataCommand::RegisterBroker(again)).expect("a repeated registration succeeds");
     assert_eq!(cluster.log.len(), written, "nothing new");
 
     let before = broker(&cluster, 4);
@@ -67,9 +67,9 @@ fn restarted_broker_keeps_replica_and_changes_address() {
     assert_eq!(after.metadata_replica, before.metadata_replica, "the same directory has the same replica");
     assert!(matches!(reply, MetadataReply::Registered { is_founder: false, .. }), "{reply:?}");
 
-    let reply = cluster.try_register(2, 2).expect("a founder");
+    let reply = cluster.try_register(2, 2).expect("an initial voter");
     let MetadataReply::Registered { metadata_replica, is_founder: true } = reply else { panic!("{reply:?}") };
-    assert_eq!(metadata_replica, ReplicaId::new(1_002), "that of the founding");
+    assert_eq!(metadata_replica, ReplicaId::new(1_002), "the value from the bootstrap");
     assert_eq!(observers(&cluster), [4]);
 }
 
@@ -79,7 +79,7 @@ fn addresses_for_kafka_clients_wait_for_all_brokers() {
     assert_eq!(broker(&cluster, 1).kafka_listeners, [], "the cluster is at level 1");
     cluster.run(MetadataCommand::RaiseFeatureLevel).expect("raised");
     let again = registration(1, 1, "", cluster.incarnation(1));
-    cluster.run(MetadataCommand::RegisterBroker(again.clone())).expect("the same start again");
+    cluster.run(MetadataCommand::RegisterBroker(again.clone())).expect("the same incarnation registers again");
     assert_eq!(again.kafka_listeners.len(), 1);
     assert_eq!(broker(&cluster, 1).kafka_listeners, again.kafka_listeners);
 }
@@ -93,9 +93,9 @@ fn second_copy_of_data_directory_is_refused() {
         let registration = Registration { peer_address, replaces, ..registration(4, 4, "", incarnation) };
         MetadataCommand::RegisterBroker(registration)
     };
-    cluster.run(copy(1, 101, checked)).expect("the earlier start has left");
-    cluster.run(copy(1, 101, checked)).expect("the same start again");
-    let error = cluster.run(copy(2, 102, checked)).expect_err("another start has registered since");
+    cluster.run(copy(1, 101, checked)).expect("the earlier incarnation has stopped");
+    cluster.run(copy(1, 101, checked)).expect("the same incarnation registers again");
+    let error = cluster.run(copy(2, 102, checked)).expect_err("a newer incarnation has registered");
     assert!(error.is_retriable() && error.message.contains("is a copy"), "{error}");
     assert_eq!(broker(&cluster, 4).incarnation, 101);
     cluster.run(copy(2, 102, Some(101))).expect("it was checked again");
@@ -109,17 +109,19 @@ fn restart_ends_fencing_but_not_draining() {
     let id = BrokerId::new(4);
     let drain = |undo| MetadataCommand::DrainBroker { broker: id, undo, seed: 1, validate_only: false };
     let earlier = cluster.incarnation(4);
-    cluster.run(drain(false)).expect("it holds nothing");
+    cluster.run(drain(false)).expect("the broker has no replicas");
     cluster.fence(4);
     cluster.restart(4);
     let known = broker(&cluster, 4);
-    assert!(known.draining && !known.fenced, "it lives, and is still to be emptied: {known:?}");
+    assert!(known.draining && !known.fenced, "the broker is alive and still draining: {known:?}");
     let written = cluster.log.len();
     cluster.run(MetadataCommand::FenceBroker { broker: id, incarnation: earlier }).expect("ignored");
-    cluster.run(MetadataCommand::UnfenceBroker { broker: id, incarnation: cluster.incarnation(4) }).expect("is so");
-    assert_eq!(cluster.log.len(), written, "what was meant for its last start says nothing of this one");
+    cluster
+        .run(MetadataCommand::UnfenceBroker { broker: id, incarnation: cluster.incarnation(4) })
+        .expect("a repeated command succeeds");
+    assert_eq!(cluster.log.len(), written, "a command for the previous incarnation has no effect");
     cluster.run(drain(true)).expect("stops");
-    cluster.run(drain(true)).expect("is so");
+    cluster.run(drain(true)).expect("a repeated command succeeds");
     assert_eq!(cluster.log.len(), written + 1);
     assert!(broker(&cluster, 4).takes_replicas());
 }
@@ -139,7 +141,7 @@ fn validate_only_writes_no_records() {
     assert_eq!((moves[0].to.clone(), moves[0].from.len()), (ids, 3));
     let (moves, _) =
         cluster.moves(MetadataCommand::DrainBroker { broker: new, undo: false, seed: 1, validate_only: true });
-    assert_eq!(moves, [], "it holds nothing");
+    assert_eq!(moves, [], "the broker has no replicas");
     let replace = ReplaceBroker { old, new, seed: 1, validate_only: true };
     let (moves, more) = cluster.moves(MetadataCommand::ReplaceBroker(replace));
     assert_eq!((moves.len(), more), (3, false), "two of the topic, one of the metadata");
@@ -160,7 +162,7 @@ fn leader_report_with_older_epoch_is_ignored() {
         |cluster: &Cluster| entry(cluster, tp).leader().map(|Leader { broker, epoch }| (broker.get(), epoch.get()));
     let tell = |cluster: &mut Cluster, from: i32, replica: ReplicaId, epoch: i32| {
         let leaders = vec![Leadership { tp, replica, epoch: LeaderEpoch::new(epoch) }];
-        cluster.run(MetadataCommand::LeadersChanged { broker: BrokerId::new(from), leaders }).expect("taken in");
+        cluster.run(MetadataCommand::LeadersChanged { broker: BrokerId::new(from), leaders }).expect("registered");
     };
     let replicas: Vec<ReplicaId> = entry(&cluster, tp).replicas().iter().map(|place| place.replica).collect();
     assert_eq!(leader(&cluster), None);
@@ -178,13 +180,13 @@ fn leader_report_with_older_epoch_is_ignored() {
     assert_eq!(leader(&cluster), Some((3, 4)));
     assert_eq!(cluster.table().load(BrokerId::new(2)).leads, 0);
     cluster.move_to("t", 0, &[1, 2, 4]).expect("moves");
-    assert_eq!(leader(&cluster), Some((3, 4)), "it leads until it has handed over");
+    assert_eq!(leader(&cluster), Some((3, 4)), "it leads until leadership is transferred");
     progress(&mut cluster, tp, true, &[]);
     assert_eq!(leader(&cluster), Some((3, 4)));
     // One heartbeat reports two leader epochs, the later one first.
     let of = |replica: usize, epoch: i32| Leadership { tp, replica: replicas[replica], epoch: LeaderEpoch::new(epoch) };
     let leaders = vec![of(2, 8), of(2, 6)];
-    cluster.run(MetadataCommand::LeadersChanged { broker: BrokerId::new(3), leaders }).expect("taken in");
+    cluster.run(MetadataCommand::LeadersChanged { broker: BrokerId::new(3), leaders }).expect("registered");
     assert_eq!(leader(&cluster), Some((3, 8)));
     // Reports about a partition or topic that is gone are ignored.
     let gone = TopicPartition { topic: TopicId::new(5), ..tp };
@@ -205,7 +207,7 @@ fn changed_topics_exclude_leader_changes() {
     assert_eq!(changed(&cluster, start), "");
     let tp = only(&cluster, "b");
     cluster.lead(tp, 1, 1);
-    assert_eq!(changed(&cluster, start), "", "nobody has to do anything");
+    assert_eq!(changed(&cluster, start), "", "no topic changed");
     let turned: Vec<i32> = brokers_of(entry(&cluster, tp).replicas()).into_iter().rev().collect();
     cluster.move_to("b", 0, &turned).expect("another order");
     cluster.create("c", 1, 1);
@@ -238,7 +240,7 @@ fn user_topics_inherit_cluster_defaults_and_internal_ones_do_not() {
         let topic = cluster.topic(topic);
         TopicConfig::resolve(&cluster.table().inherited(&topic), &topic.overrides).expect("valid").flush
     };
-    assert_eq!(flush(&cluster, "t"), FlushPolicy::Relaxed, "the founder's section");
+    assert_eq!(flush(&cluster, "t"), FlushPolicy::Relaxed, "the settings from the bootstrap");
     assert_eq!(flush(&cluster, "__transaction_state"), FlushPolicy::Quorum);
 
     let followed = |cluster: &mut Cluster, command: MetadataCommand| {
@@ -248,15 +250,19 @@ fn user_topics_inherit_cluster_defaults_and_internal_ones_do_not() {
         (names, cluster.log.len() - written)
     };
     let quorum = [("topic.flowstone.flush", "quorum")];
-    assert_eq!(followed(&mut cluster, configure(&quorum, &[], true)), (String::new(), 0), "only checked");
+    assert_eq!(followed(&mut cluster, configure(&quorum, &[], true)), (String::new(), 0), "validation changes nothing");
     assert_eq!(flush(&cluster, "t"), FlushPolicy::Relaxed);
     assert_eq!(
         followed(&mut cluster, configure(&quorum, &[], false)),
         ("t".to_owned(), 1),
-        "whose replicas are to follow"
+        "topics whose replicas must apply the change"
     );
     assert_eq!(flush(&cluster, "t"), FlushPolicy::Quorum);
-    assert_eq!(followed(&mut cluster, configure(&quorum, &[], false)), (String::new(), 0), "it is so");
+    assert_eq!(
+        followed(&mut cluster, configure(&quorum, &[], false)),
+        (String::new(), 0),
+        "a repeated command changes nothing"
+    );
     assert_eq!(followed(&mut cluster, configure(&[("log.level", "debug")], &[], false)), (String::new(), 1));
     assert_eq!(cluster.table().config().log_level(), Some("debug"));
     followed(&mut cluster, configure(&[], &["topic.flowstone.flush", "log.level"], false));
@@ -306,7 +312,7 @@ fn topic_deleted_while_broker_is_down_can_be_created_again() {
     cluster.create("t", 2, 3);
     let (before, since) = (cluster.topic("t").id, cluster.table().applied());
     cluster.fence(2);
-    cluster.run(MetadataCommand::DeleteTopic { name: "t".to_owned() }).expect("nobody has to be asked");
+    cluster.run(MetadataCommand::DeleteTopic { name: "t".to_owned() }).expect("the command needs no live broker");
     cluster.create("t", 1, 2);
     assert_ne!(cluster.topic("t").id, before);
     assert_eq!(cluster.table().deleted_since(since), Some(vec![before]), "its brokers learn of it when they are back");
@@ -365,13 +371,13 @@ fn metadata_voter_and_observer_swap_roles() {
     cluster.fence(3);
     cluster.move_to(METADATA_TOPIC, 0, &[1, 2, 4]).expect("moves");
     let moving = entry(&cluster, METADATA_PARTITION);
-    assert_eq!(moving.replicas()[2].replica, observer, "it has followed under this id, and votes under it");
+    assert_eq!(moving.replicas()[2].replica, observer, "the observer keeps its id as a voter");
     assert_eq!(observers(&cluster), [5]);
     cluster.finish_moves();
     let left = broker(&cluster, 3);
-    assert_eq!(observers(&cluster), [3, 5], "who votes no more observes");
-    assert_ne!(left.metadata_replica, ReplicaId::new(1_003), "under an id that never was");
-    assert!(left.fenced, "it is down all the same");
+    assert_eq!(observers(&cluster), [3, 5], "the former voter is an observer");
+    assert_ne!(left.metadata_replica, ReplicaId::new(1_003), "its replica id is new");
+    assert!(left.fenced, "the broker is still down");
 
     // A move is cancelled half way. The replica that was to become a voter is an observer again, with yet another id.
     let joined = broker(&cluster, 5).metadata_replica;
@@ -402,7 +408,7 @@ fn lost_metadata_replicas_get_new_ids() {
     assert!(after.may_remove() && !after.is_founder(after.replicas()[1].replica));
     cluster.finish_moves();
     assert_eq!(observers(&cluster), [4]);
-    assert_eq!(entry(&cluster, METADATA_PARTITION).founders().len(), 3, "the founding stays what it was");
+    assert_eq!(entry(&cluster, METADATA_PARTITION).founders().len(), 3, "the bootstrap record is unchanged");
 }
 
 #[test]
@@ -423,7 +429,7 @@ fn metadata_recovery_gives_all_brokers_new_replica_ids() {
     cluster.run(MetadataCommand::RecoverPartition(recover)).expect("it leads already");
     let after = entry(&cluster, METADATA_PARTITION);
     assert_eq!(after.replicas()[0], Place { replica: ReplicaId::new(77), ..survivor });
-    assert_eq!(brokers_of(after.replicas())[..2], [2, 1], "those who are there begin anew beside it");
+    assert_eq!(brokers_of(after.replicas())[..2], [2, 1], "live brokers get new replicas");
     assert!([4, 5].contains(&brokers_of(after.replicas())[2]), "in place of the one that is down");
     assert_eq!(after.founders(), []);
     for (id, before) in (1..=5).zip(before) {
@@ -431,7 +437,7 @@ fn metadata_recovery_gives_all_brokers_new_replica_ids() {
     }
     assert!(broker(&cluster, 3).fenced);
     assert_eq!(cluster.table().recoveries().count(), 1);
-    assert!(!entry(&cluster, topic).is_founder(voted), "what it says of others may be from long ago");
+    assert!(!entry(&cluster, topic).is_founder(voted), "its state of other brokers may be stale");
     let first = cluster.table().recovery();
     let mut restored = MetadataTable::new(MetadataRules::default());
     restored.restore(&cluster.table().checkpoint()).expect("its own");
@@ -456,7 +462,7 @@ fn metadata_recovery_accepts_survivor_that_already_leads() {
     let recover = recovery(&mut cluster, METADATA_PARTITION, observer, Vec::new());
     cluster.run(MetadataCommand::RecoverPartition(recover.clone())).expect_err("the voters seem to be alive");
     let recover = RecoverPartition { survives_as: Some(ReplicaId::new(77)), ..recover };
-    cluster.run(MetadataCommand::RecoverPartition(recover)).expect("it goes on already");
+    cluster.run(MetadataCommand::RecoverPartition(recover)).expect("it is already recovered");
     let after = entry(&cluster, METADATA_PARTITION);
     assert_eq!(after.replicas()[0], Place { replica: ReplicaId::new(77), ..observer });
     assert_eq!(broker(&cluster, 4).metadata_replica, ReplicaId::new(77));
@@ -478,19 +484,19 @@ fn recovered_partition_accepts_lower_leader_epoch() {
     let after = entry(&cluster, tp);
     let survivor = after.replicas()[0];
     assert_eq!(survivor.broker.get(), 3);
-    assert_eq!(after.leader(), None, "whoever led before leads no more");
+    assert_eq!(after.leader(), None, "the previous leader is cleared");
     assert_eq!(after.recovered().map(|recovered| recovered.from), Some(replicas[2].replica));
     assert_eq!(after.replicas().len(), 3);
     assert!(brokers_of(after.replicas()).contains(&4), "a live broker comes first: {:?}", after.replicas());
     // The survivor may have missed the last elections, so its leader epochs may begin below those of the former leader.
     let leaders = vec![Leadership { tp, replica: survivor.replica, epoch: LeaderEpoch::new(7) }];
-    cluster.run(MetadataCommand::LeadersChanged { broker: BrokerId::new(3), leaders }).expect("taken in");
+    cluster.run(MetadataCommand::LeadersChanged { broker: BrokerId::new(3), leaders }).expect("registered");
     // The broker of a removed replica returns, and reports that this replica leads.
     cluster.restart(1);
     let stale = vec![Leadership { tp, replica: replicas[0].replica, epoch: LeaderEpoch::new(9) }];
     cluster.run(MetadataCommand::LeadersChanged { broker: BrokerId::new(1), leaders: stale }).expect("ignored");
     assert_eq!(entry(&cluster, tp).leader().map(|leader| (leader.broker.get(), leader.epoch.get())), Some((3, 7)));
-    let recovery = cluster.table().recoveries().next().expect("kept for the record");
+    let recovery = cluster.table().recoveries().next().expect("the recovery is recorded");
     assert_eq!((recovery.tp, recovery.reason.as_str(), recovery.given_up.len()), (tp, "the others burnt", 3));
     assert!(recovery.at.get() > 0);
 }
@@ -520,7 +526,7 @@ fn wiped_brokers_get_new_replicas_once_partition_has_leader() {
     let recover = recovery(&mut cluster, tp, survivor, Vec::new());
     cluster.run(MetadataCommand::RecoverPartition(recover)).expect("two of three are gone");
     let learners: Vec<Place> = entry(&cluster, tp).replicas()[1..].to_vec();
-    assert_eq!(learners.len(), 2, "they begin anew when they are back");
+    assert_eq!(learners.len(), 2, "they get new replicas when they return");
     // Both brokers return at the same time, with empty disks.
     for id in [1, 2] {
         cluster.try_register(id, 10 + id as u128).expect("its session has ended");
@@ -529,7 +535,7 @@ fn wiped_brokers_get_new_replicas_once_partition_has_leader() {
         let due = super::upkeep::due(cluster.table(), 9, 1);
         due.into_iter().filter(|due| matches!(due, MetadataCommand::ReplaceReplica { tp: of, .. } if *of == tp)).count()
     };
-    assert_eq!(wants(&cluster), 0, "nobody leads");
+    assert_eq!(wants(&cluster), 0, "there is no leader");
     cluster.lead(tp, 3, 9);
     assert_eq!(wants(&cluster), 2);
     let due = super::upkeep::due(cluster.table(), 9, 1);
@@ -567,12 +573,12 @@ fn repeated_creation_returns_existing_topic() {
     cluster.run(MetadataCommand::CreateTopic(creation.clone())).expect("created");
     let written = cluster.log.len();
     let MetadataReply::Topic(topic) =
-        cluster.run(MetadataCommand::CreateTopic(creation.clone())).expect("it is its own")
+        cluster.run(MetadataCommand::CreateTopic(creation.clone())).expect("the same request created the topic")
     else {
-        panic!("another answer");
+        panic!("unexpected answer");
     };
     assert_eq!((topic.id, cluster.log.len()), (creation.topic_id, written), "nothing new");
     let other = cluster.creation("orders", 2, 3);
-    let error = cluster.run(MetadataCommand::CreateTopic(other)).expect_err("somebody else's");
+    let error = cluster.run(MetadataCommand::CreateTopic(other)).expect_err("another request created the topic");
     assert_eq!(error.code, flowstone_protocol::ErrorCode::TopicAlreadyExists);
 }

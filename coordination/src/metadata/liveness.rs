@@ -117,7 +117,7 @@ mod tests {
             assert_eq!(
                 ids(&liveness.due(cluster.table(), at(second))),
                 [],
-                "a new controller gives everybody a session"
+                "a new controller gives every broker a session"
             );
         }
         let due = liveness.due(cluster.table(), at(7));
@@ -128,7 +128,7 @@ mod tests {
         let mut next = Liveness::new(TIMEOUT, at(9));
         assert_eq!(ids(&next.due(cluster.table(), at(9))), []);
         next.heard(BrokerId::new(3), 999, false, at(9));
-        assert_eq!(ids(&next.due(cluster.table(), at(9))), [], "an earlier start of it");
+        assert_eq!(ids(&next.due(cluster.table(), at(9))), [], "an earlier incarnation");
         next.heard(BrokerId::new(3), cluster.incarnation(3), false, at(10));
         assert_eq!(ids(&next.due(cluster.table(), at(10))), [(3, false)]);
     }

@@ -60,7 +60,7 @@ impl Told {
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Word {
+struct LossReport {
     told: Told,
     by: BrokerId,
     /// When the controller first evaluated the report, and the partition's leader epoch at that time.
@@ -70,7 +70,7 @@ struct Word {
 /// Reports of lost replicas.
 #[derive(Clone, Debug, Default)]
 pub struct LostReplicas {
-    told: HashMap<TopicPartition, BTreeMap<ReplicaId, Word>>,
+    told: HashMap<TopicPartition, BTreeMap<ReplicaId, LossReport>>,
 }
 
 impl LostReplicas {
@@ -85,7 +85,7 @@ impl LostReplicas {
     pub fn tell(&mut self, by: BrokerId, tp: TopicPartition, replica: ReplicaId, told: Told) {
         let words = self.told.entry(tp).or_default();
         let seen = words.get(&replica).and_then(|word| word.seen);
-        words.insert(replica, Word { told, by, seen });
+        words.insert(replica, LossReport { told, by, seen });
     }
 
     /// Returns the replicas of a partition that are reported as lost, for a recovery by an operator.
@@ -125,7 +125,7 @@ fn led_in(entry: &PartitionEntry) -> LeaderEpoch {
 fn settle(
     table: &MetadataTable,
     tp: TopicPartition,
-    told: &BTreeMap<ReplicaId, Word>,
+    told: &BTreeMap<ReplicaId, LossReport>,
     (patience, now): (Duration, Instant),
     draws: &mut Draws,
 ) -> Vec<MetadataCommand> {
@@ -142,7 +142,7 @@ fn settle(
         let is_leaving = |replica: ReplicaId| entry.leaving().iter().any(|place| place.replica == replica);
         let is_up = |voter: &Place| table.broker(voter.broker).is_some_and(|broker| !broker.fenced);
         let others_are_there = has_majority_of(&|voter| !told.contains_key(&voter.replica) && is_up(voter));
-        let is_due = |word: &Word| match (word.told, word.seen) {
+        let is_due = |word: &LossReport| match (word.told, word.seen) {
             (Told::Lost, _) => true,
             (Told::LostMemory(_), Some((since, epoch))) => {
                 led_in(entry) > epoch || (others_are_there && now.saturating_duration_since(since) >= patience)
@@ -248,7 +248,7 @@ mod tests {
         cluster.run_all(due);
         let entry = cluster.table().partition(tp).expect("there").clone();
         assert!(entry.leaving().iter().any(|place| place.replica == replicas[1]) && entry.may_remove());
-        assert_eq!(story.due(&cluster, 2).len(), 0, "it is settled, though its broker tells it once more");
+        assert_eq!(story.due(&cluster, 2).len(), 0, "a repeated report of a handled loss is ignored");
         story.tell(&cluster, tp, replicas[1], Told::Lost);
         assert_eq!(story.due(&cluster, 3).len(), 0);
     }
@@ -316,13 +316,13 @@ mod tests {
         let mut story = Story::new();
         story.tell(&cluster, tp, replicas[0], Told::LostMemory(end(3, 90)));
         story.tell(&cluster, tp, replicas[1], Told::LostMemory(end(4, 70)));
-        assert_eq!(story.due(&cluster, 1).len(), 0, "the third may be whole, or have more");
+        assert_eq!(story.due(&cluster, 1).len(), 0, "the third replica may be intact or have a longer log");
         story.tell(&cluster, tp, replicas[2], Told::LostMemory(end(4, 60)));
         let due = story.due(&cluster, 1);
         cluster.run_all(due);
         let entry = cluster.table().partition(tp).expect("there").clone();
         assert_eq!(entry.recovered().map(|recovered| recovered.from), Some(replicas[1]), "the newest term wins");
-        let recovery = cluster.table().recoveries().next().expect("kept for the record");
+        let recovery = cluster.table().recoveries().next().expect("the recovery is recorded");
         assert!(recovery.reason.contains("3 of 3 voters"), "{}", recovery.reason);
         assert_eq!(recovery.given_up.len(), 3);
         assert_eq!(story.due(&cluster, 2).len(), 0);
@@ -339,12 +339,12 @@ mod tests {
         for broker in [1, 2, 3] {
             story.tell(&cluster, tp, replica(broker), Told::LostMemory(end(3, 80 - broker as u64)));
         }
-        assert_eq!(story.due(&cluster, 1).len(), 0, "the new one may vote by now, and be whole");
+        assert_eq!(story.due(&cluster, 1).len(), 0, "the new replica may be an intact voter by now");
         story.tell(&cluster, tp, replica(4), Told::LostMemory(end(2, 99)));
         let due = story.due(&cluster, 1);
         cluster.run_all(due);
         let recovered = cluster.table().partition(tp).expect("there").recovered();
-        assert_eq!(recovered.map(|recovered| recovered.from), Some(replica(1)), "the best log is the leaving one's");
+        assert_eq!(recovered.map(|recovered| recovered.from), Some(replica(1)), "the leaving replica has the best log");
     }
 
     #[test]

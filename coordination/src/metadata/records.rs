@@ -277,8 +277,8 @@ pub(super) fn contradiction(at: Offset, what: &str) -> Error {
     Error::new(
         ErrorCode::CorruptLog,
         format!(
-            "the metadata record at offset {at} contradicts what is before it: {what}; keep the directory as it is and \
-             report this"
+            "the metadata record at offset {at} contradicts earlier records: {what}; leave the data directory \
+             unchanged and report this as a bug"
         ),
     )
 }

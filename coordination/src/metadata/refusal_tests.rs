@@ -86,9 +86,9 @@ fn check(cluster: &mut Cluster, command: MetadataCommand, code: ErrorCode, says:
     let written = cluster.log.len();
     let error = cluster.run(command).expect_err(says);
     assert_eq!(error.code, code, "{error:?}");
-    assert!(error.message.contains(says), "`{}` does not say `{says}`", error.message);
+    assert!(error.message.contains(says), "`{}` does not contain `{says}`", error.message);
     assert!(error.message.ends_with(end), "`{}` does not end with `{end}`", error.message);
-    assert_eq!(cluster.log.len(), written, "what is refused writes nothing");
+    assert_eq!(cluster.log.len(), written, "a refused command writes nothing");
     error
 }
 
@@ -157,7 +157,7 @@ fn defaults_that_break_topics_are_refused() {
     let error = check(c, two(), InvalidConfig, "topic `single`", "flowstone topic alter single -c KEY=VALUE");
     assert!(error.message.contains("above the majority (1)"), "{}", error.message);
     c.run(alter("single", 0, &[("min.insync.replicas", "1")], &[])).expect("of its own");
-    c.run(two()).expect("nobody is in the way any more");
+    c.run(two()).expect("no topic conflicts any more");
     check(c, create("n", 1, 1, &[]), InvalidConfig, "above the majority (1)", "lower it to 1");
     let small = configure(&[("topic.segment.bytes", "65536")], &[]);
     check(c, small, InvalidConfig, "topic `pair`", "flowstone topic alter pair -c KEY=VALUE");
@@ -173,7 +173,7 @@ fn invalid_broker_commands_are_refused() {
     check(c, register(-1, 9), InvalidRequest, "below 0", "one of 0 and above");
     check(c, register(6, 1), InvalidRequest, "is broker 1's", "or with an empty node.data_dir");
     let error = check(c, register(1, 9), InvalidRequest, "another data directory", "(limits.broker_session_timeout)");
-    assert!(error.is_retriable(), "the other one may be dead, and nobody has noticed yet");
+    assert!(error.is_retriable(), "the other broker may be dead but not fenced yet");
 
     let named = "name one of 1, 2, 3, 4, 5";
     check(c, drain(9), InvalidRequest, "no broker 9", named);
@@ -201,9 +201,9 @@ fn invalid_broker_commands_are_refused() {
     let c = &mut world();
     let written = c.log.len();
     let only = MetadataCommand::DecommissionBroker { broker: BrokerId::new(5), validate_only: true };
-    c.run(only).expect("it could go");
-    assert_eq!(c.log.len(), written, "and has not gone");
-    c.run(decommission(5)).expect("it holds nothing");
+    c.run(only).expect("validation succeeds");
+    assert_eq!(c.log.len(), written, "validation does not remove the broker");
+    c.run(decommission(5)).expect("the broker has no replicas");
     check(c, register(5, 5), InvalidRequest, "was decommissioned", "start it with an empty node.data_dir");
     check(c, register(7, 5), InvalidRequest, "was broker 5's", "start it with an empty node.data_dir");
     // A new broker is empty as well, but is not meant to be removed.
@@ -245,7 +245,7 @@ fn invalid_moves_are_refused() {
     c.run(move_to("pair", 0, &[3, 2])).expect("moves");
     let wait = "flowstone partition cancel-move pair 0";
     check(c, move_to("pair", 0, &[1, 3]), InvalidRequest, "is being moved already", wait);
-    c.run(cancel("pair", 0)).expect("there is a way back");
+    c.run(cancel("pair", 0)).expect("the move can be cancelled");
     check(c, cancel("pair", 0), InvalidRequest, "past the point of return", "then move it back");
 }
 

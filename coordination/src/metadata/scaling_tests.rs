@@ -130,7 +130,7 @@ fn timed<T>(run: impl FnOnce() -> T) -> (T, Duration) {
 
 #[test]
 #[ignore = "measures, with an optimised build and alone; see the top of the file"]
-fn figures_of_a_large_cluster() {
+fn measure_large_cluster() {
     let size = Size { brokers: 500, topics: 2_000, partitions_per_topic: 100 };
     let (mut cluster, took) = timed(|| grown(size));
     eprintln!("{size:?}: {} partitions, made in {took:?}, {} records", size.partitions(), cluster.log.len());
@@ -252,7 +252,7 @@ fn figures_of_a_large_cluster() {
     });
     let (_, due) = timed(|| liveness.due(cluster.table(), start));
     let (_, kept) = timed(|| upkeep::due(cluster.table(), 20, 1));
-    eprintln!("all heartbeats taken in: {heard:?}; who is dead: {due:?}; upkeep: {kept:?}");
+    eprintln!("all heartbeats handled: {heard:?}; dead brokers found: {due:?}; upkeep: {kept:?}");
     let caller = Caller {
         protocol_version: 1,
         cluster_id: vec![1; 16].into(),
@@ -301,7 +301,7 @@ fn figures_of_a_large_cluster() {
     let (_, emptied) =
         timed(|| balance::emptied(cluster.table(), BrokerId::new(5), usize::MAX, &mut Draws::from_seed(1)));
     eprintln!(
-        "a topic of 100 partitions placed in {created:?}; a plan of {} moves in {planned:?}; a broker emptied on paper in \
+        "a topic of 100 partitions placed in {created:?}; a plan of {} moves in {planned:?}; a drain planned in \
          {emptied:?}",
         plan.moves.len()
     );

@@ -236,7 +236,8 @@ impl MetadataTable {
         Err(Error::new(
             ErrorCode::Unsupported,
             format!(
-                "the cluster's feature level is {feature_level}, and this release knows up to {}; start a newer release",
+                "the cluster's feature level is {feature_level}, but this release supports only up to {}; start a \
+                 newer release",
                 self.supports
             ),
         ))
@@ -283,7 +284,7 @@ impl MetadataTable {
     }
 
     /// Returns whether the metadata place a replica in a data directory that no registered broker has.
-    pub fn holds_strays(&self) -> bool {
+    pub fn has_orphaned_replicas(&self) -> bool {
         let known: BTreeSet<DirectoryId> = self.brokers.values().map(|broker| broker.directory).collect();
         self.held.keys().any(|directory| !known.contains(directory))
     }

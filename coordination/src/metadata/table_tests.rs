@@ -130,7 +130,7 @@ fn delete(name: &str) -> MetadataCommand {
 fn readers_see_only_committed_commands() {
     let mut controller = Controller::founded();
     controller.append(create("a", 1)).expect("created");
-    let MetadataCommand::CreateTopic(other) = create("a", 1) else { unreachable!("it creates") };
+    let MetadataCommand::CreateTopic(other) = create("a", 1) else { unreachable!("the command creates a topic") };
     let other = MetadataCommand::CreateTopic(CreateTopic { topic_id: TopicId::new(2), ..other });
     let again = controller.append(other).expect_err("the first is in flight");
     assert_eq!(again.code, ErrorCode::TopicAlreadyExists);
@@ -151,7 +151,7 @@ fn stepping_down_drops_uncommitted_records() {
     let refused = controller.append(create("x", 1)).expect_err("it does not lead");
     assert_eq!(refused.code, ErrorCode::LeaderNotReady);
     controller.machine.lead(Term::new(2));
-    controller.run(create("lost", 1)).expect("created anew");
+    controller.run(create("lost", 1)).expect("created again");
     assert_eq!(controller.names(), [METADATA_TOPIC, "lost"]);
 }
 
@@ -170,7 +170,7 @@ fn checkpoint_and_replay_give_same_state() {
         // Many commands are refused, because their names are taken or unknown. That is part of the test.
         drop(controller.run(command));
     }
-    assert!(controller.log.len() > 100, "{} changes are too few to tell", controller.log.len());
+    assert!(controller.log.len() > 100, "{} changes are too few for a meaningful test", controller.log.len());
 
     let replayed = {
         let mut other = Controller::new();
@@ -264,7 +264,8 @@ fn old_deletions_are_forgotten() {
 #[test]
 fn records_of_newer_release_are_refused() {
     let mut table = MetadataTable::new(rules());
-    let unknown = MetadataRecord::decode(&b"\x9a\x06\x00"[..]).expect("an unknown field is no malformed message");
+    let unknown =
+        MetadataRecord::decode(&b"\x9a\x06\x00"[..]).expect("an unknown field does not make the message malformed");
     let error = table.apply(unknown, Offset::ZERO).expect_err("refused");
     assert_eq!(error.code, ErrorCode::Unsupported);
     assert!(error.message.contains("newer"), "{}", error.message);
@@ -417,7 +418,7 @@ fn check_counts(table: &MetadataTable, seed: u64) {
         let stray = |place: &Place| table.brokers().all(|broker| broker.directory != place.directory);
         entry.replicas().iter().any(stray)
     });
-    assert_eq!(table.holds_strays(), strays, "seed {seed}");
+    assert_eq!(table.has_orphaned_replicas(), strays, "seed {seed}");
 }
 
 /// Checks that two tables are equal, except for fields that a checkpoint does not contain.
@@ -442,8 +443,8 @@ fn check_entries(table: &MetadataTable, seed: u64) {
         let context = || format!("seed {seed}: {} {tp}: {entry:?}", topic.name);
         assert!(!entry.replicas().is_empty(), "{}", context());
         for place in entry.places() {
-            assert!(ids.insert(place.replica), "an id stands twice: {}", context());
-            assert!(table.broker(place.broker).is_some(), "a broker that is gone: {}", context());
+            assert!(ids.insert(place.replica), "duplicate replica id: {}", context());
+            assert!(table.broker(place.broker).is_some(), "replica on a removed broker: {}", context());
         }
         let brokers: std::collections::BTreeSet<_> = entry.replicas().iter().map(|place| place.broker).collect();
         assert_eq!(brokers.len(), entry.replicas().len(), "two replicas on one broker: {}", context());
@@ -452,7 +453,11 @@ fn check_entries(table: &MetadataTable, seed: u64) {
     }
     // No two metadata replicas share an id.
     for observer in table.observers() {
-        assert!(ids.insert(observer.replica), "seed {seed}: broker {} observes under a taken id", observer.broker);
+        assert!(
+            ids.insert(observer.replica),
+            "seed {seed}: the observer id of broker {} is already in use",
+            observer.broker
+        );
     }
 }
 
@@ -473,7 +478,7 @@ fn random_commands_replay_to_same_state() {
             refused += usize::from(cluster.run(command).is_err());
             for (_, tp, entry) in cluster.table().entries() {
                 for place in entry.places().filter(|place| !before.contains(&place.replica)) {
-                    assert!(!used.contains(&place.replica), "seed {seed}: {tp} has an id for the second time");
+                    assert!(!used.contains(&place.replica), "seed {seed}: {tp} reuses a replica id");
                 }
             }
             used.extend(before);
@@ -490,7 +495,7 @@ fn random_commands_replay_to_same_state() {
         let mut replayed = MetadataTable::new(rules());
         let apply = |table: &mut MetadataTable, from: usize| {
             for (at, record) in cluster.log.iter().enumerate().skip(from) {
-                table.apply(record.clone(), Offset::new(at as i64)).expect("it was taken in before");
+                table.apply(record.clone(), Offset::new(at as i64)).expect("the record was applied before");
             }
         };
         apply(&mut replayed, 0);
@@ -516,7 +521,7 @@ fn random_commands_replay_to_same_state() {
         }
     }
     assert_eq!(kinds.len(), 13, "records of some kind were never written: {kinds:?}");
-    assert!(kinds.values().all(|count| *count >= 10), "too few to tell: {kinds:?}");
+    assert!(kinds.values().all(|count| *count >= 10), "too few records for a meaningful test: {kinds:?}");
     assert!(refused > 500, "{refused}");
 }
 

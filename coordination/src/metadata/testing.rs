@@ -94,7 +94,7 @@ impl Cluster {
         let (records, reply) = self.table.decide(command, Timestamp::new(1_700_000_000_000));
         for record in records {
             let at = Offset::new(self.log.len() as i64);
-            self.table.apply(record.clone(), at).expect("it was decided in this very state");
+            self.table.apply(record.clone(), at).expect("the record was created from this state");
             self.log.push(record);
         }
         reply
@@ -193,7 +193,7 @@ impl Cluster {
             let removed = entry.leaving().iter().map(|place| place.replica).collect();
             for (may_remove, removed) in [(true, Vec::new()), (false, removed)] {
                 let progress = MoveProgress { tp, may_remove, removed, wanted: wanted.clone(), seed: self.draw() };
-                self.run(MetadataCommand::MoveProgress(progress)).expect("taken in");
+                self.run(MetadataCommand::MoveProgress(progress)).expect("registered");
             }
         }
     }
@@ -204,6 +204,6 @@ impl Cluster {
         let entry = self.table.partition(tp).expect("there");
         let replica = entry.places().find(|place| place.broker == broker).expect("it has one").replica;
         let leaders = vec![Leadership { tp, replica, epoch: LeaderEpoch::new(epoch) }];
-        self.run(MetadataCommand::LeadersChanged { broker, leaders }).expect("taken in");
+        self.run(MetadataCommand::LeadersChanged { broker, leaders }).expect("registered");
     }
 }

@@ -101,7 +101,7 @@ fn raises(table: &MetadataTable, room: usize, draws: &mut Draws) -> Vec<Metadata
 /// replace them.
 fn replacements(table: &MetadataTable) -> impl Iterator<Item = (TopicPartition, Place)> {
     // Such data directories are rare, so all partitions are searched only if there is one.
-    let any = table.holds_strays();
+    let any = table.has_orphaned_replicas();
     let all = any.then(|| table.entries()).into_iter().flatten();
     all.flat_map(|(_, tp, entry)| entry.replicas().iter().map(move |place| (tp, entry, place)))
         .filter(|(_, _, place)| table.broker(place.broker).is_some_and(|broker| broker.directory != place.directory))
@@ -130,7 +130,7 @@ mod tests {
             assert!(cluster.table().changing().count() <= moves_max.max(REPLACEMENTS_MAX));
             cluster.finish_moves();
         }
-        panic!("no end");
+        panic!("balancing does not terminate");
     }
 
     #[test]
@@ -149,7 +149,7 @@ mod tests {
         // A second request returns the same topic.
         cluster.run(ensure(71)).expect("there");
         assert_eq!(cluster.topic("__consumer_offsets"), before);
-        assert_eq!(settle(&mut cluster, 2), 0, "there is nobody else");
+        assert_eq!(settle(&mut cluster, 2), 0, "there is no other broker");
         cluster.register(2);
         cluster.register(3);
         cluster.register(4);
@@ -157,11 +157,11 @@ mod tests {
         assert!(settle(&mut cluster, 2) >= 2);
         for (_, entry) in cluster.topic("__consumer_offsets").entries() {
             let mut brokers: Vec<i32> = entry.replicas().iter().map(|place| place.broker.get()).collect();
-            assert_eq!(brokers[0], 1, "who led it still may");
+            assert_eq!(brokers[0], 1, "the preferred leader is unchanged");
             brokers.sort_unstable();
             assert_eq!(brokers, [1, 2, 3]);
         }
-        assert_eq!(settle(&mut cluster, 2), 0, "and that is that");
+        assert_eq!(settle(&mut cluster, 2), 0, "nothing is left to do");
     }
 
     #[test]
@@ -177,13 +177,16 @@ mod tests {
         let load = cluster.table().load(BrokerId::new(1));
         assert_eq!((load.replicas, load.leaving), (0, 0));
         let metadata = cluster.table().partition(METADATA_PARTITION).expect("founded");
-        assert!(metadata.replicas().iter().all(|place| place.broker != BrokerId::new(1)), "another one votes for it");
+        assert!(
+            metadata.replicas().iter().all(|place| place.broker != BrokerId::new(1)),
+            "another broker replaces it as a voter"
+        );
         assert_eq!(metadata.replicas().len(), 3);
         let decommission = MetadataCommand::DecommissionBroker { broker: BrokerId::new(1), validate_only: false };
         cluster.run(decommission).expect("it is empty");
         assert!(cluster.table().broker(BrokerId::new(1)).is_none());
-        cluster.try_register(1, 1).expect_err("its directory is not taken in again");
-        cluster.try_register(1, 55).expect("an empty one is");
+        cluster.try_register(1, 1).expect_err("its data directory cannot register again");
+        cluster.try_register(1, 55).expect("an empty data directory can register");
     }
 
     #[test]
@@ -240,7 +243,7 @@ mod tests {
             let Some(place) = entry.replicas().iter().find(|place| place.broker == broker.id) else { continue };
             if topic.name == "single" {
                 alone += 1;
-                assert_ne!(place.directory, broker.directory, "{tp}: nobody is left who could decide on another one");
+                assert_ne!(place.directory, broker.directory, "{tp}: no voter is left to add a new replica");
             } else {
                 assert_eq!(place.directory, broker.directory, "{tp}");
                 assert!(!entry.is_founder(place.replica), "{tp}: it begins as a learner");
@@ -277,6 +280,6 @@ mod tests {
         assert!(entry.may_remove() && entry.leaving().len() == 1, "a dead one is removed first");
         cluster.finish_moves();
         let decommission = MetadataCommand::DecommissionBroker { broker: BrokerId::new(3), validate_only: false };
-        cluster.run(decommission).expect("it holds nothing");
+        cluster.run(decommission).expect("the broker has no replicas");
     }
 }

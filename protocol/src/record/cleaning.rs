@@ -147,7 +147,7 @@ fn shifted(record: &[u8], shift: i64, into: &mut Vec<u8>) -> Result<(), SourceEr
 /// If the range is empty, or larger than a batch can have.
 pub fn empty_batch(base_offset: Offset, next_offset: Offset, epoch: LeaderEpoch) -> Bytes {
     let offsets = next_offset.get() - base_offset.get();
-    assert!(offsets > 0, "a batch from {base_offset} to {next_offset}");
+    assert!(offsets > 0, "invalid offset range for a batch: {base_offset} to {next_offset}");
     let header = BatchHeader {
         base_offset,
         batch_length: (HEADER_BYTES - LOG_OVERHEAD) as i32,
@@ -155,7 +155,7 @@ pub fn empty_batch(base_offset: Offset, next_offset: Offset, epoch: LeaderEpoch)
         magic: MAGIC,
         crc: 0,
         attributes: Attributes::default(),
-        last_offset_delta: i32::try_from(offsets - 1).expect("a batch takes 2^31 offsets at most"),
+        last_offset_delta: i32::try_from(offsets - 1).expect("a batch covers at most 2^31 offsets"),
         base_timestamp: Timestamp::NONE,
         max_timestamp: Timestamp::NONE,
         producer_id: ProducerId::NONE,
@@ -196,9 +196,9 @@ mod tests {
             for horizon in [Timestamp::new(1), Timestamp::new(5_000_000_000_000)] {
                 let keep = |view: &RecordView<'_>| view.offset.get() % 3 != 1;
                 let Ok(Cleaned::Changed(cleaned)) = clean(&whole, MAX, Horizon::OfTombstones(horizon), keep) else {
-                    panic!("some records go");
+                    panic!("some records are removed");
                 };
-                verify_crc(&cleaned).expect("a right CRC");
+                verify_crc(&cleaned).expect("a valid CRC");
                 let (before, after) = (BatchHeader::parse(&whole).expect("whole"), BatchHeader::parse(&cleaned));
                 let after = after.expect("a batch");
                 let expected: Vec<_> = all(&whole).into_iter().filter(|record| record.offset.get() % 3 != 1).collect();
@@ -211,7 +211,7 @@ mod tests {
                 assert_eq!(clean(&cleaned, MAX, later, |_| true), Ok(Cleaned::Same));
                 // The horizon is removed with the last tombstone.
                 let Ok(Cleaned::Changed(bare)) = clean(&cleaned, MAX, later, |view| view.value.is_some()) else {
-                    panic!("tombstones go");
+                    panic!("tombstones are removed");
                 };
                 assert!(!BatchHeader::parse(&bare).expect("a batch").attributes.has_delete_horizon());
                 let expected: Vec<_> = expected.into_iter().filter(|record| record.value.is_some()).collect();
@@ -229,7 +229,7 @@ mod tests {
     #[test]
     fn empty_batch_covers_its_offsets() {
         let empty = empty_batch(Offset::new(7), Offset::new(1_000), LeaderEpoch::new(3));
-        verify_crc(&empty).expect("a right CRC");
+        verify_crc(&empty).expect("a valid CRC");
         let header = BatchHeader::parse(&empty).expect("a header");
         assert_eq!((header.base_offset.get(), header.next_offset().get(), header.data_records()), (7, 1_000, 0));
         assert_eq!(all(&empty), []);

@@ -73,7 +73,10 @@ impl<M: Machine> Replica<M> {
                     match LogStart::decode(&payload) {
                         Ok(start) => log_start = log_start.max(Some(start.offset)),
                         Err(error) => {
-                            tracing::error!(tp = %self.config.tp, %index, %error, "cannot decode a log start: it is ignored")
+                            tracing::error!(
+                                tp = %self.config.tp, %index, %error,
+                                "cannot decode a log start: it is ignored"
+                            )
                         }
                     }
                 }
@@ -90,7 +93,10 @@ impl<M: Machine> Replica<M> {
                         }
                     }
                     Err(error) => {
-                        tracing::error!(tp = %self.config.tp, %index, %error, "cannot decode a change of members: it is ignored")
+                        tracing::error!(
+                            tp = %self.config.tp, %index, %error,
+                            "cannot decode a membership change: it is ignored"
+                        )
                     }
                 },
                 _ => {}

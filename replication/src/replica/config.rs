@@ -32,9 +32,9 @@ pub struct ReplicaConfig {
     pub seed: u64,
     /// Approximate distance to the newest checkpoint, in bytes, from which a follower gets a snapshot offer instead of
     /// single entries.
-    pub offer_after_bytes: u64,
+    pub snapshot_after_bytes: u64,
     /// Whether this replica starts the first election of a new Raft group at once. The other replicas wait.
-    pub stands_first: bool,
+    pub campaigns_first: bool,
 }
 
 /// Why a replica's log or checkpoint cannot be used. Opening again does not help: an operator must act.

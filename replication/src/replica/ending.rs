@@ -43,7 +43,7 @@ impl<M: Machine> Replica<M> {
     /// Closes the replica. The effects contain `error` for all waiting callers.
     pub fn close(&mut self, error: &Error) -> Effects<M> {
         let mut fx = Effects::default();
-        self.fail_everyone(error, &mut fx);
+        self.fail_all_callers(error, &mut fx);
         self.has_ended = true;
         fx
     }
@@ -58,12 +58,12 @@ impl<M: Machine> Replica<M> {
         fx.fetches.clear();
         fx.count = None;
         fx.offered = None;
-        self.fail_everyone(&error, fx);
+        self.fail_all_callers(&error, fx);
         self.has_ended = true;
         fx.ended = Some(ended);
     }
 
-    fn fail_everyone(&mut self, error: &Error, fx: &mut Effects<M>) {
+    fn fail_all_callers(&mut self, error: &Error, fx: &mut Effects<M>) {
         self.leadership.stop_serving();
         self.parked.fail_all(error, &mut fx.answers);
         self.reads.fail_all(error, &mut fx.answers);
@@ -85,7 +85,7 @@ impl<M: Machine> Replica<M> {
             }
             _ if self.is_only_voter() => (ErrorCode::LeaderNotReady, "the partition is being opened; try again"),
             _ if self.raft.leader().is_some() => {
-                (ErrorCode::NotLeader, "this broker does not lead the partition; ask for its leader")
+                (ErrorCode::NotLeader, "this broker does not lead the partition; look up the leader and try again")
             }
             _ => (ErrorCode::NoLeader, "the partition has no leader at the moment; try again"),
         };
@@ -94,7 +94,7 @@ impl<M: Machine> Replica<M> {
 
     pub(super) fn handing_over(&self) -> Option<Error> {
         (!self.raft.takes_proposals()).then(|| {
-            Error::new(ErrorCode::NotLeader, "leadership is being handed over; ask for the leader")
+            Error::new(ErrorCode::NotLeader, "leadership is being transferred; look up the leader and try again")
                 .with_partition(self.config.tp.partition)
         })
     }

@@ -22,7 +22,9 @@ impl<M: Machine> Replica<M> {
         let to = to.or_else(|| self.raft.best_successor());
         let result = match (self.unavailable(), to) {
             (Some(error), _) => Err(error),
-            (None, _) if self.transfer.is_some() => Err(self.overloaded("leadership is being handed over already")),
+            (None, _) if self.transfer.is_some() => {
+                Err(self.overloaded("a leadership transfer is already in progress"))
+            }
             (None, None) => {
                 Err(Error::new(ErrorCode::NoLeader, "no other voter can lead; try again when one is available")
                     .with_partition(partition))
@@ -31,12 +33,13 @@ impl<M: Machine> Replica<M> {
             // The target may be the replica that is being removed. It would take over, apply its removal, and then lead
             // a group of which it is no member.
             (None, _) if self.raft.has_pending_change() => {
-                Err(self.overloaded("a change of this group's members is under way"))
+                Err(self.overloaded("a membership change of this partition is in progress"))
             }
-            (None, Some(to)) if !self.members.current().voters.contains(&to) => {
-                Err(Error::new(ErrorCode::InvalidRequest, format!("replica {to} does not vote: it can not lead"))
-                    .with_partition(partition))
-            }
+            (None, Some(to)) if !self.members.current().voters.contains(&to) => Err(Error::new(
+                ErrorCode::InvalidRequest,
+                format!("replica {to} cannot lead because it is not a voter"),
+            )
+            .with_partition(partition)),
             (None, Some(to)) => {
                 self.raft.transfer_leader(to)?;
                 let until = self.raft.ticks() + TRANSFER_TICKS;
@@ -65,7 +68,7 @@ impl<M: Machine> Replica<M> {
         }
         let persisted = self.raft.persisted();
         let Some(to) = self.raft.best_successor_beyond(persisted) else { return Ok(()) };
-        tracing::warn!(tp = %self.config.tp, %to, "a flush takes too long here: transferring leadership");
+        tracing::warn!(tp = %self.config.tp, %to, "a flush takes too long on this broker: transferring leadership");
         fx.is_disk_slow = true;
         self.flushes.defer_slow(self.raft.ticks());
         Ok(self.raft.transfer_leader(to)?)
@@ -77,7 +80,7 @@ impl<M: Machine> Replica<M> {
         let failed = || {
             Err(Error::new(
                 ErrorCode::TimedOut,
-                format!("replica {} did not take over in time; try again, or choose another", transfer.to),
+                format!("replica {} did not become leader in time; try again, or choose another replica", transfer.to),
             )
             .with_partition(self.config.tp.partition))
         };

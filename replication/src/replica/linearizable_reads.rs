@@ -13,7 +13,7 @@ impl<M: Machine> Replica<M> {
     /// Sends the answer once a majority has confirmed that this replica still leads.
     pub(super) fn linearize(&mut self, waiting: Linearizable, fx: &mut Effects<M>) {
         let refusal = self.unavailable().or_else(|| {
-            (self.linearizable.len() >= PARKED_MAX).then(|| self.overloaded("too many wait to learn what is committed"))
+            (self.linearizable.len() >= PARKED_MAX).then(|| self.overloaded("too many linearizable reads are waiting"))
         });
         match refusal {
             Some(error) => fx.answers.push(waiting.failed(error)),

@@ -32,17 +32,19 @@ impl<M: Machine> Replica<M> {
         }
         // The Raft crate would replace a second change by an empty entry without an error.
         if self.proposals.iter().any(raft_adapter::changes_members) || self.raft.has_pending_change() {
-            return Err(self.overloaded("another change of this group's members is under way"));
+            return Err(self.overloaded("another membership change of this partition is in progress"));
         }
         let Membership { voters, learners } = self.members.current();
         let own = self.config.replica;
         let refused = match change {
             MembershipChange::AddLearner(replica) if learners.contains(&replica) => return Ok(None),
-            MembershipChange::AddLearner(replica) if voters.contains(&replica) => Some("it votes already"),
-            MembershipChange::AddLearner(replica) if replica.get() == 0 => Some("0 is nobody's id"),
+            MembershipChange::AddLearner(replica) if voters.contains(&replica) => {
+                Some("the replica is already a voter")
+            }
+            MembershipChange::AddLearner(replica) if replica.get() == 0 => Some("0 is not a valid replica id"),
             MembershipChange::Promote(replica) if voters.contains(&replica) => return Ok(None),
             MembershipChange::Promote(replica) if !learners.contains(&replica) => {
-                Some("it does not follow yet: add it as a learner first")
+                Some("the replica is not a member: add it as a learner first")
             }
             // The first repetition of a removal is proposed as an empty change: see `GroupStatus::change_is_known`.
             MembershipChange::Remove(replica)
@@ -50,16 +52,16 @@ impl<M: Machine> Replica<M> {
             {
                 return Ok(None);
             }
-            MembershipChange::Remove(replica) if voters == &[replica] => Some("it is the only voter"),
+            MembershipChange::Remove(replica) if voters == &[replica] => Some("the replica is the only voter"),
             MembershipChange::Remove(replica) if replica == own => {
-                Some("it leads: hand leadership over first, and ask the new leader")
+                Some("the replica is the leader: transfer leadership first, then send the change to the new leader")
             }
             _ => None,
         };
         if let Some(why) = refused {
             return Err(Error::new(
                 ErrorCode::InvalidRequest,
-                format!("cannot change the members ({change:?}): {why}"),
+                format!("cannot change the membership ({change:?}): {why}"),
             )
             .with_partition(self.config.tp.partition));
         }

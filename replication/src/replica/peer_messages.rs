@@ -24,7 +24,7 @@ impl<M: Machine> Replica<M> {
             &PeerBody::SnapshotAnswer { index, failed } => {
                 let fits = self.raft.is_leader() && message.term == self.raft.term() && index <= self.raft.last_index();
                 return match (fits, failed) {
-                    (true, true) => Ok(self.raft.offer_failed(message.from)?),
+                    (true, true) => Ok(self.raft.snapshot_failed(message.from)?),
                     (true, false) => Ok(self.raft.step(message)?),
                     (false, _) => Ok(()),
                 };
@@ -41,19 +41,27 @@ impl<M: Machine> Replica<M> {
             &PeerBody::AppendResponse { index, reject: false, .. }
                 if index > self.raft.last_index() && self.raft.is_leader() && message.term == self.raft.term() =>
             {
-                tracing::error!(tp = %self.config.tp, from = %message.from, %index, last_index = %self.raft.last_index(), "a follower acknowledges entries that this leader does not have: its log has another history; the answer is dropped");
+                tracing::error!(
+                    tp = %self.config.tp, from = %message.from, %index, last_index = %self.raft.last_index(),
+                    "dropping a follower's acknowledgement of entries that this leader does not have: the logs have \
+                     diverged"
+                );
                 return Ok(());
             }
             PeerBody::Append { previous_index, entries, .. }
                 if entries.iter().zip(1..).any(|(entry, after)| entry.index != previous_index.plus(after)) =>
             {
-                tracing::error!(tp = %self.config.tp, from = %message.from, %previous_index, "an append whose entries are not contiguous is dropped");
+                tracing::error!(
+                    tp = %self.config.tp, from = %message.from, %previous_index,
+                    "dropping an append whose entries are not contiguous"
+                );
                 return Ok(());
             }
             PeerBody::Append { previous_index, previous_term, entries, .. }
                 if message.term >= self.raft.term()
                     && self.raft.holds(*previous_index, *previous_term)
-                    && ((!self.leadership.is_serving() && self.flushes.is_behind()) || !self.has_room_for(entries)) =>
+                    && ((!self.leadership.is_serving() && self.flushes.is_behind())
+                        || !self.has_disk_space_for(entries)) =>
             {
                 // The check of the log comes first: space reserved for an append that Raft refuses is released only
                 // with the next append.
@@ -80,7 +88,7 @@ impl<M: Machine> Replica<M> {
 
     /// Returns whether the disk has space for the leader's entries. If it has none, the replica does not accept them,
     /// and Raft sends them again.
-    fn has_room_for(&mut self, entries: &[LogEntry]) -> bool {
+    fn has_disk_space_for(&mut self, entries: &[LogEntry]) -> bool {
         let last = self.raft.last_index();
         let new = entries.iter().filter(|entry| entry.index > last);
         let (bytes, is_control) = new.fold((0, true), |(bytes, is_control), entry| {
@@ -96,7 +104,10 @@ impl<M: Machine> Replica<M> {
         match reserved {
             Err(error) if error.is_disk_full() => {
                 if self.disk_full.is_none() {
-                    tracing::warn!(tp = %self.config.tp, %error, "disk full: this replica falls behind until there is disk space");
+                    tracing::warn!(
+                        tp = %self.config.tp, %error,
+                        "disk full: this replica falls behind until there is disk space"
+                    );
                 }
                 self.disk_full = Some(error.to_string());
                 false
@@ -139,7 +150,10 @@ impl<M: Machine> Replica<M> {
         // The term of the entry before the copied ones comes from this log. If that entry is not the committed one,
         // entries of two histories would follow each other.
         if previous > self.raft.committed() && compared != Some((previous, previous_term)) {
-            tracing::debug!(tp = %self.config.tp, %first, "copied entries do not follow the committed ones: they are dropped");
+            tracing::debug!(
+                tp = %self.config.tp, %first,
+                "dropping copied entries that do not follow the commit index"
+            );
             return Ok(());
         }
         // The first copied batch must have the offset that this log would assign. All later offsets follow from it, and
@@ -153,26 +167,29 @@ impl<M: Machine> Replica<M> {
         let entries = match (LogEntry::decode_range(bytes, first), stamped) {
             (Ok(entries), Ok(stamped)) if stamped == here => entries,
             (Ok(_), stamped) => {
-                tracing::error!(tp = %self.config.tp, %first, ?stamped, %here, "copied entries begin at another offset: they are dropped");
+                tracing::error!(
+                    tp = %self.config.tp, %first, ?stamped, %here,
+                    "dropping copied entries that begin at an unexpected offset"
+                );
                 return Ok(());
             }
             (Err(error), _) => {
-                tracing::warn!(tp = %self.config.tp, %first, %error, "copied entries are incomplete: they are dropped");
+                tracing::warn!(tp = %self.config.tp, %first, %error, "dropping copied entries that are incomplete");
                 return Ok(());
             }
         };
-        if !self.has_room_for(&entries) {
+        if !self.has_disk_space_for(&entries) {
             return Ok(());
         }
         let commit = RaftIndex::new(next.get() - 1);
         let flush_first = self.flushes.flushes_first();
         let body = PeerBody::Append { previous_index: previous, previous_term, commit, flush_first, entries };
         let term = self.raft.term();
-        Ok(self.raft.append_pulled(PeerMessage { from: leader, to: self.config.replica, term, body })?)
+        Ok(self.raft.append_copied(PeerMessage { from: leader, to: self.config.replica, term, body })?)
     }
 
     /// Returns messages that tell the other replicas of the Raft group that this replica ends.
-    pub fn farewell(&self) -> Vec<PeerMessage> {
+    pub fn closing_messages(&self) -> Vec<PeerMessage> {
         let Membership { voters, learners } = self.members.current();
         let others = voters.iter().chain(learners).filter(|&&replica| replica != self.config.replica);
         others

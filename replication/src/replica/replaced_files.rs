@@ -47,7 +47,7 @@ impl<M: Machine> Replica<M> {
         if is_due {
             self.raft.log_mut().want_clean_to(offset);
             if let Err(error) = self.seal_at(offset.plus(-1)) {
-                tracing::debug!(tp = %self.config.tp, %error, "a segment is not closed: the log takes no writes");
+                tracing::debug!(tp = %self.config.tp, %error, "cannot seal a segment: the log accepts no writes");
             }
         }
     }

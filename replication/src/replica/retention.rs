@@ -82,7 +82,11 @@ impl<M: Machine> Replica<M> {
                 // None of the deleted records is in a file that still exists.
                 Ok(None) => self.machine.records_end(log_start),
                 Err(error) => {
-                    tracing::warn!(tp = %self.config.tp, %error, "cannot determine the end of the deleted records: readers below the new log start get OFFSET_OUT_OF_RANGE");
+                    tracing::warn!(
+                        tp = %self.config.tp, %error,
+                        "cannot determine the end of the deleted records: readers below the new log start get \
+                         OFFSET_OUT_OF_RANGE"
+                    );
                     to
                 }
             }
@@ -100,7 +104,7 @@ impl<M: Machine> Replica<M> {
             // If the disk has no space for the entry, the next round tries again.
             && let Err(error) = self.accept_control(ControlType::ProducerExpiry, payload)
         {
-            tracing::debug!(tp = %self.config.tp, %error, "idle producers expire later");
+            tracing::debug!(tp = %self.config.tp, %error, "cannot expire idle producers now; trying again later");
         }
     }
 }

@@ -72,7 +72,7 @@ impl<M: Machine> Shard<M> {
                 replica.set_clock_doubted(self.timers.wall_clock.is_doubted());
                 let pass = replica.begin_compaction(self.compacting.memory_bytes, self.compacting.seed, now);
                 if let Some(pass) = pass {
-                    tracing::debug!(tp = %slot.spec.tp, dirty, total, "compaction begins");
+                    tracing::debug!(tp = %slot.spec.tp, dirty, total, "compaction started");
                     let key = self.key(index);
                     return self.compact_piece(key, Box::new(pass));
                 }
@@ -107,7 +107,7 @@ impl<M: Machine> Shard<M> {
     ) {
         let index = key.index;
         let slot = &mut self.slots[index as usize];
-        assert_eq!(slot.life, key.life, "a place is not given away while a job of its replica is in flight");
+        assert_eq!(slot.life, key.life, "a slot is not reused while a job of its replica is in flight");
         slot.jobs -= 1;
         let tp = slot.spec.tp;
         let is_taken = match &mut slot.state {
@@ -128,7 +128,7 @@ impl<M: Machine> Shard<M> {
                 counters.compactions.fetch_add(1, Ordering::Relaxed);
                 counters.compaction_freed_bytes.fetch_add(freed, Ordering::Relaxed);
                 let (before, after) = (totals.bytes_before, totals.bytes_after);
-                tracing::debug!(%tp, before, after, files = totals.swaps, "compaction ended");
+                tracing::debug!(%tp, before, after, files = totals.swaps, "compaction finished");
                 self.compacting.slot += 1;
             }
             // The replica ended or was reopened meanwhile.
@@ -137,7 +137,7 @@ impl<M: Machine> Shard<M> {
                 if let StorageError::Corrupt { offset, .. } = &error {
                     corrupt = Some(*offset);
                 }
-                tracing::warn!(%tp, %error, "a log can not be compacted now; tried again later");
+                tracing::warn!(%tp, %error, "cannot compact a log; trying again later");
                 self.compacting.slot += 1;
             }
         }
@@ -145,6 +145,6 @@ impl<M: Machine> Shard<M> {
             self.on_corrupt(key, offset);
         }
         self.close_if_idle(index);
-        self.drive_pull(index);
+        self.drive_transfer(index);
     }
 }

@@ -57,7 +57,7 @@ pub struct ShardsConfig {
     pub inline_flush_bytes_max: u64,
     /// Distance to the newest checkpoint, in bytes, from which a follower copies a snapshot instead of receiving single
     /// entries.
-    pub offer_after_bytes: u64,
+    pub snapshot_after_bytes: u64,
     /// Maximum size of one request in a snapshot transfer, in bytes.
     pub pull_bytes: u32,
     /// Bytes per second that a shard reads from sealed segments to find damaged data; 0 disables this.
@@ -98,7 +98,7 @@ impl Default for ShardsConfig {
             retention_every: Duration::from_secs(30),
             relaxed_flush_within: Duration::from_secs(1),
             inline_flush_bytes_max: 256 << 10,
-            offer_after_bytes: 64 << 20,
+            snapshot_after_bytes: 64 << 20,
             pull_bytes: 1 << 20,
             scrub_bytes_per_second: 4 << 20,
             scrub_every: Duration::from_secs(7 * 24 * 60 * 60),

@@ -19,7 +19,10 @@ impl<M: Machine> Shard<M> {
         let waiting = &self.disk_reads;
         if waiting.fetch_add(1, Ordering::Relaxed) >= self.config.disk_reads_max {
             waiting.fetch_sub(1, Ordering::Relaxed);
-            return Err(Error::new(ErrorCode::Overloaded, "too many readers wait for the disk; try again in a moment"));
+            return Err(Error::new(
+                ErrorCode::Overloaded,
+                "too many reads are waiting for the disk; try again in a moment",
+            ));
         }
         Ok(Arc::clone(waiting))
     }

@@ -25,7 +25,7 @@ impl<M: Machine> Shard<M> {
         self.flush_time = (self.flush_time * 7 + took) / 8;
     }
 
-    pub(super) fn hand_out_flushes(&mut self) {
+    pub(super) fn submit_flushes(&mut self) {
         loop {
             let alone = self.flushes.len() == 1
                 && self.flushes_in_flight == 0
@@ -36,7 +36,7 @@ impl<M: Machine> Shard<M> {
             if alone {
                 self.send_messages();
                 self.send_answers();
-                self.flush_here();
+                self.flush_inline();
                 // The step after the flush may have ordered the next one. Requests that arrived meanwhile go first.
                 continue;
             }
@@ -65,7 +65,7 @@ impl<M: Machine> Shard<M> {
     /// If the disk suddenly hangs, it blocks the whole shard once. The shard sends no heartbeats then, so after an
     /// election timeout other brokers take over its partitions. Afterwards the average flush time stays far above
     /// [`INLINE_FLUSH_TIME_MAX`] for dozens of fast flushes.
-    fn flush_here(&mut self) {
+    fn flush_inline(&mut self) {
         let Some((key, order)) = self.flushes.pop() else { return };
         self.port.counters.flushes_inline.fetch_add(1, Ordering::Relaxed);
         let began = self.workers.now();

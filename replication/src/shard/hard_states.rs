@@ -7,7 +7,7 @@ use flowstone_protocol::{Timestamp, TopicPartition};
 use flowstone_storage::hard_state::HardStateFlushDone;
 
 use super::Shard;
-use super::snapshot_transfer::LOWER_MARK;
+use super::snapshot_transfer::LOWERED_FLUSHED_INDEX;
 use super::state::slot::State;
 use crate::effects::{Ended, Event};
 use crate::hard_state_writer::{HardStateWriter, Waiter, Written};
@@ -16,12 +16,12 @@ use crate::state_machine::Machine;
 use crate::workers::JobKind;
 
 /// Maximum time until a flushed index in a hard-state file is itself flushed.
-pub(super) const MARKS_FLUSHED_WITHIN: Duration = Duration::from_millis(900);
+pub(super) const FLUSHED_INDEX_DURABLE_WITHIN: Duration = Duration::from_millis(900);
 
 impl<M: Machine> Shard<M> {
     pub(super) fn hard_states_of(&mut self, tp: TopicPartition) -> &mut HardStateWriter {
         self.hard_states
-            .get_mut(&self.data_dir.stripe_of(tp))
+            .get_mut(&self.data_dir.hard_state_file_of(tp))
             .expect("every shard has the hard-state files of its partitions")
     }
 
@@ -29,8 +29,9 @@ impl<M: Machine> Shard<M> {
         let mut failed = Vec::new();
         let mut durable = Vec::new();
         for (&number, writer) in &mut self.hard_states {
-            let flush_marks = writer.marked_since().is_some_and(|since| since + MARKS_FLUSHED_WITHIN <= now);
-            match writer.write(flush_marks) {
+            let sync_flushed_indexes =
+                writer.unflushed_since().is_some_and(|since| since + FLUSHED_INDEX_DURABLE_WITHIN <= now);
+            match writer.write(sync_flushed_indexes) {
                 Ok(Written { flush, durable: mut waited }) => {
                     durable.append(&mut waited);
                     if let Some(job) = flush {
@@ -46,7 +47,7 @@ impl<M: Machine> Shard<M> {
                 Err(error) => failed.push((number, error.to_string())),
             }
         }
-        self.tell_durable(durable);
+        self.notify_durable(durable);
         for (number, why) in failed {
             self.fail_hard_states(number, &why);
         }
@@ -56,11 +57,11 @@ impl<M: Machine> Shard<M> {
         let Some(writer) = self.hard_states.get_mut(&number) else { return };
         let (waited, flushed) = writer.flushed(done);
         match flushed {
-            Ok(()) => self.tell_durable(waited),
+            Ok(()) => self.notify_durable(waited),
             Err(error) => {
                 // The failure is processed first, so that nothing continues as if the states were durable.
                 self.fail_hard_states(number, &error.to_string());
-                self.wait_in_vain(&waited);
+                self.cancel_waiters(&waited);
             }
         }
     }
@@ -68,31 +69,31 @@ impl<M: Machine> Shard<M> {
     /// Tells the waiting replicas that their hard states are durable. A replica that has ended meanwhile is reopened
     /// only after this. Otherwise its next run could vote based on a state that is not durable yet, or take an earlier
     /// flush for its own.
-    fn tell_durable(&mut self, waited: Vec<Waiter>) {
+    fn notify_durable(&mut self, waited: Vec<Waiter>) {
         for (key, number) in waited {
             let index = key.index;
             let slot = &mut self.slots[index as usize];
-            assert_eq!(slot.life, key.life, "a place is not given away while a hard state of its replica is in flight");
+            assert_eq!(slot.life, key.life, "a slot is not reused while a hard state of its replica is in flight");
             slot.jobs -= 1;
-            if number == LOWER_MARK {
-                self.mark_lowered(index, true);
+            if number == LOWERED_FLUSHED_INDEX {
+                self.on_flushed_index_lowered(index, true);
             } else if matches!(slot.state, State::Running(_)) {
                 slot.events.push(Event::HardStateFlushed(number));
                 self.touch(index);
             }
             self.close_if_idle(index);
-            self.drive_pull(index);
+            self.drive_transfer(index);
         }
     }
 
     /// Ends the waiting of replicas whose hard states will not become durable.
-    fn wait_in_vain(&mut self, waited: &[Waiter]) {
+    fn cancel_waiters(&mut self, waited: &[Waiter]) {
         for (key, _) in waited {
             self.slots[key.index as usize].jobs -= 1;
         }
         for (key, _) in waited {
             self.close_if_idle(key.index);
-            self.drive_pull(key.index);
+            self.drive_transfer(key.index);
         }
     }
 
@@ -101,10 +102,10 @@ impl<M: Machine> Shard<M> {
     fn fail_hard_states(&mut self, number: u32, why: &str) {
         tracing::error!(stripe = number, why, "a hard-state file failed: its replicas are reopened");
         let waited = self.hard_states.get_mut(&number).map_or(Vec::new(), |writer| writer.fail(why.to_owned()));
-        self.wait_in_vain(&waited);
+        self.cancel_waiters(&waited);
         for index in 0..self.slots.len() as u32 {
             let slot = &mut self.slots[index as usize];
-            if self.data_dir.stripe_of(slot.spec.tp) != number || slot.closing.is_some() {
+            if self.data_dir.hard_state_file_of(slot.spec.tp) != number || slot.closing.is_some() {
                 continue;
             }
             if let State::Running(replica) = &mut slot.state {
@@ -115,7 +116,7 @@ impl<M: Machine> Shard<M> {
                 fx.answers.append(&mut late.answers);
                 self.perform(index, fx);
             } else {
-                self.mark_lowered(index, false);
+                self.on_flushed_index_lowered(index, false);
             }
         }
         self.send_answers();

@@ -35,7 +35,7 @@ impl<M: Machine> Shard<M> {
             return;
         }
         if self.by_partition.contains_key(&spec.tp) {
-            opened.send(Err(Error::new(ErrorCode::InvalidRequest, format!("partition {} is open already", spec.tp))
+            opened.send(Err(Error::new(ErrorCode::InvalidRequest, format!("partition {} is already open", spec.tp))
                 .with_partition(spec.tp.partition)));
             return;
         }
@@ -49,7 +49,7 @@ impl<M: Machine> Shard<M> {
             events: Vec::new(),
             touched: false,
             awaits_flush: false,
-            awaits_room: false,
+            awaits_disk_space: false,
             jobs: 0,
             shown: ReplicaStatus {
                 role: Role::Opening,
@@ -99,12 +99,14 @@ impl<M: Machine> Shard<M> {
         let key = self.key(index);
         // The hard-state file may have failed because of another replica. States written to it now would not become
         // durable.
-        if let Err(message) = self.reopen_hard_states(self.data_dir.stripe_of(self.slots[index as usize].spec.tp)) {
+        if let Err(message) =
+            self.reopen_hard_states(self.data_dir.hard_state_file_of(self.slots[index as usize].spec.tp))
+        {
             self.on_opened_outcome(key, Opened::Failed { machine, message });
             return;
         }
         let slot = &mut self.slots[index as usize];
-        let writer = &self.hard_states[&self.data_dir.stripe_of(slot.spec.tp)];
+        let writer = &self.hard_states[&self.data_dir.hard_state_file_of(slot.spec.tp)];
         let before = match &slot.spec.start {
             Start::Recovered { from } => writer.state(*from),
             Start::FirstVoter { .. } | Start::Learner => None,
@@ -129,8 +131,8 @@ impl<M: Machine> Shard<M> {
                 checkpoint_entries: self.config.checkpoint_entries,
                 parked_reads_max: self.config.parked_reads_max,
                 seed: self.config.seed,
-                offer_after_bytes: self.config.offer_after_bytes,
-                stands_first: matches!(
+                snapshot_after_bytes: self.config.snapshot_after_bytes,
+                campaigns_first: matches!(
                     &slot.spec.start,
                     Start::FirstVoter { voters } if voters.first() == Some(&slot.spec.replica)
                 ),
@@ -157,8 +159,10 @@ impl<M: Machine> Shard<M> {
         let slot = &mut self.slots[key.index as usize];
         match outcome {
             // If the hard-state file failed meanwhile, this replica would never learn that its states are durable.
-            Opened::Replica(replica) if self.hard_states[&self.data_dir.stripe_of(slot.spec.tp)].failed().is_some() => {
-                let message = "the hard-state file failed during the opening".to_owned();
+            Opened::Replica(replica)
+                if self.hard_states[&self.data_dir.hard_state_file_of(slot.spec.tp)].failed().is_some() =>
+            {
+                let message = "the hard-state file failed while the replica was being opened".to_owned();
                 self.set_failed(key.index, replica.into_machine(), message);
             }
             Opened::Replica(mut replica) => {
@@ -188,7 +192,7 @@ impl<M: Machine> Shard<M> {
                 tracing::error!(tp = %slot.spec.tp, reason = %message, "cannot open a replica; trying again");
                 self.set_failed(key.index, machine, message);
             }
-            Opened::Pulls { machine, install, kept, replaces } => {
+            Opened::NeedsSnapshot { machine, install, kept, replaces } => {
                 slot.state = State::Pulling { machine };
                 slot.replaces = replaces;
                 self.show(key.index);
@@ -252,7 +256,7 @@ impl<M: Machine> Shard<M> {
     }
 
     pub(super) fn on_ended(&mut self, index: u32, ended: &Ended) {
-        self.rise(index);
+        self.unquiesce(index);
         let slot = &mut self.slots[index as usize];
         let message = ended.to_string();
         self.port.counters.replicas_ended.fetch_add(1, Ordering::Relaxed);
@@ -263,7 +267,7 @@ impl<M: Machine> Shard<M> {
         slot.pull = None;
         slot.repair = None;
         let tp = slot.spec.tp;
-        for message in replica.farewell() {
+        for message in replica.closing_messages() {
             self.send(index, tp, message);
         }
         let slot = &mut self.slots[index as usize];
@@ -276,14 +280,14 @@ impl<M: Machine> Shard<M> {
                 match job {
                     Some(job) => {
                         self.show(index);
-                        self.look_at_rot(index, job);
+                        self.locate_damage(index, job);
                     }
                     None => self.lose(index),
                 }
                 return;
             }
             let message =
-                format!("{message}; put the replica's files back from a backup, or trim or delete what is damaged");
+                format!("{message}; restore the replica's files from a backup, or trim or delete the damaged data");
             tracing::error!(tp = %slot.spec.tp, reason = %message, "a replica is quarantined");
             slot.state = State::Quarantined { message };
             self.show(index);
@@ -327,7 +331,7 @@ impl<M: Machine> Shard<M> {
             closed.send(());
             return;
         };
-        self.stir(index);
+        self.apply_skipped_heartbeats(index);
         let slot = &mut self.slots[index as usize];
         let closing = slot.closing.get_or_insert(Closing { delete_files: false, closed: Vec::new() });
         closing.delete_files |= delete_files;
@@ -356,7 +360,7 @@ impl<M: Machine> Shard<M> {
         // Dropped now, because this removes the repair's files. Later the directory may belong to another replica.
         slot.repair = None;
         slot.jobs += 1;
-        self.rise(index);
+        self.unquiesce(index);
         self.show(index);
         let slot = &self.slots[index as usize];
         let port = Arc::clone(&self.port);
@@ -378,7 +382,7 @@ impl<M: Machine> Shard<M> {
             let tp = slot.spec.tp;
             let mut fx = replica.close(&error.with_partition(tp.partition));
             self.answers.append(&mut fx.answers);
-            for message in replica.farewell() {
+            for message in replica.closing_messages() {
                 self.send(index, tp, message);
             }
             self.workers.submit(

@@ -33,13 +33,13 @@ impl<M: Machine> Shard<M> {
             _ => NEVER,
         };
         // Ticks that became due while nothing happened are processed with the next one.
-        let is_spoken_for = self.is_spoken_for(index);
-        if is_spoken_for {
-            self.settle_down(index);
+        let has_group_heartbeats = self.has_group_heartbeats(index);
+        if has_group_heartbeats {
+            self.publish_quiesced(index);
         } else {
             self.slots[index as usize].status.rests(None);
         }
-        let wake = if is_spoken_for { NEVER } else { wake };
+        let wake = if has_group_heartbeats { NEVER } else { wake };
         self.wakes[index as usize] = wake.max(self.ticks + 1);
         if wake != NEVER {
             let at = self.now + self.config.tick;
@@ -66,7 +66,7 @@ impl<M: Machine> Shard<M> {
     }
 
     fn tick(&mut self, index: u32) {
-        self.stir(index);
+        self.apply_skipped_heartbeats(index);
         let slot = &mut self.slots[index as usize];
         let State::Running(replica) = &mut slot.state else {
             self.wakes[index as usize] = NEVER;
@@ -99,7 +99,7 @@ impl<M: Machine> Shard<M> {
 
     /// Passes the ticks that a replica has not handled yet to it. Called before its step.
     pub(super) fn pass_ticks(&mut self, index: u32) {
-        self.stir(index);
+        self.apply_skipped_heartbeats(index);
         let slot = &mut self.slots[index as usize];
         if let State::Running(replica) = &mut slot.state {
             let late = self.ticks.saturating_sub(replica.ticks());
@@ -121,7 +121,10 @@ impl<M: Machine> Shard<M> {
             // The replica's broker is not known yet. Raft repeats what matters.
             None => {
                 self.port.counters.messages_dropped.fetch_add(1, Ordering::Relaxed);
-                tracing::debug!(%tp, to = %message.to, "a message is dropped: it is not known where the replica is");
+                tracing::debug!(
+                    %tp, to = %message.to,
+                    "dropping a message: the broker of the target replica is unknown"
+                );
             }
         }
     }
@@ -141,20 +144,20 @@ impl<M: Machine> Shard<M> {
         for GroupMessage { tp, message } in messages {
             match message.body {
                 PeerBody::Beat(ref beat) => {
-                    self.on_beat(from, tp, &message, beat);
+                    self.on_group_heartbeat(from, tp, &message, beat);
                     continue;
                 }
                 PeerBody::BeatAnswer(answer) => {
-                    self.on_beat_answer(from, *answer);
+                    self.on_group_heartbeat_answer(from, *answer);
                     continue;
                 }
                 _ => {}
             }
             let Some(&index) = self.by_partition.get(&tp) else { continue };
-            if self.take_quietly(index, from, tp, &message) {
+            if self.handle_while_quiesced(index, from, tp, &message) {
                 continue;
             }
-            self.stir(index);
+            self.apply_skipped_heartbeats(index);
             let slot = &mut self.slots[index as usize];
             // Ids are never reused. A message with another id is for an earlier replica of this partition.
             let is_for_this = message.to == slot.spec.replica || is_planted(Bug::TakeStrangersMessages);
@@ -183,7 +186,7 @@ impl<M: Machine> Shard<M> {
     }
 
     pub(super) fn on_unreachable(&mut self, broker: BrokerId) {
-        self.end_all_told(broker);
+        self.end_leader_sessions(broker);
         for index in 0..self.slots.len() as u32 {
             let slot = &self.slots[index as usize];
             if matches!(slot.shown.role, Role::Leader | Role::Elected) {
@@ -196,8 +199,8 @@ impl<M: Machine> Shard<M> {
     }
 
     pub(super) fn on_peer_gone(&mut self, broker: BrokerId) {
-        self.end_all_told(broker);
-        self.end_all_heard(broker);
+        self.end_leader_sessions(broker);
+        self.end_follower_sessions(broker);
         for index in 0..self.slots.len() as u32 {
             if self.slots[index as usize].shown.leader_broker == Some(broker) {
                 self.event(index, Event::LeaderGone);

@@ -54,7 +54,7 @@ impl<M: Machine> Shard<M> {
         if hard_state.is_some() || flushed.is_some() {
             let writer = self
                 .hard_states
-                .get_mut(&self.data_dir.stripe_of(tp))
+                .get_mut(&self.data_dir.hard_state_file_of(tp))
                 .expect("every shard has the hard-state files of its partitions");
             if let Some((number, state)) = hard_state {
                 slot.jobs += u32::from(writer.put(key, number, replica, state));
@@ -107,7 +107,7 @@ impl<M: Machine> Shard<M> {
             self.on_offered(index, offered);
         }
         if self.slots[index as usize].pull.is_some() {
-            self.drive_pull(index);
+            self.drive_transfer(index);
         }
     }
 
@@ -120,8 +120,8 @@ impl<M: Machine> Shard<M> {
             self.timers.relaxed.push(index);
             self.timers.relaxed_at.get_or_insert(self.now + self.config.relaxed_flush_within);
         }
-        if replica.is_disk_full() && !slot.awaits_room {
-            slot.awaits_room = true;
+        if replica.is_disk_full() && !slot.awaits_disk_space {
+            slot.awaits_disk_space = true;
             self.timers.full.push(index);
             self.timers.probe_at.get_or_insert(self.now + PROBE_EVERY);
         }

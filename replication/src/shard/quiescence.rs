@@ -37,10 +37,10 @@ use std::sync::atomic::Ordering;
 use flowstone_protocol::{BrokerId, ReplicaId, TopicPartition};
 
 use super::Shard;
-use super::state::quiescence::{Heard, Lane, Quiet, Told, sum_of};
+use super::state::quiescence::{Heard, Lane, QuiescedState, Told, sum_of};
 use super::state::slot::State;
 use crate::peer::{Beat, BeatAnswer, PeerBody, PeerMessage, RestingGroup};
-use crate::raft_adapter::{ELECTION_TICKS, HEARTBEAT_TICKS, REST_MEMBERS};
+use crate::raft_adapter::{ELECTION_TICKS, HEARTBEAT_TICKS, QUIESCED_FOLLOWERS_MAX};
 use crate::state_machine::Machine;
 use crate::transport::GroupMessage;
 
@@ -61,7 +61,7 @@ impl<M: Machine> Shard<M> {
 
     /// Handles a heartbeat, or an answer to one, if it changes nothing. Returns false if the replica must handle the
     /// message.
-    pub(super) fn take_quietly(
+    pub(super) fn handle_while_quiesced(
         &mut self,
         index: u32,
         from: BrokerId,
@@ -80,7 +80,7 @@ impl<M: Machine> Shard<M> {
                     && commit <= quiet.rest.commit =>
             {
                 quiet.heard_at = Some(self.ticks);
-                if !quiet.is_spoken_for() {
+                if !quiet.has_group_heartbeats() {
                     self.wakes[index as usize] = self.ticks + quiet.rest.timeout;
                 }
                 let body = PeerBody::HeartbeatResponse { commit: quiet.rest.commit, lane: self.resting.own };
@@ -95,7 +95,7 @@ impl<M: Machine> Shard<M> {
                 };
                 // A group with group heartbeats has no clock of its own, so the time of the answer could not be
                 // determined later.
-                if !quiet.is_spoken_for() {
+                if !quiet.has_group_heartbeats() {
                     quiet.answered |= 1 << at;
                 }
                 let joins = lane != 0
@@ -113,7 +113,7 @@ impl<M: Machine> Shard<M> {
 
     /// Tells a replica about the heartbeats that were received while its Raft group was quiesced. Must be called before
     /// the replica handles any other event.
-    pub(super) fn stir(&mut self, index: u32) {
+    pub(super) fn apply_skipped_heartbeats(&mut self, index: u32) {
         let Some(quiet) = self.quiet[index as usize].as_mut().filter(|quiet| quiet.is_certain) else { return };
         quiet.is_certain = false;
         let (heard_at, answered) = (quiet.heard_at.take(), std::mem::take(&mut quiet.answered));
@@ -153,13 +153,13 @@ impl<M: Machine> Shard<M> {
             return;
         }
         if replica.is_alone() {
-            return self.rise(index);
+            return self.unquiesce(index);
         }
         let rest = replica.rest();
         let own = slot.spec.replica;
         let broker = rest
             .and_then(|rest| if rest.leads { Some(BrokerId::new(-1)) } else { slot.places.broker_of(rest.others[0]) });
-        let (Some(rest), Some(broker)) = (rest, broker) else { return self.rise(index) };
+        let (Some(rest), Some(broker)) = (rest, broker) else { return self.unquiesce(index) };
         let now = self.ticks;
         if let Some(quiet) = &mut self.quiet[index as usize]
             && quiet.own == own
@@ -174,8 +174,8 @@ impl<M: Machine> Shard<M> {
             quiet.is_certain = true;
             return;
         }
-        self.rise(index);
-        self.quiet[index as usize] = Some(Quiet {
+        self.unquiesce(index);
+        self.quiet[index as usize] = Some(QuiescedState {
             rest,
             own,
             broker,
@@ -183,13 +183,13 @@ impl<M: Machine> Shard<M> {
             since: now,
             heard_at: None,
             answered: 0,
-            lanes: [None; REST_MEMBERS],
+            lanes: [None; QUIESCED_FOLLOWERS_MAX],
         });
     }
 
     /// Ends the quiesced state of a Raft group, because the group is active again or its replica has ended. The group
     /// then sends its own heartbeats again.
-    pub(super) fn rise(&mut self, index: u32) {
+    pub(super) fn unquiesce(&mut self, index: u32) {
         let Some(quiet) = self.quiet[index as usize].take() else { return };
         let tp = self.slots[index as usize].spec.tp;
         for (at, _) in quiet.others() {
@@ -201,7 +201,7 @@ impl<M: Machine> Shard<M> {
 
     /// Publishes that the Raft group is quiesced, and frees memory that only a busy replica needs. Called when group
     /// heartbeats begin to cover the group, and after steps that did not change this.
-    pub(super) fn settle_down(&mut self, index: u32) {
+    pub(super) fn publish_quiesced(&mut self, index: u32) {
         let slot = &mut self.slots[index as usize];
         slot.status.rests(Some(self.ticks));
         slot.events.shrink_to_fit();
@@ -212,8 +212,8 @@ impl<M: Machine> Shard<M> {
 
     /// Returns whether group heartbeats replace all heartbeats of the Raft group. Such a group needs no clock of its
     /// own.
-    pub(super) fn is_spoken_for(&self, index: u32) -> bool {
-        self.quiet[index as usize].is_some_and(|quiet| quiet.is_spoken_for())
+    pub(super) fn has_group_heartbeats(&self, index: u32) -> bool {
+        self.quiet[index as usize].is_some_and(|quiet| quiet.has_group_heartbeats())
     }
 
     // ---- leaders' side ---------------------------------------------------------------------------------------------
@@ -249,30 +249,30 @@ impl<M: Machine> Shard<M> {
         }
         let lanes: Vec<Lane> = self.resting.told.keys().copied().collect();
         for lane in lanes {
-            self.beat_to(lane);
+            self.send_group_heartbeat(lane);
         }
     }
 
-    fn beat_to(&mut self, lane: Lane) {
+    fn send_group_heartbeat(&mut self, lane: Lane) {
         let Some(mut told) = self.resting.told.remove(&lane) else { return };
         if told.leaves.len() > ROWS_MAX {
             self.resting.told.insert(lane, told);
-            return self.end_told(lane);
+            return self.end_leader_session(lane);
         }
         let mut joins = Vec::new();
         for (index, follower) in std::mem::take(&mut told.joins) {
             let tp = self.slots[index as usize].spec.tp;
             // Entries may have been committed since the follower answered, and the follower may not know about it yet.
-            let still_rests =
-                |it: &&mut Quiet| it.is_certain && it.rest.leads && self.ticks >= it.since + JOIN_AFTER_TICKS;
-            let Some(quiet) = self.quiet[index as usize].as_mut().filter(still_rests) else { continue };
+            let is_still_quiesced =
+                |it: &&mut QuiescedState| it.is_certain && it.rest.leads && self.ticks >= it.since + JOIN_AFTER_TICKS;
+            let Some(quiet) = self.quiet[index as usize].as_mut().filter(is_still_quiesced) else { continue };
             let Some((at, _)) = quiet.others().find(|&(_, other)| other == follower) else { continue };
             // A group may be in the list twice, but joins once.
             if quiet.lanes[at].is_none() {
                 quiet.lanes[at] = Some(lane);
                 let row = quiet.row(tp, at);
-                let is_spoken_for = quiet.is_spoken_for();
-                if is_spoken_for {
+                let has_group_heartbeats = quiet.has_group_heartbeats();
+                if has_group_heartbeats {
                     quiet.answered = 0;
                     self.wakes[index as usize] = super::peers::NEVER;
                 }
@@ -280,8 +280,8 @@ impl<M: Machine> Shard<M> {
                 told.sum = told.sum.wrapping_add(sum_of(&row));
                 told.carrier = index;
                 joins.push(row);
-                if is_spoken_for {
-                    self.settle_down(index);
+                if has_group_heartbeats {
+                    self.publish_quiesced(index);
                 }
             }
         }
@@ -315,11 +315,11 @@ impl<M: Machine> Shard<M> {
         })
     }
 
-    pub(super) fn on_beat_answer(&mut self, from: BrokerId, answer: BeatAnswer) {
+    pub(super) fn on_group_heartbeat_answer(&mut self, from: BrokerId, answer: BeatAnswer) {
         let lane = Lane { broker: from, lane: answer.lane };
         let Some(told) = self.resting.told.get_mut(&lane).filter(|told| told.session == answer.session) else { return };
         if !answer.is_known {
-            return self.end_told(lane);
+            return self.end_leader_session(lane);
         }
         if answer.number <= told.answered || answer.number > told.number {
             return;
@@ -328,7 +328,7 @@ impl<M: Machine> Shard<M> {
         told.answered_at = self.ticks;
         for row in answer.left {
             let Some((index, at)) = self.find(&row, lane, true) else { continue };
-            self.stir(index);
+            self.apply_skipped_heartbeats(index);
             if let Some(quiet) = &mut self.quiet[index as usize] {
                 quiet.lanes[at] = None;
                 quiet.since = self.ticks;
@@ -347,30 +347,36 @@ impl<M: Machine> Shard<M> {
     }
 
     /// Ends a heartbeat session in which this shard has the leaders.
-    fn end_told(&mut self, lane: Lane) {
+    fn end_leader_session(&mut self, lane: Lane) {
         self.end(lane, true);
         self.resting.told.remove(&lane);
     }
 
     // ---- followers' side -------------------------------------------------------------------------------------------
 
-    pub(super) fn on_beat(&mut self, from: BrokerId, tp: TopicPartition, message: &PeerMessage, beat: &Beat) {
+    pub(super) fn on_group_heartbeat(
+        &mut self,
+        from: BrokerId,
+        tp: TopicPartition,
+        message: &PeerMessage,
+        beat: &Beat,
+    ) {
         let lane = Lane { broker: from, lane: beat.lane };
         let mut is_known = match self.resting.heard.get(&lane) {
             // A repeated or late message.
             Some(heard) if (heard.session, heard.number) >= (beat.session, beat.number) => return,
             Some(heard) if heard.session == beat.session && heard.number + 1 == beat.number => true,
             _ => {
-                self.end_heard(lane);
+                self.end_follower_session(lane);
                 beat.number == 1 && self.resting.heard.len() < SESSIONS_MAX
             }
         };
         let mut left = Vec::new();
         if is_known {
-            (is_known, left) = self.take_beat(lane, beat);
+            (is_known, left) = self.apply_group_heartbeat(lane, beat);
         }
         if !is_known {
-            self.end_heard(lane);
+            self.end_follower_session(lane);
         }
         let answer = BeatAnswer { session: beat.session, number: beat.number, lane: self.resting.own, is_known, left };
         let body = PeerBody::BeatAnswer(Box::new(answer));
@@ -381,7 +387,7 @@ impl<M: Machine> Shard<M> {
 
     /// Handles the next group heartbeat of a session. Returns whether both shards cover the same groups, and which
     /// groups this shard has removed.
-    fn take_beat(&mut self, lane: Lane, beat: &Beat) -> (bool, Vec<RestingGroup>) {
+    fn apply_group_heartbeat(&mut self, lane: Lane, beat: &Beat) -> (bool, Vec<RestingGroup>) {
         let now = self.ticks;
         let begun = Heard { session: beat.session, number: 0, heard_at: now, groups: 0, sum: 0, left: Vec::new() };
         let mut heard = self.resting.heard.remove(&lane).unwrap_or(begun);
@@ -399,7 +405,7 @@ impl<M: Machine> Shard<M> {
             } else if let Some((index, _)) = found {
                 heard.groups -= 1;
                 sum_left = sum_left.wrapping_add(sum_of(row));
-                self.stir(index);
+                self.apply_skipped_heartbeats(index);
                 if let Some(quiet) = &mut self.quiet[index as usize] {
                     quiet.lanes[0] = None;
                 }
@@ -423,7 +429,7 @@ impl<M: Machine> Shard<M> {
                     groups += 1;
                     if let Some(index) = index {
                         self.wakes[index as usize] = super::peers::NEVER;
-                        self.settle_down(index);
+                        self.publish_quiesced(index);
                     }
                 }
                 None => unfit.push(*row),
@@ -439,7 +445,7 @@ impl<M: Machine> Shard<M> {
     }
 
     /// Ends a heartbeat session in which this shard has the followers.
-    fn end_heard(&mut self, lane: Lane) {
+    fn end_follower_session(&mut self, lane: Lane) {
         self.end(lane, false);
         self.resting.heard.remove(&lane);
     }
@@ -449,12 +455,12 @@ impl<M: Machine> Shard<M> {
     /// Removes all Raft groups from a session. The groups send their own heartbeats again, and their clocks continue
     /// from the last group heartbeat.
     fn end(&mut self, lane: Lane, leads: bool) {
-        let is_in = |quiet: &Quiet| quiet.rest.leads == leads && quiet.lanes.contains(&Some(lane));
+        let is_in = |quiet: &QuiescedState| quiet.rest.leads == leads && quiet.lanes.contains(&Some(lane));
         for index in 0..self.quiet.len() as u32 {
             if !self.quiet[index as usize].as_ref().is_some_and(is_in) {
                 continue;
             }
-            self.stir(index);
+            self.apply_skipped_heartbeats(index);
             if let Some(quiet) = &mut self.quiet[index as usize] {
                 for own in quiet.lanes.iter_mut().filter(|own| **own == Some(lane)) {
                     *own = None;
@@ -474,26 +480,26 @@ impl<M: Machine> Shard<M> {
         let heard: Vec<_> =
             resting.heard.iter().filter(|(_, heard)| is_silent(heard.heard_at)).map(|(lane, _)| *lane).collect();
         for lane in told {
-            self.end_told(lane);
+            self.end_leader_session(lane);
         }
         for lane in heard {
-            self.end_heard(lane);
+            self.end_follower_session(lane);
         }
     }
 
     /// Ends the sessions whose followers are on this broker, as messages to the broker may be lost.
-    pub(super) fn end_all_told(&mut self, broker: BrokerId) {
+    pub(super) fn end_leader_sessions(&mut self, broker: BrokerId) {
         let lanes: Vec<_> = self.resting.told.keys().copied().filter(|lane| lane.broker == broker).collect();
         for lane in lanes {
-            self.end_told(lane);
+            self.end_leader_session(lane);
         }
     }
 
     /// Ends the sessions whose leaders are on this broker, as the broker sends no messages any more.
-    pub(super) fn end_all_heard(&mut self, broker: BrokerId) {
+    pub(super) fn end_follower_sessions(&mut self, broker: BrokerId) {
         let lanes: Vec<_> = self.resting.heard.keys().copied().filter(|lane| lane.broker == broker).collect();
         for lane in lanes {
-            self.end_heard(lane);
+            self.end_follower_session(lane);
         }
     }
 }

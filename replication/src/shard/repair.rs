@@ -16,7 +16,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use flowstone_protocol::{Error, ErrorCode};
-use flowstone_storage::{NoRepair, Rotten, StorageError};
+use flowstone_storage::{DamagedRange, NoRepair, StorageError};
 
 use super::Shard;
 use super::state::repair::{Repairing, Step, Way};
@@ -47,11 +47,11 @@ const UNEQUAL_WAITED_MAX: Duration = Duration::from_secs(20);
 
 impl<M: Machine> Shard<M> {
     /// Begins to repair a damaged range, or adds it to the ranges that wait for their repair.
-    pub(super) fn repair(&mut self, index: u32, rotten: Rotten) {
+    pub(super) fn repair(&mut self, index: u32, rotten: DamagedRange) {
         let slot = &mut self.slots[index as usize];
         match &mut slot.repair {
             Some(repairing) => {
-                let is_it = |other: &Rotten| (other.segment, other.position) == (rotten.segment, rotten.position);
+                let is_it = |other: &DamagedRange| (other.segment, other.position) == (rotten.segment, rotten.position);
                 let is_known = is_it(&repairing.rotten) || repairing.waiting.iter().any(is_it);
                 if !is_known && repairing.waiting.len() < WAITING_MAX {
                     repairing.waiting.push_back(rotten);
@@ -173,7 +173,7 @@ impl<M: Machine> Shard<M> {
             // Dropping the result removes its files, which must happen before the directory is used again.
             drop(outcome);
             self.close_if_idle(index);
-            return self.drive_pull(index);
+            return self.drive_transfer(index);
         };
         let is_awaited = slot.repair.as_ref().is_some_and(|repairing| repairing.number == number);
         match outcome {
@@ -276,11 +276,12 @@ impl<M: Machine> Shard<M> {
             return self.repair_failed(index, "the source has deleted records that are still needed here");
         }
         if matches!(slot.state, State::Mending { .. }) {
-            return self.repair_failed(index, "no checkpoint covers it, or it is being compacted");
+            return self
+                .repair_failed(index, "the damaged segment is not covered by a checkpoint, or is being compacted");
         }
         if why == NoRepair::NoCheckpoint {
             repairing.step = Step::Until(self.now + CHECKPOINT_PAUSE);
-            tracing::debug!(tp = %slot.spec.tp, "a checkpoint is taken before what is damaged can be replaced");
+            tracing::debug!(tp = %slot.spec.tp, "writing a checkpoint so that the damaged segment can be replaced");
             return self.event(index, Event::CheckpointNow);
         }
         // A compaction pass in progress finds the damage too, and ends.
@@ -291,7 +292,10 @@ impl<M: Machine> Shard<M> {
         let slot = &mut self.slots[index as usize];
         let Some(repairing) = &mut slot.repair else { return };
         repairing.failures += 1;
-        tracing::warn!(tp = %slot.spec.tp, error, failures = repairing.failures, "damaged records could not be repaired; trying again");
+        tracing::warn!(
+            tp = %slot.spec.tp, error, failures = repairing.failures,
+            "damaged records could not be repaired; trying again"
+        );
         let pause = PAUSE_MIN.saturating_mul(1 << (repairing.failures - 1).min(10)).min(PAUSE_MAX);
         repairing.step = Step::Until(self.now + pause);
         if repairing.failures >= MENDING_FAILURES_MAX && matches!(slot.state, State::Mending { .. }) {
@@ -324,7 +328,11 @@ impl<M: Machine> Shard<M> {
         let Some(repairing) = &mut slot.repair else { return };
         if repairing.way == Way::Part {
             let segment = repairing.rotten.segment.log_file();
-            tracing::info!(tp = %slot.spec.tp, segment, "others have compacted or trimmed what is damaged: all up to there is replaced by what they have left of it");
+            tracing::info!(
+                tp = %slot.spec.tp, segment,
+                "other replicas have compacted or trimmed the damaged records: replacing the log up to that point with \
+                 their copy"
+            );
         }
         repairing.way = Way::All { start: None };
         (repairing.work, repairing.refusals, repairing.refused_since) = (None, 0, None);
@@ -339,7 +347,7 @@ impl<M: Machine> Shard<M> {
             let (tp, segment) = (slot.spec.tp, repairing.rotten.segment.log_file());
             match repairing.way {
                 Way::Part => tracing::info!(%tp, segment, "damaged records are repaired"),
-                Way::All { .. } => tracing::info!(%tp, segment, "all up to the damaged records was replaced"),
+                Way::All { .. } => tracing::info!(%tp, segment, "replaced the log up to the damaged records"),
             }
         }
         self.next_repair(index);

@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use flowstone_protocol::Offset;
-use flowstone_storage::{ReadError, Rotten, ScrubJob, ScrubPosition, Scrubbed};
+use flowstone_storage::{DamagedRange, ReadError, ScrubJob, ScrubPosition, Scrubbed};
 
 use super::Shard;
 use super::state::slot::State;
@@ -79,7 +79,7 @@ impl<M: Machine> Shard<M> {
     pub(super) fn on_scrubbed(&mut self, key: SlotKey, scrubbed: Result<Scrubbed, ReadError>, by_read: bool) {
         let index = key.index;
         let slot = &mut self.slots[index as usize];
-        assert_eq!(slot.life, key.life, "a place is not given away while a job of its replica is in flight");
+        assert_eq!(slot.life, key.life, "a slot is not reused while a job of its replica is in flight");
         slot.jobs -= 1;
         let tp = slot.spec.tp;
         if let State::Running(replica) = &mut slot.state {
@@ -102,7 +102,7 @@ impl<M: Machine> Shard<M> {
             self.scrubbing.at = Some(self.now + pause);
         }
         match scrubbed {
-            Ok(Scrubbed { rotten: Some(rotten), .. }) => self.on_rotten(index, rotten),
+            Ok(Scrubbed { rotten: Some(rotten), .. }) => self.on_damage_found(index, rotten),
             Ok(_) => {}
             Err(error) => tracing::warn!(%tp, %error, "cannot check a log for damage"),
         }
@@ -110,7 +110,7 @@ impl<M: Machine> Shard<M> {
             self.mended(index);
         }
         self.close_if_idle(index);
-        self.drive_pull(index);
+        self.drive_transfer(index);
     }
 
     /// Handles damage that a read found at `offset`: determines which range is damaged, and repairs it.
@@ -124,7 +124,7 @@ impl<M: Machine> Shard<M> {
         if slot.spec.has_peers()
             && let Err(error) = replica.seal_at(offset)
         {
-            tracing::warn!(tp = %slot.spec.tp, %error, "damaged records can not be repaired: the log takes no writes");
+            tracing::warn!(tp = %slot.spec.tp, %error, "cannot repair damaged records: the log accepts no writes");
         }
         let job = replica.log().scrub_job_at(offset);
         // The step flushes the segment that was closed.
@@ -137,21 +137,28 @@ impl<M: Machine> Shard<M> {
     }
 
     /// Determines which range of data is damaged after the damage ended a replica.
-    pub(super) fn look_at_rot(&mut self, index: u32, job: ScrubJob) {
+    pub(super) fn locate_damage(&mut self, index: u32, job: ScrubJob) {
         self.scrubbing.looking.insert(index);
         self.scrub(index, job, true);
     }
 
-    fn on_rotten(&mut self, index: u32, rotten: Rotten) {
+    fn on_damage_found(&mut self, index: u32, rotten: DamagedRange) {
         let slot = &mut self.slots[index as usize];
         self.port.counters.rotten_ranges.fetch_add(1, Ordering::Relaxed);
         let (tp, offset, detail) = (slot.spec.tp, rotten.first_offset, &rotten.detail);
         let segment = rotten.segment.log_file();
         if !slot.spec.has_peers() {
-            tracing::error!(%tp, segment, position = rotten.position, bytes = rotten.bytes, %offset, detail, "records are damaged on the disk, and there is no other replica to repair them from; restore the file from a backup, or trim the partition above them");
+            tracing::error!(
+                %tp, segment, position = rotten.position, bytes = rotten.bytes, %offset, detail,
+                "records are damaged on the disk, and there is no other replica to repair them from; restore the file \
+                 from a backup, or trim the partition above them"
+            );
             return;
         }
-        tracing::error!(%tp, segment, position = rotten.position, bytes = rotten.bytes, %offset, detail, "records are damaged on the disk; they are repaired from another replica");
+        tracing::error!(
+            %tp, segment, position = rotten.position, bytes = rotten.bytes, %offset, detail,
+            "records are damaged on the disk; repairing them from another replica"
+        );
         self.repair(index, rotten);
     }
 }

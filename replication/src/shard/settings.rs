@@ -54,7 +54,10 @@ impl<M: Machine> Shard<M> {
             Box::new(move || {
                 let noted = change(&disk, &dir);
                 if let Err(error) = &noted {
-                    tracing::warn!(dir = %dir.display(), %error, "cannot note the flush mode of a replica: it flushes everything until it is reopened");
+                    tracing::warn!(
+                        dir = %dir.display(), %error,
+                        "cannot record the flush mode of a replica: it flushes every write until it is reopened"
+                    );
                 }
                 let relaxed = if noted.is_ok() { then } else { RelaxedNote::Unknown };
                 drop(port.inbox.report(Message::Noted { slot: key, relaxed }));
@@ -64,7 +67,7 @@ impl<M: Machine> Shard<M> {
 
     pub(super) fn on_noted(&mut self, key: SlotKey, relaxed: RelaxedNote) {
         let slot = &mut self.slots[key.index as usize];
-        assert_eq!(slot.life, key.life, "a place is not given away while a job of its replica is in flight");
+        assert_eq!(slot.life, key.life, "a slot is not reused while a job of its replica is in flight");
         slot.jobs -= 1;
         slot.relaxed = relaxed;
         if matches!(slot.state, State::Running(_)) {
@@ -72,6 +75,6 @@ impl<M: Machine> Shard<M> {
             self.reconfigure(key.index);
         }
         self.close_if_idle(key.index);
-        self.drive_pull(key.index);
+        self.drive_transfer(key.index);
     }
 }

@@ -48,10 +48,10 @@ impl<M: Machine> Shard<M> {
         let mut clean = !self.unclean && !self.slots.iter().any(|slot| is_in_doubt(&slot.state));
         for writer in self.hard_states.values_mut() {
             if let Some(error) = writer.failed() {
-                tracing::error!(error, "the hard states could not be written at the end");
+                tracing::error!(error, "cannot write the hard states at shutdown");
                 clean = false;
             } else if let Err(error) = writer.finish() {
-                tracing::error!(%error, "cannot flush the hard states at the end");
+                tracing::error!(%error, "cannot flush the hard states at shutdown");
                 clean = false;
             }
         }

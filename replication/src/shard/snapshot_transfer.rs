@@ -46,7 +46,7 @@ const FULL_PAUSE: Duration = Duration::from_secs(1);
 /// send the data.
 const REFUSED_MAX: Duration = Duration::from_secs(10);
 /// Number of the hard state whose flush a snapshot transfer waits for. No replica uses this number.
-pub(super) const LOWER_MARK: HardStateNumber = HardStateNumber(u64::MAX);
+pub(super) const LOWERED_FLUSHED_INDEX: HardStateNumber = HardStateNumber(u64::MAX);
 /// Number of copied bytes after which a snapshot transfer flushes them, so that a crash does not start it again.
 const INSTALL_FLUSH_BYTES: u64 = 32 << 20;
 /// Maximum number of bytes that one job copies from an existing log and then flushes.
@@ -84,7 +84,7 @@ fn copy_kept(mut install: Box<Install>, mut kept: Box<KeptLog>, misses: u32) -> 
     if bytes > 0 {
         install.flush()?;
     }
-    let goes_on = missing.map(|missing| kept.resumes_behind(missing));
+    let goes_on = missing.map(|missing| kept.resumes_after(missing));
     let kept = (goes_on != Some(None)).then_some(kept);
     Ok(Copied { install, kept, bytes, missing: goes_on.flatten().map(|on| RaftIndex::new(on.get() - 1)), refused })
 }
@@ -101,13 +101,14 @@ impl<M: Machine> Shard<M> {
         let index = self.by_partition.get(&request.tp).copied();
         let Some((index, State::Running(replica))) = index.map(|index| (index, &self.slots[index as usize].state))
         else {
-            let message = "this broker has no open replica of the partition; ask another".to_owned();
+            let message = "this broker has no open replica of the partition; try another broker".to_owned();
             return reply.send(Err(refuse(ErrorCode::LeaderNotReady, message)));
         };
         let own = replica.config().replica;
         if own != request.of {
             // After a recovery with data loss this replica may be in another group, with another history.
-            let message = format!("this broker has replica {own}, and {} was asked for; ask another", request.of);
+            let message =
+                format!("this broker has replica {own}, not the requested replica {}; try another broker", request.of);
             return reply.send(Err(refuse(ErrorCode::LeaderNotReady, message)));
         }
         let log = replica.log();
@@ -128,7 +129,7 @@ impl<M: Machine> Shard<M> {
                     Ok(PullAnswer::Checkpoint { bytes, first_index, first_offset, local_start })
                 })
             }
-            PullWhat::Offsets { from, to, held, .. } if !log.goes_with(held, from, to) => {
+            PullWhat::Offsets { from, to, held, .. } if !log.is_compatible_with(held, from, to) => {
                 let own = log.cleanness();
                 drop(log);
                 if let State::Running(replica) = &mut self.slots[index as usize].state {
@@ -137,7 +138,9 @@ impl<M: Machine> Shard<M> {
                     self.event(index, Event::CheckpointNow);
                 }
                 let message = format!(
-                    "what was deleted could come back: this one is clean up to {} and has dropped tombstones up to {}, that one {} and {}; begin again, or ask another, or later",
+                    "copying could bring back deleted records: the source is compacted up to {} and has dropped \
+                     tombstones up to {}, the requester up to {} and {}; restart the copy, try another broker, or try \
+                     later",
                     own.clean_to, own.dropped_to, held.clean_to, held.dropped_to
                 );
                 return reply.send(Err(refuse(ErrorCode::OffsetOutOfRange, message)));
@@ -150,15 +153,18 @@ impl<M: Machine> Shard<M> {
                 Err(error) => {
                     let is_trimmed = from < log.local_start().0;
                     let code = if is_trimmed { ErrorCode::OffsetOutOfRange } else { ErrorCode::NotLeader };
-                    return reply.send(Err(refuse(code, format!("{error}; ask another"))));
+                    return reply.send(Err(refuse(code, format!("{error}; try another broker"))));
                 }
             },
             PullWhat::Batches { first, .. } if first < log.first_index() => {
-                let message = format!("the log begins at entry {}, and {first} was asked for", log.first_index());
+                let message =
+                    format!("the log begins at entry {}, after the requested entry {first}", log.first_index());
                 return reply.send(Err(refuse(ErrorCode::OffsetOutOfRange, message)));
             }
             PullWhat::Batches { first, .. } if first > committed => {
-                let message = format!("entry {first} is not known to be committed here; ask another, or later");
+                let message = format!(
+                    "entry {first} is not known to be committed on this replica; try another broker, or try later"
+                );
                 return reply.send(Err(refuse(ErrorCode::NotLeader, message)));
             }
             PullWhat::Batches { first, last, max_bytes, .. } => {
@@ -212,13 +218,16 @@ impl<M: Machine> Shard<M> {
         }
         let next = replica.committed().next();
         let goal = Goal::CatchUp { offered, next, last_chunk: RaftIndex::new(0), compare: true, compared: None };
-        tracing::info!(tp = %slot.spec.tp, from = %next, to = %offered.index, "a replica is far behind and copies the committed entries");
+        tracing::info!(
+            tp = %slot.spec.tp, from = %next, to = %offered.index,
+            "a replica is far behind and copies the committed entries"
+        );
         slot.pull = Some(Box::new(Pull::new(goal)));
-        self.note_pull(index);
-        self.drive_pull(index);
+        self.track_transfer(index);
+        self.drive_transfer(index);
     }
 
-    fn note_pull(&mut self, index: u32) {
+    fn track_transfer(&mut self, index: u32) {
         if !self.pulls.contains(&index) {
             self.pulls.push(index);
         }
@@ -227,15 +236,15 @@ impl<M: Machine> Shard<M> {
     /// Begins or resumes to copy a replica's whole log.
     pub(super) fn begin_install(&mut self, index: u32, install: Option<Box<Install>>, kept: Option<Box<KeptLog>>) {
         let slot = &self.slots[index as usize];
-        let says = self.hard_states[&self.data_dir.stripe_of(slot.spec.tp)].state(slot.spec.replica);
+        let says = self.hard_states[&self.data_dir.hard_state_file_of(slot.spec.tp)].state(slot.spec.replica);
         let goal = Goal::install(install, kept, says.map(|says| says.flushed));
         self.slots[index as usize].pull = Some(Box::new(Pull::new(goal)));
-        self.note_pull(index);
-        self.drive_pull(index);
+        self.track_transfer(index);
+        self.drive_transfer(index);
     }
 
     /// Returns the Raft group's status while the local replica copies its log and therefore does not take part.
-    pub(super) fn pulling_status(&self, index: u32) -> GroupStatus {
+    pub(super) fn transfer_status(&self, index: u32) -> GroupStatus {
         let slot = &self.slots[index as usize];
         GroupStatus {
             replica: slot.spec.replica,
@@ -256,19 +265,19 @@ impl<M: Machine> Shard<M> {
     }
 
     /// Continues the snapshot transfers whose pause is over.
-    pub(super) fn drive_due_pulls(&mut self) {
+    pub(super) fn drive_due_transfers(&mut self) {
         for index in std::mem::take(&mut self.pulls) {
             let Some(pull) = &mut self.slots[index as usize].pull else { continue };
             self.pulls.push(index);
             if pull.due().is_some_and(|at| at <= self.now) {
                 pull.step = Step::Ask;
-                self.drive_pull(index);
+                self.drive_transfer(index);
             }
         }
     }
 
     /// Sends the next request of a replica's snapshot transfer if it is due.
-    pub(super) fn drive_pull(&mut self, index: u32) {
+    pub(super) fn drive_transfer(&mut self, index: u32) {
         let slot = &mut self.slots[index as usize];
         let Some(pull) = &mut slot.pull else { return };
         if slot.closing.is_some() || self.stopping.is_some() {
@@ -333,7 +342,7 @@ impl<M: Machine> Shard<M> {
                     let (applied, replica) = (it.target().applied, slot.spec.replica);
                     // Diverged entries are no longer acknowledged. This must be durable before they are deleted.
                     if at_least.is_some_and(|at_least| at_least <= applied)
-                        && let Some(writer) = self.hard_states.get_mut(&self.data_dir.stripe_of(slot.spec.tp))
+                        && let Some(writer) = self.hard_states.get_mut(&self.data_dir.hard_state_file_of(slot.spec.tp))
                     {
                         if writer.failed().is_some()
                             && (writer.has_flush_in_flight()
@@ -346,7 +355,7 @@ impl<M: Machine> Shard<M> {
                             pull.step = Step::Mark;
                             let key = SlotKey { index, life: slot.life };
                             let lowered = HardState { flushed: applied, ..state };
-                            slot.jobs += u32::from(writer.put(key, LOWER_MARK, replica, lowered));
+                            slot.jobs += u32::from(writer.put(key, LOWERED_FLUSHED_INDEX, replica, lowered));
                             return;
                         }
                     }
@@ -363,7 +372,7 @@ impl<M: Machine> Shard<M> {
                                 if matches!(error, StorageError::NotInstallable { .. })
                                     && let Err(error) = Install::abandon(&disk, &dir)
                                 {
-                                    tracing::warn!(dir = %dir.display(), %error, "cannot give up an install");
+                                    tracing::warn!(dir = %dir.display(), %error, "cannot abort a snapshot transfer");
                                 }
                                 Installed::Broken(error)
                             }
@@ -425,7 +434,7 @@ impl<M: Machine> Shard<M> {
         self.transport.pull(source, PullRequest { tp, of, what: wanted }, reply);
     }
 
-    pub(super) fn on_pulled(&mut self, key: SlotKey, number: u64, answer: Result<PullAnswer, Error>) {
+    pub(super) fn on_transfer_answer(&mut self, key: SlotKey, number: u64, answer: Result<PullAnswer, Error>) {
         let index = key.index;
         let Some(slot) = self.slots.get_mut(index as usize).filter(|slot| slot.life == key.life) else { return };
         // The table entry is reused once all jobs of the closing are done, so no new job may begin.
@@ -442,7 +451,7 @@ impl<M: Machine> Shard<M> {
                 pull.trimmed = 0;
                 answer
             }
-            Err(error) => return self.pull_failed(index, &error),
+            Err(error) => return self.transfer_failed(index, &error),
         };
         self.port.counters.pulled_bytes.fetch_add(answer.bytes().len() as u64, Ordering::Relaxed);
         let tp = slot.spec.tp;
@@ -463,11 +472,11 @@ impl<M: Machine> Shard<M> {
                         *next = last.next();
                         *compared = Some((last, term));
                     }
-                    return self.drive_pull(index);
+                    return self.drive_transfer(index);
                 }
                 let first = *next;
                 if after <= first {
-                    return self.pull_failed(index, &nonsense());
+                    return self.transfer_failed(index, &nonsense());
                 }
                 *last_chunk = first;
                 *next = after;
@@ -496,7 +505,10 @@ impl<M: Machine> Shard<M> {
                     let appended = match (install.wanted_offsets(), cleanness) {
                         (Some(_), Some(cleanness)) => install.append_offsets(bytes, cleanness),
                         (Some(_), None) => {
-                            let (index, detail) = (install.next_index(), "it is wanted by offset".to_owned());
+                            let (index, detail) = (
+                                install.next_index(),
+                                "the snapshot transfer expects a range of offsets, not of entries".to_owned(),
+                            );
                             Err(StorageError::Refused { index, detail })
                         }
                         (None, _) => install.append(bytes),
@@ -521,9 +533,11 @@ impl<M: Machine> Shard<M> {
                 if let Some(at_least) = *at_least
                     && checkpoint::Checkpoint::decode(&bytes).is_ok_and(|checkpoint| checkpoint.applied < at_least)
                 {
-                    let message =
-                        format!("its newest checkpoint lies before entry {at_least}; another may have a newer one");
-                    return self.pull_failed(index, &Error::new(ErrorCode::NotLeader, message));
+                    let message = format!(
+                        "the source's newest checkpoint is before entry {at_least}; another replica may have a \
+                             newer one"
+                    );
+                    return self.transfer_failed(index, &Error::new(ErrorCode::NotLeader, message));
                 }
                 pull.step = Step::Job;
                 let (disk, dir, log) = (Arc::clone(&self.disk), slot.spec.dir.clone(), slot.spec.log.clone());
@@ -550,16 +564,16 @@ impl<M: Machine> Shard<M> {
                     }
                 });
             }
-            _ => self.pull_failed(index, &nonsense()),
+            _ => self.transfer_failed(index, &nonsense()),
         }
     }
 
     /// Continues the transfer after the lower flushed index became durable, or after the hard-state file failed.
-    pub(super) fn mark_lowered(&mut self, index: u32, is_durable: bool) {
+    pub(super) fn on_flushed_index_lowered(&mut self, index: u32, is_durable: bool) {
         let now = self.now;
         if let Some(pull) = self.slots[index as usize].pull.as_mut().filter(|pull| pull.step == Step::Mark) {
             pull.step = if is_durable { Step::Ask } else { Step::Until(now + FULL_PAUSE) };
-            self.drive_pull(index);
+            self.drive_transfer(index);
         }
     }
 
@@ -579,7 +593,7 @@ impl<M: Machine> Shard<M> {
     pub(super) fn on_installed(&mut self, key: SlotKey, installed: Installed) {
         let index = key.index;
         let slot = &mut self.slots[index as usize];
-        assert_eq!(slot.life, key.life, "a place is not given away while a job of its replica is in flight");
+        assert_eq!(slot.life, key.life, "a slot is not reused while a job of its replica is in flight");
         slot.jobs -= 1;
         if slot.closing.is_some() || slot.pull.is_none() {
             slot.pull = None;
@@ -602,7 +616,7 @@ impl<M: Machine> Shard<M> {
             Installed::Goes(it, None) => {
                 *install = Some(it);
                 (*failures, *refused_since) = (0, None);
-                self.drive_pull(index);
+                self.drive_transfer(index);
             }
             Installed::Goes(it, Some(error)) => {
                 *install = Some(it);
@@ -613,7 +627,7 @@ impl<M: Machine> Shard<M> {
                 *install = Some(it);
                 (*kept, *missing, *misses) = (found, None, 0);
                 (*failures, *refused_since) = (0, None);
-                self.drive_pull(index);
+                self.drive_transfer(index);
             }
             Installed::Copied(copied) => {
                 let Copied { install: it, kept: left, bytes, missing: until, refused } = *copied;
@@ -625,13 +639,17 @@ impl<M: Machine> Shard<M> {
                         *is_disk_full = true;
                         self.install_failed(index, &error);
                     }
-                    None => self.drive_pull(index),
+                    None => self.drive_transfer(index),
                 }
             }
             Installed::Broken(error) => self.install_failed(index, &error),
             Installed::GivenUp => {
-                tracing::warn!(tp = %slot.spec.tp, "no other replica sends the missing entries: the replica continues with its old log, as its vote may be needed");
-                self.open_pulled(index);
+                tracing::warn!(
+                    tp = %slot.spec.tp,
+                    "no other replica sends the missing entries: the replica continues with its old log, as its vote \
+                     may be needed"
+                );
+                self.open_transferred(index);
             }
             Installed::Done => {
                 let (tp, replaced) = (slot.spec.tp, slot.replaces.take());
@@ -641,14 +659,14 @@ impl<M: Machine> Shard<M> {
                 }
                 let slot = &mut self.slots[index as usize];
                 slot.is_copied = true;
-                tracing::info!(tp = %slot.spec.tp, "a replica was copied from others, and is opened");
-                self.open_pulled(index);
+                tracing::info!(tp = %slot.spec.tp, "snapshot transfer finished: opening the replica");
+                self.open_transferred(index);
             }
         }
     }
 
     /// Opens the log in the replica's directory after a transfer has ended.
-    fn open_pulled(&mut self, index: u32) {
+    fn open_transferred(&mut self, index: u32) {
         let slot = &mut self.slots[index as usize];
         slot.pull = None;
         if let State::Pulling { machine } = std::mem::replace(&mut slot.state, State::Opening) {
@@ -674,18 +692,18 @@ impl<M: Machine> Shard<M> {
             }
             return;
         }
-        self.pull_failed(index, &Error::new(ErrorCode::CorruptBatch, error.to_string()));
+        self.transfer_failed(index, &Error::new(ErrorCode::CorruptBatch, error.to_string()));
     }
 
     /// Pauses the transfer and then continues with the next replica, because this one does not have the data or cannot
     /// be reached.
-    fn pull_failed(&mut self, index: u32, error: &Error) {
+    fn transfer_failed(&mut self, index: u32, error: &Error) {
         let slot = &mut self.slots[index as usize];
         let tp = slot.spec.tp;
         let Some(pull) = &mut slot.pull else { return };
         pull.failures += 1;
         pull.turn += 1;
-        tracing::debug!(%tp, %error, failures = pull.failures, "a range could not be pulled");
+        tracing::debug!(%tp, %error, failures = pull.failures, "cannot fetch a range from another replica");
         let pause = PAUSE_MIN.saturating_mul(1 << (pull.failures - 1).min(8)).min(PAUSE_MAX);
         pull.step = Step::Until(self.now + pause);
         let is_trimmed = error.code == ErrorCode::OffsetOutOfRange;
@@ -703,7 +721,7 @@ impl<M: Machine> Shard<M> {
                 *compare = false;
                 pull.turn -= 1;
                 pull.step = Step::Ask;
-                self.drive_pull(index);
+                self.drive_transfer(index);
             }
             // Data that one source has deleted may still exist on the others.
             Goal::CatchUp { compare: false, .. } if is_final => self.reinstall(index),
@@ -739,9 +757,12 @@ impl<M: Machine> Shard<M> {
     /// next. Every entry that it has acknowledged is committed, so the copy covers it.
     fn reinstall(&mut self, index: u32) {
         let slot = &mut self.slots[index as usize];
-        tracing::warn!(tp = %slot.spec.tp, "the entries that a replica needs were deleted everywhere: copying the whole log");
+        tracing::warn!(
+            tp = %slot.spec.tp,
+            "the entries that a replica needs were deleted everywhere: copying the whole log"
+        );
         slot.hint = slot.shown.leader_broker;
-        self.rise(index);
+        self.unquiesce(index);
         let slot = &mut self.slots[index as usize];
         let at_least = match slot.pull.as_deref() {
             Some(Pull { goal: Goal::CatchUp { offered, .. }, .. }) => Some(offered.index),
@@ -757,8 +778,8 @@ impl<M: Machine> Shard<M> {
         slot.state = State::Pulling { machine: replica.into_machine() };
         slot.pull = Some(Box::new(Pull::new(Goal::install(None, None, at_least))));
         self.wakes[index as usize] = super::peers::NEVER;
-        self.note_pull(index);
+        self.track_transfer(index);
         self.show(index);
-        self.drive_pull(index);
+        self.drive_transfer(index);
     }
 }

@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use super::Shard;
-use super::hard_states::MARKS_FLUSHED_WITHIN;
+use super::hard_states::FLUSHED_INDEX_DURABLE_WITHIN;
 use super::perform::PROBE_EVERY;
 use super::state::repair::Repairing;
 use super::state::slot::{Slot, State};
@@ -28,8 +28,8 @@ impl<M: Machine> Shard<M> {
         let marks = self
             .hard_states
             .values()
-            .filter_map(|writer| writer.marked_since())
-            .map(|since| since + MARKS_FLUSHED_WITHIN);
+            .filter_map(|writer| writer.unflushed_since())
+            .map(|since| since + FLUSHED_INDEX_DURABLE_WITHIN);
         let slot = |&index: &u32| &self.slots[index as usize];
         let pulls = self.pulls.iter().map(slot).filter_map(|slot| slot.pull.as_deref().and_then(Pull::due));
         let repairs = self.repairs.slots.iter().map(slot);
@@ -61,14 +61,14 @@ impl<M: Machine> Shard<M> {
             let available = self.disk.available_bytes(self.data_dir.path()).unwrap_or(0);
             for index in std::mem::take(&mut self.timers.full) {
                 let slot = &mut self.slots[index as usize];
-                if available >= slot.spec.log.room_kept_on(&*self.disk).saturating_add(PROBE_BYTES) {
+                if available >= slot.spec.log.headroom_on(&*self.disk).saturating_add(PROBE_BYTES) {
                     // If the disk is still full, the replica's next step puts it into the list again.
-                    slot.awaits_room = false;
-                    self.event(index, Event::RoomAgain);
+                    slot.awaits_disk_space = false;
+                    self.event(index, Event::DiskSpaceAvailable);
                 } else if matches!(slot.state, State::Running(_)) {
                     self.timers.full.push(index);
                 } else {
-                    slot.awaits_room = false;
+                    slot.awaits_disk_space = false;
                 }
             }
             if !self.timers.full.is_empty() {
@@ -113,7 +113,7 @@ impl<M: Machine> Shard<M> {
             self.reopen_due(now);
         }
         if !self.pulls.is_empty() {
-            self.drive_due_pulls();
+            self.drive_due_transfers();
         }
         self.repair_if_due();
         self.scrub_if_due();

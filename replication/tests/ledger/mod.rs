@@ -97,7 +97,7 @@ impl Machine for Ledger {
             assert!(matches!(entry.body, MachineBody::Header));
             let place = (entry.base_offset, entry.index);
             if let Some(promised) = self.in_flight.remove(&key(entry.header)) {
-                assert_eq!(promised, place, "committed where it was promised");
+                assert_eq!(promised, place, "committed at the reserved offset");
             }
             if entry.header.has_producer() {
                 let before = self.committed.insert(key(entry.header), place);
@@ -116,7 +116,7 @@ impl Machine for Ledger {
     }
 
     fn lead(&mut self, term: Term) {
-        assert!(self.leads.last().is_none_or(|last| *last < term), "terms go on: {:?}, {term}", self.leads);
+        assert!(self.leads.last().is_none_or(|last| *last < term), "terms increase: {:?}, {term}", self.leads);
         self.leads.push(term);
     }
 

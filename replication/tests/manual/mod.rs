@@ -48,7 +48,7 @@ impl Jobs {
             let held = *self.held.lock().unwrap();
             let mut waiting = self.waiting.lock().unwrap();
             let Some(next) = waiting.iter().position(|(kind, _)| Some(*kind) != held) else { return };
-            let (_, job) = waiting.remove(next).expect("there it is");
+            let (_, job) = waiting.remove(next).expect("the replica exists");
             drop(waiting);
             job();
         }

@@ -35,8 +35,8 @@ pub fn config(replica: u64) -> ReplicaConfig {
         checkpoint_entries: 1_000,
         parked_reads_max: 100,
         seed: 1,
-        offer_after_bytes: 1 << 40,
-        stands_first: false,
+        snapshot_after_bytes: 1 << 40,
+        campaigns_first: false,
     }
 }
 

@@ -27,7 +27,7 @@ use super::writer::{Writer, remove_files, within};
 use super::{Busy, Swap};
 use crate::checkpoint::EpochStart;
 use crate::disk::Disk;
-use crate::disk_space::check_room;
+use crate::disk_space::check_disk_space;
 use crate::epochs::Epochs;
 use crate::error::{ReadError, StorageError};
 use crate::log::{Log, LogConfig};
@@ -87,7 +87,7 @@ fn given(
     for split in split_batches(bytes) {
         let (header, batch) = split.map_err(|error| error.to_string())?;
         if !header.takes_offsets() {
-            return Err(format!("a control batch without an offset, at {next}"));
+            return Err(format!("the control batch at {next} takes no offset"));
         }
         if let EpochCheck::ByStarts(starts) = epochs {
             epoch = Epochs::at_offset(starts, header.base_offset);
@@ -96,11 +96,11 @@ fn given(
         let control = checked.or_else(|wrong| wrong.unless_newer().map(|()| None))?;
         (next, epoch) = (header.next_offset(), Some(header.leader_epoch));
         if next > wanted.end {
-            return Err(format!("offsets up to {next}, wanted up to {}", wanted.end));
+            return Err(format!("received offsets up to {next}, expected at most up to {}", wanted.end));
         }
         all.push(Given { header, batch, control });
     }
-    if all.is_empty() { Err("nothing was given".to_owned()) } else { Ok(all) }
+    if all.is_empty() { Err("received no batches".to_owned()) } else { Ok(all) }
 }
 
 /// Batches of an offset range, whose CRCs are verified.
@@ -157,7 +157,7 @@ impl Log {
     /// Returns whether this log's records from `from` up to `to` may be combined with the copy that another replica has
     /// of this partition. `held` says how far that copy is compacted. It covers the offsets below `from`, and perhaps
     /// those above `to`. If the result is true, no deleted record comes back.
-    pub fn goes_with(&self, held: Cleanness, from: Offset, to: Offset) -> bool {
+    pub fn is_compatible_with(&self, held: Cleanness, from: Offset, to: Offset) -> bool {
         let own = self.cleanness();
         // What was removed here before `from` does not matter: the other replica copied that part as it is here.
         let is_held_clean = own.dropped_to <= from || own.dropped_to.min(to) <= held.clean_to;
@@ -278,7 +278,7 @@ impl Outputs {
     fn end_segment(&self, writer: Writer) -> Result<CleanedSegment, StorageError> {
         let behind_all = self.next_index.plus(writer.batches() as u64);
         if behind_all > self.end_index {
-            let detail = format!("more batches than entries up to {}", self.end_index);
+            let detail = format!("received more batches than there are entries up to index {}", self.end_index);
             return Err(StorageError::NotInstallable { path: self.dir.to_path_buf(), detail });
         }
         let is_last = self.next == self.end;
@@ -505,7 +505,7 @@ impl Log {
         Ok(OffsetCopy {
             outputs,
             replaced: self.sealed.range(range).map(|segment| segment.name).collect(),
-            room_kept_bytes: self.config.room_kept_on(&*self.disk),
+            room_kept_bytes: self.config.headroom_on(&*self.disk),
             written: Vec::new(),
             cleaning,
             oldest,
@@ -530,7 +530,7 @@ impl OffsetCopy {
     }
 
     /// Returns how far this log is compacted. A source needs this to decide whether it can send its data: see
-    /// [`Log::goes_with`].
+    /// [`Log::is_compatible_with`].
     pub fn held(&self) -> Cleanness {
         self.held
     }
@@ -547,9 +547,9 @@ impl OffsetCopy {
         let given = self.outputs.check(bytes)?;
         let bytes: usize = given.iter().map(|given| given.batch.len()).sum();
         let Outputs { disk, dir, writer, .. } = &self.outputs;
-        check_room(&**disk, dir, bytes as u64, self.room_kept_bytes)?;
+        check_disk_space(&**disk, dir, bytes as u64, self.room_kept_bytes)?;
         if writer.is_none() && self.written.is_empty() {
-            self.busy.be_sure(&self.cleaning, disk, dir)?;
+            self.busy.rewrite_if_unsure(&self.cleaning, disk, dir)?;
         }
         for given in &given {
             self.written.extend(self.outputs.put(given)?);

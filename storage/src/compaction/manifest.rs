@@ -112,7 +112,7 @@ impl Cleaning {
         body.put_i64_le(self.clean_to.get());
         body.put_i64_le(self.dropped_to.get());
         body.put_i64_le(self.horizon.get());
-        body.put_u32_le(u32::try_from(self.segments.len()).expect("files are counted by far less"));
+        body.put_u32_le(u32::try_from(self.segments.len()).expect("the number of files is small"));
         for segment in &self.segments {
             body.put_i64_le(segment.name.base_offset.get());
             body.put_u64_le(segment.name.first_index.get());
@@ -166,7 +166,9 @@ impl Cleaning {
                 && segment.end_index > name.first_index
                 && segment.batches > 0;
             if !is_one {
-                return Err(FrameError::Invalid("a cleaned segment that contradicts itself, or the one before it"));
+                return Err(FrameError::Invalid(
+                    "a cleaned segment is inconsistent with itself or with the previous one",
+                ));
             }
             segments.push(segment);
         }
@@ -192,8 +194,8 @@ impl Cleaning {
                 offset: Offset::ZERO,
                 detail: format!("its file `{COMPACTED_NAME}` is damaged: {detail}"),
                 remedy:
-                    "restore that file from a backup of this data directory (where there are other replicas, remove \
-                         this one and let it be copied from them)"
+                    "restore that file from a backup of this data directory (if there are other replicas, remove this \
+                     one so that it is copied from them)"
                         .to_owned(),
             }),
         }

@@ -69,13 +69,13 @@ pub(crate) struct Busy {
 }
 
 impl Busy {
-    /// Replaces the file `compacted`. Afterwards the log must switch to the new state and call [`Self::note_taken_in`].
+    /// Replaces the file `compacted`. Afterwards the log must switch to the new state and call [`Self::mark_applied`].
     pub(super) fn write(&self, cleaning: &Cleaning, disk: &Arc<dyn Disk>, dir: &Path) -> Result<(), StorageError> {
         self.is_unsure.store(true, Ordering::Relaxed);
         cleaning.write(disk, dir)
     }
 
-    pub(super) fn note_taken_in(&self) {
+    pub(super) fn mark_applied(&self) {
         self.is_unsure.store(false, Ordering::Relaxed);
     }
 
@@ -86,10 +86,15 @@ impl Busy {
 
     /// Writes the file `compacted` again if it may differ from the state `known`. Otherwise a segment file that is
     /// already listed there could be overwritten.
-    pub(super) fn be_sure(&self, known: &Cleaning, disk: &Arc<dyn Disk>, dir: &Path) -> Result<(), StorageError> {
+    pub(super) fn rewrite_if_unsure(
+        &self,
+        known: &Cleaning,
+        disk: &Arc<dyn Disk>,
+        dir: &Path,
+    ) -> Result<(), StorageError> {
         if self.is_unsure() {
             self.write(known, disk, dir)?;
-            self.note_taken_in();
+            self.mark_applied();
         }
         Ok(())
     }

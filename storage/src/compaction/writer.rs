@@ -96,14 +96,14 @@ impl Writer {
     /// Where a leader epoch begins, a no-op without an offset is added. So the no-ops of a log need not be copied, and
     /// the batches at an offset do not depend on where a copy was interrupted.
     pub(crate) fn put(&mut self, header: &BatchHeader, control: Option<i16>, batch: &[u8]) -> Result<(), StorageError> {
-        assert_eq!(header.base_offset, self.next, "offsets of {} follow each other", self.name.log_file());
+        assert_eq!(header.base_offset, self.next, "offsets of {} are contiguous", self.name.log_file());
         self.close_gap()?;
         self.put_bytes(header, control, batch)
     }
 
     /// Skips the offsets up to `to`, whose records were removed. `epoch` is the leader epoch of these records.
     pub(crate) fn skip(&mut self, to: Offset, epoch: LeaderEpoch) -> Result<(), StorageError> {
-        assert!(to > self.next, "offsets of {} follow each other", self.name.log_file());
+        assert!(to > self.next, "offsets of {} are contiguous", self.name.log_file());
         let (from, gap_epoch) = *self.gap.get_or_insert((self.next, epoch));
         if gap_epoch != epoch || to.get() - from.get() > i64::from(i32::MAX) {
             self.close_gap()?;
@@ -116,7 +116,7 @@ impl Writer {
     fn close_gap(&mut self) -> Result<(), StorageError> {
         let Some((from, epoch)) = self.gap.take() else { return Ok(()) };
         let batch = empty_batch(from, self.next, epoch);
-        let header = BatchHeader::parse(&batch).expect("made a moment ago");
+        let header = BatchHeader::parse(&batch).expect("created above");
         self.put_bytes(&header, None, &batch)
     }
 
@@ -128,7 +128,7 @@ impl Writer {
             // The no-op's real index is not known here, and no reader needs it.
             let index = self.name.first_index;
             let no_op = encode_control(ControlType::NoOp, term, index, header.base_offset, &[], self.format);
-            let header = BatchHeader::parse(&no_op).expect("made a moment ago");
+            let header = BatchHeader::parse(&no_op).expect("created above");
             self.add(&header, Some(ControlType::NoOp.id()), &no_op);
         }
         self.add(header, control, batch);

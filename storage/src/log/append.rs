@@ -34,7 +34,7 @@ struct Stamped {
 impl Stamped {
     /// Returns whether this is a log-start control batch that deletes all records before it. Such an entry begins a new
     /// segment, so that every replica can delete the older segments.
-    fn lets_all_go(&self) -> bool {
+    fn deletes_all_records(&self) -> bool {
         let EntryBody::Control { ctype: ControlType::LogStart, payload } = &self.tail.body else { return false };
         LogStart::decode(payload).is_ok_and(|start| start.offset >= self.header.base_offset)
     }
@@ -75,7 +75,7 @@ impl Log {
         let (mut index, mut term, mut offset) = (self.last_index(), self.last_term(), self.end_offset);
         for entry in entries {
             index = index.next();
-            assert_eq!(entry.index, index, "an entry in the wrong place in {}", self.dir.display());
+            assert_eq!(entry.index, index, "an entry has an unexpected index in {}", self.dir.display());
             let next = stamp(entry, term, offset, self.control_format(), must_agree)?;
             appended.push(Appended {
                 index,
@@ -110,7 +110,7 @@ impl Log {
             let has_records =
                 || self.active.records() > 0 || run.iter().any(|it: &Stamped| it.header.data_records() > 0);
             let full = self.active.end + run_bytes + bytes > self.segment_bytes()
-                || (next.lets_all_go() && has_records())
+                || (next.deletes_all_records() && has_records())
                 || slots >= self.config.segment_batches_max as usize
                 || offsets as u64 >= SEGMENT_OFFSETS_MAX;
             if full && slots > 0 {
@@ -180,7 +180,7 @@ impl Log {
             self.end_offset = next.tail.end_offset;
             self.tail.push(next.tail);
         }
-        assert_eq!(self.active.end, end, "bytes written and indexed in {}", self.dir.display());
+        assert_eq!(self.active.end, end, "written and indexed bytes differ in {}", self.dir.display());
         if self.active.slots.len() / BLOCK_SLOTS > self.index_blocks_written() {
             self.write_index_blocks(false);
         }
@@ -198,7 +198,9 @@ impl Log {
         let ahead = end.clamp(ZERO_AHEAD_BYTES_MIN.min(most), most);
         let wanted = (end + ahead).next_multiple_of(BLOCK_BYTES as u64).min(self.segment_bytes().max(end));
         // Zeros are optional: if there is no disk space for them, the write must still succeed.
-        if wanted > self.active.allocated_to && self.take_room(wanted, self.config.room_kept_on(&*self.disk)).is_err() {
+        if wanted > self.active.allocated_to
+            && self.allocate_disk_space(wanted, self.config.headroom_on(&*self.disk)).is_err()
+        {
             return end;
         }
         wanted
@@ -219,7 +221,7 @@ fn stamp(
     };
     let is_no_op = matches!(entry.body, EntryBody::Control { ctype: ControlType::NoOp, .. });
     if entry.term < last_term {
-        return Err(refused(format!("its term {} is below {last_term}, the last one", entry.term)));
+        return Err(refused(format!("its term {} is below the log's last term {last_term}", entry.term)));
     }
     let begins_epoch = entry.term > last_term;
     if begins_epoch && !is_no_op {
@@ -237,11 +239,11 @@ fn stamp(
         return Err(refused(format!("a batch of {} bytes in {}", header.total_bytes(), batch.len())));
     }
     if control.is_none() && header.attributes.is_own_control() {
-        return Err(refused("a control batch given as data".to_owned()));
+        return Err(refused("a control batch was passed as data".to_owned()));
     }
     if must_agree && (header.base_offset != offset || header.leader_epoch != epoch) {
         return Err(refused(format!(
-            "it was stamped with offset {} and epoch {}, here it would be {offset} and {epoch}",
+            "it has offset {} and epoch {}, expected {offset} and {epoch}",
             header.base_offset, header.leader_epoch
         )));
     }

@@ -59,7 +59,7 @@ impl Log {
             match self.entry_meta(applied) {
                 Ok(meta) => meta.last_offset.next(),
                 Err(error) => {
-                    tracing::error!(%error, "cannot make a checkpoint now");
+                    tracing::error!(%error, "cannot create a checkpoint now");
                     return self.checkpoint.clone();
                 }
             }
@@ -92,7 +92,7 @@ impl Log {
         );
         let is_new = checkpoint.applied > self.checkpoint.applied;
         if is_new && let Err(problem) = checkpoint.check() {
-            panic!("a checkpoint of {} in {}: {problem:?}", checkpoint.applied, self.dir.display());
+            panic!("invalid checkpoint of {} in {}: {problem:?}", checkpoint.applied, self.dir.display());
         }
         CheckpointJob { disk: Arc::clone(&self.disk), dir: self.dir.to_path_buf(), checkpoint, is_new }
     }

@@ -16,7 +16,7 @@ impl Log {
         }
         assert!(
             index <= self.last_index(),
-            "cannot commit {index} in {}: the last is {}",
+            "cannot commit {index} in {}: the last index is {}",
             self.dir.display(),
             self.last_index()
         );
@@ -42,7 +42,7 @@ impl Log {
         match self.entry_meta(index) {
             Ok(meta) => Some((index, meta.last_offset.next())),
             Err(error) => {
-                tracing::error!(%error, "cannot look up a committed entry: the high watermark stays behind");
+                tracing::error!(%error, "cannot look up a committed entry: the high watermark does not advance");
                 self.sealed
                     .iter()
                     .rev()

@@ -19,7 +19,7 @@ pub struct LogConfig {
     /// written in small segments, and none after large appends.
     pub zero_ahead_bytes: u64,
     /// Disk space in bytes that `Log::reserve` leaves free for control batches, checkpoints and internal topics. This
-    /// much is kept for every 256 logs that are open on the disk, see [`LogConfig::room_kept_on`].
+    /// much is kept for every 256 logs that are open on the disk, see [`LogConfig::headroom_on`].
     pub room_kept_bytes: u64,
     /// Maximum number of batches in a segment. A segment with this many is closed, so that its index stays small (32
     /// bytes per batch).
@@ -36,14 +36,14 @@ impl LogConfig {
     /// Returns the disk space to leave free on `disk`, in bytes. It grows with the number of logs that are open there.
     /// Each log needs some blocks to free space on a full disk (for a control batch, and for a checkpoint beside the
     /// older ones), so a fixed reserve would not be enough for thousands of logs.
-    pub fn room_kept_on(&self, disk: &dyn Disk) -> u64 {
+    pub fn headroom_on(&self, disk: &dyn Disk) -> u64 {
         let logs = disk.open_logs().load(Ordering::Relaxed) as u64;
-        self.room_kept_bytes.saturating_mul(logs.div_ceil(LOGS_PER_ROOM_KEPT).max(1))
+        self.room_kept_bytes.saturating_mul(logs.div_ceil(LOGS_PER_HEADROOM).max(1))
     }
 }
 
 /// Number of logs that share [`LogConfig::room_kept_bytes`]. With the default of 4 MiB, each log has 16 KiB.
-const LOGS_PER_ROOM_KEPT: u64 = 256;
+const LOGS_PER_HEADROOM: u64 = 256;
 
 /// Counts a log as open on its disk until this value is dropped.
 #[derive(Debug)]

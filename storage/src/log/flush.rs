@@ -209,7 +209,7 @@ impl Log {
         done.flushed.map_err(|error| self.poisoned_by(error))?;
         self.check_writable()?;
         let covers = match ran {
-            Running::No => panic!("a flush ended in {} that never began", self.dir.display()),
+            Running::No => panic!("a flush in {} completed but was never started", self.dir.display()),
             Running::Whole => done.covers,
             // The truncation itself flushed everything below it.
             Running::Truncated { from } => RaftIndex::new(from.get() - 1),

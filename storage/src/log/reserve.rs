@@ -13,10 +13,10 @@ const ALLOCATE_BYTES_MAX: u64 = 8 << 20;
 impl Log {
     /// Reserves disk space for `bytes` more bytes. Reservations since the last append are added up.
     ///
-    /// Fails with [`StorageError::DiskFull`] if less than [`LogConfig::room_kept_on`] would be left free. The log still
+    /// Fails with [`StorageError::DiskFull`] if less than [`LogConfig::headroom_on`] would be left free. The log still
     /// accepts writes after that.
     pub fn reserve(&mut self, bytes: usize) -> Result<(), StorageError> {
-        self.reserve_leaving(bytes, self.config.room_kept_on(&*self.disk))
+        self.reserve_leaving(bytes, self.config.headroom_on(&*self.disk))
     }
 
     /// Reserves disk space like [`Self::reserve`], but may use the space that is kept free. For control batches and
@@ -25,7 +25,7 @@ impl Log {
         self.reserve_leaving(bytes, 0)
     }
 
-    fn reserve_leaving(&mut self, bytes: usize, room_kept: u64) -> Result<(), StorageError> {
+    fn reserve_leaving(&mut self, bytes: usize, headroom: u64) -> Result<(), StorageError> {
         self.check_writable()?;
         let reserved = self.reserved_bytes + bytes as u64;
         let too_long = self.active.end + reserved > self.segment_bytes()
@@ -37,24 +37,24 @@ impl Log {
         }
         let need_to = self.active.end + reserved;
         if need_to > self.active.allocated_to {
-            self.take_room(need_to, room_kept)?;
+            self.allocate_disk_space(need_to, headroom)?;
         }
         self.reserved_bytes = reserved;
         Ok(())
     }
 
-    pub(super) fn take_room(&mut self, need_to: u64, room_kept: u64) -> Result<(), StorageError> {
+    pub(super) fn allocate_disk_space(&mut self, need_to: u64, headroom: u64) -> Result<(), StorageError> {
         let needed = need_to - self.active.end;
         let full = |available| StorageError::DiskFull {
             path: self.dir.to_path_buf(),
-            needed_bytes: needed + room_kept,
+            needed_bytes: needed + headroom,
             available_bytes: available,
         };
         let available =
             self.disk.available_bytes(&self.dir).map_err(StorageError::io("get free space of", &self.dir))?;
         // Disk space that was allocated before does not count as available.
         let new = need_to - self.active.allocated_to.max(self.active.end);
-        if available < new.saturating_add(room_kept) {
+        if available < new.saturating_add(headroom) {
             return Err(full(available));
         }
         // Allocate more than needed, so that this happens rarely: as much as the segment holds already, so that small
@@ -62,7 +62,7 @@ impl Log {
         let spare = need_to.clamp(ZERO_AHEAD_BYTES_MIN, ALLOCATE_BYTES_MAX);
         let from = self.active.allocated_to.max(self.active.zeroed_to);
         // The extra part must not use the space kept free, even if the needed part may.
-        let unkept = available.saturating_sub(self.config.room_kept_on(&*self.disk));
+        let unkept = available.saturating_sub(self.config.headroom_on(&*self.disk));
         let generous = (need_to + spare).min(self.segment_bytes()).min(from.saturating_add(unkept)).max(need_to);
         for target in [generous, need_to] {
             if target <= from {

@@ -61,7 +61,7 @@ impl Log {
         }
         if !std::mem::replace(&mut self.is_roll_overdue, true) {
             let segment = self.active.name.log_path(&self.dir);
-            tracing::warn!(path = %segment.display(), %error, "cannot begin a new segment: the old one stays in use");
+            tracing::warn!(path = %segment.display(), %error, "cannot roll to a new segment: the old one stays active");
         }
         Ok(false)
     }

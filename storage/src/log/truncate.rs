@@ -34,7 +34,7 @@ impl Log {
         }
         assert!(
             from > self.committed && from >= self.first_index() && from <= self.last_index(),
-            "cannot cut from {from}: committed {}, first {}, last {}",
+            "cannot truncate from {from}: committed {}, first {}, last {}",
             self.committed,
             self.first_index(),
             self.last_index(),

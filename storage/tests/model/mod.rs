@@ -170,15 +170,15 @@ fn create(disk: &SimDisk, dir: &Path, format: ControlFormat, random: &mut Random
             }
             _ => Log::create(&disk.shared(), dir, identity(format), Bytes::from_static(b"members")).is_ok(),
         };
-        assert!(is_made || disk.is_crashed(), "it cannot be made");
+        assert!(is_made || disk.is_crashed(), "the log cannot be created");
         disk.cancel_crash();
         disk.restart(power);
         if is_made {
-            assert!(Log::exists(&disk.shared(), dir).expect("asked"), "made, and lost");
+            assert!(Log::exists(&disk.shared(), dir).expect("asked"), "a created log is not lost");
             return;
         }
     }
-    panic!("it is never made");
+    panic!("creating the log never succeeds");
 }
 
 /// Runs `operations` random operations. If log and model differ, panics with the seed and the number of the operation.
@@ -273,7 +273,7 @@ impl Run {
             0..30 => self.append(),
             30..34 => self.truncate(),
             34..48 => self.commit(),
-            48..54 => self.flush_here(),
+            48..54 => self.flush_inline(),
             54..62 => self.flush_elsewhere(),
             62..76 => self.read(),
             76..86 => self.look_up(),
@@ -446,7 +446,7 @@ impl Run {
         self.model.committed = to;
     }
 
-    fn flush_here(&mut self) {
+    fn flush_inline(&mut self) {
         if self.flush.is_some() {
             return;
         }
@@ -540,13 +540,13 @@ impl Run {
         }
         let first = self.log().first_index().get();
         let (applied, log_start) = self.model.checkpoints[0];
-        assert!(first <= applied + 1, "entries behind the checkpoint were deleted");
+        assert!(first <= applied + 1, "entries after the checkpoint were deleted");
         if let Some(spare) = self.log().spare_checkpoint() {
-            assert!(first <= spare.next().get(), "entries behind the spare checkpoint were deleted");
+            assert!(first <= spare.next().get(), "entries after the spare checkpoint were deleted");
         }
         if first > 2 && first - 1 <= self.model.last() {
             let log_start = log_start.max(self.model.first_offset);
-            assert!(self.model.entry(first - 1).end <= log_start, "records behind the log start were deleted");
+            assert!(self.model.entry(first - 1).end <= log_start, "records after the log start were deleted");
         }
     }
 
@@ -579,7 +579,7 @@ impl Run {
         let high_watermark = self.model.high_watermark();
         self.log().set_log_start(Offset::new(high_watermark));
         self.model.log_start = high_watermark;
-        self.flush_here();
+        self.flush_inline();
         if self.log.is_some() && !self.disk.is_crashed() && !self.log().is_poisoned() {
             self.checkpoint();
         }
@@ -636,7 +636,7 @@ impl Run {
             return;
         }
         let mut bytes = bytes;
-        bytes.verify().expect("what is read is right");
+        bytes.verify().expect("the batches read are valid");
         let all: Vec<u8> = bytes.chunks.concat();
         assert!(!all.is_empty(), "at least one batch");
         let mut index =
@@ -798,7 +798,7 @@ impl Run {
             StorageError::Io { action: "flush", .. } => self.counts.flushes_failed += 1,
             _ => self.counts.writes_failed += 1,
         }
-        assert!(self.disk.counts().faults > self.faults_before, "nothing was made to fail, and still: {error}");
+        assert!(self.disk.counts().faults > self.faults_before, "error without an injected fault: {error}");
         assert!(self.log().is_poisoned(), "a failure poisons: {error}");
         let entry = LogEntry {
             index: self.log().last_index().next(),
@@ -846,7 +846,7 @@ impl Run {
         self.model.entries.push(entry);
         match self.log().append(&[log_entry], now) {
             Ok(_) => {}
-            Err(error) if error.is_disk_full() => panic!("reserved, and still: {error}"),
+            Err(error) if error.is_disk_full() => panic!("error despite a reservation: {error}"),
             Err(error) => self.failed(error),
         }
     }
@@ -890,8 +890,8 @@ impl Run {
                 self.counts.reopened_after_kill += 1;
                 self.disk.restart(Crash::Process);
             }
-            self.spoil_indexes();
-            self.spoil_checkpoint();
+            self.damage_indexes();
+            self.damage_checkpoint();
             if self.random.one_in(4) {
                 let ahead = self.random.below(12);
                 self.disk.crash_after(ahead);
@@ -904,7 +904,7 @@ impl Run {
     }
 
     /// Damages or removes index files. The log must have the same content without them.
-    fn spoil_indexes(&mut self) {
+    fn damage_indexes(&mut self) {
         let names = self.disk.read_dir(&self.dir).expect("the folder");
         for name in names.iter().filter(|name| name.ends_with(".index")) {
             let path = self.dir.join(name);
@@ -923,7 +923,7 @@ impl Run {
     }
 
     /// Damages the newest checkpoint, if there is an older one.
-    fn spoil_checkpoint(&mut self) {
+    fn damage_checkpoint(&mut self) {
         if self.spoiled || !self.random.one_in(8) {
             return;
         }

@@ -94,7 +94,7 @@ impl Broker {
     ///
     /// # Errors
     /// No port is free.
-    pub fn move_house(&mut self) -> Outcome {
+    pub fn change_addresses(&mut self) -> Outcome {
         self.peer = Proxy::start(&self.network, Node::Broker(self.id), Dialers::Brokers)?;
         self.client = Proxy::start(&self.network, Node::Broker(self.id), Dialers::Clients)?;
         Ok(())
@@ -167,7 +167,7 @@ impl Broker {
     }
 
     fn running(&self) -> Outcome<&Process> {
-        self.process.as_ref().ok_or_else(|| Failure::new(format!("broker {} does not run", self.id)))
+        self.process.as_ref().ok_or_else(|| Failure::new(format!("broker {} is not running", self.id)))
     }
 
     /// Kills the process with SIGKILL.
@@ -257,7 +257,7 @@ impl Broker {
         let deadline = Instant::now() + patience;
         loop {
             let status = match &mut self.process {
-                None => return Err(Failure::new(format!("broker {} does not run", self.id))),
+                None => return Err(Failure::new(format!("broker {} is not running", self.id))),
                 Some(process) => process.child.try_wait().map_err(Failure::of(format!("broker {}", self.id)))?,
             };
             if let Some(status) = status {
@@ -265,7 +265,7 @@ impl Broker {
                 return Ok(Ended { status, messages: self.messages() });
             }
             if Instant::now() > deadline {
-                return Err(Failure::new(format!("broker {} did not end: {}", self.id, self.last_messages())));
+                return Err(Failure::new(format!("broker {} did not exit: {}", self.id, self.last_messages())));
             }
             thread::sleep(LOOK_INTERVAL);
         }
@@ -277,7 +277,7 @@ impl Broker {
     /// The broker runs, or a file cannot be deleted.
     pub fn wipe(&mut self) -> Outcome {
         if self.is_running() {
-            return Err(Failure::new(format!("broker {} runs; kill it first", self.id)));
+            return Err(Failure::new(format!("broker {} is running; kill it first", self.id)));
         }
         match fs::remove_dir_all(&self.data_dir) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
@@ -293,7 +293,7 @@ impl Broker {
     /// The process has ended. A broker that ends while a test waits for it has a bug.
     pub fn ready(&mut self) -> Outcome<Result<(), String>> {
         let Some(process) = &mut self.process else {
-            return Err(Failure::new(format!("broker {} does not run", self.id)));
+            return Err(Failure::new(format!("broker {} is not running", self.id)));
         };
         if let Ok(Some(status)) = process.child.try_wait() {
             let said = self.last_messages();

@@ -341,7 +341,7 @@ pub fn flowstone_binary() -> Outcome<PathBuf> {
     }
     let this = std::env::current_exe().map_err(Failure::of("this program"))?;
     let folder = this.ancestors().skip(1).find(|folder| !folder.ends_with("deps"));
-    let folder = folder.ok_or_else(|| Failure::new("this program lies in no folder"))?;
+    let folder = folder.ok_or_else(|| Failure::new("the path of this program has no parent directory"))?;
     let binary = folder.join("flowstone");
     if !binary.is_file() {
         build(folder)?;
@@ -384,7 +384,7 @@ pub(crate) fn wait_for(mut child: Child, patience: Duration, what: &str) -> Outc
             }
             None if Instant::now() > deadline => {
                 let _ = (child.kill(), child.wait());
-                return Err(Failure::new(format!("{what} does not end")));
+                return Err(Failure::new(format!("{what} does not exit")));
             }
             None => thread::sleep(LOOK_INTERVAL),
         }

@@ -110,7 +110,7 @@ fn content_of(path: &Path) -> Outcome<Vec<u8>> {
 pub fn forget_tail(path: &Path) -> Outcome {
     let content = content_of(path)?.len();
     if content < 2 {
-        return Err(Failure::new(format!("{}: there is no content to forget", path.display())));
+        return Err(Failure::new(format!("{}: there is no content to erase", path.display())));
     }
     let file = OpenOptions::new().write(true).open(path).map_err(Failure::of(path.display()))?;
     file.write_all_at(&vec![0; content - content / 2], (content / 2) as u64).map_err(Failure::of(path.display()))

@@ -243,10 +243,10 @@ mod tests {
         let mut client = TcpStream::connect(proxy.address()).expect("it listens");
         client.write_all(b"hello").expect("room");
         behind.set_nonblocking(true).expect("a mode");
-        assert!(behind.accept().is_err(), "nobody came");
+        assert!(behind.accept().is_err(), "no connection arrived");
         network.heal();
         behind.set_nonblocking(false).expect("a mode");
-        comes(&mut behind.accept().expect("now it comes").0, b"hello");
+        comes(&mut behind.accept().expect("the connection arrives").0, b"hello");
     }
 
     #[test]

@@ -99,7 +99,7 @@ pub fn run(settings: &Settings, tell: &mut dyn FnMut(Duration, &str)) -> Outcome
             }
             break;
         }
-        if step.fault.kind.takes_a_copy() && cluster.ok(&["cluster", "health"]).is_err() {
+        if step.fault.kind.destroys_replica() && cluster.ok(&["cluster", "health"]).is_err() {
             tell(began.elapsed(), &format!("{} skipped: the cluster is not healthy yet", step.fault));
             continue;
         }

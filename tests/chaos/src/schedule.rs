@@ -79,7 +79,7 @@ impl FaultKind {
 
     /// Returns whether this fault destroys the data of a replica. Such a fault needs a healthy cluster: if a second
     /// replica was already damaged, acknowledged records could be lost for a good reason.
-    pub const fn takes_a_copy(self) -> bool {
+    pub const fn destroys_replica(self) -> bool {
         matches!(self, FaultKind::Wipe | FaultKind::Rot)
     }
 

@@ -72,7 +72,7 @@ impl Workload {
                 return Err(Failure::new(format!("flowstone verify ended early with {status}: {}", self.output()?)));
             }
             if began.elapsed() > HANG {
-                return Err(Failure::new(format!("{} takes no records: {before:?}, then {now:?}", self.topic)));
+                return Err(Failure::new(format!("{} accepts no records: {before:?}, then {now:?}", self.topic)));
             }
             thread::sleep(LOOK_INTERVAL);
         }
@@ -95,7 +95,7 @@ impl Workload {
 
     /// Waits until the process has ended. Returns what it has written to stdout, or to stderr if stdout is empty.
     fn output(&mut self) -> Outcome<String> {
-        let child = self.child.take().ok_or_else(|| Failure::new("flowstone verify has ended before"))?;
+        let child = self.child.take().ok_or_else(|| Failure::new("flowstone verify has already exited"))?;
         let output = wait_for(child, HANG * 2, "flowstone verify")?;
         let text = if output.stdout.is_empty() { output.stderr } else { output.stdout };
         Ok(String::from_utf8_lossy(&text).into_owned())

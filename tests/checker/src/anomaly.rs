@@ -122,7 +122,7 @@ impl fmt::Display for Anomaly {
 
 /// Result of checking a history.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[must_use = "a verdict that nobody looks at finds nothing"]
+#[must_use = "anomalies go unnoticed unless the verdict is checked"]
 pub struct Verdict {
     /// Number of values that were sent.
     pub operations: u64,

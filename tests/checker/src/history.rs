@@ -311,7 +311,7 @@ impl History {
 
     fn end(&mut self, value: ValueId, outcome: Outcome) -> &mut Send {
         let send = &mut self.sends[value.0 as usize];
-        assert_eq!(send.outcome, Outcome::Pending, "value {value} has ended before");
+        assert_eq!(send.outcome, Outcome::Pending, "the send of value {value} already has an outcome");
         send.outcome = outcome;
         self.logs[send.log.0 as usize].open -= 1;
         send
@@ -394,7 +394,7 @@ impl History {
     }
 
     fn session(&mut self, reader: ReaderId, log: LogId) -> &mut Session {
-        self.readers[reader.0 as usize].sessions.get_mut(&log).expect("a reader reads what it was assigned to")
+        self.readers[reader.0 as usize].sessions.get_mut(&log).expect("a reader reads only its assigned partitions")
     }
 
     /// Records that a reader has passed the offset `at`.
@@ -406,7 +406,7 @@ impl History {
             session.from = at;
             self.leave(reader, log, Session { from, position });
             let state = &self.logs[log.0 as usize];
-            let detail = format!("reader {} was at offset {position} and was given offset {at}", reader.0);
+            let detail = format!("reader {} was at offset {position} and received offset {at}", reader.0);
             self.findings.add(state.anomaly(Kind::NonMonotonicRead, Some(at), detail));
         } else if at > position {
             self.logs[log.0 as usize].gaps.push(Gap { from: position, to: at, reader });
@@ -425,7 +425,7 @@ impl History {
     fn see(&mut self, log: LogId, at: i64, value: ValueId, committed: bool) {
         let state = &mut self.logs[log.0 as usize];
         let Some(send) = self.sends.get_mut(value.0 as usize) else {
-            let detail = format!("value {value}, which nobody has sent");
+            let detail = format!("value {value}, which was never sent");
             return self.findings.add(state.anomaly(Kind::Phantom, Some(at), detail));
         };
         if send.log != log {
@@ -435,7 +435,7 @@ impl History {
         if committed && !send.seen_committed {
             send.seen_committed = true;
             if send.transaction.is_some_and(|id| self.transactions[id.0 as usize] == Progress::Open) {
-                let detail = format!("value {value} was read before its transaction's commit was asked for");
+                let detail = format!("value {value} was read before the commit of its transaction was requested");
                 self.findings.add(state.anomaly(Kind::PreCommittedRead, Some(at), detail));
             }
         }
@@ -450,7 +450,7 @@ impl History {
             },
             Err(there) if there == value => {}
             Err(there) => {
-                let detail = format!("value {there} was read there, and value {value} as well");
+                let detail = format!("both value {there} and value {value} were read at this offset");
                 self.findings.add(state.anomaly(Kind::InconsistentOffsets, Some(at), detail));
                 if send.seen_at < 0 {
                     send.seen_at = at;
@@ -541,7 +541,7 @@ impl History {
         let Asked { log, mark, view, floor } = asked;
         let offset = offset.get();
         if offset < floor {
-            let detail = format!("the {} was {floor} before it was asked for, and was told as {offset}", mark.name());
+            let detail = format!("the {} was {floor} before the request, but was reported as {offset}", mark.name());
             let anomaly = self.logs[log.0 as usize].anomaly(Kind::Regression, Some(offset), detail);
             self.findings.add(anomaly);
         }
@@ -591,5 +591,5 @@ impl History {
 
 /// Converts a number to an id with 32 bits. Small ids keep the memory per send small.
 fn index(number: usize) -> u32 {
-    u32::try_from(number).expect("a history has fewer than 2^32 of anything")
+    u32::try_from(number).expect("every count in a history is below 2^32")
 }

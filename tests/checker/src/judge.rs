@@ -88,10 +88,11 @@ impl<'a> Judge<'a> {
             self.add(send.log, Kind::ZombieAccepted, at, detail);
         }
         if let (Some(at), Outcome::Failed) = (seen_at, send.outcome) {
-            self.add(send.log, Kind::AbortedRead, Some(at), format!("value {value}, whose send failed for certain"));
+            self.add(send.log, Kind::AbortedRead, Some(at), format!("value {value}, whose send definitely failed"));
         }
         if send.seen_committed && self.end_of(send) == Some(TransactionEnd::Aborted) {
-            let detail = format!("value {value}, whose transaction was aborted, was given to a committed reader");
+            let detail =
+                format!("value {value}, whose transaction was aborted, was delivered to a read-committed reader");
             self.add(send.log, Kind::AbortedRead, seen_at, detail);
         }
         let Some(told) = send.acknowledged_at() else { return };
@@ -119,7 +120,7 @@ impl<'a> Judge<'a> {
                 let highest = log.values.highest();
                 let kind = if highest.is_some_and(|highest| told < highest) { Kind::LostWrite } else { Kind::Unseen };
                 let instead = match (log.values.get(told), highest) {
-                    (Some(other), _) => format!("value {other} lies there"),
+                    (Some(other), _) => format!("that offset holds value {other}"),
                     (None, Some(highest)) => format!("nothing was read there; the highest offset read is {highest}"),
                     (None, None) => "nothing was read at all".to_owned(),
                 };
@@ -149,8 +150,8 @@ impl<'a> Judge<'a> {
             if at < before.0 {
                 let (earlier_at, earlier) = *before;
                 let detail = format!(
-                    "sender {} sent value {earlier} before value {value}, which lies before it: offset {at} against \
-                     {earlier_at}",
+                    "sender {} sent value {earlier} before value {value}, but the later value is at offset {at} and \
+                     the earlier at {earlier_at}",
                     send.sender.0
                 );
                 self.add(send.log, Kind::NonMonotonicSend, Some(at), detail);
@@ -176,7 +177,7 @@ impl<'a> Judge<'a> {
                 if let Some((offset, value)) = skipped.next() {
                     let more = skipped.count();
                     let detail = format!(
-                        "reader {} went from offset {} to {} and was not given value {value} and {more} more",
+                        "reader {} went from offset {} to {} and did not receive value {value} and {more} more",
                         gap.reader.0, gap.from, gap.to
                     );
                     self.findings.add(log.anomaly(Kind::Skip, Some(offset), detail));
@@ -209,8 +210,9 @@ impl<'a> Judge<'a> {
                     Some(TransactionEnd::Committed) => Kind::Unseen,
                     _ => continue,
                 };
-                let detail =
-                    format!("value {number} of transaction {transaction} was never given to a committed reader");
+                let detail = format!(
+                    "value {number} of transaction {transaction} was never delivered to a read-committed reader"
+                );
                 self.add(send.log, kind, send.acknowledged_at(), detail);
             }
         }

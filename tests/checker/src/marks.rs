@@ -47,7 +47,7 @@ pub enum View {
 
 /// A pending request for a mark. Pass it to [`History::told`](crate::History::told) together with the answer.
 #[derive(Clone, Copy, Debug)]
-#[must_use = "an answer that is not told is not judged"]
+#[must_use = "the response is checked only if it is recorded"]
 pub struct Asked {
     pub(crate) log: LogId,
     pub(crate) mark: Mark,

@@ -58,7 +58,7 @@ impl History {
             for it in made.iter().filter(|it| it.from < it.to) {
                 if let Some(before) = furthest.filter(|before| it.from < before.to) {
                     let detail = format!(
-                        "values {} and {} are made of it: of offsets {} to {}, and {} to {}",
+                        "values {} and {} were derived from overlapping input: offsets {} to {}, and {} to {}",
                         before.value, it.value, before.from, before.to, it.from, it.to
                     );
                     found.push((Kind::Duplicate, source, it.from, detail));
@@ -75,9 +75,7 @@ impl History {
                 at = at.max(it.to);
             }
             if at < *to {
-                let detail = format!(
-                    "offsets from {at} on are consumed, up to {to}, and nothing that is made of them was given"
-                );
+                let detail = format!("offsets {at} to {to} were consumed, but no value derived from them was read");
                 found.push((Kind::LostWrite, *source, at, detail));
             }
         }

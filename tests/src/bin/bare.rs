@@ -47,7 +47,7 @@ const PINGPONG_FILE_BYTES_MAX: u64 = 256 << 20;
 const PINGPONG_WARM_UP: u64 = 500;
 
 #[derive(Parser)]
-#[command(about = "The bare limits that Flowstone's figures are ratios of")]
+#[command(about = "Measures the machine's own limits, as a baseline for Flowstone")]
 struct Cli {
     #[command(subcommand)]
     command: Command,

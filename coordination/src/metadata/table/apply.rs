@@ -230,7 +230,7 @@ impl MetadataTable {
         self.touch(tp.topic, at)?;
         if tp == METADATA_PARTITION {
             self.recovery = recovery.at.get().max(self.recovery + 1);
-            self.forget_founders();
+            self.clear_initial_voters();
         }
         self.remember(recovery);
         Ok(())
@@ -240,10 +240,10 @@ impl MetadataTable {
     ///
     /// The recovered table may be outdated. A replica that was an initial voter and has been removed since must not be
     /// created as a voter again.
-    fn forget_founders(&mut self) {
+    fn clear_initial_voters(&mut self) {
         for topic in self.topics.values_mut().filter(|topic| topic.id != METADATA_TOPIC_ID) {
             let topic = Arc::make_mut(topic);
-            topic.partitions = topic.partitions.iter().map(PartitionEntry::without_founders).collect();
+            topic.partitions = topic.partitions.iter().map(PartitionEntry::without_initial_voters).collect();
         }
     }
 
@@ -293,7 +293,7 @@ impl MetadataTable {
         Ok(())
     }
 
-    pub(super) fn take_in(&mut self, record: Kind, at: Offset) -> Result<(), Error> {
+    pub(super) fn apply_record(&mut self, record: Kind, at: Offset) -> Result<(), Error> {
         match record {
             Kind::ClusterFounded(record) => self.found(&record, at),
             Kind::BrokerRegistered(record) => self.register(record, at),

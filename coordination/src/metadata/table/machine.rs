@@ -36,7 +36,7 @@ impl StateMachine for MetadataTable {
                 ),
             ));
         };
-        self.take_in(record, at)?;
+        self.apply_record(record, at)?;
         self.applied = Some(at);
         Ok(())
     }

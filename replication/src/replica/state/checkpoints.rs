@@ -93,7 +93,7 @@ impl Checkpoints {
         }
         match std::mem::replace(&mut self.progress, Progress::Writing) {
             Progress::Taken(state) => Some(state),
-            Progress::None | Progress::Writing => unreachable!("it was taken a line ago"),
+            Progress::None | Progress::Writing => unreachable!("the state was checked above"),
         }
     }
 

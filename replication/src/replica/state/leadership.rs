@@ -57,7 +57,7 @@ impl Leadership {
     /// The replica does not serve. Such a replica must not accept batches.
     pub(crate) fn take_offsets(&mut self, count: i64) -> Offset {
         let Self::Serving { next_offset, .. } = self else {
-            panic!("a batch was accepted by a replica that does not serve");
+            panic!("only a serving leader accepts batches");
         };
         let first = *next_offset;
         *next_offset = first.plus(count);
@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    #[should_panic(expected = "does not serve")]
+    #[should_panic(expected = "only a serving leader")]
     fn elected_leader_accepts_no_batch() {
         Leadership::Elected { term: Term::new(3) }.take_offsets(1);
     }

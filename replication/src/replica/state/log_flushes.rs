@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn stricter_mode_owes_a_flush_of_earlier_answers() {
+    fn stricter_mode_flushes_writes_acknowledged_earlier() {
         let mut flushes = LogFlushes::new(FlushMode::Relaxed);
         flushes.wrote();
         assert!(flushes.is_relaxed() && !flushes.flushes_first() && !flushes.is_wanted());
@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_behind_a_flush_are_limited() {
+    fn bytes_written_during_a_flush_are_limited() {
         let mut flushes = LogFlushes::new(FlushMode::Quorum);
         flushes.add_bytes(UNFLUSHED_BYTES_MAX);
         flushes.add_bytes(1);

@@ -18,7 +18,10 @@ impl ReadableRecords {
         let records = match count(log) {
             RecordCount::Exact(records) => records,
             RecordCount::About(about, ticket) => ticket.run().unwrap_or_else(|error| {
-                tracing::warn!(dir = %log.dir().display(), %error, "cannot count the records of a log: about {about}");
+                tracing::warn!(
+                    dir = %log.dir().display(), %error,
+                    "cannot count the records of a log: using the estimate {about}"
+                );
                 about
             }),
         };
@@ -75,7 +78,10 @@ impl ReadableRecords {
 fn count(log: &mut Log) -> RecordCount {
     let (from, to) = (log.log_start(), log.high_watermark());
     log.records_between(from, to).unwrap_or_else(|error| {
-        tracing::warn!(dir = %log.dir().display(), %error, "cannot count the records of a log: its offsets are taken instead");
+        tracing::warn!(
+            dir = %log.dir().display(), %error,
+            "cannot count the records of a log: using the number of offsets instead"
+        );
         RecordCount::Exact(u64::try_from(to.get() - from.get()).unwrap_or(0))
     })
 }

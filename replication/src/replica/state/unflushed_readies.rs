@@ -66,7 +66,7 @@ impl UnflushedReadies {
                 }
                 break;
             }
-            let front = self.0.pop_front().expect("it was there a line ago");
+            let front = self.0.pop_front().expect("the queue is not empty");
             released = Some(front.number);
             send.extend(front.messages);
         }

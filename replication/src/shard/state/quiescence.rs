@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use flowstone_protocol::{BrokerId, ReplicaId, TopicPartition};
 
 use crate::peer::RestingGroup;
-use crate::raft_adapter::{REST_MEMBERS, Rest, mix};
+use crate::raft_adapter::{QUIESCED_FOLLOWERS_MAX, Rest, mix};
 
 /// A shard of another broker, with which there may be a heartbeat session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -17,7 +17,7 @@ pub(crate) struct Lane {
 /// State of a quiesced Raft group, as its local replica knows it. It fits into a few cache lines; reading it from the
 /// replica would touch dozens.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Quiet {
+pub(crate) struct QuiescedState {
     pub(crate) rest: Rest,
     pub(crate) own: ReplicaId,
     /// Broker of the Raft group's leader.
@@ -32,17 +32,17 @@ pub(crate) struct Quiet {
     /// Bit set of the followers that answered a heartbeat for this Raft group alone.
     pub(crate) answered: u8,
     /// Shards whose sessions cover the group: the leader's shard, or the shard of each follower.
-    pub(crate) lanes: [Option<Lane>; REST_MEMBERS],
+    pub(crate) lanes: [Option<Lane>; QUIESCED_FOLLOWERS_MAX],
 }
 
-impl Quiet {
+impl QuiescedState {
     /// Returns the other replicas of the Raft group, with their positions in `lanes`.
     pub(crate) fn others(&self) -> impl Iterator<Item = (usize, ReplicaId)> {
         self.rest.others.into_iter().enumerate().take_while(|(_, other)| other.get() != 0)
     }
 
     /// Returns whether group heartbeats replace all heartbeats of the Raft group.
-    pub(crate) fn is_spoken_for(&self) -> bool {
+    pub(crate) fn has_group_heartbeats(&self) -> bool {
         self.is_certain && self.others().all(|(at, _)| self.lanes[at].is_some())
     }
 
@@ -55,7 +55,7 @@ impl Quiet {
 
 /// All heartbeat sessions of a shard.
 #[derive(Debug)]
-pub(crate) struct Resting {
+pub(crate) struct HeartbeatSessions {
     /// Number of the shard, counted from 1.
     pub(crate) own: u32,
     /// Id of the next session. It grows with every session and across restarts.
@@ -66,7 +66,7 @@ pub(crate) struct Resting {
     pub(crate) heard: BTreeMap<Lane, Heard>,
 }
 
-impl Resting {
+impl HeartbeatSessions {
     /// Creates an empty list of sessions for the shard with this index. `start` must be larger than at earlier starts
     /// of the broker.
     pub(crate) fn new(shard: usize, start: u64) -> Self {
@@ -80,7 +80,7 @@ impl Resting {
     }
 }
 
-impl Resting {
+impl HeartbeatSessions {
     /// Removes a Raft group from the session with the shard `lane`.
     pub(crate) fn left(&mut self, lane: Lane, leads: bool, row: RestingGroup) {
         if leads {

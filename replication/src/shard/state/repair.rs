@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::time::Instant;
 
 use flowstone_protocol::{BrokerId, Offset, ReplicaId};
-use flowstone_storage::Rotten;
+use flowstone_storage::DamagedRange;
 
 use crate::port::Work;
 
@@ -27,11 +27,11 @@ impl Repairs {
 /// The repair of one replica's log.
 #[derive(Debug)]
 pub(crate) struct Repairing {
-    pub(crate) rotten: Rotten,
+    pub(crate) rotten: DamagedRange,
     pub(crate) way: Way,
     /// The replacement that is being built. `None` while a job on a thread pool has it.
     pub(crate) work: Option<Work>,
-    pub(crate) waiting: VecDeque<Rotten>,
+    pub(crate) waiting: VecDeque<DamagedRange>,
     pub(crate) step: Step,
     /// Number of the current request or job. Results of earlier ones are ignored.
     pub(crate) number: u64,
@@ -53,7 +53,7 @@ impl Repairing {
         }
     }
 
-    pub(crate) fn of(rotten: Rotten) -> Self {
+    pub(crate) fn of(rotten: DamagedRange) -> Self {
         Self {
             rotten,
             way: Way::Part,

@@ -27,10 +27,10 @@ pub(crate) struct Slot<M: Machine> {
     /// Events that the replica handles in its next step.
     pub(crate) events: Vec<Event<M>>,
     pub(crate) touched: bool,
-    /// Whether the entry is in the timers' list of replicas to flush. `awaits_room`: whether it is in the list of
+    /// Whether the entry is in the timers' list of replicas to flush. `awaits_disk_space`: whether it is in the list of
     /// replicas whose disk is full.
     pub(crate) awaits_flush: bool,
-    pub(crate) awaits_room: bool,
+    pub(crate) awaits_disk_space: bool,
     /// Number of the replica's jobs in progress, such as flushes, checkpoints and openings. Flushes of its hard states
     /// count too.
     pub(crate) jobs: u32,

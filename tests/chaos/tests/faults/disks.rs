@@ -43,7 +43,7 @@ fn write(cluster: &Cluster, text: &str) {
 fn flipped_byte_in_sealed_segment_is_repaired_from_other_broker() {
     let mut cluster = Setup::new(3).start().expect("three brokers form a cluster");
     let text = fill(&cluster, 40_000);
-    cluster.wait_healthy().expect("all copies are whole");
+    cluster.wait_healthy().expect("all replicas are in sync");
     let leader = cluster.leader("lines", 0).expect("asked").expect("a leader");
     let sealed = sealed_segments(cluster.broker(leader).data_dir()).expect("a folder");
     let largest =
@@ -53,7 +53,7 @@ fn flipped_byte_in_sealed_segment_is_repaired_from_other_broker() {
     // by a later read from the disk.
     assert!(cluster.broker(leader).terminate(Duration::from_secs(30)).expect("it stops").success());
     flip_byte(largest).expect("content");
-    cluster.start_all().expect("a rotten sealed segment is no reason not to start");
+    cluster.start_all().expect("the broker starts despite a damaged sealed segment");
     cluster.wait_healthy().expect("it is in sync");
     assert!(cluster.ok(&["consume", "lines", "-e"]).expect("it can be read") == text, "every line, and no other");
     // The damage is found only when the damaged broker itself is read from, so that broker must lead.
@@ -62,14 +62,14 @@ fn flipped_byte_in_sealed_segment_is_repaired_from_other_broker() {
         let _ = cluster.run(&["partition", "transfer-leader", "lines", "0", "--to", &leader.to_string()]);
         let read = cluster.ok(&["consume", "lines", "-e"]).expect("it can be read");
         assert!(read == text, "every line, and no other");
-        assert!(began.elapsed() < HANG, "{} is not mended", largest.display());
+        assert!(began.elapsed() < HANG, "{} is not repaired", largest.display());
         std::thread::sleep(Duration::from_millis(200));
     }
     // The damage and the repair must be counted in metrics. The repair is counted a moment after the file was repaired.
     let told = |cluster: &mut Cluster, metric: &str| cluster.broker(leader).metric(metric).expect("asked");
     assert!(told(&mut cluster, "flowstone_rotten_ranges_total") >= 1.0);
     while told(&mut cluster, "flowstone_repaired_ranges_total") < 1.0 {
-        assert!(began.elapsed() < HANG, "nobody is told of the repair");
+        assert!(began.elapsed() < HANG, "the repair is not reported");
         std::thread::sleep(Duration::from_millis(20));
     }
 }
@@ -94,7 +94,7 @@ fn full_disk_stops_one_copy_but_not_cluster() {
     // partitions can be read.
     let led_by_others =
         (0..3).filter(|partition| cluster.leader("checked", *partition).ok().flatten() != Some(3)).count();
-    workload.goes_on_in(&cluster, led_by_others).expect("those of others go on");
+    workload.goes_on_in(&cluster, led_by_others).expect("the other brokers continue");
     assert!(cluster.broker(3).is_running() && cluster.broker(3).ready().is_ok(), "it does not crash");
     std::fs::remove_file(&filler).expect("it is ours");
     all_is_well(&cluster, workload);
@@ -111,7 +111,7 @@ fn killed_and_damaged(damage: impl FnOnce(&Path)) {
     workload.goes_on(&cluster).expect("two are a majority");
     cluster.broker(2).kill().expect("it runs");
     damage(cluster.broker(2).data_dir());
-    cluster.start_all().expect("damage is no reason not to start");
+    cluster.start_all().expect("the broker starts despite the damage");
     cluster.wait_healthy().expect("it gets back what it lost");
     let damaged = cluster.broker(2).messages();
     assert!(!damaged.contains("panicked"), "{damaged}");
@@ -124,7 +124,7 @@ fn killed_and_damaged(damage: impl FnOnce(&Path)) {
         let replica = format!("\"checked-{partition}\"");
         let mut lines = damaged.lines();
         let is_replaced = lines.any(|line| line.contains("replacing the replica") && line.contains(&replica));
-        assert!(is_replaced, "partition {partition} goes on as if nothing was lost: {damaged}");
+        assert!(is_replaced, "partition {partition} did not detect the loss: {damaged}");
     }
     cluster.broker(1).kill().expect("it runs");
     workload.goes_on(&cluster).expect("two are a majority");
@@ -207,24 +207,24 @@ fn restarted_machines_with_relaxed_topic_recover_longest_log() {
     let mut cluster = Setup::new(3).start().expect("three brokers form a cluster");
     cluster.ok(&["topic", "create", "relaxed", "-r", "3", "-c", "flowstone.flush=relaxed"]).expect("a topic");
     cluster.ok(&["produce", "relaxed", "/etc/hosts"]).expect("some lines");
-    cluster.wait_healthy().expect("all copies are whole");
+    cluster.wait_healthy().expect("all replicas are in sync");
     let hosts = std::fs::read_to_string("/etc/hosts").expect("every machine has it");
     // One machine restarts. The other brokers still have all entries.
     cluster.broker(2).kill().expect("it runs");
     assert_eq!(forget_memory(cluster.broker(2).data_dir()), 1);
     cluster.start_all().expect("it comes back");
-    cluster.wait_healthy().expect("its replica is made anew from the others");
+    cluster.wait_healthy().expect("its replica is copied again from the others");
     let said = cluster.broker(2).messages();
     assert!(said.contains("restarted without a clean stop: entries above"), "{said}");
     let recoveries = |cluster: &Cluster| cluster.json(&["cluster", "info"]).expect("asked")["recoveries"].clone();
-    assert_eq!(recoveries(&cluster), serde_json::json!([]), "nobody gave anything up");
+    assert_eq!(recoveries(&cluster), serde_json::json!([]), "no partition was recovered");
     // All machines restart. The partition must continue with the longest log that is left on a disk.
     for id in cluster.ids() {
         cluster.broker(id).kill().expect("it runs");
         assert_eq!(forget_memory(cluster.broker(id).data_dir()), 1);
     }
     cluster.start_all().expect("they come back");
-    cluster.wait_healthy().expect("it goes on without being told to");
+    cluster.wait_healthy().expect("the partition recovers automatically");
     let told = recoveries(&cluster);
     let reason = told[0]["reason"].as_str().unwrap_or_default();
     assert!(told[0]["topic"] == "relaxed" && reason.contains("lost what was in memory alone"), "{told}");
@@ -253,16 +253,16 @@ fn copy_stopped_by_full_disk_continues_when_space_is_free() {
     // After a clean stop, there is a checkpoint at the end of the log. So the whole log is copied as files, and no
     // entry is sent separately.
     for id in [1, 2] {
-        cluster.wait_healthy().expect("all copies are whole");
+        cluster.wait_healthy().expect("all replicas are in sync");
         assert!(cluster.broker(id).terminate(Duration::from_secs(30)).expect("it stops").success());
         cluster.start_all().expect("it comes back");
     }
-    cluster.wait_healthy().expect("all copies are whole");
+    cluster.wait_healthy().expect("all replicas are in sync");
     cluster.broker(3).kill().expect("it runs");
     cluster.broker(3).wipe().expect("it is killed");
     // The free disk space is smaller than the copy, but larger than the space that brokers keep free.
     let filler = disk.folder().join("filler");
-    std::fs::write(&filler, vec![1; 160 << 20]).expect("there is room");
+    std::fs::write(&filler, vec![1; 160 << 20]).expect("there is disk space");
     cluster.start(3).expect("the binary starts");
     let began = Instant::now();
     let (mut pulled, mut free) = (0.0, f64::MAX);
@@ -279,7 +279,7 @@ fn copy_stopped_by_full_disk_continues_when_space_is_free() {
     }
     // The other replicas still accept reads and writes.
     cluster.ok(&["produce", "lines", "/etc/hosts"]).expect("two are a majority");
-    assert!(cluster.ok(&["cluster", "health"]).is_err(), "there is no room for all of it");
+    assert!(cluster.ok(&["cluster", "health"]).is_err(), "the disk is too small for the copy");
     assert!(cluster.broker(3).is_running(), "it does not end");
     std::fs::remove_file(&filler).expect("it is ours");
     cluster.wait_healthy().expect("it gets the rest");

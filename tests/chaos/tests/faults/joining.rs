@@ -9,7 +9,7 @@ fn second_broker_with_same_id_is_refused() {
     let seeds: Vec<_> = cluster.brokers().iter().map(|broker| broker.peer().address()).collect();
     let mut second = Setup::new(2).prepare().expect("another folder");
     second.start_with_seeds(2, &seeds).expect("the binary starts");
-    let ended = second.broker(2).wait_for_end(HANG).expect("it is refused, and ends");
+    let ended = second.broker(2).wait_for_end(HANG).expect("the broker is refused and exits");
     // The broker is refused by the other one with the same id or by the controller, whichever answers first.
     let is_told = ended.messages.contains("node.id 2") && ended.messages.contains("broker a node.id of its own");
     assert!(!ended.status.success() && is_told, "{}", ended.messages);
@@ -32,7 +32,7 @@ fn data_directory_of_other_cluster_is_refused() {
 /// Checks that broker 1 ends with an error, because its data directory belongs to a different cluster than its seeds.
 #[track_caller]
 fn belongs_elsewhere(cluster: &mut Cluster) {
-    let ended = cluster.broker(1).wait_for_end(HANG).expect("it is refused, and ends");
+    let ended = cluster.broker(1).wait_for_end(HANG).expect("the broker is refused and exits");
     let says = "this data directory belongs to cluster ";
     let remedy = "correct cluster.seeds, or start with an empty data directory to join that cluster";
     let is_told = ended.messages.contains(says) && ended.messages.contains(remedy);
@@ -82,7 +82,7 @@ fn unresolvable_seed_prevents_cluster_and_is_reported() {
     }
     // The brokers form a cluster as soon as the name in the seed list is correct.
     for id in [1, 2] {
-        cluster.broker(id).kill().expect("it goes on and asks again");
+        cluster.broker(id).kill().expect("the broker keeps retrying");
         cluster.broker(id).set(format!("cluster.seeds={}", seeds.join(",")));
     }
     cluster.start_all().expect("now they form a cluster");
@@ -93,7 +93,7 @@ fn broker_without_seeds_forms_own_cluster_and_cannot_join_another() {
     let cluster = Setup::new(3).start().expect("three brokers form a cluster");
     let mut alone = Setup::new(1).set("node.id=9").prepare().expect("another folder");
     alone.start_with_seeds(1, &[]).expect("the binary starts");
-    alone.wait_ready(1).expect("it needs nobody");
+    alone.wait_ready(1).expect("the broker needs no seeds");
     let of = |cluster: &Cluster| {
         let info = cluster.json(&["cluster", "info"]).expect("asked");
         (info["cluster_id"].clone(), info["brokers"].as_array().map(Vec::len))
@@ -139,10 +139,10 @@ fn broker_at_address_of_another_gets_none_of_its_messages() {
     }
     cluster.wait_ready(1).expect("two are a majority");
     cluster.wait_ready(2).expect("two are a majority");
-    workload.goes_on(&cluster).expect("nobody takes one for the other");
+    workload.goes_on(&cluster).expect("the brokers are not mistaken for each other");
     let began = Instant::now();
     while !(1..=2).any(|id| cluster.broker(id).messages().contains("has reached broker 2")) {
-        assert!(began.elapsed() < HANG, "nobody says so: {}", cluster.broker(1).last_messages());
+        assert!(began.elapsed() < HANG, "the message is missing: {}", cluster.broker(1).last_messages());
         std::thread::sleep(Duration::from_millis(20));
     }
     cluster.broker(3).peer().set_target(third);

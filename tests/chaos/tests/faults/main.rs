@@ -24,7 +24,7 @@ fn three() -> (Cluster, Workload) {
 
 /// Checks that the workload continues, that the cluster becomes healthy, and that the workload has found no anomaly.
 fn all_is_well(cluster: &Cluster, mut workload: Workload) {
-    workload.goes_on(cluster).expect("it takes records again");
+    workload.goes_on(cluster).expect("the cluster accepts records again");
     cluster.wait_healthy().expect("it heals");
     workload.finish().expect("no anomaly");
 }

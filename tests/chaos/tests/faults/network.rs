@@ -25,7 +25,7 @@ fn one_way_cut_does_not_stop_cluster() {
             let (from, to) = if mute { (leader, other) } else { (other, leader) };
             cluster.network().cut_one_way(from, to);
         }
-        workload.goes_on(&cluster).expect("the others go on");
+        workload.goes_on(&cluster).expect("the other replicas continue");
         cluster.network().heal();
         all_is_well(&cluster, workload);
     }
@@ -68,7 +68,7 @@ fn leader_cut_off_from_clients_causes_no_election() {
         cluster.network().heal();
         after == before
     });
-    assert!(is_left_alone, "whoever clients do not reach is replaced");
+    assert!(is_left_alone, "a leader was replaced because clients could not reach it");
     all_is_well(&cluster, workload);
 }
 
@@ -81,7 +81,7 @@ fn delay_and_loss_do_not_stop_cluster() {
             cluster.network().set(Node::Broker(one), Node::Broker(other), link);
         }
     }
-    workload.goes_on(&cluster).expect("it goes on");
+    workload.goes_on(&cluster).expect("the copy resumes");
     cluster.network().heal();
     all_is_well(&cluster, workload);
 }
@@ -110,7 +110,7 @@ fn larger_half_of_five_continues_and_so_does_ring() {
             cluster.network().cut_one_way(Node::Broker(*id), Node::Broker(ids[(at + step) % ids.len()]));
         }
     }
-    workload.goes_on(&cluster).expect("whoever leads has a majority");
+    workload.goes_on(&cluster).expect("every leader has a majority");
     cluster.network().heal();
     all_is_well(&cluster, workload);
 }

@@ -21,16 +21,16 @@ fn added_broker_takes_over_from_decommissioned_one() {
     while !plan_of(&cluster).is_empty() {
         cluster.eventually(&["partition", "rebalance", "--yes", "--timeout", "60s"]).expect("partitions move to it");
         rounds += 1;
-        assert!(rounds < 20, "it does not come to an end: {:?}", plan_of(&cluster));
+        assert!(rounds < 20, "the moves do not finish: {:?}", plan_of(&cluster));
     }
     assert!(rounds > 0, "there was something to move");
     cluster
         .ok(&["broker-admin", "drain", "1", "--yes", "--timeout", "60s"])
-        .expect("the fourth has room for its replicas");
+        .expect("the fourth broker can take its replicas");
     cluster.ok(&["broker-admin", "decommission", "1", "--yes"]).expect("it holds nothing any more");
     let pulled: f64 = (2..=4).map(|id| cluster.broker(id).metric("flowstone_pulled_bytes_total").expect("asked")).sum();
     eprintln!("a fourth broker took over from the first in {:?}, {:.1} MB copied", began.elapsed(), pulled / 1e6);
-    workload.goes_on(&cluster).expect("it goes on");
+    workload.goes_on(&cluster).expect("the copy resumes");
     cluster.broker(1).kill().expect("it runs");
     cluster.remove(1);
     // The remaining three brokers must survive the loss of another one. For that, broker 4 must have taken over the
@@ -55,7 +55,7 @@ fn dead_broker_is_replaced_by_new_one() {
     cluster.remove(3);
     cluster.add(4).expect("a folder");
     cluster.start_all().expect("it joins");
-    workload.goes_on(&cluster).expect("it goes on");
+    workload.goes_on(&cluster).expect("the copy resumes");
     cluster.eventually(&["broker-admin", "replace", "3", "4", "--yes", "--timeout", "60s"]).expect("it gets all of it");
     cluster.ok(&["broker-admin", "decommission", "3", "--yes"]).expect("it holds nothing any more");
     all_is_well(&cluster, workload);
@@ -78,7 +78,7 @@ fn cancelled_move_ends_waiting_command_with_error() {
     // Broker 4 is dead, but its session lasts long. So a move to it begins and makes no progress.
     cluster.broker(4).kill().expect("it runs");
     let moving = waiting(&cluster, &["partition", "move", "t", "0", "--to", "4,2,3"]);
-    let back = cluster.json(&["partition", "cancel-move", "t", "0"]).expect("there is a way back");
+    let back = cluster.json(&["partition", "cancel-move", "t", "0"]).expect("the move can be cancelled");
     assert_eq!((&back[0]["from"], &back[0]["to"]), (&json!([4, 2, 3]), &json!([1, 2, 3])), "{back}");
     fails(moving, 1, "t/0 is on brokers 1,2,3 and not on 4,2,3");
     let draining = waiting(&cluster, &["broker-admin", "drain", "1", "--yes"]);
@@ -130,7 +130,7 @@ fn running_move_reports_its_progress() {
 fn broker_with_new_address_rejoins() {
     let (mut cluster, mut workload) = three();
     cluster.broker(3).kill().expect("it runs");
-    cluster.broker(3).move_house().expect("ports");
+    cluster.broker(3).change_addresses().expect("ports");
     cluster.start_all().expect("the others learn where it is");
     cluster.wait_healthy().expect("it catches up");
     cluster.broker(1).kill().expect("it runs");
@@ -147,24 +147,24 @@ fn killed_broker_continues_interrupted_copy() {
     cluster.ok(&["topic", "create", "checked", "-p", "3"]).expect("a topic");
     cluster
         .ok(&["bench", "produce", "--topic", "checked", "--records", "60000", "--size", "200"])
-        .expect("some megabytes to pull");
+        .expect("some megabytes to copy");
     let workload = Workload::start(&cluster, "checked", 3, &[]).expect("records in, records out");
     cluster.broker(2).kill().expect("it runs");
     cluster.broker(2).wipe().expect("it is killed");
     for _ in 0..2 {
         cluster.start(2).expect("the binary starts");
-        wait_until_pulling(&mut cluster, 2);
+        wait_until_copying(&mut cluster, 2);
         cluster.broker(2).kill().expect("it runs");
     }
-    cluster.start_all().expect("it goes on where it was");
+    cluster.start_all().expect("the copy resumes");
     all_is_well(&cluster, workload);
 }
 
 /// Waits until a broker copies a replica from another one.
-fn wait_until_pulling(cluster: &mut Cluster, id: i32) {
+fn wait_until_copying(cluster: &mut Cluster, id: i32) {
     let began = Instant::now();
     while !holds_incoming(cluster.broker(id).data_dir()) {
-        assert!(cluster.broker(id).is_running() && began.elapsed() < HANG, "broker {id} pulls nothing");
+        assert!(cluster.broker(id).is_running() && began.elapsed() < HANG, "broker {id} copies nothing");
         std::thread::sleep(Duration::from_millis(5));
     }
 }
@@ -197,7 +197,7 @@ fn last_metadata_voter_recovers_after_restart() {
     let mut cluster = Setup::new(3).start().expect("three brokers form a cluster");
     cluster.ok(&["topic", "create", "kept", "-p", "1"]).expect("a topic");
     cluster.ok(&["produce", "kept", "/etc/hosts"]).expect("some lines");
-    cluster.wait_healthy().expect("every copy is whole");
+    cluster.wait_healthy().expect("all replicas are in sync");
     for id in [1, 2, 3] {
         cluster.broker(id).kill().expect("it runs");
     }
@@ -208,7 +208,7 @@ fn last_metadata_voter_recovers_after_restart() {
     // The broker cannot finish its start without the other voters.
     until_told(&cluster, &["this broker is starting"]);
     for topic in ["__cluster_metadata", "kept"] {
-        cluster.eventually(&recovery(topic)).expect("what is left goes on, loudly");
+        cluster.eventually(&recovery(topic)).expect("the recovery succeeds");
     }
     let lines = cluster.eventually(&["consume", "kept", "-e"]).expect("it can be read");
     assert_eq!(lines.lines().count(), std::fs::read_to_string("/etc/hosts").expect("it is there").lines().count());
@@ -219,18 +219,18 @@ fn last_metadata_voter_recovers_while_running() {
     let mut cluster = Setup::new(3).start().expect("three brokers form a cluster");
     cluster.ok(&["topic", "create", "kept", "-p", "1"]).expect("a topic");
     cluster.ok(&["produce", "kept", "/etc/hosts"]).expect("some lines");
-    cluster.wait_healthy().expect("every copy is whole");
+    cluster.wait_healthy().expect("all replicas are in sync");
     // Broker 4 follows the metadata without a vote. It must not report a dead broker as the controller.
     cluster.add(4).expect("one more");
     cluster.start(4).expect("it starts");
-    cluster.wait_ready(4).expect("it is taken in");
+    cluster.wait_ready(4).expect("the broker joins");
     for lost in [1, 2] {
         cluster.broker(lost).kill().expect("it runs");
         cluster.remove(lost);
     }
     until_told(&cluster, &["no controller", "(1, 2, 3)"]);
     for topic in ["__cluster_metadata", "kept"] {
-        cluster.eventually(&recovery(topic)).expect("what is left goes on, loudly");
+        cluster.eventually(&recovery(topic)).expect("the recovery succeeds");
     }
     let lines = cluster.eventually(&["consume", "kept", "-e"]).expect("it can be read");
     let hosts = std::fs::read_to_string("/etc/hosts").expect("every machine has it");

@@ -70,7 +70,7 @@ fn resumed_controller_decides_nothing() {
     cluster.broker(paused).pause().expect("it runs");
     // The pause is longer than the session timeout of brokers. So it seems to the resumed controller that all other
     // brokers have missed their heartbeats.
-    until("another controller gives it up", || {
+    until("another controller fences it", || {
         others.contains(&controller(&cluster)?).then_some(())?;
         (state(&cluster, paused)? == "dead").then_some(())
     });
@@ -79,7 +79,7 @@ fn resumed_controller_decides_nothing() {
     cluster.broker(paused).resume().expect("it runs");
     // The resumed broker still considers itself the controller, and all other brokers dead, until it learns of its
     // successor. It must not fence them.
-    until("it is taken in again", || {
+    until("it is unfenced", || {
         for other in &others {
             let state = state(&cluster, *other)?;
             assert_eq!(state, "alive", "broker {other}");
@@ -100,7 +100,7 @@ fn resumed_controller_decides_nothing() {
 fn until(what: &str, mut look: impl FnMut() -> Option<()>) {
     let began = Instant::now();
     while look().is_none() {
-        assert!(began.elapsed() < HANG, "waited in vain: {what}");
+        assert!(began.elapsed() < HANG, "timed out waiting until {what}");
         std::thread::sleep(Duration::from_millis(20));
     }
 }
@@ -112,7 +112,7 @@ fn rolling_restart_loses_nothing() {
         let status = cluster.broker(id).terminate(Duration::from_secs(30)).expect("it stops");
         assert!(status.success(), "broker {id} ended with {status}");
         cluster.start_all().expect("it comes back");
-        workload.goes_on(&cluster).expect("it goes on");
+        workload.goes_on(&cluster).expect("the copy resumes");
         cluster.wait_healthy().expect("it catches up");
     }
     all_is_well(&cluster, workload);
@@ -127,7 +127,7 @@ fn broker_without_file_descriptors_blocks_no_other_and_recovers() {
     let address = cluster.broker(2).client().address();
     let held: Vec<TcpStream> = (0..100).map_while(|_| TcpStream::connect(address).ok()).collect();
     assert_eq!(held.len(), 100, "the proxy takes them");
-    workload.goes_on(&cluster).expect("those that have what they need go on");
+    workload.goes_on(&cluster).expect("the other brokers continue");
     assert!(cluster.broker(2).is_running());
     drop(held);
     cluster.broker(2).limit_open_files(before).expect("it still runs");
@@ -143,7 +143,7 @@ fn paused_follower_does_not_grow_memory_of_leader() {
         .start()
         .expect("three brokers form a cluster");
     cluster.ok(&["topic", "create", "wide", "-r", "3"]).expect("a topic");
-    cluster.wait_healthy().expect("all copies are whole");
+    cluster.wait_healthy().expect("all replicas are in sync");
     let leader = cluster.leader("wide", 0).expect("asked").expect("a leader");
     let paused = cluster.ids().into_iter().find(|id| *id != leader).expect("two follow");
     let before = cluster.broker(leader).own_memory().expect("it runs");
@@ -182,7 +182,7 @@ fn data_of_newer_release_is_refused_and_other_brokers_continue() {
     newer[covered..].copy_from_slice(&crc.to_le_bytes());
     std::fs::write(&manifest, newer).expect("written");
     cluster.start(3).expect("the binary starts");
-    let ended = cluster.broker(3).wait_for_end(HANG).expect("it refuses, and ends");
+    let ended = cluster.broker(3).wait_for_end(HANG).expect("the broker refuses the data and exits");
     assert!(!ended.status.success() && ended.messages.contains("newer"), "{}", ended.messages);
     workload.goes_on(&cluster).expect("two are a majority");
     // The release that wrote the data directory must be able to use it again.

@@ -17,8 +17,8 @@ fn topic_recreated_while_broker_is_down_has_no_old_records() {
     before.goes_on(&cluster).expect("two are a majority");
     drop(before);
     cluster.ok(&["topic", "delete", "again", "--yes"]).expect("deleted while a broker is down");
-    let after = Workload::start(&cluster, "again", 3, &[]).expect("made again, and nothing of the old is in it");
-    cluster.start_all().expect("it comes back, and deletes what is deleted");
+    let after = Workload::start(&cluster, "again", 3, &[]).expect("the recreated topic is empty");
+    cluster.start_all().expect("the broker returns and removes the deleted topic");
     crate::all_is_well(&cluster, after);
 }
 
@@ -35,6 +35,6 @@ fn producer_to_deleted_topic_fails() {
         crate::fails(produce, 3, "there is no topic `short-lived`");
         let listed = cluster.ok(&["topic", "list", "-o", "name"]).expect("asked");
         assert!(!listed.contains("short-lived"), "{listed}");
-        cluster.wait_healthy().expect("nothing of it is left to be healed");
+        cluster.wait_healthy().expect("the cluster is healthy without the topic");
     }
 }

@@ -36,7 +36,7 @@ fn generator_performs_every_step_often() {
         }
         verdicts.push(verdict);
     }
-    for what in crate::world::DEEDS {
+    for what in crate::world::STEPS {
         assert!(done.get(what).is_some_and(|times| *times > 20), "{what} happened too seldom: {done:?}");
     }
     let sum = |of: fn(&Verdict) -> u64| verdicts.iter().map(of).sum::<u64>();

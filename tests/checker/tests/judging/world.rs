@@ -13,7 +13,7 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
 /// Names of the steps that [`World::step`] can take.
-pub(crate) const DEEDS: [&str; 17] = [
+pub(crate) const STEPS: [&str; 17] = [
     "send",
     "append",
     "append twice",

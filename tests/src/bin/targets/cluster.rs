@@ -312,7 +312,7 @@ impl Cluster {
             if let Some(ended) = self.brokers.iter().find(|broker| has_ended(broker.child.id())) {
                 let messages = fs::read_to_string(ended.folder.join(MESSAGES))?;
                 let last = messages.lines().last().unwrap_or("nothing");
-                return Err(format!("the broker in {} ended, and said last: {last}", ended.folder.display()).into());
+                return Err(format!("the broker in {} exited; its last output: {last}", ended.folder.display()).into());
             }
             if from.elapsed() > patience {
                 return Err("the cluster does not become healthy: start three brokers by hand to see why".into());

@@ -484,7 +484,7 @@ impl Owners {
                 changed.await;
             }
         };
-        tokio::time::timeout(PATIENCE, waiting).await.map_err(|_| "the group's partitions find no owners".into())
+        tokio::time::timeout(PATIENCE, waiting).await.map_err(|_| "the group's partitions are not assigned".into())
     }
 }
 

@@ -95,7 +95,7 @@ impl Workload {
     fn finish(&mut self) -> Result<Value, Failure> {
         // The standard library can only send SIGKILL, so the command `kill` is used to send SIGINT.
         Command::new("kill").args(["-INT", &self.0.id().to_string()]).status()?;
-        let stdout = self.0.stdout.take().ok_or("the workload has ended before")?;
+        let stdout = self.0.stdout.take().ok_or("the workload has already exited")?;
         let verdict = serde_json::from_reader(stdout)?;
         self.0.wait()?;
         Ok(verdict)

@@ -47,9 +47,9 @@ impl Scene {
     }
 }
 
-/// Adds the events of `plant` to many correct histories. Expects exactly `times` anomalies of this kind, and no others.
+/// Adds the events of `inject` to many correct histories. Expects exactly `times` anomalies of this kind, and no others.
 #[track_caller]
-fn finds(kind: Kind, times: u64, plant: impl Fn(&mut Scene)) {
+fn finds(kind: Kind, times: u64, inject: impl Fn(&mut Scene)) {
     for seed in 0..25 {
         let mut world = World::new(seed);
         for _ in 0..seed * 20 {
@@ -58,7 +58,7 @@ fn finds(kind: Kind, times: u64, plant: impl Fn(&mut Scene)) {
         world.heal_and_read_all();
         let ((log, end), (other_log, _)) = (world.log(1), world.log(2));
         let mut scene = Scene { history: world.history, log, other_log, end };
-        plant(&mut scene);
+        inject(&mut scene);
         let Verdict { counts, anomalies, .. } = scene.history.judge();
         assert_eq!(counts.into_iter().collect::<Vec<_>>(), [(kind, times)], "seed {seed}: {anomalies:#?}");
         assert_eq!(anomalies.len() as u64, times);

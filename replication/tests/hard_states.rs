@@ -132,7 +132,7 @@ impl PeerTransport for Outbox {
     }
 
     fn pull(&self, _from: BrokerId, _request: PullRequest, reply: Reply<Result<PullAnswer, Error>>) {
-        reply.send(Err(Error::new(ErrorCode::NoLeader, "nothing is pulled here")));
+        reply.send(Err(Error::new(ErrorCode::NoLeader, "this benchmark has no snapshot transfers")));
     }
 }
 
@@ -189,7 +189,7 @@ impl Broker {
             }
             self.go_on();
         }
-        panic!("waited in vain: {what}");
+        panic!("timed out waiting until {what}");
     }
 
     /// Delivers a message from another replica.
@@ -232,16 +232,17 @@ fn call(term: u64) -> PeerBody {
 /// Returns the flushed index that the next opening of the replica will find in its hard-state file.
 fn noted(sim: &SimDisk) -> RaftIndex {
     let dir = DataDir::open_or_create(sim.shared(), Path::new("/data"), DirectoryId::new(1), 4).unwrap();
-    let (file, ..) = HardStateFile::open(sim.shared(), &dir.hard_state_dir(), dir.stripe_of(TP)).unwrap();
+    let (file, ..) = HardStateFile::open(sim.shared(), &dir.hard_state_dir(), dir.hard_state_file_of(TP)).unwrap();
     file.state(ReplicaId::new(US)).expect("it has voted").flushed
 }
 
 #[test]
-fn opening_notes_entries_above_flushed_index() {
+fn opening_records_entries_above_flushed_index() {
     let sim = SimDisk::new(1);
     let mut broker = Broker::start(&sim);
     // The replica starts an election, so it has a hard state.
-    broker.until("it stands", |it| it.shards.replicas().any(|replica| replica.hard_state().term > Term::new(0)));
+    broker
+        .until("it is a candidate", |it| it.shards.replicas().any(|replica| replica.hard_state().term > Term::new(0)));
     broker.stop();
     let before = noted(&sim);
     // Flushes entries. The power fails before the new flushed index is written to the hard-state file.
@@ -277,7 +278,7 @@ fn replica_is_not_reopened_during_flush_of_its_vote() {
     sim.fail(Operation::Write, 0);
     let Event::Peer(PeerMessage { body, .. }) = append(2, 7, 1) else { unreachable!("an append") };
     broker.deliver(LEADER, 7, body);
-    broker.until("it ends", |it| it.shards.replicas().count() == 0);
+    broker.until("the replica stops", |it| it.shards.replicas().count() == 0);
     sim.cancel_faults();
     // However long the flush takes, a repeated request for a vote must get no answer.
     for _ in 0..3_000 {
@@ -286,7 +287,7 @@ fn replica_is_not_reopened_during_flush_of_its_vote() {
     }
     assert_eq!((broker.shards.replicas().count(), broker.votes()), (0, vec![]));
     broker.jobs.hold(None);
-    broker.until("it is opened anew", |it| it.shards.replicas().count() == 1);
+    broker.until("the replica is reopened", |it| it.shards.replicas().count() == 1);
     // After the reopening, a vote must wait for its own flush.
     broker.jobs.hold(Some(JobKind::Flush));
     broker.deliver(CANDIDATE, 10_000, call(10_000));
@@ -304,16 +305,19 @@ fn replica_is_not_reopened_during_flush_of_its_vote() {
 fn replica_opened_during_hard_state_failure_can_vote() {
     let sim = SimDisk::new(1);
     let mut broker = Broker::start(&sim);
-    let stripe = broker.dir.stripe_of(TP);
+    let file_number = broker.dir.hard_state_file_of(TP);
     let others = (0..).map(|partition| TopicPartition::new(TP.topic, PartitionId::new(partition)));
-    let other = others.filter(|tp| *tp != TP).find(|tp| broker.dir.stripe_of(*tp) == stripe).expect("one in four");
+    let other = others
+        .filter(|tp| *tp != TP)
+        .find(|tp| broker.dir.hard_state_file_of(*tp) == file_number)
+        .expect("one in four");
     // The replica is still being opened when its hard-state file fails because of another replica.
     broker.jobs.hold(Some(JobKind::Work));
     let opened = broker.open(other, 12);
     broker.until("it is being opened", |it| it.jobs.held() > 0);
     sim.fail(Operation::Sync, 0);
     broker.deliver(LEADER, 7, call(7));
-    broker.until("the neighbour ends", |it| it.shards.replicas().count() == 0);
+    broker.until("the other replica stops", |it| it.shards.replicas().count() == 0);
     sim.cancel_faults();
     broker.jobs.hold(None);
     for _ in 0..1_000 {
@@ -335,7 +339,9 @@ fn entries_are_copied_to_requester_that_knows_their_commit() {
         let Event::Peer(PeerMessage { body, .. }) = append(index, 7, previous_term) else { unreachable!("an append") };
         broker.deliver(LEADER, 7, body);
     }
-    broker.until("it has them", |it| it.shards.replicas().any(|it| it.log().last_index() == RaftIndex::new(4)));
+    broker.until("the replica has the entries", |it| {
+        it.shards.replicas().any(|it| it.log().last_index() == RaftIndex::new(4))
+    });
     let mut pull = |committed: Option<(u64, u64)>| {
         let (reply, mut answer) = oneshot::channel();
         let committed = committed.map(|(index, term)| (RaftIndex::new(index), Term::new(term)));
@@ -353,8 +359,10 @@ fn entries_are_copied_to_requester_that_knows_their_commit() {
         let refused = pull(unknown).expect_err("no replica knows that they are committed");
         assert!(refused.message.contains("not known to be committed"), "{refused}");
     }
-    let Ok(PullAnswer::Batches { next, commit, .. }) = pull(Some((4, 7))) else { panic!("they are not given") };
+    let Ok(PullAnswer::Batches { next, commit, .. }) = pull(Some((4, 7))) else {
+        panic!("the entries are not returned")
+    };
     assert_eq!((next, commit), (RaftIndex::new(5), RaftIndex::new(1)));
-    let Ok(PullAnswer::Batches { next, .. }) = pull(Some((3, 7))) else { panic!("they are not given") };
+    let Ok(PullAnswer::Batches { next, .. }) = pull(Some((3, 7))) else { panic!("the entries are not returned") };
     assert_eq!(next, RaftIndex::new(4), "only committed entries are returned");
 }
