@@ -21,7 +21,7 @@ const TIMEOUT_MIN: Duration = Duration::from_secs(30);
 pub(super) struct Items<K, T>(Vec<(K, Result<T, Refusal>)>);
 
 impl<K: Clone + Eq + Hash, T> Items<K, T> {
-    /// Refuses keys that occur twice. If there are too many items, refuses the first [`ITEMS_MAX`] and drops the others,
+    /// Refuses keys that occur twice. If there are too many items, refuses the first [`ITEMS_MAX`] and drops the rest,
     /// so that the response stays small.
     pub(super) fn new(mut asked: impl Iterator<Item = (K, T)>) -> Self {
         let (mut items, mut positions) = (Vec::<(K, Result<T, Refusal>)>::new(), HashMap::new());
