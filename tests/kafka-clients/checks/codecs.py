@@ -1,11 +1,8 @@
 """Each client writes and reads with every codec that it has, commits, and continues from its commit."""
 
-import json
-
 from harness import expect_equal, numbered
 from harness.clients import check_each_client
 from harness.driver import leave
-from harness.paths import FLOWSTONE
 
 RECORDS_PER_CODEC = 20
 
@@ -27,7 +24,8 @@ def codecs(context, driver):
     for row in cluster.records("events"):
         expect_equal(row["headers"], [{"key": "origin", "value": "check"}], "headers")
     # A client silently sends uncompressed batches if it concludes that the broker lacks a codec.
-    expect_equal(stored_codecs(context, cluster, "events"), codec_by_offset, "codecs on disk")
+    on_disk = [batch["compression"] for batch in cluster.batches("events") for _ in range(batch["records"])]
+    expect_equal(on_disk, codec_by_offset, "codecs on disk")
 
     consumer = driver.start("consume", cluster, "events")
     numbered.expect_to_receive(consumer, log)
@@ -38,11 +36,3 @@ def codecs(context, driver):
     for codec in driver.client.codecs:
         numbered.write(cluster, "events", range(RECORDS_PER_CODEC), "--compression", codec)
     numbered.expect_to_receive(driver.start("consume", cluster, "events"), numbered.stored(cluster, "events")[count:])
-
-
-def stored_codecs(context, cluster, topic):
-    """Returns the codec of each record in the only segment of the topic."""
-    id = cluster.json("topic", "describe", topic)["topic_id"]
-    [segment] = (cluster.broker(1).data / "topics" / id / "0").glob("*.log")
-    batches = json.loads(context.run([FLOWSTONE, "debug", "segment", segment, "-o", "json"]))["batches"]
-    return [batch["compression"] for batch in batches if batch["kind"] == "data" for _ in range(batch["records"])]

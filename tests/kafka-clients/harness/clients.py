@@ -52,6 +52,7 @@ class Client:
     # Installs the client and returns the command line of its program.
     install: Callable
     # `sent`: prints where each record was stored. `read`, `copy`: has that mode. `kip-848`: has that group protocol.
+    # `pipelines`: keeps several batches of a partition in flight, even with few records.
     features: set
     codecs: tuple = ("none", "gzip", "snappy", "lz4", "zstd")
 
@@ -61,7 +62,7 @@ CLIENTS = [
     Client(
         "confluent-kafka",
         lambda: python(CONFLUENT_KAFKA, PROGRAMS / "python/with_confluent_kafka.py"),
-        {"sent", "read", "copy", "kip-848"},
+        {"sent", "read", "copy", "kip-848", "pipelines"},
     ),
     Client(
         "kafka-python", lambda: python(KAFKA_PYTHON, PROGRAMS / "python/with_kafka_python.py"), {"sent", "read", "copy"}

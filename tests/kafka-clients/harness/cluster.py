@@ -113,6 +113,13 @@ class Cluster:
         """Reads a topic to its end with `flowstone consume -o json`, and returns the objects."""
         return [json.loads(line) for line in self.cli("consume", topic, "-e", "-o", "json", *options).splitlines()]
 
+    def batches(self, topic):
+        """Returns the headers of the data batches on the leader's disk, for partition 0 with a single segment."""
+        id = self.json("topic", "describe", topic)["topic_id"]
+        [segment] = (self.leader(topic).data / "topics" / id / "0").glob("*.log")
+        shown = json.loads(self._context.run([FLOWSTONE, "debug", "segment", segment, "-o", "json"]))
+        return [batch for batch in shown["batches"] if batch["kind"] == "data"]
+
     def partition(self, topic, partition=0):
         """Returns the partition's row of `flowstone partition list`."""
         return next(row for row in self.json("partition", "list", topic) if row["partition"] == partition)

@@ -8,12 +8,13 @@ from .outcome import TIMEOUT, Failed
 
 
 class Feeder(threading.Thread):
-    """Passes numbered records to a producer, about 30 per second, until the `with` block ends."""
+    """Passes a `burst` of numbered records to a producer after each `pause`, until the `with` block ends."""
 
-    def __init__(self, producer):
+    def __init__(self, producer, burst=1, pause=0.03):
         super().__init__(daemon=True)
         self.producer = producer
         self.count = 0
+        self._burst, self._pause = burst, pause
         self._ended = threading.Event()
 
     def __enter__(self):
@@ -30,6 +31,6 @@ class Feeder(threading.Thread):
     def run(self):
         # The check itself reports a producer that has ended.
         with contextlib.suppress(Failed):
-            while not self._ended.wait(0.03):
-                self.producer.send(numbered.lines([self.count]))
-                self.count += 1
+            while not self._ended.wait(self._pause):
+                self.producer.send(numbered.lines(range(self.count, self.count + self._burst)))
+                self.count += self._burst

@@ -38,7 +38,8 @@ def produce():
             raise KafkaException(error)
         report("sent", record.partition(), record.offset(), record.key())
 
-    producer = new_producer({"compression.type": options.codec})
+    # Small batches keep several requests in flight.
+    producer = new_producer({"compression.type": options.codec, "batch.num.messages": 2})
     for key, value in input_records():
         producer.produce(options.topic, value, key, headers=HEADERS, on_delivery=delivered)
         producer.poll(0)
