@@ -14,7 +14,7 @@ use super::commands::{Commit, GroupCommand, GroupReply, Install, Join, NewOffset
 use super::pattern::Patterns;
 use super::plan::Wanting;
 use super::records::GroupLogRecord;
-use super::state::{Group, GroupRules, GroupTable, Member};
+use super::state::{Group, GroupRules, GroupTable, Member, TransactionEnd};
 use super::unread::UnreadTopics;
 use crate::coordinator::{LoggedRecord, PIECE_BYTES, StateMachine};
 use crate::metadata::placement::Draws;
@@ -726,7 +726,8 @@ fn unknown_record_kind_is_refused() {
     let unknown = world.table.apply(GroupLogRecord::default(), Offset::new(5)).expect_err("refused");
     assert_eq!(unknown.code, ErrorCode::Unsupported);
     let mut mixed = super::records::show_offset("nobody", tp(1, 1), None);
-    mixed.0.value = super::records::show_ended(ProducerId::new(1), Some((ProducerEpoch::new(1), world.now))).0.value;
+    let end = TransactionEnd { epoch: ProducerEpoch::new(1), number: None };
+    mixed.0.value = super::records::show_ended(ProducerId::new(1), Some((end, world.now))).0.value;
     assert_eq!(world.table.apply(mixed, Offset::new(5)).expect_err("refused").code, ErrorCode::CorruptLog);
     assert!(world.table.restore(b"no checkpoint").is_err());
 }

@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use flowstone_protocol::control::encode_marker;
 use flowstone_protocol::{
-    BatchHeader, Compression, ErrorCode, LeaderEpoch, Marker, Offset, ProducerId, RaftIndex, RecordBatchBuilder,
-    Sequence, Term, Timestamp,
+    BatchHeader, Compression, ErrorCode, LeaderEpoch, Marker, Offset, ProducerEpoch, ProducerId, RaftIndex,
+    RecordBatchBuilder, Sequence, Term, Timestamp,
 };
 use flowstone_replication::{Admission, MachineBody, MachineEntry};
 use rand::rngs::SmallRng;
@@ -20,7 +20,7 @@ use rand::{Rng, SeedableRng};
 use super::commands::{Addition, AdditionKind, TransactionCommand, TransactionReply};
 use super::open_times::OpenTimes;
 use super::records::TransactionRecord;
-use super::state::{Decision, Owner, TransactionTable, TransactionVersion};
+use super::state::{Decision, TransactionTable, TransactionVersion};
 use super::table_tests::{apply, table, tp};
 use crate::coordinator::StateMachine;
 use crate::producers::Producers;
@@ -29,6 +29,9 @@ const PARTITIONS: usize = 3;
 const TIMEOUT: Duration = Duration::from_millis(2_000);
 /// Maximum number of messages in the network. Beyond it, the network loses some.
 const MESSAGES_MAX: usize = 16;
+
+/// Producer id and epoch with which a client writes.
+type Owner = (ProducerId, ProducerEpoch);
 
 #[derive(Clone, Debug)]
 struct Write {

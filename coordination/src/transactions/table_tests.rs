@@ -335,6 +335,7 @@ fn many_additions_write_one_record_per_id() {
         epoch: ProducerEpoch::new(5),
         partition: Some(tp(partition)),
         group: Some("g".into()),
+        kind: AdditionKind::Implicit,
     };
     let mut additions: Vec<Addition> = (0..200).map(one).collect();
     additions.push(Addition { epoch: ProducerEpoch::new(4), ..one(200) });
@@ -387,7 +388,7 @@ fn large_additions_are_limited_per_command() {
         let before = left.len();
         let mut results = results.into_iter();
         left.retain(|_| match results.next().expect("one each") {
-            Ok(()) => false,
+            Ok(_) => false,
             Err(error) => {
                 assert_eq!(error.code, ErrorCode::Overloaded);
                 true
