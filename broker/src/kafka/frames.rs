@@ -162,7 +162,7 @@ impl<S: AsyncRead + Unpin> Frames<S> {
 mod tests {
     use super::*;
 
-    const TIMEOUT: Duration = Duration::from_secs(10);
+    const TIMEOUT: Duration = Duration::from_millis(10);
 
     fn frames(sent: &'static [u8]) -> Frames<&'static [u8]> {
         Frames::new(sent, BufferSpace::new(1 << 20), TIMEOUT)
@@ -192,7 +192,7 @@ mod tests {
         assert!(refused(b"\x02\0\0\0\0\0").await.contains("cut in the middle"));
     }
 
-    #[tokio::test(start_paused = true)]
+    #[tokio::test]
     async fn client_that_stops_in_the_middle_of_a_frame_is_refused() {
         let (mut client, server) = tokio::io::duplex(64);
         let mut frames = Frames::new(server, BufferSpace::new(1 << 20), TIMEOUT);

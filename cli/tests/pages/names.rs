@@ -7,6 +7,8 @@ use std::collections::BTreeSet;
 
 /// Names that look like error codes but are not: a placeholder and a flag of the Linux kernel.
 const NO_CODES: [&str; 2] = ["DATA_DIR", "RWF_NOWAIT"];
+/// Settings of Kafka's clients, which look like keys of a broker.
+const KAFKA_KEYS: [&str; 2] = ["group.protocol", "transaction.version"];
 /// Names of crates, which look like metrics.
 const CRATES: [&str; 2] = ["flowstone_broker", "flowstone_client"];
 
@@ -42,7 +44,7 @@ fn configuration_keys_exist() {
             let is_key = key.chars().all(|c| c.is_ascii_lowercase() || "._".contains(c)) && !key.ends_with(".rs");
             let has_section =
                 key.split_once('.').is_some_and(|(section, rest)| sections.contains(section) && !rest.is_empty());
-            if is_key && has_section && !key.ends_with(".toml") && !key.ends_with(".md") {
+            if is_key && has_section && !KAFKA_KEYS.contains(&key) && !key.ends_with(".toml") && !key.ends_with(".md") {
                 assert!(is_setting(&settings, key), "{} names {key}, which does not exist", page.name);
                 checked += 1;
             }
@@ -104,9 +106,22 @@ fn metrics_exist() {
 }
 
 #[test]
+fn versions_of_kafka_apis_are_listed() {
+    let pages = pages();
+    let page = pages.iter().find(|page| page.name == "docs/kafka.md").expect("the page");
+    let listed: BTreeSet<&str> = page.text.split(['|', ',']).map(str::trim).collect();
+    for api in flowstone_kafka::ApiKey::ALL {
+        let (name, (first, last)) = (api.name(), api.versions().into_inner());
+        let expected = if first == last { format!("{name} {first}") } else { format!("{name} {first}-{last}") };
+        assert!(listed.contains(expected.as_str()), "docs/kafka.md lacks `{expected}`");
+    }
+}
+
+#[test]
 fn error_codes_exist() {
     let codes = (0..1_000).filter_map(|number| ErrorCode::try_from(number).ok());
-    let codes: BTreeSet<&str> = codes.map(ErrorCode::as_str).collect();
+    let of_kafka = (-1..1_000).filter_map(|number| flowstone_kafka::ErrorCode(number).name());
+    let codes: BTreeSet<&str> = codes.map(ErrorCode::as_str).chain(of_kafka).collect();
     let is_code = |word: &&str| {
         let has_form = word.chars().all(|c| c.is_ascii_uppercase() || c == '_');
         has_form && word.trim_matches('_').contains('_') && !word.starts_with("FLOWSTONE_")
