@@ -4,6 +4,8 @@
 //! response follows when all of them are answered. Meanwhile the next request's batches are appended, so a client with
 //! several open requests does not wait for each commit.
 
+mod refusals;
+
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::task::Context;
@@ -22,6 +24,7 @@ use flowstone_replication::{Acks, Produced};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
+use self::refusals::Refusals;
 use crate::kafka::call::Call;
 use crate::kafka::cluster::{Endpoint, endpoint};
 use crate::kafka::topic_names::{TopicName, topic_id};
@@ -40,6 +43,8 @@ pub(in crate::kafka) struct Producing {
     writer: Writer<Sender>,
     /// Batches that the writer has not received yet.
     waiting: VecDeque<Write<Sender>>,
+    /// Shared with the open requests, which the connection completes in order.
+    refusals: Arc<Mutex<Refusals>>,
 }
 
 /// Identifies a batch by its request and its position in it.
@@ -86,7 +91,7 @@ pub(in crate::kafka) struct Written {
 
 impl Producing {
     pub(in crate::kafka) fn new(writer: Writer<Sender>) -> Self {
-        Self { writer, waiting: VecDeque::new() }
+        Self { writer, waiting: VecDeque::new(), refusals: Arc::default() }
     }
 
     /// Function that the connection's [`Writer`] calls with each result.
@@ -162,13 +167,14 @@ impl Producing {
             topics.push((name, partitions));
         }
         let timeout = Duration::from_millis(u64::try_from(request.timeout_ms).unwrap_or_default()).max(TIMEOUT_MIN);
+        let refusals = Arc::clone(&self.refusals);
         async move {
             if count > 0 {
                 // Batches without an answer get an error below. They may be written nevertheless.
                 drop(tokio::time::timeout(timeout, batches.done.notified()).await);
             }
             let results = std::mem::take(&mut batches.state.lock().results);
-            written(&call, topics, results, acks.is_ok())
+            written(&call, topics, results, acks.is_ok(), &mut refusals.lock())
         }
     }
 }
@@ -202,6 +208,7 @@ fn written(
     topics: Vec<Topic>,
     results: Vec<Option<Result<Produced, Error>>>,
     has_valid_acks: bool,
+    refusals: &mut Refusals,
 ) -> Written {
     let mut results = results.into_iter();
     let mut first = None;
@@ -210,6 +217,7 @@ fn written(
         let mut answers = Vec::with_capacity(partitions.len());
         for (index, tp) in partitions {
             let result = results.next().flatten().unwrap_or_else(|| Err(not_in_time()));
+            let result = if let Some(tp) = tp { refusals.answer(tp, result) } else { result };
             let log_start_offset = tp.map_or(-1, |tp| match call.node.replicas.get(tp) {
                 Some(Slot::Open(partition)) => partition.replica.status().log_start.get(),
                 _ => -1,
