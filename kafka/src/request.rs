@@ -51,11 +51,17 @@ pub enum RequestError {
     },
     /// The API is supported, but not in this version. If the API is [`ApiKey::ApiVersions`], the broker must respond in
     /// version 0.
-    #[error("version {} of {} is not supported, only {:?}", .0.version, .0.api, .0.api.versions())]
+    #[error("{}", unknown_version(.0))]
     UnknownVersion(RequestHeader),
     /// The frame does not begin with a request's header.
     #[error("malformed request: {0}")]
     Malformed(#[from] DecodeError),
+}
+
+fn unknown_version(RequestHeader { api, version, .. }: &RequestHeader) -> String {
+    let (oldest, newest) = api.versions().into_inner();
+    let advice = if *version < oldest { "; use a newer client, at least one for Kafka 0.11" } else { "" };
+    format!("version {version} of {api} is not supported, only {oldest} to {newest}{advice}")
 }
 
 /// Message of a request that is not decoded yet. The header has been read already.
