@@ -8,7 +8,7 @@ use crate::config::topic::TopicOverrides;
 /// Size at which a segment is closed. It is small, because only closed segments are compacted.
 const SEGMENT_BYTES: &str = "33554432";
 
-/// A topic whose partition leaders are coordinators.
+/// An internal topic that stores coordinator state. The leader of each partition is a coordinator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum InternalTopic {
     /// `__consumer_offsets`, keyed by group.

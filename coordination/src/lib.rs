@@ -1,5 +1,5 @@
-//! State machines with which the brokers of a cluster decide: on metadata, consumer groups, transactions, and the
-//! producers of each partition.
+//! Replicated state machines for cluster metadata, consumer groups, transactions, and the producer state of each
+//! partition.
 //!
 //! Each state machine runs behind the log of a partition. A command goes to the partition's leader, which turns it into
 //! records and a reply. Once the records are committed, every replica applies them, and the reply is sent.

@@ -93,7 +93,8 @@ impl Attributes {
         self.0 & Self::CONTROL != 0
     }
 
-    /// Returns whether this is a control batch of the log itself. Transaction markers are not: they have more bits set.
+    /// Returns whether this is an internal control batch, such as a Raft no-op. Transaction markers are not: they have
+    /// more attribute bits set.
     pub const fn is_own_control(self) -> bool {
         self.is_control() && !self.is_transactional()
     }
@@ -125,7 +126,7 @@ pub struct BatchHeader {
     pub crc: u32,
     /// Codec of the records, and flags of the batch.
     pub attributes: Attributes,
-    /// Last record's offset minus the base offset. -1 for a control batch of the log itself that takes no offset
+    /// Last record's offset minus the base offset. -1 for an internal control batch that takes no offset
     /// ([`ControlFormat::WithoutOffset`](crate::control::ControlFormat::WithoutOffset)).
     pub last_offset_delta: i32,
     /// Timestamp of the first record, to which the records' timestamps are relative.
@@ -146,7 +147,7 @@ impl BatchHeader {
     /// Decodes the header at the start of `bytes`. The rest of the batch may be missing.
     ///
     /// Returns [`BatchError::NeedMore`] for fewer than [`HEADER_BYTES`], and other errors for fields that no batch can
-    /// have: a wrong magic byte, a length shorter than the header, a negative count or offset delta. Only the log's own
+    /// have: a wrong magic byte, a length shorter than the header, a negative count or offset delta. Only internal
     /// control batches may have the offset delta -1.
     pub fn parse(bytes: &[u8]) -> Result<Self, BatchError> {
         let Some(bytes) = bytes.first_chunk::<HEADER_BYTES>() else {
@@ -205,8 +206,8 @@ impl BatchHeader {
         LOG_OVERHEAD + self.batch_length as usize
     }
 
-    /// Returns whether the batch takes any offset. Only control batches of the log itself may take none. Their base
-    /// offset is that of the next record.
+    /// Returns whether the batch occupies at least one offset. Only internal control batches, such as Raft no-ops, may
+    /// occupy none. Their base offset is that of the next record.
     pub const fn takes_offsets(&self) -> bool {
         self.last_offset_delta >= 0
     }
@@ -447,7 +448,7 @@ pub enum BatchError {
     Length {
         /// Batch length in the header.
         header: i32,
-        /// Batch length that matches the sent bytes, if known.
+        /// Batch length computed from the received bytes, if known.
         found: Option<usize>,
     },
     /// The batch is larger than the topic accepts.

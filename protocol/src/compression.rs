@@ -167,7 +167,7 @@ impl Compression {
         }
     }
 
-    /// Converts an error of a stream from [`Self::with_reader`].
+    /// Converts an I/O error of a decompression stream to a `CompressionError`.
     pub(crate) fn read_error(self, error: io::Error, bytes_max: usize) -> CompressionError {
         if error.kind() == io::ErrorKind::FileTooLarge {
             CompressionError::TooLarge { bytes_max }

@@ -19,9 +19,9 @@ pub use crate::pb::ErrorCode;
 pub const STATUS_MESSAGE_BYTES_MAX: usize = 1 << 10;
 /// Maximum size of a topic name or an address in a gRPC status, in bytes. It is longer than any valid one.
 pub const STATUS_NAME_BYTES_MAX: usize = 512;
-/// Text that replaces the end of a text that is too long.
+/// Suffix that marks a truncated text.
 const CUT_MARK: &str = "...";
-/// Type of the only detail in a `google.rpc.Status`.
+/// Type URL of the error detail in a `google.rpc.Status`.
 const DETAIL_TYPE: &str = "type.googleapis.com/flowstone.v1.ErrorDetail";
 /// Maximum size of the rest of a gRPC status, in bytes: header names, numbers, [`DETAIL_TYPE`].
 const STATUS_OVERHEAD_BYTES: usize = 512;
@@ -205,9 +205,10 @@ impl fmt::Display for ErrorCode {
 pub struct Error {
     /// Code that identifies the error.
     pub code: ErrorCode,
-    /// What a caller may do about the error: the code's kind, or the kind that the sender gave for a newer code.
+    /// Whether the error is retriable, abortable or fatal. Derived from the code, or taken from the sender if the code
+    /// is unknown to this release.
     pub kind: ErrorKind,
-    /// Message for people: what is wrong and what to do about it.
+    /// Human-readable message: what is wrong and what to do about it.
     pub message: String,
     /// The topic that the error is about.
     pub topic: Option<String>,

@@ -12,11 +12,11 @@
 use prost::bytes::{BufMut, BytesMut};
 use prost::encoding::{WireType, encode_key, encode_varint};
 
-/// Size in bytes below which `h2` adds a charge for a frame.
+/// Size in bytes below which `h2` counts an unread DATA frame towards its `too_many_data_frames` limit.
 const CHARGED_BELOW: usize = 256;
-/// Minimum size in bytes of a frame that may be followed by others.
+/// Size in bytes to which HTTP/2 DATA frames are padded if more frames may follow.
 pub const FRAME_BYTES_MIN: usize = 171;
-/// Number of the padding field; reserved in the messages that are sent in such frames.
+/// Protobuf field number of the padding. It is reserved in all messages that may be padded.
 const FILLER_FIELD: u32 = 15;
 /// Size in bytes of the prefix of a gRPC message: a flag and the length.
 const PREFIX_BYTES: usize = 5;

@@ -45,7 +45,7 @@ fn limits() -> ValidationLimits {
     }
 }
 
-/// Tests unmodified bytes. Nearly all of them fail early, at the latest because of their CRC.
+/// Parses arbitrary bytes as a record batch. Nearly all inputs fail early, at the latest at the CRC check.
 pub fn batch(data: &[u8]) {
     let _ = BatchHeader::parse(data);
     let _ = verify_crc(data);
@@ -58,7 +58,8 @@ pub fn batch(data: &[u8]) {
     }
 }
 
-/// Tests bytes with a corrected magic byte, length and CRC, to reach the code after these checks.
+/// Parses arbitrary bytes as a record batch after fixing magic byte, length and CRC, to reach the code behind these
+/// checks.
 pub fn sealed_batch(data: &[u8]) {
     if data.len() < HEADER_BYTES {
         return;
@@ -214,8 +215,8 @@ pub fn round_trip(data: &[u8]) {
     assert_eq!(count, expected.len());
 }
 
-/// Reads the batch to its end with both methods of the iterator. Returns the number of records, or `None` if one is
-/// malformed.
+/// Reads the batch to its end both as owned records and as borrowed views. Returns the number of records, or `None` if
+/// one is malformed.
 fn read_all(batch: &[u8]) -> Option<usize> {
     let iter = records(Bytes::copy_from_slice(batch), DECOMPRESSED_BYTES_MAX).ok()?;
     let most = iter.size_hint().1;

@@ -28,7 +28,7 @@ const BATCH_BYTES_MAX: usize = i32::MAX as usize;
 const RECORD_LEAD_BYTES_MAX: usize = 31;
 /// Minimum size of a record's header, in bytes: the lengths of key and value.
 const RECORD_HEADER_BYTES_MIN: usize = 2;
-/// Size in bytes of the window through which decompressed records are checked.
+/// Size in bytes of the buffer used to validate records while they are decompressed.
 const WALK_WINDOW_BYTES: usize = 32 * 1024;
 
 /// One record as a consumer sees it. Key, value and headers share the batch's memory.
@@ -399,7 +399,7 @@ impl Source for Slice<'_> {
     }
 }
 
-/// A reader of decompressed records through a window of limited size.
+/// Reader of decompressed records that buffers only a bounded window of the stream.
 struct Window<'a> {
     reader: &'a mut dyn Read,
     codec: Compression,
@@ -650,7 +650,7 @@ pub struct RecordIter {
     header: BatchHeader,
     records: Bytes,
     at: usize,
-    /// Index within the batch of the record at `at`.
+    /// Index within the batch of the next record to read.
     next: i32,
 }
 

@@ -26,9 +26,10 @@ use ledger::{Ledger, batch};
 use tokio::sync::oneshot;
 
 const ROUNDS: usize = 7;
-/// Number of turns in a round. Each variant is measured once per turn.
+/// Number of times that each variant is measured, alternating with the others, in one round of the benchmark.
 const TURNS: usize = 40;
-/// Number of records per turn. With short turns, all variants run under the same load of the machine.
+/// Number of records measured before switching to the next variant. It is small, so that all variants see the same
+/// machine load.
 const RECORDS: usize = 50;
 
 fn percentile(sorted: &[Duration], of: f64) -> f64 {

@@ -18,7 +18,8 @@ use crate::request::{
 };
 use crate::state_machine::Machine;
 
-/// Input of [`Replica::step`](crate::Replica::step).
+/// Input to [`Replica::step`](crate::Replica::step): a request, a peer message, a tick, or the result of a background
+/// job.
 #[derive(Debug)]
 pub enum Event<M: Machine> {
     /// Start an election now instead of at the election timeout. Used for a group's only voter, which has no leader to
@@ -30,35 +31,35 @@ pub enum Event<M: Machine> {
     Command {
         /// Command for the replica's state machine.
         command: M::Command,
-        /// Receiver of the answer.
+        /// Channel for the response.
         reply: Reply<Result<M::Reply, Error>>,
     },
     /// Read record batches.
     Read {
         /// First offset to read, and limits for the answer.
         request: ReadRequest,
-        /// Receiver of the batches.
+        /// Channel for the batches.
         reply: Reply<Result<ReadAnswer, Error>>,
     },
     /// Look up an offset, for example by timestamp.
     ListOffset {
         /// Which offset to look up.
         query: OffsetQuery,
-        /// Receiver of the offset.
+        /// Channel for the offset.
         reply: Reply<Result<Option<FoundOffset>, Error>>,
     },
     /// Move the log start, which deletes older records.
     Trim {
         /// Where to move the log start.
         to: TrimTo,
-        /// Receiver of the new log start.
+        /// Channel for the new log start.
         reply: Reply<Result<Offset, Error>>,
     },
     /// Append a transaction's commit or abort marker to this partition.
     Marker {
         /// The transaction and its outcome.
         marker: Marker,
-        /// Receiver of the result, which is sent once the marker is committed.
+        /// Channel for the result, which is sent once the marker is committed.
         reply: Reply<Result<(), Error>>,
     },
     /// Change settings of the running replica.
@@ -67,24 +68,24 @@ pub enum Event<M: Machine> {
     ChangeMembership {
         /// Change of a single replica's membership.
         change: MembershipChange,
-        /// Receiver of the result, which is sent once the change is applied.
+        /// Channel for the result, which is sent once the change is applied.
         reply: Reply<Result<(), Error>>,
     },
     /// Transfer leadership to another replica.
     TransferLeader {
         /// Replica that should lead. `None` for the most suitable one.
         to: Option<ReplicaId>,
-        /// Receiver of the result, which is sent once another replica leads or the transfer has failed.
+        /// Channel for the result, which is sent once another replica leads or the transfer has failed.
         reply: Reply<Result<(), Error>>,
     },
     /// Return the status of the Raft group.
     Group {
-        /// Receiver of the status.
+        /// Channel for the status.
         reply: Reply<Result<GroupStatus, Error>>,
     },
     /// Return the high watermark after a majority has confirmed the leadership.
     ReadIndex {
-        /// Receiver of the high watermark.
+        /// Channel for the high watermark.
         reply: Reply<Result<Offset, Error>>,
     },
     /// The broker of these replicas cannot be reached at the moment. Messages that were sent to them are lost.
@@ -93,7 +94,7 @@ pub enum Event<M: Machine> {
     LeaderGone,
     /// Entries for a follower, read from the disk as [`Effects::fetches`] requested.
     Fetched(Fetched),
-    /// Result of the count that [`Effects::count`] requested.
+    /// Result of a background count of the log's records.
     Counted(Counted),
     /// Committed batches copied from another replica, to be appended as if the leader had sent them.
     Pulled(Pulled),
@@ -107,7 +108,7 @@ pub enum Event<M: Machine> {
     Tick,
     /// Message from another replica of the Raft group.
     Peer(PeerMessage),
-    /// Delete segments that retention allows to delete, by the leader's clock. Also retries a failed checkpoint.
+    /// Delete segments that have exceeded their retention, by the leader's clock. Also retries a failed checkpoint.
     Retain,
     /// Retry writes that were refused because the disk was full: there seems to be space again.
     DiskSpaceAvailable,
@@ -158,11 +159,12 @@ impl<M: Machine> Event<M> {
     }
 }
 
-/// Number of a hard state. Numbers start again whenever the replica is opened.
+/// Sequence number of a hard-state write, used to report its flush. Restarts whenever the replica is opened.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct HardStateNumber(pub(crate) u64);
 
-/// Output of [`Replica::step`](crate::Replica::step). All effects may be executed at once and in any order.
+/// Actions that a replica's step asks its caller to perform, such as sending and flushing. They may be executed at once
+/// and in any order.
 ///
 /// Effects that must wait for a flush stay inside the replica. The step with [`Event::Flushed`] or
 /// [`Event::HardStateFlushed`] returns them in their original order, in `send_flushed` and `answers`.
@@ -194,13 +196,13 @@ pub struct Effects<M: Machine> {
     pub fetches: Vec<FetchOrder>,
     /// Count of the log's records, to run on a thread pool. [`Event::Counted`] must follow.
     pub count: Option<CountOrder>,
-    /// Offer of the leader that this replica copies all committed entries up to an index, because the leader cannot
-    /// send them one by one.
+    /// Snapshot transfer to start: the leader cannot send the missing entries as appends, so this replica must copy the
+    /// committed log up to an index.
     pub offered: Option<Offered>,
     /// Whether this replica gives up leadership because a flush of its disk takes too long.
     pub is_disk_slow: bool,
-    /// Why the replica has ended. `None` while it works. An ended replica must not be used any more; the errors for all
-    /// its waiting callers are in `answers`.
+    /// Error that stopped the replica; `None` while it is running. A stopped replica must not be used again. `answers`
+    /// has the errors for all its waiting callers.
     pub ended: Option<Ended>,
 }
 
@@ -225,7 +227,7 @@ impl<M: Machine> Default for Effects<M> {
     }
 }
 
-/// Why a replica ended. The replica must be reopened.
+/// Error that stopped a replica. The replica must be reopened.
 #[derive(Debug)]
 pub enum Ended {
     /// A write, a flush or a read of the log failed.
@@ -249,70 +251,70 @@ impl std::fmt::Display for Ended {
     }
 }
 
-/// An answer together with its receiver.
+/// A response to a request, with the channel to send it on.
 #[derive(Debug)]
 pub enum Answer<M: Machine> {
-    /// Answer to a produce request.
+    /// Response to a produce request.
     Produce {
-        /// Receiver of the answer.
+        /// Channel for the response.
         reply: Reply<Result<Produced, Error>>,
         /// Offset of the appended batch, or the error.
         result: Result<Produced, Error>,
         /// Share of the memory budget that the request occupies. It is released when the answer is sent.
         permit: Permit,
     },
-    /// Answer to a command.
+    /// Response to a command.
     Command {
-        /// Receiver of the answer.
+        /// Channel for the response.
         reply: Reply<Result<M::Reply, Error>>,
         /// Reply of the state machine, or the error.
         result: Result<M::Reply, Error>,
     },
-    /// Answer to a read.
+    /// Response to a read.
     Read {
-        /// Receiver of the answer.
+        /// Channel for the response.
         reply: Reply<Result<ReadAnswer, Error>>,
         /// Record batches, or the error.
         result: Result<ReadAnswer, Error>,
     },
-    /// Answer to an offset lookup.
+    /// Response to an offset lookup.
     ListOffset {
-        /// Receiver of the answer.
+        /// Channel for the response.
         reply: Reply<Result<Option<FoundOffset>, Error>>,
         /// The found offset, `None` if there is no such record, or the error.
         result: Result<Option<FoundOffset>, Error>,
     },
-    /// Answer to a request to move the log start.
+    /// Response to a request to move the log start.
     Trim {
-        /// Receiver of the answer.
+        /// Channel for the response.
         reply: Reply<Result<Offset, Error>>,
         /// New log start, or the error.
         result: Result<Offset, Error>,
     },
-    /// Answer to a request to append a transaction's marker.
+    /// Response to a request to append a transaction's marker.
     Marker {
-        /// Receiver of the answer.
+        /// Channel for the response.
         reply: Reply<Result<(), Error>>,
         /// Success, or the error.
         result: Result<(), Error>,
     },
-    /// Answer to a change of members or to a leadership transfer.
+    /// Response to a change of members or to a leadership transfer.
     ChangeMembership {
-        /// Receiver of the answer.
+        /// Channel for the response.
         reply: Reply<Result<(), Error>>,
         /// Success, or the error.
         result: Result<(), Error>,
     },
-    /// Answer to a request for the Raft group's status.
+    /// Response to a request for the Raft group's status.
     Group {
-        /// Receiver of the answer.
+        /// Channel for the response.
         reply: Reply<Result<GroupStatus, Error>>,
         /// Status of the Raft group, or the error.
         result: Result<GroupStatus, Error>,
     },
-    /// Answer to a request for the high watermark of a confirmed leader.
+    /// Response to a ReadIndex request: the high watermark, after a majority has confirmed the leader.
     ReadIndex {
-        /// Receiver of the answer.
+        /// Channel for the response.
         reply: Reply<Result<Offset, Error>>,
         /// High watermark, or the error.
         result: Result<Offset, Error>,
@@ -320,7 +322,7 @@ pub enum Answer<M: Machine> {
 }
 
 impl<M: Machine> Answer<M> {
-    /// Sends the answer to its receiver.
+    /// Sends the response on its channel.
     pub fn send(self) {
         match self {
             Self::Produce { reply, result, permit } => {
@@ -344,7 +346,7 @@ impl<M: Machine> Answer<M> {
 /// A flush of a log, to run on a thread pool.
 #[derive(Debug)]
 pub struct FlushOrder {
-    /// Flush to run.
+    /// Job that flushes the log's files.
     pub job: FlushJob,
     /// Bytes of batches that the flush writes to the disk. A leader does not count its control batches, as they are
     /// small.
@@ -354,22 +356,22 @@ pub struct FlushOrder {
 /// A read of record batches that needs the disk.
 #[derive(Debug)]
 pub struct ReadOrder {
-    /// Read to run.
+    /// Deferred disk read that returns the batches.
     pub ticket: ReadTicket,
-    /// Receiver of the batches.
+    /// Channel for the batches.
     pub reply: Reply<Result<ReadAnswer, Error>>,
-    /// Log start to put into the answer.
+    /// Log start to include in the response.
     pub log_start: Offset,
-    /// High watermark to put into the answer.
+    /// High watermark to include in the response.
     pub high_watermark: Offset,
-    /// Last stable offset to put into the answer.
+    /// Last stable offset to include in the response.
     pub last_stable_offset: Offset,
     /// Aborted transactions that may have batches in the result.
     pub aborted: Vec<(ProducerId, Offset)>,
 }
 
 impl ReadOrder {
-    /// Reads the batches, which blocks on the disk. Returns the receiver and the answer for it.
+    /// Reads the batches, blocking on the disk. Returns the response and the channel to send it on.
     pub fn run(self) -> (Reply<Result<ReadAnswer, Error>>, Result<ReadAnswer, ReadError>) {
         let Self { ticket, reply, log_start, high_watermark, last_stable_offset, mut aborted } = self;
         let answer = ticket.run().map(|bytes| {
@@ -385,11 +387,11 @@ impl ReadOrder {
 /// An offset lookup that needs the disk or takes long.
 #[derive(Debug)]
 pub struct LookupOrder {
-    /// Lookup to run.
+    /// Offset lookup to run on a thread pool.
     pub work: LookupWork,
-    /// Receiver of the offset.
+    /// Channel for the offset.
     pub reply: Reply<Result<Option<FoundOffset>, Error>>,
-    /// Leader epoch to put into the answer.
+    /// Leader epoch to include in the response.
     pub leader_epoch: LeaderEpoch,
 }
 
@@ -444,17 +446,17 @@ pub enum LookupWork {
     Count {
         /// Offset of the first record to count.
         from: Offset,
-        /// Count of all records, readable or not.
+        /// Count of all records, including those of aborted transactions.
         records: RecordCount,
         /// Records of aborted transactions, which are subtracted from the count.
         passed_over: PassedOver,
     },
 }
 
-/// Offer of a leader to a follower: copy the log by a snapshot transfer.
+/// A leader's request that a follower catch up by snapshot transfer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Offered {
-    /// Leader that made the offer.
+    /// Leader that requested the snapshot transfer.
     pub leader: ReplicaId,
     /// Index of the last entry to copy.
     pub index: RaftIndex,
@@ -480,17 +482,17 @@ pub struct FetchOrder {
 pub(crate) struct FetchContext(pub(crate) raft::GetEntriesContext);
 
 impl FetchOrder {
-    /// Combines the order with the entries that were read, or with the read error.
+    /// Builds the result of this read request from the entries that were read, or from the read error.
     pub fn done(self, entries: Result<Vec<LogEntry>, ReadError>) -> Fetched {
         Fetched { first: self.first, entries, context: self.context }
     }
 }
 
-/// Order to count the log's records on the disk, because the index with the exact count is not in memory.
+/// Background job that counts a log's records on the disk, because the index with the exact count is not in memory.
 #[derive(Debug)]
 pub struct CountOrder {
     pub(crate) ticket: CountTicket,
-    /// Number of this count. If several counts are in progress, only the result of the newest is used.
+    /// Sequence number of this counting job. If several are in progress, only the result of the newest is used.
     pub(crate) number: u64,
     /// Estimated number of records, which the exact count replaces.
     pub(crate) about: u64,
@@ -511,7 +513,7 @@ pub struct Counted {
     pub(crate) records: Result<u64, ReadError>,
 }
 
-/// Result of a [`FetchOrder`].
+/// Entries that were read from the disk for a follower, or the read error.
 #[derive(Debug)]
 pub struct Fetched {
     pub(crate) first: RaftIndex,
@@ -526,8 +528,8 @@ pub struct Pulled {
     pub first: RaftIndex,
     /// Index after the last copied entry.
     pub next: RaftIndex,
-    /// An entry of this replica's log that equals the committed entry of the same index. Copied entries may be appended
-    /// after it even if this replica does not know yet that it is committed.
+    /// Index and term of a local entry that was verified to match the committed log. Copied entries may be appended
+    /// after it even if the local commit index is still lower.
     pub compared: Option<(RaftIndex, Term)>,
     /// Contiguous batches as stored by the other replica. They are not verified yet.
     pub bytes: Bytes,

@@ -13,7 +13,7 @@ use crate::effects::HardStateNumber;
 use crate::port::SlotKey;
 use crate::shard::config::StartError;
 
-/// A replica that waits for a hard state to become durable, and the number of that state.
+/// A replica that waits for a hard-state write to become durable, and the sequence number of that write.
 pub(crate) type Waiter = (SlotKey, HardStateNumber);
 
 /// A hard-state file with the states that are still to be written. It has the latest hard state of each of its
@@ -22,19 +22,19 @@ pub(crate) type Waiter = (SlotKey, HardStateNumber);
 pub(crate) struct HardStateWriter {
     number: u32,
     file: HardStateFile,
-    /// States to append at the end of the shard's current round. If the file has failed, the file that replaces it gets
-    /// them.
+    /// Hard states to append at the end of the current event-loop iteration. If the file has failed, they go into its
+    /// replacement.
     to_append: Vec<(ReplicaId, HardState)>,
     /// Replicas that wait for the next flush of the file. Those in `in_flight` wait for the flush in progress.
     waiting: Vec<Waiter>,
     in_flight: Option<Vec<Waiter>>,
-    /// Time since which a flushed index is written to the file but not flushed.
+    /// When the oldest flushed-index update that is not durable yet was written to the hard-state file.
     unflushed_since: Option<Instant>,
     /// Why the file has failed. Nothing more is written until it has been reopened.
     failed: Option<String>,
 }
 
-/// Result of [`HardStateWriter::write`].
+/// Result of appending hard states: the flush to run, and the replicas whose states are already durable.
 #[derive(Debug, Default)]
 pub(crate) struct Written {
     /// Flush of the file, to run on a thread pool.
@@ -89,8 +89,8 @@ impl HardStateWriter {
         self.failed.as_deref()
     }
 
-    /// Adds a new term or vote of a replica that waits for its flush. Returns false if the file has failed: then no
-    /// flush will follow.
+    /// Queues a replica's new term or vote, and registers the replica as waiting for the flush. Returns false if the
+    /// file has failed: no flush will follow.
     #[must_use]
     pub(crate) fn put(&mut self, slot: SlotKey, number: HardStateNumber, replica: ReplicaId, state: HardState) -> bool {
         self.to_append.push((replica, state));
@@ -101,7 +101,8 @@ impl HardStateWriter {
         true
     }
 
-    /// Adds the flushed index of a replica's log. No replica waits for it; it is flushed within a second.
+    /// Queues a write of the index up to which a replica's log is flushed. No replica waits for this write; it becomes
+    /// durable within a second.
     pub(crate) fn mark(&mut self, replica: ReplicaId, state: HardState, now: Instant) {
         self.to_append.push((replica, state));
         self.unflushed_since.get_or_insert(now);
@@ -118,7 +119,7 @@ impl HardStateWriter {
         if self.in_flight.is_some() || self.failed.is_some() { None } else { self.unflushed_since }
     }
 
-    /// Appends the states of this round to the file and returns the flush to run. A flush is due if a replica waits for
+    /// Appends the queued hard states to the file and returns the flush to run. A flush is due if a replica waits for
     /// one or if `sync_flushed_indexes` is set.
     pub(crate) fn write(&mut self, sync_flushed_indexes: bool) -> Result<Written, StorageError> {
         if self.failed.is_some() {
@@ -156,8 +157,8 @@ impl HardStateWriter {
         self.in_flight.is_some()
     }
 
-    /// Marks the file as failed, so that nothing more is written to it. The pending states stay in memory, as the
-    /// replicas may depend on more than the file contains. Returns the replicas that waited for a flush.
+    /// Marks the hard-state file as failed, so that nothing more is written to it. Unwritten states stay in memory,
+    /// since replicas may already rely on them. Returns the replicas that waited for a flush.
     pub(crate) fn fail(&mut self, why: String) -> Vec<Waiter> {
         self.unflushed_since = None;
         self.failed = Some(why);

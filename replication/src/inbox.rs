@@ -72,7 +72,7 @@ impl<T> Inbox<T> {
         Ok(())
     }
 
-    /// Adds a result of the shard's thread pools, even if the queue is full. Returns `item` if the shard has stopped.
+    /// Adds the result of a background job, even if the queue is full. Returns `item` if the shard has stopped.
     pub(crate) fn report(&self, item: T) -> Option<T> {
         let state = self.lock();
         if state.closed {

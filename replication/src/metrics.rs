@@ -28,7 +28,7 @@ pub struct ShardMetrics {
     pub requests_waiting: usize,
     /// Free bytes of the memory budget for produce requests.
     pub bytes_free: usize,
-    /// Number of steps that the shard's replicas have run.
+    /// Number of calls of `Replica::step`, for all replicas of the shard.
     pub steps: u64,
     /// Number of log flushes.
     pub flushes: u64,
@@ -39,7 +39,7 @@ pub struct ShardMetrics {
     /// Number of flushes in each bucket of [`FLUSH_BUCKETS`], not cumulative. The last bucket counts flushes above all
     /// bounds.
     pub flush_buckets: [u64; FLUSH_BUCKETS.len() + 1],
-    /// Number of replicas that ended because of a disk failure or a panic of the Raft crate.
+    /// Number of replicas that failed because of a disk failure or a panic of the Raft crate.
     pub replicas_ended: u64,
     /// Number of elections that this shard's replicas started.
     pub elections: u64,
@@ -101,13 +101,13 @@ pub(crate) struct Counters {
 }
 
 impl Counters {
-    /// Marks the disk as slow, because a flush takes or took so long that another broker should lead.
+    /// Marks the disk as slow after a flush exceeded its time limit, so that leadership moves to other brokers.
     pub(crate) fn disk_is_slow(&self, now: Instant) {
         *self.slow_until.lock().unwrap_or_else(PoisonError::into_inner) = Some(now + SLOW_FOR);
     }
 
-    /// Sets the time from which on the current flush on the shard's own thread counts as slow; `None` when the flush is
-    /// done. The blocked thread cannot report this by itself.
+    /// Publishes the deadline after which the flush that blocks the shard's thread counts as slow; `None` once it is
+    /// done. The blocked thread cannot report this itself.
     pub(crate) fn waits_for_flush(&self, slow_from: Option<Instant>) {
         *self.slow_from.lock().unwrap_or_else(PoisonError::into_inner) = slow_from;
     }

@@ -41,9 +41,9 @@ const STOPPED: &[u8] = b"stopped";
 /// Length of [`RUNNING_FILE`], padded with spaces. It is enough for a boot id and fits into one sector, so a crash
 /// never leaves half of a write.
 const RUNNING_BYTES: usize = 64;
-/// Name of a file in a replica's directory. If the file exists, the replica may have acknowledged data that is only in
-/// memory. Its content is the id of the machine's boot. It is durable before such data is acknowledged. It is removed
-/// once everything is flushed and the flush mode is no longer relaxed.
+/// Name of the marker file that shows that a replica may have acknowledged unflushed data. It is in the replica's
+/// directory and contains the machine's boot id. It is durable before such data is acknowledged, and is removed once
+/// everything is flushed and the flush mode is no longer relaxed.
 const RELAXED_FILE: &str = "relaxed";
 /// Number added to the term when a log is recovered after its majority was lost. The lost majority cannot have reached
 /// the new term: an election takes a second, so the number stands for about twelve days of elections. If readers have
@@ -61,7 +61,7 @@ pub(crate) enum Opened<M: Machine> {
         install: Option<Box<Install>>,
         /// Log of another replica that was found in this replica's directory.
         kept: Option<Box<KeptLog>>,
-        /// Id of the replica that wrote the log in `kept`.
+        /// Id of the earlier replica whose log was found in the directory.
         replaces: Option<ReplicaId>,
     },
     /// The file system failed. The shard tries to open the replica again.
@@ -77,7 +77,7 @@ pub(crate) enum Opened<M: Machine> {
     Lost(Lost),
 }
 
-/// State of a replica that can no longer vote.
+/// State of a replica that has lost acknowledged data or votes, and so must not vote again.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Lost {
     pub(crate) message: String,
@@ -103,11 +103,11 @@ pub(crate) struct OpenJob {
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) spec: ReplicaSpec,
     pub(crate) hard_state: Option<HardState>,
-    /// Hard state of the replica whose log is continued under the id of this one, after a recovery.
+    /// In a partition recovery: hard state of the surviving replica, whose log this replica takes over.
     pub(crate) hard_state_before: Option<HardState>,
     pub(crate) config: ReplicaConfig,
     pub(crate) feature_level: u32,
-    /// Whether data that was only in memory when the last broker process ended is lost.
+    /// Whether the machine crashed while the previous broker process ran, so that unflushed data is lost.
     pub(crate) lost_memory: bool,
     /// Id of the machine's current boot.
     pub(crate) boot_id: String,
@@ -143,7 +143,7 @@ impl From<StorageError> for Unusable {
 /// What must happen before a replica can run: open its log, or copy one.
 enum Begun {
     Open {
-        /// Whether the replica was just created. Then none of its data was in memory before this boot.
+        /// Whether the replica was just created, so that it cannot have lost unflushed data in an earlier boot.
         is_new: bool,
     },
     Pull(Option<Box<Install>>),
@@ -230,8 +230,8 @@ impl OpenJob {
         }
     }
 
-    /// Checks that there is a log to open, and creates it for a first voter. Otherwise returns that the log must be
-    /// copied.
+    /// Checks that the replica has a log to open, and creates one for an initial voter. Otherwise reports that the log
+    /// must be copied from other replicas.
     fn begin<M: Machine>(&mut self, machine: &mut M) -> Result<Begun, Unusable> {
         let Self { disk, spec, .. } = &*self;
         if self.hard_state.is_some_and(|state| state.is_lost()) {
@@ -368,7 +368,8 @@ impl OpenJob {
         Ok(())
     }
 
-    /// Returns the hard state of the replica whose log is continued. `None` if it is unknown.
+    /// Returns the hard state of the surviving replica whose log this one takes over in a partition recovery; `None` if
+    /// it is unknown.
     fn state_before(&self) -> Option<HardState> {
         self.hard_state_before.filter(|state| !state.is_lost())
     }
@@ -380,7 +381,8 @@ impl OpenJob {
         HardState { term: Term::new(term.get() + RECOVERED_TERMS), vote: None, flushed: log.checkpoint().applied }
     }
 
-    /// Returns when the replica may have acknowledged unflushed data, according to [`RELAXED_FILE`].
+    /// Reads from the replica's marker file in which boot of the machine, if any, it may have acknowledged unflushed
+    /// data.
     fn relaxed_in(&self) -> Relaxed {
         let path = self.spec.dir.join(RELAXED_FILE);
         let read = || if self.disk.exists(&path)? { read_note(&*self.disk, &path).map(Some) } else { Ok(None) };
@@ -400,19 +402,19 @@ impl OpenJob {
     }
 }
 
-/// When a replica may have acknowledged data that was only in memory.
+/// In which boot of the machine, if any, a replica may have acknowledged unflushed data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Relaxed {
     /// Never: all data was flushed before it was acknowledged.
     Never,
-    /// Since the machine's current boot. The data is still in memory.
+    /// Unflushed data may have been acknowledged during the current boot. It is still in the page cache.
     Now,
-    /// Possibly in an earlier boot of the machine. The data may be lost.
+    /// Unflushed data may have been acknowledged before the machine restarted. It may be lost.
     Before,
 }
 
-/// Creates [`RELAXED_FILE`] in `dir`: the replica may acknowledge data that is only in memory. The file is durable when
-/// this returns.
+/// Creates [`RELAXED_FILE`] in `dir`: the replica may acknowledge unflushed data. The file is durable when this
+/// returns.
 pub(crate) fn note_relaxed(disk: &Arc<dyn Disk>, dir: &Path, boot_id: &str) -> std::io::Result<()> {
     let (path, new) = (dir.join(RELAXED_FILE), dir.join(format!("{RELAXED_FILE}.new")));
     if disk.exists(&new)? {
@@ -532,8 +534,8 @@ pub(crate) fn mark_stopped(data_dir: &DataDir, boot_id: &str) {
     }
 }
 
-/// Returns whether every replica that may have lost data in memory was opened in this boot of the machine. Also true if
-/// no data was lost.
+/// Returns whether every replica that may have lost unflushed data has been opened, and thus checked, since the machine
+/// booted. Also true if no data was lost.
 fn are_all_checked(data_dir: &DataDir, running: &Path, boot_id: &str) -> std::io::Result<bool> {
     let disk = &**data_dir.disk();
     if read_note(disk, running)? == boot_id.as_bytes() {

@@ -52,13 +52,13 @@ pub enum PeerBody {
         previous_term: Term,
         /// Commit index of the leader.
         commit: RaftIndex,
-        /// Whether the leader counts only flushed entries. The follower must then flush before it answers, even if it
-        /// has not applied the topic's new flush setting yet.
+        /// Whether the leader requires entries to be flushed before they are acknowledged. The follower must then flush
+        /// before it answers, even if it has not applied the topic's new flush setting yet.
         flush_first: bool,
         /// Entries to append, in the order of the leader's log.
         entries: Vec<LogEntry>,
     },
-    /// Answer to [`PeerBody::Append`].
+    /// Response to [`PeerBody::Append`].
     AppendResponse {
         /// Index of the last entry that matches the leader's log. If `reject` is set, index of the entry that did not
         /// match.
@@ -71,7 +71,7 @@ pub enum PeerBody {
         reject_hint: RaftIndex,
         /// If `reject` is set: term of the follower's entry at `reject_hint`.
         hint_term: Term,
-        /// Index of the entry up to which the follower requests at least a snapshot; 0 if it requests none.
+        /// Minimum index of the snapshot that the follower requests; 0 if it requests none.
         request_snapshot: RaftIndex,
     },
     /// Request for a vote.
@@ -89,7 +89,7 @@ pub enum PeerBody {
         /// Whether the leader requested this election to transfer leadership.
         transfer: bool,
     },
-    /// Answer to [`PeerBody::Vote`].
+    /// Response to [`PeerBody::Vote`].
     VoteResponse {
         /// Whether this answers a pre-vote.
         pre: bool,
@@ -105,17 +105,18 @@ pub enum PeerBody {
         /// Index up to which the follower may commit entries.
         commit: RaftIndex,
     },
-    /// Answer to [`PeerBody::Heartbeat`].
+    /// Response to [`PeerBody::Heartbeat`].
     HeartbeatResponse {
         /// Commit index of the follower.
         commit: RaftIndex,
-        /// Number of the follower's shard, counted from 1, if the follower counts the group as quiesced; else 0.
+        /// 1-based number of the follower's shard if the follower considers the Raft group quiesced (idle); otherwise
+        /// 0.
         lane: u32,
     },
     /// Group heartbeat: one heartbeat for all quiesced Raft groups that have their leader in one shard and a follower
     /// in the other. It is addressed to a replica of one of these groups.
     Beat(Box<Beat>),
-    /// Answer to [`PeerBody::Beat`].
+    /// Response to a group heartbeat, which covers many idle Raft groups at once.
     BeatAnswer(Box<BeatAnswer>),
     /// Request of a follower to its leader to transfer leadership to it.
     TransferLeader,
@@ -129,21 +130,22 @@ pub enum PeerBody {
         /// Term of the entry at `index`.
         index_term: Term,
     },
-    /// Answer to [`PeerBody::SnapshotOffer`].
+    /// Response to [`PeerBody::SnapshotOffer`].
     SnapshotAnswer {
-        /// Index of the last entry to copy, as in the offer.
+        /// Index of the last entry of the snapshot that the leader offered.
         index: RaftIndex,
-        /// Whether the transfer failed. If it did not, the follower's log has every entry up to `index`, flushed.
+        /// Whether the snapshot transfer failed. If it did not, the follower's log has every entry up to `index`,
+        /// flushed.
         failed: bool,
     },
     /// Request of the leader to confirm its leadership for a linearizable read. It is also a heartbeat.
     ReadIndex {
-        /// Number of the linearizable read.
+        /// Sequence number of the linearizable read.
         request: u64,
     },
-    /// Answer to [`PeerBody::ReadIndex`].
+    /// Response to [`PeerBody::ReadIndex`].
     ReadIndexAnswer {
-        /// Number of the linearizable read, from the request.
+        /// Sequence number of the linearizable read, from the request.
         request: u64,
         /// Commit index of the follower.
         index: RaftIndex,
@@ -172,32 +174,33 @@ pub struct RestingGroup {
 /// leader in the sending shard and a follower in the receiving one.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Beat {
-    /// Id of the heartbeat session between the two shards. A new session has a larger id. It begins when either broker
-    /// has restarted, or when the shards disagreed about the covered groups.
+    /// Id of the current sequence (session) of group heartbeats between the two shards. A new session has a larger id.
+    /// It begins when either broker has restarted, or when the shards disagreed about the covered groups.
     pub session: u64,
-    /// Number of this group heartbeat within its session, counted from 1.
+    /// Sequence number of this group heartbeat within its session, counted from 1.
     pub number: u64,
     /// Number of the sending shard, counted from 1.
     pub lane: u32,
-    /// Checksum over all groups that the session covers, after `leaves` and `joins` are applied.
+    /// Checksum over all Raft groups that this heartbeat covers, after `leaves` and `joins` are applied.
     pub sum: u64,
-    /// Groups that the session covers from this heartbeat on.
+    /// Raft groups that are covered by this and later group heartbeats.
     pub joins: Vec<RestingGroup>,
-    /// Groups that the session no longer covers from this heartbeat on.
+    /// Raft groups that are no longer covered by this and later group heartbeats.
     pub leaves: Vec<RestingGroup>,
 }
 
-/// Answer to a group heartbeat ([`Beat`]).
+/// Response to a group heartbeat, which covers many idle Raft groups at once.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BeatAnswer {
-    /// Id of the session, from the heartbeat.
+    /// Session id of the group heartbeat that is being answered.
     pub session: u64,
-    /// Number of the heartbeat within the session.
+    /// Sequence number of the group heartbeat that is being answered.
     pub number: u64,
     /// Number of the answering shard, counted from 1.
     pub lane: u32,
-    /// Whether the answering shard knows the session and computes the same checksum. If not, the session ends.
+    /// Whether the responding shard knows the heartbeat session and agrees on the Raft groups that it covers (same
+    /// checksum). If not, the session ends.
     pub is_known: bool,
-    /// Groups of the session that have another leader now or are no longer quiesced.
+    /// Raft groups to drop from the group heartbeat, because they have a new leader or are no longer idle.
     pub left: Vec<RestingGroup>,
 }

@@ -42,8 +42,8 @@ impl<M: Machine> Port<M> {
     }
 }
 
-/// Index of a replica in its shard's table, with a number that grows when the table entry is reused. Messages for an
-/// earlier user of the entry are refused.
+/// Index of a replica in its shard's table, plus a generation that increases when the entry is reused. Messages with an
+/// old generation are refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) struct SlotKey {
     pub(crate) index: u32,
@@ -127,12 +127,12 @@ pub(crate) enum Message<M: Machine> {
     Scrubbed {
         slot: SlotKey,
         scrubbed: Result<Scrubbed, ReadError>,
-        /// Whether a read found the damage and requested this check. False for regular scrubbing.
+        /// Whether this integrity check was triggered by a read that found damage. False for periodic scrubbing.
         by_read: bool,
     },
     Repaired {
         slot: SlotKey,
-        /// Number of the request or job, to recognize outdated results.
+        /// Sequence number of the request or job, to recognize outdated results.
         number: u64,
         outcome: Repaired,
     },
@@ -200,38 +200,38 @@ impl<M: Machine> Message<M> {
     }
 }
 
-/// Table entry and status of a replica that has been opened.
+/// Position in the shard's replica table, and status, of a replica that has been opened.
 #[derive(Debug)]
 pub(crate) struct OpenedSlot {
     pub(crate) slot: SlotKey,
     pub(crate) status: Arc<StatusCell>,
 }
 
-/// Whether a replica has the file that says it may have acknowledged data that is only in memory.
+/// State of the marker file that shows that a replica may have acknowledged unflushed data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RelaxedNote {
     Not,
     There,
-    /// The file is being created or removed on a thread pool.
+    /// The marker file is being created or removed on a thread pool.
     Changing,
-    /// The file could not be changed. It is read again when the replica is reopened.
+    /// Creating or removing the marker file failed. Its state is read again when the replica is reopened.
     Unknown,
 }
 
 /// Result of one job of a snapshot transfer.
 #[derive(Debug)]
 pub(crate) enum Installed {
-    /// The transfer continues. Contains the error if the last data was refused.
+    /// The snapshot transfer continues. Contains the error if the last chunk was refused.
     Goes(Box<Install>, Option<StorageError>),
-    /// The transfer was begun.
+    /// The snapshot transfer has started. Contains the old local log, if its entries may be reused.
     Begun(Box<Install>, Option<Box<KeptLog>>),
     /// Data was copied from a log that already existed in the replica's directory.
     Copied(Box<Copied>),
-    /// The transfer failed. It must be resumed from its state on the disk.
+    /// The snapshot transfer failed. It must be resumed from its state on the disk.
     Broken(StorageError),
-    /// The transfer is complete.
+    /// The snapshot transfer is complete.
     Done,
-    /// The transfer was given up and its files removed. The replica continues with its old log.
+    /// The snapshot transfer was given up and its files removed. The replica continues with its old log.
     GivenUp,
 }
 
@@ -239,10 +239,11 @@ pub(crate) enum Installed {
 #[derive(Debug)]
 pub(crate) struct Copied {
     pub(crate) install: Box<Install>,
-    /// The existing log. `None` if it has no more usable data.
+    /// Old local log whose entries the snapshot transfer reuses. `None` once it has no more usable entries.
     pub(crate) kept: Option<Box<KeptLog>>,
     pub(crate) bytes: u64,
-    /// Last entry that must be copied from other replicas before the existing log can be used again.
+    /// Last entry of a gap in the old local log. Entries up to it must be fetched from other replicas before that log
+    /// can be reused again.
     pub(crate) missing: Option<RaftIndex>,
     /// Error of the write that failed because the disk is full. `None` if it is not full.
     pub(crate) refused: Option<StorageError>,
@@ -253,17 +254,17 @@ pub(crate) struct Copied {
 pub(crate) enum Repaired {
     /// Another broker answered with data, or with an error.
     Answered(Result<PullAnswer, Error>),
-    /// The data was added to the replacement file, or refused.
+    /// A fetched chunk was written to the file that replaces the damaged one, or was refused with this error.
     Taken(Work, Option<StorageError>),
-    /// The replacement file is in place, or could not be put there.
+    /// The repair is over: the new file has replaced the damaged one, or replacing it failed.
     Ended(RepairDone),
 }
 
 #[derive(Debug)]
 pub(crate) enum Work {
-    /// Replacement with the original log entries.
+    /// Repair that fetches the original Raft entries from another replica.
     Entries(Box<Repair>),
-    /// Replacement with compacted segments, which have only some records of the original entries.
+    /// Repair that fetches a range of offsets and writes compacted segments, which may lack some original records.
     Offsets(Box<OffsetCopy>),
 }
 

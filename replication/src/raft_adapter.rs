@@ -29,13 +29,13 @@ use crate::request::MemberStatus;
 
 /// Ticks between a leader's heartbeats.
 pub(crate) const HEARTBEAT_TICKS: u64 = 3;
-/// Ticks without a message from the leader after which a follower gives up its leader. A leader steps down if it has
+/// Election timeout in ticks: a follower forgets a leader that is silent for this long. A leader steps down if it has
 /// not heard from a majority within the same time.
 pub(crate) const ELECTION_TICKS: usize = 7;
-/// Ticks that are added to the election timeout of the first voter. Clocks differ by a tick, and a voter refuses its
-/// vote while it still has a leader.
+/// Extra ticks in the shortest election timeout of a Raft group. Clocks differ by a tick, and a voter refuses its vote
+/// while it still has a leader.
 const ELECTION_TICKS_MORE: usize = 1;
-/// Ticks between the election timeouts of two voters. A vote and its flush take less time.
+/// Ticks by which the voters' election timeouts are staggered. A vote and its flush take less time.
 const ELECTION_TICKS_APART: usize = 2;
 /// Upper limit for the Raft crate's election timeout. It is above every timeout that the adapter sets.
 const ELECTION_TICKS_MAX: usize = ELECTION_TICKS + ELECTION_TICKS_MORE + (ELECTION_TICKS + 1) * ELECTION_TICKS_APART;
@@ -46,7 +46,7 @@ const ACTIVE_TICKS: u64 = 2 * ELECTION_TICKS as u64;
 /// Maximum number of entries that an in-sync member may lack. Entries that are sent but not acknowledged count as
 /// lacking.
 const IN_SYNC_ENTRIES: u64 = 4_096;
-/// Maximum number of members for which the tick of the last message is kept. No Raft group has that many members.
+/// Maximum number of members whose last-contact time a leader tracks. No Raft group has that many members.
 const HEARD_MAX: usize = 64;
 /// Maximum bytes of entries in one message to a follower.
 const MESSAGE_BYTES_MAX: u64 = 1 << 20;
@@ -69,7 +69,7 @@ pub(crate) struct RaftAdapter {
     node: RawNode<RaftLog>,
     id: u64,
     seed: u64,
-    /// Ticks since the replica was opened, or as set by `begin_at`.
+    /// The replica's logical clock, in ticks. `begin_at` sets its start value when the replica is opened.
     ticks: u64,
     /// Ticks since the last heartbeats were sent. Used only by a leader.
     beat: u64,
@@ -81,7 +81,7 @@ pub(crate) struct RaftAdapter {
     /// leader is known to be gone.
     timeout: usize,
     timeout_of: Option<(u64, u64, bool)>,
-    /// Term of the leader whose process is gone.
+    /// Term whose leader is known to have exited, so that the election can start early.
     gone: Option<u64>,
     /// Id of each member and the tick at which the leader received its last message.
     heard: Vec<(u64, u64)>,
@@ -100,27 +100,27 @@ pub(crate) struct Rest {
     pub(crate) others: [ReplicaId; QUIESCED_FOLLOWERS_MAX],
     pub(crate) term: Term,
     pub(crate) commit: RaftIndex,
-    /// Ticks without a heartbeat after which the replica starts an election.
+    /// Ticks without a heartbeat after which the quiesced replica starts an election.
     pub(crate) timeout: u64,
 }
 
-/// What a replica of an idle Raft group must do after a message.
+/// Result of handling a message to an idle Raft group on the fast path, without `Replica::step`.
 #[derive(Debug)]
 pub(crate) enum Quick {
-    /// Run a whole step of the replica.
+    /// The fast path cannot handle the message: `Replica::step` must.
     Step,
-    /// Do nothing more.
+    /// The message is handled and needs no response.
     Done,
-    /// Send this answer.
+    /// The message is handled. Send this response.
     Answer(PeerMessage),
 }
 
-/// Result of clock ticks that were handled outside of a whole step.
+/// Result of handling clock ticks on the fast path, without `Replica::step`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Ticked {
-    /// No step is necessary.
+    /// The ticks are handled, and nothing else is due.
     Done,
-    /// A whole step of the replica is necessary.
+    /// The ticks caused work that needs a call of `Replica::step`.
     Step,
 }
 
@@ -216,8 +216,8 @@ impl RaftAdapter {
         (self.node.raft.leader_id != raft::INVALID_ID).then(|| ReplicaId::new(self.node.raft.leader_id))
     }
 
-    /// Returns whether the leader sent a message within an election timeout. After that time a voter gives up its
-    /// leader by itself, but a learner never does.
+    /// Returns whether the leader sent a message within an election timeout. After that time a voter forgets its leader
+    /// by itself, but a learner never does.
     pub(crate) fn hears_leader(&self) -> bool {
         let raft = &self.node.raft;
         raft.leader_id != raft::INVALID_ID && (raft.promotable() || raft.election_elapsed < ELECTION_TICKS)
@@ -288,7 +288,8 @@ impl RaftAdapter {
         }
     }
 
-    /// Gives up the leader, whose process is gone. The first voter then starts an election with the next tick.
+    /// Forgets the leader because its process has exited. The voter with the shortest election timeout then campaigns
+    /// at the next tick.
     pub(crate) fn leader_gone(&mut self) {
         if self.role() != StateRole::Follower || self.node.raft.leader_id == raft::INVALID_ID {
             return;
@@ -305,12 +306,13 @@ impl RaftAdapter {
         self.ticks
     }
 
-    /// Sets the number of clock ticks. Called right after the replica was opened.
+    /// Sets the start value of the replica's tick counter. Called right after the replica was opened.
     pub(crate) fn begin_at(&mut self, ticks: u64) {
         self.ticks = ticks;
     }
 
-    /// Adds ticks in which the replica had nothing to do. Work that became due in these ticks is done at the next tick.
+    /// Advances the clock by ticks that were skipped while the replica was idle. Work that became due is done at the
+    /// next tick.
     pub(crate) fn pass(&mut self, ticks: u64) {
         self.ticks += ticks;
         self.beat += ticks;
@@ -380,8 +382,8 @@ impl RaftAdapter {
         })
     }
 
-    /// Handles ticks without a whole step, if the replica follows or leads an idle group. Adds heartbeats to `out`.
-    /// Returns `None` if a whole step is necessary; then the ticks are not counted yet.
+    /// Fast path for the clock ticks of an idle Raft group, on a leader or follower. Adds heartbeats to `out`. Returns
+    /// `None`, without counting the ticks, if `Replica::step` must handle them.
     pub(crate) fn quick_ticks(&mut self, ticks: u64, out: &mut Vec<PeerMessage>) -> Result<Option<Ticked>, Panicked> {
         let raft = &self.node.raft;
         if ticks == 0 || self.node.has_ready() {
@@ -419,7 +421,7 @@ impl RaftAdapter {
         self.tick().map(Some)
     }
 
-    /// Handles a heartbeat that changes nothing, or the answer to one, without a whole step.
+    /// Fast path that handles a heartbeat or heartbeat response that changes no state, without `Replica::step`.
     pub(crate) fn quick_message(&mut self, message: &PeerMessage) -> Quick {
         let id = message.from.get();
         let ticks = self.ticks;
@@ -516,8 +518,8 @@ impl RaftAdapter {
         }
     }
 
-    /// Sets the clock of a leader whose Raft group was quiesced until the tick `until`. `heard` has the tick of each
-    /// follower's last answer; all followers have every entry. The oldest of these ticks counts as the leader's last
+    /// Updates a leader's clock after its Raft group was quiesced until the tick `until`. `heard` has the tick of each
+    /// follower's last response; all followers have every entry. The oldest of these ticks counts as the leader's last
     /// contact with a majority.
     pub(crate) fn rested(&mut self, until: u64, heard: &[(ReplicaId, u64)]) {
         self.pass(until.saturating_sub(self.ticks));
@@ -774,7 +776,7 @@ fn hear(heard: &mut Vec<(u64, u64)>, id: u64, ticks: u64) {
     }
 }
 
-/// Creates the entry by which a leader proposes `body`.
+/// Wraps `body` in a Raft entry that the leader can propose.
 pub(crate) fn proposal(body: EntryBody) -> Entry {
     raft_log::body_to_raft(body)
 }

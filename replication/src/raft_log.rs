@@ -14,7 +14,8 @@ use raft::{GetEntriesContext, RaftState, Storage, StorageError};
 use crate::effects::{FetchContext, FetchOrder};
 use crate::membership::{Membership, MembershipChange};
 
-/// Maximum number of entries without content that one call returns. A longer replay takes several calls.
+/// Maximum number of committed entries, without their payload, that are returned to Raft in one call. A longer replay
+/// takes several calls.
 const HEADER_ONLY_ENTRIES_MAX: u64 = 1_024;
 /// Maximum number of parallel reads of the same entries for different followers.
 const SAME_READS_MAX: usize = 4;
@@ -39,11 +40,11 @@ pub(crate) struct RaftLog {
 /// Reads from the disk, on a thread pool, of entries that followers need.
 #[derive(Debug, Default)]
 struct FollowerReads {
-    /// Reads that must be started.
+    /// Disk reads that Raft has requested and that have not started yet.
     orders: Vec<FetchOrder>,
     /// Index of the first entry of each read in progress.
     under_way: Vec<RaftIndex>,
-    /// First index and entries of a completed read, for the current call of the Raft crate.
+    /// First index and entries of a completed disk read, kept while Raft is called to pick them up.
     fetched: Option<(RaftIndex, Vec<Entry>)>,
 }
 
@@ -72,7 +73,8 @@ impl RaftLog {
         std::mem::take(&mut self.reads.borrow_mut().orders)
     }
 
-    /// Stores the result of a read for the next call of the Raft crate. Returns false if the read failed.
+    /// Stores the entries of a completed disk read, so that Raft finds them when it asks again. Returns false if the
+    /// read failed.
     pub(crate) fn take_fetched(&self, first: RaftIndex, entries: Result<Vec<LogEntry>, ReadError>) -> bool {
         let mut reads = self.reads.borrow_mut();
         if let Some(at) = reads.under_way.iter().position(|&other| other == first) {
@@ -90,7 +92,7 @@ impl RaftLog {
         }
     }
 
-    /// Drops the result of a read that the Raft crate's call did not use.
+    /// Drops the entries of a completed disk read if Raft did not use them.
     pub(crate) fn drop_fetched(&self) {
         self.reads.borrow_mut().fetched = None;
     }

@@ -54,8 +54,8 @@ use crate::state_machine::Machine;
 /// Maximum number of requests and messages that a replica holds back while its log is being truncated. Beyond that,
 /// requests are refused with `OVERLOADED`, and other replicas' messages are dropped, as Raft repeats them.
 const HELD_MAX: usize = 4_096;
-/// Maximum number of answers to commands that wait for their entry. Beyond that, commands are refused with
-/// `OVERLOADED`. Clients' batches are limited by their bytes instead.
+/// Maximum number of commands that wait for their entry to commit. Further commands are refused with `OVERLOADED`.
+/// Produce requests are limited by bytes instead.
 const PARKED_MAX: usize = 1 << 16;
 
 /// One replica of a partition: its log, its Raft state and its state machine. See the module's documentation.
@@ -94,7 +94,7 @@ pub struct Replica<M: Machine> {
 
     /// Why writes are refused: disk space could not be reserved. Cleared when a later attempt may succeed.
     disk_full: Option<String>,
-    /// Why the log could not be read when the replica was opened. The replica ends with its first step.
+    /// Read error that occurred while the replica was opened. If set, the replica fails in its first step.
     unreadable: Option<StorageError>,
     has_ended: bool,
 }
@@ -214,8 +214,8 @@ impl<M: Machine> Replica<M> {
         self.raft.damaged_tail().map_or(Ok(()), |error| Err(Ended::Storage(error)))
     }
 
-    /// Keeps only the newest hard state in the effects of a step. The last state in the hard-state file counts, so an
-    /// older one written after a vote or a truncation would undo it.
+    /// Keeps only the newest of the hard states in `fx`. The last write to the hard-state file wins, so an older state
+    /// written after a vote or a truncation would undo it.
     fn keep_newest_hard_state(&self, fx: &mut Effects<M>) {
         if self.has_ended {
             return;
@@ -235,8 +235,8 @@ impl<M: Machine> Replica<M> {
         self.raft.log_mut().set_feature_level(level);
     }
 
-    /// Sets the number of entries after which a checkpoint is due. It is the replica's share of the entries that a
-    /// restart may replay in all replicas together.
+    /// Sets the number of applied entries after which a checkpoint is due. It is this replica's share of the limit on
+    /// entries replayed after a restart.
     pub fn checkpoint_after(&mut self, entries: u64) {
         self.config.checkpoint_entries = entries;
     }
@@ -255,7 +255,7 @@ impl<M: Machine> Replica<M> {
         self.raft.into_log()
     }
 
-    /// Returns the state machine of a replica that has ended, to reopen the replica with it.
+    /// Returns the state machine of a replica that has failed, to reopen the replica with it.
     pub fn into_machine(self) -> M {
         self.machine
     }
@@ -348,8 +348,8 @@ impl<M: Machine> Replica<M> {
         Ok(())
     }
 
-    /// Repeats the replica's work until nothing can continue, and adds the flushes and disk reads that the rest waits
-    /// for to `fx`.
+    /// Drives the replica until it can make no more progress, then adds the flushes and disk reads that it waits for to
+    /// `fx`.
     fn settle(&mut self, now: Timestamp, fx: &mut Effects<M>) -> Result<(), Ended> {
         loop {
             self.propose_all()?;
@@ -409,8 +409,8 @@ impl<M: Machine> Replica<M> {
         Ok(())
     }
 
-    /// Releases the messages of each `Ready` that is durable now. Answers the callers that wait only for this replica's
-    /// disk.
+    /// Sends the messages of each Raft `Ready` that has become durable. Responds to requests that wait only for the
+    /// local disk.
     fn release(&mut self, fx: &mut Effects<M>) -> Result<(), Ended> {
         let released = self.unflushed.release(self.flushes.flushed(), &self.hard_states, &mut fx.send_flushed);
         if let Some(ready) = released {
@@ -505,7 +505,7 @@ impl<M: Machine> Replica<M> {
         Ok(())
     }
 
-    /// Starts or ends the work of a leader if the replica's leadership has changed.
+    /// Sets up or clears the leader state if the replica has gained or lost leadership.
     fn follow_leadership(&mut self, fx: &mut Effects<M>) {
         let term = self.raft.is_leader().then(|| self.raft.term());
         if self.leadership.term() == term {

@@ -67,7 +67,8 @@ use crate::workers::Workers;
 /// Minimum number of entries between two checkpoints of a replica, however many replicas the shard has. A checkpoint
 /// for fewer entries is not worth its flushes.
 const REPLAY_ENTRIES_MIN: u64 = 1_000;
-/// Capacity of the message buffer that a shard keeps between rounds. Memory above it is freed after a burst.
+/// Capacity of the message buffer that a shard keeps between iterations of its event loop. Memory above it is freed
+/// after a burst.
 const TAKEN_KEPT: usize = 4_096;
 
 /// State that all shards of a broker share.
@@ -76,7 +77,7 @@ pub(crate) struct ShardContext {
     pub(crate) config: ShardsConfig,
     pub(crate) data_dir: Arc<DataDir>,
     pub(crate) clock: Clock,
-    /// Whether the machine crashed since the last clean stop, so that data that was only in memory may be lost.
+    /// Whether the machine crashed since the last clean stop, so that unflushed data may be lost.
     pub(crate) lost_memory: bool,
     pub(crate) workers: Arc<dyn Workers>,
     pub(crate) transport: Arc<dyn PeerTransport>,
@@ -109,9 +110,9 @@ pub(crate) struct Shard<M: Machine> {
     changes: Arc<watch::Sender<u64>>,
     /// Whether a shard has reported the last jump of the wall clock.
     has_reported_jump: Arc<AtomicBool>,
-    /// Time at which the current round began.
+    /// Time at which the current event-loop iteration began.
     now: Instant,
-    /// Messages that the current round processes. Empty between rounds.
+    /// Messages taken from the inbox for the current event-loop iteration. Empty between iterations.
     taken: Vec<Message<M>>,
     /// Hard-state files by their numbers. Sorted, so that the order of writes does not depend on a hash.
     hard_states: BTreeMap<u32, HardStateWriter>,
@@ -119,21 +120,20 @@ pub(crate) struct Shard<M: Machine> {
     free: Vec<u32>,
     by_partition: HashMap<TopicPartition, u32>,
     touched: Vec<u32>,
-    /// Log flushes that the current round has ordered.
+    /// Log flushes that replicas requested in the current event-loop iteration.
     flushes: Vec<(SlotKey, FlushOrder)>,
     flushes_in_flight: usize,
     /// Moving average of the duration of log flushes.
     flush_time: Duration,
     answers: Vec<Answer<M>>,
-    /// Messages to other brokers that the current round sends.
+    /// Messages to send to each broker at the end of the current event-loop iteration.
     outgoing: BTreeMap<BrokerId, Vec<GroupMessage>>,
     /// Reusable buffer for heartbeats. Empty between calls.
     heartbeats: Vec<PeerMessage>,
-    /// Ticks of the shard's clock. `wakes` has, for each entry of `slots`, the tick at which its replica is next
-    /// processed.
+    /// The shard's logical clock, in ticks. `wakes` has the tick at which each replica is next due.
     ticks: u64,
     wakes: Vec<u64>,
-    /// State of the quiesced Raft group for each entry of `slots`; `None` if the group is not quiesced.
+    /// Cached Raft state of each quiesced (idle) replica, indexed like `slots`; `None` for other replicas.
     quiet: Vec<Option<QuiescedState>>,
     resting: HeartbeatSessions,
     /// Indexes in `slots` of the replicas with a snapshot transfer.
@@ -215,7 +215,7 @@ impl<M: Machine> Shard<M> {
         }
     }
 
-    /// Runs rounds until the shard is stopped.
+    /// Runs the shard's event loop until the shard is stopped.
     pub(crate) fn run(mut self) {
         loop {
             let deadline = self.next_deadline();
@@ -226,7 +226,7 @@ impl<M: Machine> Shard<M> {
         }
     }
 
-    /// Runs one round with the messages that wait in the inbox. Returns whether it was the shard's last round.
+    /// Runs one event-loop iteration with the messages in the inbox. Returns whether the shard has stopped.
     pub(crate) fn round_at(&mut self, now: Instant) -> bool {
         self.port.inbox.take_waiting(&mut self.taken);
         self.round(now)
@@ -240,7 +240,8 @@ impl<M: Machine> Shard<M> {
         })
     }
 
-    /// Processes all messages in `taken` and everything that is due. Returns whether this was the shard's last round.
+    /// Runs one event-loop iteration: handles the messages taken from the inbox, and all due timers. Returns whether
+    /// the shard has stopped.
     fn round(&mut self, now: Instant) -> bool {
         self.now = now;
         let mut taken = std::mem::take(&mut self.taken);

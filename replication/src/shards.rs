@@ -248,8 +248,9 @@ impl<M: Machine> Drop for Shards<M> {
     }
 }
 
-/// Shards without threads and clock, which a simulation runs round by round. Background jobs go to the given
-/// [`Workers`]. The simulation runs them between rounds, in an order that depends only on its seed.
+/// Shards without threads and clock, which a simulation runs one event-loop iteration (round) at a time. Background
+/// jobs go to the given [`Workers`]. The simulation runs them between rounds, in an order that depends only on its
+/// seed.
 ///
 /// Dropping this value is like killing the process: no job is completed and nothing is flushed.
 #[derive(Debug)]
@@ -287,12 +288,12 @@ impl<M: Machine> ManualShards<M> {
         self.shards.ports.iter().any(|port| !port.inbox.is_empty())
     }
 
-    /// Returns the time at which the next round is due if no message arrives.
+    /// Returns when a shard's event loop must next run if no message arrives.
     pub fn next_deadline(&self) -> Option<Instant> {
         self.cores.iter().filter_map(Shard::next_deadline).min()
     }
 
-    /// Runs one round of every shard, with all waiting messages and everything that is due at `now`.
+    /// Runs one event-loop iteration of every shard, with all waiting messages and everything that is due at `now`.
     pub fn round(&mut self, now: Instant) {
         self.cores.retain_mut(|core| !core.round_at(now));
     }

@@ -27,12 +27,12 @@ pub trait PeerTransport: Debug + Send + Sync + 'static {
     /// Sends messages of many groups to one broker, in order.
     fn send(&self, to: BrokerId, messages: Vec<GroupMessage>);
 
-    /// Requests a part of a replica from another broker. The transport limits bandwidth and time. It must call the
-    /// reply exactly once, from any thread but never within this call.
+    /// Requests a checkpoint or a log range from another broker. The transport limits bandwidth and time. It must call
+    /// the reply exactly once, from any thread but never within this call.
     fn pull(&self, from: BrokerId, request: PullRequest, reply: Reply<Result<PullAnswer, Error>>);
 }
 
-/// Request to copy a part of another broker's replica.
+/// Request for the checkpoint or a log range of a replica on another broker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PullRequest {
     /// Partition of the replica.
@@ -40,11 +40,11 @@ pub struct PullRequest {
     /// Id of the replica to copy from. It is necessary because an abandoned Raft group of the same partition has
     /// replicas with another history.
     pub of: ReplicaId,
-    /// Part of the replica to copy.
+    /// Checkpoint or log range to fetch.
     pub what: PullWhat,
 }
 
-/// Part of a replica that can be copied.
+/// Data that one replica can fetch from another: its checkpoint or a range of its log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PullWhat {
     /// The newest durable checkpoint.
@@ -70,13 +70,14 @@ pub enum PullWhat {
         to: Offset,
         /// Maximum number of bytes to return. The first batch is returned whole even if it is longer.
         max_bytes: u32,
-        /// How far the part that the requester already has is compacted. If the other replica's log does not match
-        /// that, the requester gets `OFFSET_OUT_OF_RANGE` and must start again.
+        /// Compaction progress of the data that the requester already has. If the source's log is incompatible with it,
+        /// the requester gets `OFFSET_OUT_OF_RANGE` and must start again.
         held: Cleanness,
     },
 }
 
-/// Copied part of a replica. The transport has checked that it arrived intact; the receiver verifies every batch again.
+/// Checkpoint or log range fetched from another replica. The transport has checked that it arrived intact; the receiver
+/// verifies every batch again.
 #[derive(Debug, Clone)]
 pub enum PullAnswer {
     /// The newest durable checkpoint.

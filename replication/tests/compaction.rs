@@ -27,7 +27,7 @@ use tokio::sync::oneshot;
 const TP: TopicPartition = TopicPartition::new(TopicId::new(9), PartitionId::new(0));
 const BYTES_PER_SECOND: u64 = 1 << 20;
 const TICK: Duration = Duration::from_millis(10);
-/// Maximum time that a test waits, in the manual clock. All waits end much sooner.
+/// Maximum time that a test waits, in simulated time. All waits end much sooner.
 const PATIENCE: Duration = Duration::from_secs(600);
 
 struct World {
@@ -103,8 +103,8 @@ impl World {
         all
     }
 
-    /// Waits until the background work has processed more bytes than one second allows, and checks that it took long
-    /// enough. The pauses after all steps but the last are over by then.
+    /// Checks the rate limit of background work: waits until more than one second's worth of bytes is processed, and
+    /// asserts that this took long enough. All throttling pauses but the last have passed by then.
     fn keeps_to_the_rate(&mut self, bytes: impl Fn(&ShardMetrics) -> u64) {
         let began = self.now;
         let (mut first, mut done) = (None, 0);

@@ -73,7 +73,7 @@ struct World {
     held: BTreeMap<usize, Vec<(usize, Vec<GroupMessage>)>>,
     sent: Sent,
     sequence: i32,
-    /// Whether messages are lost that only tell a follower that all its entries are committed.
+    /// Whether the network drops messages that only tell a follower that all its entries are committed.
     loses_news_of_commits: bool,
 }
 

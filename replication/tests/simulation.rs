@@ -62,7 +62,6 @@ impl Seen {
     }
 }
 
-/// Settings of a simulation run.
 #[derive(Debug, Clone, Copy)]
 struct Setup {
     seed: u64,
@@ -73,7 +72,7 @@ struct Setup {
 
 type Key = (i64, i32);
 
-/// State outside of the replica, which no fault changes.
+/// What the test has observed so far. It is kept outside of the replica, so that no fault changes it.
 #[derive(Default)]
 struct Known {
     next_sequence: BTreeMap<i64, i32>,

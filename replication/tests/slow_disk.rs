@@ -48,7 +48,8 @@ impl Gate {
     }
 }
 
-/// A disk whose flushes only wait for the gate. No data is really flushed, as the real disk may be slow too.
+/// A disk whose flushes block until the test releases them. Nothing is really flushed, as the real disk may be slow
+/// too.
 #[derive(Debug)]
 struct SlowDisk {
     inner: RealDisk,

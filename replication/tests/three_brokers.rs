@@ -36,12 +36,12 @@ const PATIENCE: Duration = Duration::from_secs(90);
 struct Network {
     brokers: Mutex<HashMap<BrokerId, Weak<Shards<Ledger>>>>,
     cut: Mutex<HashSet<BrokerId>>,
-    /// Number of further copied ranges that arrive with a flipped bit.
+    /// Number of upcoming snapshot chunks that arrive with a flipped bit.
     spoiled: AtomicU32,
-    /// Delay of each copied range, in milliseconds.
+    /// Delay of each snapshot chunk, in milliseconds.
     transfer_delay_ms: AtomicU64,
-    /// Number of ranges that brokers still return. After that they refuse requests, as if they did not know that the
-    /// requested entries are committed. `None` for no limit.
+    /// Number of snapshot chunks that brokers will still serve. After that they refuse requests, as if they did not
+    /// know that the requested entries are committed. `None` for no limit.
     ranges_left: Mutex<Option<u32>>,
     /// Whether followers get only heartbeats and no entries.
     without_appends: AtomicBool,

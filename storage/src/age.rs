@@ -17,8 +17,8 @@ use crate::disk::Disk;
 use crate::log::Log;
 use crate::segment::Sealed;
 
-/// Maximum time that counts between two calls of [`Log::note_time`]. If more time passed, the clock was set or the
-/// machine slept.
+/// Longest gap between two calls of [`Log::note_time`] that counts towards the age of records. A longer gap means that
+/// the clock was set or the machine slept.
 const PASSED_MAX: Duration = Duration::from_secs(600);
 
 /// Returns the time between two timestamps; zero if `to` is earlier.
@@ -26,8 +26,8 @@ fn between(from: Timestamp, to: Timestamp) -> Duration {
     Duration::from_millis(u64::try_from(to.get().saturating_sub(from.get())).unwrap_or(0))
 }
 
-/// Returns the age of records with this timestamp. `ahead_for` is the time for which the records have been seen without
-/// a timestamp that tells their age ([`is_undated`]).
+/// Returns the age of records with this timestamp. If the timestamp is missing or in the future, the age is
+/// `ahead_for`: how long the log has observed the records in that state.
 pub(crate) fn age(timestamp: Timestamp, ahead_for: Option<Duration>, now: Timestamp) -> Duration {
     match ahead_for {
         Some(ahead_for) if timestamp > now || timestamp == Timestamp::NONE => ahead_for,
@@ -36,8 +36,8 @@ pub(crate) fn age(timestamp: Timestamp, ahead_for: Option<Duration>, now: Timest
     }
 }
 
-/// Returns whether the latest timestamp of some records does not tell their age: it lies in the future, or none of the
-/// records has a timestamp.
+/// Returns whether the age of records cannot be derived from their latest timestamp, because it is missing or in the
+/// future.
 fn is_undated(latest: Timestamp, records: u64, now: Timestamp) -> bool {
     latest > now || (latest == Timestamp::NONE && records > 0)
 }
@@ -47,13 +47,12 @@ fn unchanged_for(disk: &dyn Disk, path: &Path, now: Timestamp) -> Duration {
     disk.modified(path).ok().flatten().map_or(Duration::ZERO, |modified| between(modified, now))
 }
 
-/// State that a log keeps while some of its timestamps lie in the future.
+/// Tracks how long a log has held records with future timestamps, so that they still age.
 #[derive(Debug)]
 pub(crate) struct Ahead {
-    /// Time of the last call of [`Log::note_time`].
+    /// When the ages of segments with future timestamps were last updated.
     noted_at: Timestamp,
-    /// Time for which the latest timestamp of the active segment has been seen in the future without another record
-    /// being appended.
+    /// How long the active segment's latest timestamp has been in the future, counted since the last append.
     pub(crate) active_for: Option<Duration>,
 }
 

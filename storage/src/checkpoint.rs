@@ -20,7 +20,7 @@ use crate::small_file::{self, Fields, FrameError};
 pub(crate) const MANIFEST_NAME: &str = "replica";
 const MANIFEST_MAGIC: [u8; 8] = *b"FLOWREPL";
 /// Newest format version of a replica's directory: its manifest, segments and index files. Version 2 is written only
-/// for logs whose control batches take no offset ([`ControlFormat::WithoutOffset`]), so that an older program refuses
+/// for logs whose control batches take no offset ([`ControlFormat::WithoutOffset`]), so that an older release refuses
 /// to open them.
 pub const LOG_FORMAT_VERSION: u32 = 2;
 
@@ -44,7 +44,8 @@ pub struct ReplicaIdentity {
     pub topic_partition: TopicPartition,
     /// Feature level of the cluster when the replica was created.
     pub feature_level: u32,
-    /// Format of the log's own control batches. It is the same on every replica of the partition.
+    /// Whether internal control batches, such as Raft no-ops, take an offset. The same on every replica of the
+    /// partition.
     pub control_format: ControlFormat,
 }
 
@@ -119,10 +120,10 @@ impl ReplicaIdentity {
     }
 }
 
-/// Place in a log at which a leader epoch begins.
+/// Start of a leader epoch in a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EpochStart {
-    /// Leader epoch that begins at this place.
+    /// The leader epoch that starts here.
     pub epoch: LeaderEpoch,
     /// Raft index of the epoch's first entry.
     pub index: RaftIndex,

@@ -61,7 +61,7 @@ use crate::walk::{Step, Walker};
 /// them.
 const SEGMENT_OFFSETS_MAX: i64 = 1 << 31;
 
-/// A transaction that was aborted, and its place in the log.
+/// An aborted transaction and its offset range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct AbortedTransaction {
     /// Id of the producer that began the transaction.
@@ -84,9 +84,9 @@ pub struct Settled {
 }
 
 impl Settled {
-    /// Creates the value for compaction. Every transaction below `last_stable` has ended, and those in `aborted` were
-    /// aborted. Compaction changes nothing at or above `last_stable`. It keeps the markers of `aborted`, because
-    /// readers still need them.
+    /// Collects the transaction outcomes that compaction needs. Every transaction below `last_stable` has ended, and
+    /// those in `aborted` were aborted. Compaction changes nothing at or above `last_stable`. It keeps the markers of
+    /// `aborted`, because readers still need them.
     pub fn new(last_stable: Offset, mut aborted: Vec<AbortedTransaction>) -> Self {
         aborted.sort_unstable();
         let mut markers: Vec<_> = aborted.iter().map(|transaction| transaction.marker).collect();
@@ -177,20 +177,20 @@ pub struct Compaction {
     limits: CompactionLimits,
     settled: Settled,
     inputs: Vec<Input>,
-    /// Content of the file `compacted` after this pass's changes.
+    /// List of cleaned segments and compaction progress, including this pass's changes.
     cleaning: Cleaning,
     control_format: ControlFormat,
     keys: OffsetMap,
-    /// Offset up to which the keys of records were collected.
+    /// Offset up to which record keys have been added to the offset map.
     noted_to: Offset,
     phase: Phase,
     /// Position in `inputs` of the segment that is being read.
     at: usize,
     walker: Option<Walker>,
     output: Option<Output>,
-    /// Producers with kept records in transactions whose markers come later in the log.
+    /// Producers whose current transaction has surviving records, so that compaction must keep its marker.
     with_data: HashSet<ProducerId>,
-    /// End of the records that were removed because of their age, by this compaction pass or an earlier one.
+    /// Offset below which this or an earlier compaction pass has removed expired tombstones or transaction markers.
     dropped_to: Offset,
     horizon: Timestamp,
     swap: Option<Swap>,
@@ -201,7 +201,7 @@ pub struct Compaction {
 #[derive(Debug)]
 struct Output {
     writer: Writer,
-    /// Position in `inputs` of the first segment that is copied into this output.
+    /// Index in `inputs` of the first segment that is compacted into this output segment.
     from: usize,
     is_changed: bool,
 }
@@ -237,7 +237,7 @@ pub struct CompactionTotals {
 impl Log {
     /// Begins a compaction pass if one is due. Returns `None` if the topic is not compacted, if a pass is running, or
     /// if there is too little to clean. The pass does not change the active segment, nor entries above the newest
-    /// checkpoint, the last stable offset or the committed index.
+    /// checkpoint, the last stable offset or the commit index.
     pub fn begin_compaction(&mut self, settled: Settled, limits: CompactionLimits) -> Option<Compaction> {
         self.remove_replaced();
         let (config, inputs) = self.due(settled.last_stable, &limits)?;
@@ -324,7 +324,7 @@ impl Log {
         (is_overdue || is_much || are_tombstones_due || is_wanted).then_some((config, inputs))
     }
 
-    /// Returns whether a compaction pass, or the copying of a damaged part, is running.
+    /// Returns whether a compaction pass is running, or a repair that rewrites compacted segments.
     pub fn is_compacting(&self) -> bool {
         Arc::strong_count(&self.compaction.busy) > 1
     }
@@ -451,7 +451,7 @@ fn map_bytes(keys: u64) -> u64 {
 struct Stepped {
     header: BatchHeader,
     position: u64,
-    /// Type of the control batch, if the log itself wrote it.
+    /// Control type if this is an internal control batch, such as a Raft no-op.
     control: Option<i16>,
 }
 
@@ -463,7 +463,7 @@ enum Fate {
 }
 
 impl Compaction {
-    /// Reads and writes about `bytes_max` bytes, at least one batch. Waits for the disk. [`Log::compacted`] must be
+    /// Reads and writes about `bytes_max` bytes, at least one batch. Blocks on disk I/O. [`Log::compacted`] must be
     /// called before the next step.
     ///
     /// After a failure, drop the compaction pass: the log is unchanged, or partly cleaned. An unfinished file remains
@@ -539,7 +539,7 @@ impl Compaction {
         StorageError::Corrupt { segment: self.inputs[self.at].name.log_file(), position, offset, detail }
     }
 
-    /// Collects the keys of some batches that are not cleaned yet.
+    /// Adds the keys of about `bytes_max` bytes of uncompacted batches to the offset map.
     fn note(&mut self, bytes_max: u64) -> Result<u64, StorageError> {
         if self.at == 0 && self.walker.is_none() {
             self.keys = OffsetMap::new(u64::MAX, self.limits.memory_bytes, self.limits.seed);

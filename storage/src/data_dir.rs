@@ -99,7 +99,7 @@ impl DataDir {
     /// Opens a data directory. If there is none, creates it with the random id `new_id` and `hard_state_files`
     /// hard-state files. The number of hard-state files never changes.
     ///
-    /// Fails if another process uses the directory, if the directory cannot be written, or if a newer program created
+    /// Fails if another process uses the directory, if the directory cannot be written, or if a newer release created
     /// it.
     pub fn open_or_create(
         disk: Arc<dyn Disk>,
@@ -210,8 +210,8 @@ impl DataDir {
         }
     }
 
-    /// Returns what the broker last stored with [`Self::set_founding`]: how its cluster began, and which replica of the
-    /// metadata is in this directory. `None` if it has stored nothing yet.
+    /// Returns the cluster's bootstrap information and the id of the local metadata replica, as the broker encoded
+    /// them. `None` if they are not stored yet.
     pub fn founding(&self) -> Result<Option<Bytes>, DataDirError> {
         let path = self.path.join(BOOTSTRAP_NAME);
         let file = match small_file::read_file(&self.disk, &path) {
@@ -228,8 +228,8 @@ impl DataDir {
         }
     }
 
-    /// Stores how the broker's cluster began and which replica of the metadata is in this directory, in the broker's
-    /// own encoding. It is durable on return.
+    /// Durably stores the cluster's bootstrap information and the id of the local metadata replica, as the broker
+    /// encoded them.
     pub fn set_founding(&self, body: &[u8]) -> Result<(), DataDirError> {
         let path = self.path.join(BOOTSTRAP_NAME);
         let file = small_file::frame(BOOTSTRAP_MAGIC, BOOTSTRAP_FORMAT_VERSION, body);
@@ -384,7 +384,7 @@ pub enum DataDirError {
         /// Error of the operating system.
         source: io::Error,
     },
-    /// A newer program created the data directory.
+    /// A newer release created the data directory.
     #[error(
         "the data directory {} has format version {found}, this program knows up to {known}: start a newer Flowstone, or choose another directory",
         path.display()
@@ -394,7 +394,7 @@ pub enum DataDirError {
         path: PathBuf,
         /// Format version of the directory.
         found: u32,
-        /// Newest format version that this program knows.
+        /// Newest format version that this release knows.
         known: u32,
     },
     /// The directory has files that are not Flowstone's.
@@ -402,7 +402,7 @@ pub enum DataDirError {
     NotEmpty {
         /// Path of the directory.
         path: PathBuf,
-        /// Name of one of these files.
+        /// Name of a file in the directory that does not belong to Flowstone.
         found: String,
     },
     /// The manifest is missing or damaged.

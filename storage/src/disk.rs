@@ -188,13 +188,13 @@ struct OpenFiles {
     open_files_max: usize,
     /// Number of files with a descriptor.
     open: AtomicUsize,
-    /// Number of open files at which files are closed the next time. This is `open_files_max`, or more if only few
-    /// files could be closed.
+    /// Number of open files that triggers the next eviction. This is `open_files_max`, or more if the last eviction
+    /// could close only a few files.
     close_files_at: AtomicUsize,
-    /// Number of uses of all files so far. Each file stores the value at its last use, which orders the files by age.
+    /// Logical clock for LRU eviction, incremented at each use of a file.
     clock: AtomicU64,
-    /// All files that callers use. Locked only while files are registered or closed, and never while waiting for the
-    /// disk.
+    /// All live file handles, with or without an open descriptor. Locked only while files are registered or closed, and
+    /// never while waiting for the disk.
     files: Mutex<Vec<Weak<RealFile>>>,
 }
 
@@ -208,8 +208,8 @@ impl OpenFiles {
         files.push(Arc::downgrade(file));
     }
 
-    /// Closes the files that were not used for the longest time if the limit is reached. It closes an eighth of the
-    /// limit at once, so that this is rare.
+    /// Closes the least recently used files if the limit is reached. It closes an eighth of the limit at once, so that
+    /// this is rare.
     fn close_files_at_limit(&self) {
         let open = self.open.load(Ordering::Relaxed);
         if open < self.close_files_at.load(Ordering::Relaxed) {
@@ -223,7 +223,7 @@ impl OpenFiles {
         self.close_files_at.store(self.open_files_max.max(open + step / 2), Ordering::Relaxed);
     }
 
-    /// Closes up to `count` files, beginning with the one that was not used for the longest time.
+    /// Closes up to `count` files, least recently used first.
     fn close_oldest(&self, count: usize) {
         let files: Vec<Arc<RealFile>> = lock(&self.files).iter().filter_map(Weak::upgrade).collect();
         let mut candidates: Vec<(u64, Arc<RealFile>)> = files

@@ -148,7 +148,7 @@ pub enum OpenError {
         path: PathBuf,
         /// Format version of the file.
         found: u32,
-        /// Newest format version that this program knows.
+        /// Newest format version that this release knows.
         known: u32,
     },
 }

@@ -10,9 +10,9 @@
 /// Newest level that this release knows.
 pub const NEWEST: u32 = 2;
 
-/// From this level on, a log-start control batch contains the end of the records below it
-/// ([`LogStart::records_end`](crate::LogStart::records_end)). Below this level retention neither closes nor empties an
-/// active segment because its records are old: readers that have read every record could not continue.
+/// Feature level from which a log-start control batch also stores the end offset of the deleted records
+/// ([`LogStart::records_end`](crate::LogStart::records_end)). Below it, retention neither rolls nor empties an active
+/// segment because its records are old: caught-up readers could not continue.
 pub const RECORDS_END: u32 = 2;
 
 /// From this level on, client topics may be created with control batches that take no offset

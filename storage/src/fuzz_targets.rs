@@ -46,7 +46,7 @@ fn identity() -> ReplicaIdentity {
 }
 
 /// Opens a log whose only segment contains `bytes`, and of which no entry is known to be flushed. Opening must truncate
-/// bytes that are no valid batch. The rest must be readable, and opening again must give the same log.
+/// bytes that are not a valid batch. The rest must be readable, and opening again must give the same log.
 pub fn recover_log(bytes: &[u8]) {
     let sim = SimDisk::new(1);
     let disk: Arc<dyn Disk> = Arc::new(sim.clone());

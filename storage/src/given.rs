@@ -21,12 +21,11 @@ use crate::lookup::Which;
 use crate::read::{DECOMPRESSED_BYTES_MAX, FoundRecord, Lookup, Source};
 use crate::slots::{ActiveSlots, SealedFiles, Slots, View, WaitingSlots};
 
-/// Maximum number of batch headers that one count reads. This takes some tenths of a second on the thread pool, which
-/// consumers and followers need too.
+/// Maximum number of batch headers read to count the records of aborted transactions. This takes some tenths of a
+/// second on the thread pool, which consumers and followers need too.
 pub const WALKED_BATCHES_MAX: usize = 100_000;
 
-/// Maximum number of separate offset ranges that one count reads. If there are more ranges, one range covers all of
-/// them.
+/// Maximum number of separate offset ranges scanned to count aborted records. More ranges are merged into one.
 const STRETCHES_MAX: usize = 1_000;
 
 /// The batches of a segment that overlap `from..to`.
@@ -45,7 +44,7 @@ enum Place {
     Active { source: Source, position: u64, offset: Offset, count: usize },
 }
 
-/// Consecutive batches of a segment. The first one is at `position`.
+/// Consecutive batches of a segment file, starting at the byte `position`.
 #[derive(Debug)]
 struct Batches {
     source: Source,
@@ -55,7 +54,7 @@ struct Batches {
     /// First offset of the range that is counted. `to` is its exclusive end.
     from: Offset,
     to: Offset,
-    /// Whether these are all batches of the segment in the offset range.
+    /// Whether these are all of the segment's batches in the offset range, and not only the last ones.
     is_all: bool,
 }
 
@@ -68,16 +67,16 @@ pub struct PassedOver {
     batches_max: usize,
 }
 
-/// A search for the `n`th record before an offset. Only records that readers receive are counted.
+/// Search for the `n`th record before an offset, skipping control records and aborted transactions.
 #[derive(Debug)]
 pub struct GivenFromEnd {
     n: u64,
-    /// Result of the search if there are fewer than `n` records.
+    /// Offset to return if the log has fewer records than requested.
     start: Offset,
     all: PassedOver,
-    /// Whether older batches of the active segment are missing in `all`.
+    /// Whether the search omits older batches of the active segment.
     is_cut: bool,
-    /// Result of the search if too many batches would have to be read.
+    /// Fallback lookup that uses only the index, for when too many batches would have to be read.
     by_index: Lookup,
 }
 
@@ -280,8 +279,8 @@ impl PassedOver {
         self.stretches.is_empty()
     }
 
-    /// Counts the records of aborted transactions. Returns 0 if too many batches would have to be read. Waits for the
-    /// disk.
+    /// Counts the records of aborted transactions. Returns 0 if too many batches would have to be read. Blocks on disk
+    /// I/O.
     pub fn count(self) -> Result<u64, ReadError> {
         let Self { stretches, aborted, end, batches_max } = self;
         let (found, is_all) = last_batches(stretches, batches_max)?;
@@ -345,7 +344,7 @@ impl GivenFromEnd {
     }
 }
 
-/// Returns the offset of the record in a batch that has `before` other records before it.
+/// Returns the offset of the record at the 0-based position `before` in a batch.
 fn offset_of(source: &Source, position: u64, header: &BatchHeader, before: u64) -> Result<Offset, ReadError> {
     if header.data_records() == header.offsets() as u64 {
         return Ok(header.base_offset.plus(before as i64));

@@ -53,11 +53,12 @@ const FILE_GROWTH: u64 = 16;
 /// Maximum size of a hard-state file in bytes. A longer file is damaged.
 const FILE_BYTES_MAX: u64 = 256 << 20;
 
-/// Share of a hard-state file below which it is replaced: when less than one part in this many is free. The free part
-/// is for states that are written while the new file is created.
+/// A hard-state file is replaced when less than `1 / SPARE_PART` of it is free. The rest takes the states that are
+/// written while the new file is created.
 const SPARE_PART: u64 = 4;
 
-/// Entry of a replica that was removed. No other replica has term 0, since a Raft group begins with term 1.
+/// Tombstone for the hard state of a removed replica. No live replica has term 0, since a Raft group begins with term
+/// 1.
 const FORGOTTEN: HardState = HardState { term: Term::new(0), vote: None, flushed: RaftIndex::new(0) };
 
 /// State of a replica that must survive every crash: its term, its vote and its flushed index.
@@ -104,16 +105,17 @@ pub struct HardStateFile {
     file: Option<Arc<dyn DiskFile>>,
     /// Number of sectors in the file, without those of the header's block.
     sectors_max: u64,
-    /// Number of the first sector that may still be written. Earlier sectors are flushed, or a flush covers them.
+    /// First sector of the hard-state file that may still be written. Earlier sectors are flushed, or a flush covers
+    /// them.
     closed: u64,
-    /// Entries of the sectors from `closed` on. These sectors are written, and may be written again with more entries.
+    /// Hard states in the sectors that no flush covers yet. These sectors may be rewritten with more entries.
     open: Vec<Vec<(ReplicaId, HardState)>>,
-    /// Sector and position in `open` of each replica's newest entry.
+    /// Location of each replica's newest hard state in the unflushed sectors (`open`): sector and position.
     open_at: HashMap<ReplicaId, (usize, usize)>,
-    /// Number of sectors that are known to be flushed. Each new sector contains this number.
+    /// Number of sectors of the hard-state file that are known to be flushed. Each new sector records this number.
     durable: u64,
     flush_in_flight: bool,
-    /// Value of `closed` when the flush in progress began.
+    /// Number of sectors that the flush in progress makes durable.
     in_flight_to: u64,
     /// States that arrived since a job began to replace the file. They are written to the new file as well.
     late: Option<BTreeMap<ReplicaId, HardState>>,
@@ -197,7 +199,7 @@ impl HardStateFile {
 
     /// Opens a hard-state file and makes its content durable.
     ///
-    /// Fails with [`OpenError::Io`] if the file cannot be read, and with [`OpenError::NewerFormat`] if a newer program
+    /// Fails with [`OpenError::Io`] if the file cannot be read, and with [`OpenError::NewerFormat`] if a newer release
     /// wrote it. A missing or partly damaged file is left unchanged and accepts no appends.
     pub fn open(disk: Arc<dyn Disk>, dir: &Path, file_number: u32) -> Result<OpenedHardState, OpenError> {
         let path = dir.join(Self::file_name(file_number));
@@ -481,8 +483,7 @@ fn sector_checksum(sector: &[u8]) -> u32 {
     hasher.finalize()
 }
 
-/// Decodes a sector; `None` if it is not valid. Returns the number of flushed sectors that the sector names, and its
-/// entries.
+/// Decodes a sector; `None` if it is not valid. Returns the number of flushed sectors recorded in it, and its entries.
 fn decode_sector(number: u64, sector: &[u8]) -> Option<(u64, Vec<(ReplicaId, HardState)>)> {
     let crc = u32::from_le_bytes(*sector[CRC_AT..].first_chunk()?);
     if crc != sector_checksum(sector) {
@@ -514,7 +515,7 @@ fn decode_sector(number: u64, sector: &[u8]) -> Option<(u64, Vec<(ReplicaId, Har
 pub(crate) struct Found {
     pub(crate) states: HashMap<ReplicaId, HardState>,
     pub(crate) sectors_max: u64,
-    /// Number of the sector after the last written one.
+    /// Number of the sector after the last written one in the hard-state file.
     pub(crate) written: u64,
     /// Number of sectors that were known to be flushed when the newest sector was written.
     pub(crate) durable: u64,

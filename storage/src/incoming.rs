@@ -9,23 +9,23 @@ use crate::checkpoint::MANIFEST_NAME;
 use crate::disk::Disk;
 use crate::error::StorageError;
 
-/// Suffix of the name of the directory in which a copy is received.
+/// Suffix of the directory that receives a snapshot transfer.
 pub(crate) const INCOMING_SUFFIX: &str = ".incoming";
 
-/// Returns the directory in which a copy is received before it replaces `dir`.
+/// Returns the directory that receives a snapshot transfer before it replaces `dir`.
 pub(crate) fn incoming_dir(dir: &Path) -> PathBuf {
     let mut name = dir.file_name().unwrap_or_default().to_owned();
     name.push(INCOMING_SUFFIX);
     dir.with_file_name(name)
 }
 
-/// Returns whether a complete copy is ready to replace `dir`.
+/// Returns whether a completely received snapshot is ready to replace `dir`.
 pub(crate) fn is_whole(disk: &Arc<dyn Disk>, dir: &Path) -> io::Result<bool> {
     disk.exists(&incoming_dir(dir).join(MANIFEST_NAME))
 }
 
-/// Replaces `dir` by a complete copy, if there is one. Returns whether there was one. If this is interrupted, the next
-/// call finishes it.
+/// Replaces `dir` by a completely received snapshot, if there is one. Returns whether there was one. If this is
+/// interrupted, the next call finishes it.
 pub(crate) fn swap_in(disk: &Arc<dyn Disk>, dir: &Path) -> Result<bool, StorageError> {
     let incoming = incoming_dir(dir);
     if !is_whole(disk, dir).map_err(StorageError::io("open", &incoming))? {

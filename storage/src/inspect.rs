@@ -20,7 +20,7 @@ pub struct InspectedBatch {
     pub index: RaftIndex,
     /// Header of the batch.
     pub header: BatchHeader,
-    /// Type of the control batch, if the log itself wrote it; `None` for other batches.
+    /// Control type if this is an internal control batch, such as a Raft no-op; `None` for other batches.
     pub control: Option<ControlType>,
 }
 
@@ -34,11 +34,11 @@ pub enum InspectedEnd {
         /// Number of zero bytes after the last batch.
         zeros: u64,
     },
-    /// Bytes follow that are no batch of this segment.
+    /// The last valid batch is followed by invalid bytes.
     Bad {
-        /// Byte position of the first of these bytes.
+        /// Position in the file of the first invalid byte.
         position: u64,
-        /// What is wrong with these bytes.
+        /// Why the bytes are not a valid batch.
         detail: String,
     },
 }

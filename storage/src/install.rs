@@ -36,10 +36,10 @@ use crate::recovery::Answered;
 use crate::scrub::is_unreadable;
 use crate::small_file::{self, Fields, FrameError};
 
-/// Name of the file with the progress of an install.
+/// Name of the file with the progress of a snapshot install.
 pub(crate) const PROGRESS_NAME: &str = "incoming";
 const PROGRESS_MAGIC: [u8; 8] = *b"FLOWINCO";
-/// Newest format version of the progress file of an install.
+/// Newest format version of the progress file of a snapshot install.
 pub const INSTALL_FORMAT_VERSION: u32 = 2;
 /// A replica that is being copied from other replicas. It is used only after [`Install::finish`].
 #[derive(Debug)]
@@ -49,9 +49,11 @@ pub struct Install {
     incoming: PathBuf,
     first: Place,
     target: Checkpoint,
-    /// Received entries. The log's checkpoint is that of the entry before the first one, or of a later flushed one.
+    /// Log of the entries received so far. Its checkpoint is at the entry before the first one, or at a later flushed
+    /// entry.
     log: Log,
-    /// Data copied by offset, if the source has compacted it. All data is then copied this way, and `log` is empty.
+    /// State of a transfer by offset, used if the source has compacted its log. All data is then copied this way, and
+    /// `log` is empty.
     copying: Option<Copying>,
 }
 
@@ -62,7 +64,7 @@ struct Place {
     offset: Offset,
 }
 
-/// Content of the progress file of an install.
+/// Content of the progress file of a snapshot install.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Progress {
     identity: ReplicaIdentity,
@@ -117,9 +119,9 @@ impl Install {
         Self::begin_at(disk, dir, identity, checkpoint, (target, first), None, config)
     }
 
-    /// Begins an install like [`Self::begin`], from a source that has compacted the entries. The caller must append all
-    /// data up to the checkpoint by offset ([`Self::wanted_offsets`]), beginning at `start`, an offset with its index.
-    /// These batches are no Raft entries, so the Raft log begins after the checkpoint.
+    /// Begins a snapshot install like [`Self::begin`], from a source that has compacted the entries. The caller must
+    /// append all data up to the checkpoint by offset ([`Self::wanted_offsets`]), beginning at `start`, an offset with
+    /// its index. These batches are not Raft entries, so the Raft log begins after the checkpoint.
     pub fn begin_by_offset(
         disk: &Arc<dyn Disk>,
         dir: &Path,
@@ -174,9 +176,9 @@ impl Install {
             .map_err(|error| not_installable(dir, error.to_string()))
     }
 
-    /// Continues an install into `dir` after the last data that an earlier process flushed. Returns `None` if there is
-    /// no install. Also returns `None` if the install was complete: it then replaces the replica now, and `dir` can be
-    /// opened. An install that cannot continue (damage, a newer format) is removed.
+    /// Continues a snapshot install into `dir` after the last data that an earlier process flushed. Returns `None` if
+    /// there is no install. Also returns `None` if the install was complete: it then replaces the replica now, and
+    /// `dir` can be opened. An install that cannot continue (damage, a newer format) is removed.
     pub fn resume(disk: &Arc<dyn Disk>, dir: &Path, config: LogConfig) -> Result<Option<Self>, StorageError> {
         if swap_in(disk, dir)? {
             return Ok(None);
@@ -254,7 +256,7 @@ impl Install {
         Ok(Self { disk, dir: dir.to_owned(), incoming, first, target, log, copying })
     }
 
-    /// Removes an incomplete install. Succeeds if there is none.
+    /// Removes an incomplete snapshot install. Succeeds if there is none.
     pub fn abandon(disk: &Arc<dyn Disk>, dir: &Path) -> Result<(), StorageError> {
         let incoming = incoming_dir(dir);
         // Remove the progress file first, so that a partly removed install is never continued.
@@ -284,8 +286,8 @@ impl Install {
         self.first.index
     }
 
-    /// Returns the index of the next entry that the install needs. If no entry is missing, this is the index after the
-    /// checkpoint's.
+    /// Returns the index of the next entry that the snapshot install needs. If no entry is missing, this is the index
+    /// after the checkpoint's.
     pub fn next_index(&self) -> RaftIndex {
         self.log.last_index().next()
     }
@@ -301,14 +303,14 @@ impl Install {
         self.copying.as_ref()?.wanted()
     }
 
-    /// Returns how far the data that was copied by offset is compacted. A source needs this to decide whether it can
-    /// send the rest, see [`Log::is_compatible_with`](crate::log::Log::is_compatible_with).
+    /// Returns the compaction progress of the data copied by offset. The source replica needs it to check that the rest
+    /// cannot bring deleted records back.
     pub fn held_offsets(&self) -> Option<Cleanness> {
         self.copying.as_ref().map(Copying::held)
     }
 
-    /// Writes received batches that begin at [`Self::wanted_offsets`]. `cleanness` says how far the source's log is
-    /// compacted. Fails like [`Self::append`].
+    /// Writes batches received from another replica, which must start at the first missing offset. `cleanness` is the
+    /// compaction progress of that replica's log. Fails like [`Self::append`].
     ///
     /// # Panics
     /// The install needs no offsets.
@@ -365,7 +367,7 @@ impl Install {
     }
 
     /// Flushes all data and replaces the content of `dir` by the new replica. The new replica is durable on return. A
-    /// crash leaves either the old replica and an install that can continue, or the new replica.
+    /// crash leaves either the old replica and a snapshot install that can continue, or the new replica.
     ///
     /// The old replica's log must be dropped before, and no flush or checkpoint of it may be running: it would write
     /// into the new replica's directory.
@@ -409,7 +411,7 @@ fn not_installable(dir: &Path, detail: String) -> StorageError {
     StorageError::NotInstallable { path: dir.to_owned(), detail }
 }
 
-/// Checks that a log with the first entry `first` can reach the checkpoint `target`.
+/// Checks that a log that starts at `first` is consistent with the checkpoint `target` and leaves no gap to it.
 fn check_start(target: &Checkpoint, first: Place) -> Result<(), String> {
     let Checkpoint { applied, log_start, end_offset_at_applied, epochs, .. } = target;
     let Place { index, offset } = first;

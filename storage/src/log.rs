@@ -49,7 +49,7 @@ use crate::incoming;
 use crate::segment::{Active, Sealed};
 use crate::segment_name::SegmentName;
 
-/// Maximum capacity of the active segment's index slots that [`Log::shed`] frees.
+/// Largest capacity, in entries, at which an idle log still shrinks the in-memory index of its active segment.
 const SLOTS_SHED_MAX: usize = BLOCK_SLOTS;
 
 /// The log of one replica, in its own directory.
@@ -80,7 +80,7 @@ pub struct Log {
     pub(crate) flushes: Flushes,
     /// The most recently used index blocks of sealed segments.
     pub(crate) index_blocks: VecDeque<IndexBlock>,
-    /// Reference that the repair in progress shares, if there is one. The reference count shows whether there is.
+    /// Shared with the running segment repair. The reference count shows whether one is running.
     pub(crate) repairing: Arc<()>,
     /// Number of bytes that were reserved with [`Log::reserve`] and not appended yet.
     pub(crate) reserved_bytes: u64,
@@ -88,7 +88,7 @@ pub struct Log {
     pub(crate) is_roll_overdue: bool,
     /// Message of the first failed write or flush. Once it is set, the log accepts no writes.
     pub(crate) poison: Option<String>,
-    /// Set while a segment has a timestamp in the future; see `age.rs`.
+    /// Tracks the age of segments with future timestamps; `None` if there are none. See `age.rs`.
     pub(crate) ahead: Option<Box<Ahead>>,
     pub(crate) _counted: OpenLog,
 }
@@ -167,7 +167,7 @@ impl Log {
         &self.identity
     }
 
-    /// Returns the format of the log's own control batches.
+    /// Returns whether internal control batches, such as Raft no-ops, take an offset in this log.
     pub fn control_format(&self) -> ControlFormat {
         self.identity.control_format
     }
@@ -213,7 +213,7 @@ impl Log {
         self.first_raft_segment().first_index
     }
 
-    /// Returns the first segment that has Raft entries.
+    /// Returns the first uncompacted segment, where the Raft log begins.
     pub(crate) fn first_raft_segment(&self) -> SegmentName {
         self.sealed.get(self.compaction.cleaned_segments).map_or(self.active.name, |segment| segment.name)
     }
@@ -250,7 +250,7 @@ impl Log {
         self.epochs.last().and_then(|start| start.epoch.term()).unwrap_or(CREATION_TERM)
     }
 
-    /// Returns the leader epochs of the log and the place at which each begins, oldest first.
+    /// Returns the leader epochs of the log and where each begins, oldest first.
     pub fn epochs(&self) -> &[EpochStart] {
         &self.epochs
     }

@@ -14,7 +14,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use flowstone_protocol::control::log_start_of;
 use flowstone_protocol::{BatchError, Offset};
 
-/// New start of a log, and where the records below it end.
+/// New log start offset, and the end offset of the records that it deletes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LogStart {
     /// First offset that can be read from now on.

@@ -36,7 +36,7 @@ use crate::slots::{SealedFiles, replace_index_file};
 use crate::small_file::TEMPORARY_SUFFIX;
 use crate::walk::{Step, Walker};
 
-/// Number of bytes that are written again at once when a log is opened.
+/// Chunk size in bytes for rewriting possibly unflushed batches when a log is opened.
 const REWRITE_BYTES: u64 = 1 << 20;
 /// How far in the future a timestamp may be because of different clocks. Topics accept the same difference by default.
 const AHEAD_TOLERATED: Duration = Duration::from_secs(60 * 60);
@@ -79,8 +79,8 @@ impl Log {
         Ok(log)
     }
 
-    /// Opens a log from the files that were found in its directory, beginning with `checkpoint`. The entries that
-    /// `answered` covers must exist.
+    /// Opens a log from the files that were found in its directory, beginning with `checkpoint`. All entries that the
+    /// replica has acknowledged (`answered`) must exist.
     #[allow(clippy::too_many_arguments, reason = "the arguments are independent, and there are only two callers")]
     pub(crate) fn open_from(
         disk: Arc<dyn Disk>,
@@ -210,7 +210,7 @@ pub(crate) struct FoundFiles {
     /// Applied indexes of the checkpoints, in descending order.
     checkpoints: Vec<RaftIndex>,
     temporary: Vec<String>,
-    /// Whether the directory has the progress file of an install.
+    /// Whether the directory has the progress file of a snapshot install.
     was_installed: bool,
 }
 
@@ -289,7 +289,8 @@ impl FoundFiles {
 }
 
 impl FoundFiles {
-    /// Returns the older checkpoint to keep as a spare for `newest`; `None` if there is none or it must not be kept.
+    /// Returns the older checkpoint to keep as a fallback in case `newest` gets damaged; `None` if there is none or it
+    /// must not be kept.
     fn spare_checkpoint(
         &self,
         disk: &Arc<dyn Disk>,
@@ -312,8 +313,7 @@ impl FoundFiles {
 }
 
 impl FoundFiles {
-    /// Ignores cleaned segments. Used for the log of an install, which does not include the data that was copied by
-    /// offset.
+    /// Leaves the compacted segments out of the log being opened. A snapshot install tracks those separately.
     pub(crate) fn leave_cleaned(&mut self) {
         self.cleaning = Cleaning::nothing();
     }
@@ -391,20 +391,20 @@ fn remove_if_there(disk: &Arc<dyn Disk>, path: &Path) -> Result<(), OpenError> {
     }
 }
 
-/// A segment whose content was determined, either from its index or by reading the whole segment.
+/// A segment that log recovery has examined, either through its index or by reading all its batches.
 #[derive(Debug)]
 struct WalkedSegment {
     name: SegmentName,
     log: Option<Arc<dyn DiskFile>>,
     index: Option<Arc<dyn DiskFile>>,
-    /// All index slots of the segment. Empty if only the last block of a sealed segment's index was read.
+    /// All index entries of the segment. Empty if only the last block of a sealed segment's index was read.
     slots: Vec<Slot>,
     last_slot: Option<Slot>,
     end_offset: Offset,
     end_index: RaftIndex,
     /// Length of the segment's log file.
     file_bytes: u64,
-    /// Number of `slots` that the index file contains correctly; 0 if the file also contains anything else.
+    /// Number of correct entries in the segment's index file; 0 if the file also contains anything else.
     index_slots: usize,
     /// Number of blocks in the index file, including a partial one.
     index_blocks: usize,
@@ -448,7 +448,7 @@ impl WalkedSegment {
         }
     }
 
-    /// Returns whether the index file has all full blocks of the slots, and no other data.
+    /// Returns whether the index file contains exactly the full blocks of the segment's index entries.
     fn index_is_right(&self) -> bool {
         self.index_slots / BLOCK_SLOTS == self.slots.len() / BLOCK_SLOTS
             && self.index_blocks == blocks_of(self.index_slots)
@@ -545,7 +545,7 @@ struct Walked {
     end_index: RaftIndex,
 }
 
-/// State of checking all segments of a log, from the oldest to the newest.
+/// State of the recovery scan over a log's segments, from oldest to newest.
 struct LogWalk<'a> {
     disk: &'a Arc<dyn Disk>,
     dir: &'a Path,
@@ -607,9 +607,9 @@ impl LogWalk<'_> {
         Ok(false)
     }
 
-    /// Returns a segment without reading its batches; `None` if they must be read. They need not be read if the
-    /// checkpoint covers the whole segment, another segment follows, and the last index block and the length of the
-    /// file agree with that.
+    /// Recovers a sealed segment from its index alone; returns `None` if its batches must be read. The index suffices
+    /// if the checkpoint covers the whole segment, another segment follows, and the last index block and the file
+    /// length agree with that.
     fn sealed_by_its_index(&self, name: SegmentName, next: SegmentName) -> Result<Option<WalkedSegment>, OpenError> {
         if next.first_index > self.checkpoint.applied.next() || next.first_index <= name.first_index {
             return Ok(None);
@@ -641,8 +641,8 @@ impl LogWalk<'_> {
         }))
     }
 
-    /// Reads a segment, beginning with the last index slot that can be trusted. Also returns how the reading ended, and
-    /// why.
+    /// Reads a segment, beginning with the last index entry that can be trusted. Also returns how the reading ended,
+    /// and why.
     fn walk_segment(
         &mut self,
         name: SegmentName,
@@ -685,8 +685,8 @@ impl LogWalk<'_> {
         Ok((segment, end, detail))
     }
 
-    /// Reads a segment, beginning with the batch of the last slot in `slots`. That batch is read again, to detect an
-    /// index of an earlier file with the same name.
+    /// Scans a segment from its last indexed batch in `slots`. That batch is read again, to detect a stale index of an
+    /// earlier file with the same name.
     fn walk_from(
         &mut self,
         name: SegmentName,

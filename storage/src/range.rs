@@ -28,8 +28,8 @@ pub struct Range {
     pub next: RaftIndex,
 }
 
-/// A range of log entries to read on a thread pool. The ticket stays valid whatever happens to the log. If the entries
-/// were deleted or truncated meanwhile, reading fails, even if other entries have replaced them.
+/// Deferred read of a range of log entries, to run on a thread pool. It stays safe to run however the log changes. If
+/// the entries were deleted or truncated meanwhile, reading fails, even if other entries have replaced them.
 #[derive(Debug)]
 pub struct RangeTicket {
     place: RangePlace,
@@ -40,10 +40,10 @@ pub struct RangeTicket {
 
 #[derive(Debug)]
 enum RangePlace {
-    /// The batches are in a sealed segment. They are found through the index when the ticket runs, since that may wait
+    /// The batches are in a sealed segment. They are found through the index when the read runs, since that may wait
     /// for the disk.
     Sealed { files: Arc<SealedFiles>, view: View, numbers: std::ops::Range<usize>, bytes_max: usize },
-    /// The batches are in the active segment. Their position was determined when the ticket was created, since the
+    /// The batches are in the active segment. Their position was determined when the read was prepared, since the
     /// segment may change meanwhile.
     Active { source: Source, extent: RangeExtent },
 }
@@ -58,7 +58,7 @@ struct RangeExtent {
 }
 
 impl RangeExtent {
-    /// Returns the position of the batches with these numbers that fit in `bytes_max`, but of at least one batch.
+    /// Returns the file range of as many of the given batches as fit in `bytes_max`, and of at least one.
     fn find(
         slots: &mut dyn Slots,
         view: &View,
@@ -76,9 +76,9 @@ impl RangeExtent {
 }
 
 impl Log {
-    /// Returns a ticket for the stored batches of the entries `first` to `last`, both inclusive. It covers at least one
-    /// batch, and as many as fit in `max_bytes` and are in one segment. The next range begins at [`Range::next`]. Does
-    /// not access the disk.
+    /// Returns a deferred read of the stored batches of the entries `first` to `last`, both inclusive. It covers at
+    /// least one batch, and as many as fit in `max_bytes` and are in one segment. The next range begins at
+    /// [`Range::next`]. Does not access the disk.
     ///
     /// Only a leader may send entries above [`Self::committed_index`]; other replicas may send only committed ones.
     /// Fails with [`StorageError::NoEntry`] if `first` is not in the log (any more), or if `last` is not written yet.
@@ -125,7 +125,7 @@ impl Log {
 }
 
 impl RangeTicket {
-    /// Reads and checks the whole range. Waits for the disk.
+    /// Reads and checks the whole range. Blocks on disk I/O.
     pub fn run(self) -> Result<Range, ReadError> {
         let Self { place, first, epochs } = self;
         let (source, extent) = match place {
@@ -144,8 +144,8 @@ impl RangeTicket {
         Ok(range)
     }
 
-    /// Reads and checks the whole range, and decodes its batches to entries for the leader's messages. Waits for the
-    /// disk.
+    /// Reads and checks the whole range, and decodes its batches to entries for the leader's messages. Blocks on disk
+    /// I/O.
     pub fn run_entries(self) -> Result<Vec<LogEntry>, ReadError> {
         let range = self.run()?;
         // The bytes were checked just now. If they are no entries, a newer version wrote them, or there is a bug.
@@ -179,7 +179,7 @@ impl Range {
     }
 }
 
-/// A stored batch that cannot be the log entry with this index.
+/// Error for a stored batch that is not a valid log entry at the expected index.
 #[derive(Debug)]
 struct NotAnEntry {
     index: RaftIndex,

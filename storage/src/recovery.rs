@@ -25,7 +25,7 @@ pub struct Answered {
 }
 
 impl From<RaftIndex> for Answered {
-    /// Creates the value for a replica that acknowledged only flushed entries.
+    /// Describes a replica that acknowledged only flushed entries, up to `flushed`.
     fn from(flushed: RaftIndex) -> Self {
         Self { flushed, written: false }
     }
@@ -70,7 +70,7 @@ pub fn decide_checkpoint(found: &[CheckpointFact], log_first: Option<RaftIndex>)
     }
 }
 
-/// Returns whether to keep an older checkpoint as a spare, in case the newest one gets damaged.
+/// Returns whether to keep an older checkpoint as a fallback, in case the newest one gets damaged.
 ///
 /// | older checkpoint | members | the log begins | decision |
 /// |---|---|---|---|
@@ -82,18 +82,19 @@ pub fn keeps_spare(older: CheckpointFact, same_members: bool, log_first: Option<
     older.valid && same_members && log_first.is_some_and(|first| first <= older.applied.next())
 }
 
-/// Facts about a segment's index file, for [`trusted_slots`].
+/// Facts about a segment's index file, from which recovery decides how much of it to trust.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct IndexFacts {
-    /// Number of index slots in the valid blocks at the beginning of the file.
+    /// Number of index entries in the valid blocks at the beginning of the file.
     pub valid: usize,
     /// Number of the segment's entries that the checkpoint covers.
     pub applied: usize,
-    /// Number of valid slots whose batches are within the length of the log file.
+    /// Number of valid index entries whose batches are within the length of the log file.
     pub within_file: usize,
 }
 
-/// Returns the number of an index file's slots that can be trusted. Reading the log begins at the last of them.
+/// Returns how many entries (slots) of an index file recovery can trust. The scan of the segment begins at the last of
+/// them.
 ///
 /// - Slots above the checkpoint are not trusted, even if they are durable. Those entries are applied to the state
 ///   machine again, and only this read checks their CRCs. Also, an index block may have reached the disk while its
@@ -103,23 +104,24 @@ pub fn trusted_slots(facts: IndexFacts) -> usize {
     facts.valid.min(facts.applied).min(facts.within_file)
 }
 
-/// How the reading of a segment ended.
+/// How the recovery scan of a segment ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WalkEnd {
-    /// The reading ended at the end of the file, or at zeros that reach to the end.
+    /// The scan reached the end of the file, or zeros that extend to the end.
     Clean,
-    /// The reading ended at bytes that are no batch of this log.
+    /// The scan stopped at bytes that are not a valid batch of this log.
     Bad,
 }
 
-/// Facts about one segment, for [`decide_segment`].
+/// Facts about one segment, from which recovery decides to keep it, truncate it or quarantine the replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SegmentFacts {
     /// Index of the last complete entry, in this segment or in an earlier one.
     pub last_valid: RaftIndex,
     /// Index up to which the replica has acknowledged its entries.
     pub durable: RaftIndex,
-    /// Whether all written entries must still exist, see [`Answered::written`].
+    /// Whether the replica acknowledged unflushed entries and the machine has not restarted since. If so, all written
+    /// entries must still exist.
     pub written: bool,
     /// How reading the segment ended.
     pub end: WalkEnd,

@@ -48,7 +48,7 @@ pub struct Repair {
     next_index: RaftIndex,
     offset: Offset,
     epoch: Option<LeaderEpoch>,
-    /// Reference to the log's `repairing`. As long as it exists, the log counts as being repaired.
+    /// Guard that marks the log as being repaired until it is dropped.
     _alone: Arc<()>,
 }
 
@@ -66,8 +66,8 @@ pub enum NoRepair {
     Gone,
     /// The log is being compacted, or another repair is in progress. Try again later.
     Busy,
-    /// The newest checkpoint does not cover the segment's entries, so they are still needed to restore the state after
-    /// a restart. Or the checkpoint does not contain the log start yet.
+    /// A newer checkpoint is needed first. Either a restart would still replay the segment's entries, or the checkpoint
+    /// lacks the current log start.
     NoCheckpoint,
     /// This replica still needs records that the other replicas have deleted. Try again later.
     NotTrimmed,
@@ -217,8 +217,8 @@ impl Repair {
         Ok(file)
     }
 
-    /// Copies bytes of the old file to the same position of the new file. Unreadable parts become zeros. Zeros are no
-    /// valid batch, so the next scrub finds the damage again.
+    /// Copies bytes of the old file to the same position of the new file. Unreadable parts become zeros. Zeros are not
+    /// a valid batch, so the next scrub finds the damage again.
     fn copy(&self, new: &Arc<dyn DiskFile>, from: u64, to: u64) -> Result<(), StorageError> {
         if from >= to {
             return Ok(());

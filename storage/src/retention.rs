@@ -84,8 +84,8 @@ impl Log {
             || self.is_active_spent()
     }
 
-    /// Returns whether all records of the active segment are older than the retention time, and could be read for long
-    /// enough.
+    /// Returns whether all records of the active segment are older than the retention time, and have been readable for
+    /// the minimum time.
     pub(crate) fn is_active_expired(&self, retention: &RetentionConfig, now: Timestamp) -> bool {
         let ahead_for = self.ahead.as_ref().and_then(|ahead| ahead.active_for);
         let record_age = age(self.active.max_timestamp(), ahead_for, now);
@@ -107,9 +107,9 @@ impl Log {
     }
 
     /// Deletes the segments that the newest durable checkpoint does not need. All their records are below the
-    /// checkpoint's log start, and the checkpoint covers all their entries. The spare checkpoint is removed if it would
-    /// need these segments, because disk space is more valuable than a spare. Returns the number of deleted segments.
-    /// After a failure the next call deletes the rest.
+    /// checkpoint's log start, and the checkpoint covers all their entries. The older fallback checkpoint is removed if
+    /// it would need these segments, because disk space is more valuable than a fallback. Returns the number of deleted
+    /// segments. After a failure the next call deletes the rest.
     pub fn delete_segments_below_checkpoint(&mut self) -> Result<usize, StorageError> {
         let mut removed = 0;
         while let Some(segment) = self.sealed.front() {

@@ -33,7 +33,7 @@ struct OpenSegment {
     name: SegmentName,
     file: Arc<dyn DiskFile>,
     file_bytes: u64,
-    /// Index slots from the valid part of the segment's index file.
+    /// Index entries from the valid part of the segment's index file.
     slots: Vec<Slot>,
     /// Reader at the batch that is probably needed next.
     walker: Option<Walker>,
@@ -69,7 +69,7 @@ impl KeptLog {
         self.open.as_mut()?.read(first, behind, bytes_max)
     }
 
-    /// Returns the index of the next entry that may be readable, after the entry `index` was not.
+    /// Returns the next entry that may be readable after the unreadable entry `index`.
     pub fn resumes_after(&self, index: RaftIndex) -> Option<RaftIndex> {
         let (name, next) = self.segment_of(index).unwrap_or((*self.segments.first()?, None));
         if index < name.first_index {

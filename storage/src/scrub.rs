@@ -77,15 +77,17 @@ pub struct ScrubJob {
     bytes_max: u64,
     /// Index of the first entry in the next segment, if that segment can be scrubbed too.
     behind: Option<RaftIndex>,
-    /// Job for the next segment that has batches at the same offset. It runs if this job finds no damage.
+    /// Follow-up scrub job, if the next segment also has batches at the offset being checked. It runs only if this job
+    /// finds no damage.
     then: Option<Box<ScrubJob>>,
 }
 
 #[derive(Clone, Copy, Debug)]
 enum From {
-    /// Begin at the batch with this number.
+    /// Start scrubbing at the batch with this position in the segment.
     Batch(usize),
-    /// Begin at the batch that contains this offset, and at control batches without an offset before it.
+    /// Start scrubbing at the batch that contains this offset, including any control batches just before it that take
+    /// no offset.
     Offset(Offset),
 }
 
@@ -146,7 +148,7 @@ impl Log {
 }
 
 impl ScrubJob {
-    /// Reads and checks the batches. Waits for the disk. Damage and unreadable bytes are part of the result; other
+    /// Reads and checks the batches. Blocks on disk I/O. Damage and unreadable bytes are part of the result; other
     /// failures of the file system are errors.
     pub fn run(mut self) -> Result<Scrubbed, ReadError> {
         let then = self.then.take();
@@ -249,7 +251,7 @@ impl ScrubJob {
         Ok(Scrubbed { bytes, next: self.position_of(number), rotten: Some(rotten) })
     }
 
-    /// Returns whether the batch with this number is valid and matches its index slot.
+    /// Returns whether the batch with this number is valid and matches its index entry.
     fn check_batch(
         &self,
         reader: &mut BatchReader,

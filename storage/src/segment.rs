@@ -11,15 +11,15 @@ use crate::disk::DiskFile;
 use crate::segment_name::SegmentName;
 use crate::slots::SealedFiles;
 
-/// State of the active segment's index file. The file is opened only to write a block of 127 slots. Otherwise each
-/// replica would need one more open file.
+/// State of the active segment's index file. The file is opened only to write a block of 127 index entries. Otherwise
+/// each replica would need one more open file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum IndexFile {
-    /// The file does not exist yet. It is created when the first block is full.
+    /// The index file does not exist yet. It is created when its first block is full.
     None,
-    /// The file has this many full blocks.
+    /// The index file has this many full blocks.
     Written { blocks: usize },
-    /// The file could not be written. The next opening rebuilds the index.
+    /// The index file could not be written. It is rebuilt when the log is next opened.
     Off,
 }
 
@@ -27,7 +27,7 @@ pub(crate) enum IndexFile {
 #[derive(Debug)]
 pub(crate) struct SegmentMap {
     pub(crate) bytes: Bytes,
-    /// Position after the bytes that were written before the map was created. Later bytes are visible only if
+    /// End of the bytes that were written before the file was mapped. Later bytes are visible only if
     /// [`DiskFile::map_is_live`].
     pub(crate) current_to: u64,
 }
@@ -44,7 +44,7 @@ pub(crate) struct Active {
     pub(crate) name: SegmentName,
     pub(crate) log: Arc<dyn DiskFile>,
     pub(crate) index_file: IndexFile,
-    /// Index slots of the segment, one per batch.
+    /// Index entries of the segment, one per batch.
     pub(crate) slots: Vec<Slot>,
     /// Position after the last batch, at which the next one is written.
     pub(crate) end: u64,
@@ -57,8 +57,8 @@ pub(crate) struct Active {
     pub(crate) born: Option<Timestamp>,
     /// Time at which the last records were appended; time of the opening if no records were appended since.
     pub(crate) written_at: Timestamp,
-    /// Position after which this process has appended all bytes itself. Only these bytes may be read through a memory
-    /// map.
+    /// File position from which all bytes were appended by the current process. Only these bytes may be read through a
+    /// memory map.
     pub(crate) own_from: u64,
     pub(crate) map: Option<SegmentMap>,
 }
@@ -109,11 +109,12 @@ pub(crate) struct Sealed {
     pub(crate) records_end: OnceLock<Option<Offset>>,
     /// Timestamp of the segment's first records, see [`first_timestamp`]. Read from the disk at first use.
     pub(crate) first_timestamp: OnceLock<Timestamp>,
-    /// Time for which the latest timestamp has been seen in the future; see `age.rs`.
+    /// How long the segment's latest timestamp has been in the future. Retention uses this as its age; see `age.rs`.
     pub(crate) ahead_for: Option<Duration>,
     /// The segment's files, which are opened at first use.
     pub(crate) files: Arc<SealedFiles>,
-    /// Position after which this process has appended all bytes itself, see [`Active::own_from`].
+    /// File position from which all bytes were appended by the current process. Only these bytes may be read through a
+    /// memory map.
     pub(crate) own_from: u64,
     /// Memory map of the segment's file. Only the newest sealed segment has one.
     pub(crate) map: Option<SegmentMap>,

@@ -17,8 +17,8 @@ pub struct SegmentName {
     pub base_offset: Offset,
     /// Raft index of the segment's first batch. For a cleaned segment: first index of the entries that it replaces.
     pub first_index: RaftIndex,
-    /// 0 for a segment of the Raft log. Otherwise compaction has written the segment, and its batches are no Raft
-    /// entries any more. The number distinguishes the segment from earlier ones with the same start.
+    /// Compaction generation of the segment; 0 if it is uncompacted. It distinguishes compacted segments with the same
+    /// start. Their batches are no longer Raft entries.
     pub cleaned: u64,
 }
 
@@ -28,7 +28,7 @@ impl SegmentName {
         Self { base_offset, first_index, cleaned: 0 }
     }
 
-    /// Returns whether compaction has written the segment, so that its batches are no Raft entries.
+    /// Returns whether compaction has written the segment, so that its batches are not Raft entries.
     pub const fn is_cleaned(self) -> bool {
         self.cleaned > 0
     }

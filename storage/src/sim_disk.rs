@@ -105,14 +105,14 @@ struct State {
     names: Names,
     /// Files by name, as they would be after a power failure.
     durable_names: Names,
-    /// Changes that lead from `durable_names` to `names`, in order.
+    /// Directory changes that are not flushed yet, in order. They turn `durable_names` into `names`.
     name_changes: Vec<NameChange>,
     /// Directories that were renamed since their parent was last flushed, as old and new name. A power failure may undo
     /// each renaming; the content of the directory stays.
     dir_renames: Vec<(PathBuf, PathBuf)>,
     files: BTreeMap<u64, File>,
     next_file: u64,
-    /// Number of the current process. Files that earlier processes opened cannot be used.
+    /// Generation of the simulated process. Files that earlier processes opened cannot be used.
     life: u64,
     /// Number of operations until the planned crash.
     crash_in: Option<u64>,
@@ -122,9 +122,10 @@ struct State {
     faults: Vec<(Operation, u64)>,
     /// Unreadable byte ranges of files. Reading them fails with EIO.
     unreadable: Vec<(u64, Range<u64>)>,
-    /// Whether reads that must not wait return no data, as if the page cache were empty.
+    /// Whether non-blocking reads return no data, as if the page cache were empty.
     cold: bool,
-    /// Limit of [`SimDisk::set_flush_horizon`], and the number of the operation at which it was set.
+    /// Range of operation numbers, (exclusive, inclusive), whose writes a flush does not make durable. Simulates writes
+    /// that happen while the flush runs.
     flush_horizon: Option<(u64, u64)>,
     read_only: bool,
     locks: BTreeSet<OsString>,
@@ -176,8 +177,7 @@ fn moved(path: PathBuf, from: &Path, to: &Path) -> PathBuf {
 struct File {
     seen: Vec<u8>,
     durable: Vec<u8>,
-    /// Sectors that may differ between `seen` and `durable`. Each has the number of the operation that first changed it
-    /// since the last flush.
+    /// Sectors with unflushed writes, each with the number of the operation that first changed it since the last flush.
     dirty: BTreeMap<u64, u64>,
     /// Number of the operation that is changing the file.
     operation: u64,
@@ -227,7 +227,7 @@ impl File {
         image[from + seen.len()..to].fill(0);
     }
 
-    /// Flushes the changes of operations up to `horizon`, and of those after `since`.
+    /// Makes the file's writes durable, except those of the operations after `horizon` and up to `since`.
     fn flush(&mut self, horizon: u64, since: u64) {
         let mut image = std::mem::take(&mut self.durable);
         image.resize(self.seen.len(), 0);
@@ -413,14 +413,14 @@ impl SimDisk {
         self.lock().loses_dirs = loses_dirs;
     }
 
-    /// Limits which changes a flush makes durable: those up to this operation, as counted by [`SimCounts::operations`],
-    /// and those from now on. This simulates jobs that began at that operation and end now. `None` removes the limit.
+    /// Simulates flushes that began at `operation` (see [`SimCounts::operations`]) and complete now: they do not cover
+    /// the writes between then and now. `None` makes flushes cover all writes again.
     pub fn set_flush_horizon(&self, operation: Option<u64>) {
         let mut state = self.lock();
         state.flush_horizon = operation.map(|operation| (operation, state.counts.operations));
     }
 
-    /// Sets whether reads that must not wait return no data, as if the page cache were empty.
+    /// Sets whether non-blocking reads return no data, as if the page cache were empty.
     pub fn set_cold(&self, cold: bool) {
         self.lock().cold = cold;
     }
@@ -608,7 +608,7 @@ impl State {
         })
     }
 
-    /// Removes files that have no name any more, if no power failure can restore their name.
+    /// Frees unlinked files, unless a power failure could still restore their name.
     fn drop_nameless(&mut self) {
         let made = self.name_changes.iter().filter_map(|change| match change {
             NameChange::Create { file, .. } => Some(*file),
@@ -851,7 +851,7 @@ impl SimFile {
 }
 
 impl State {
-    /// Returns the file with this number, even if it is open and has no name any more.
+    /// Returns the simulated file with this inode number, even if it was unlinked while open.
     fn file_mut(&mut self, number: u64) -> &mut File {
         let file = self.files.entry(number).or_default();
         file.operation = self.counts.operations;

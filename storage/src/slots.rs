@@ -1,7 +1,7 @@
 //! Lookups in a segment's index. They use blocks in memory or in the page cache, or wait for the disk.
 //!
 //! The thread that owns a log must not wait. It gets [`NoSlot::NotCached`] if the block with a slot is not in memory. A
-//! ticket then runs the same lookup on a thread pool, and waits for the disk.
+//! background job then runs the same lookup on a thread pool, and waits for the disk.
 
 use std::collections::VecDeque;
 use std::io;
@@ -24,10 +24,10 @@ use crate::walk::{Step, Walker};
 /// about a dozen.
 const INDEX_BLOCKS_KEPT: usize = 16;
 
-/// Why an index slot is not available.
+/// Why an index entry is not available.
 #[derive(Debug)]
 pub(crate) enum NoSlot {
-    /// The block with the slot must be read from the disk, or rebuilt.
+    /// The index block is not in memory: it must be read from the disk, or rebuilt.
     NotCached,
     /// The index cannot be read.
     Failed(StorageError),
@@ -39,7 +39,7 @@ impl From<StorageError> for NoSlot {
     }
 }
 
-/// Used for lookups on a thread pool, which wait for the disk. So they never fail with [`NoSlot::NotCached`].
+/// Converts the error of a blocking index lookup, which never fails with [`NoSlot::NotCached`].
 impl From<NoSlot> for ReadError {
     fn from(error: NoSlot) -> Self {
         StorageError::from(error).into()
@@ -55,12 +55,12 @@ impl From<NoSlot> for StorageError {
     }
 }
 
-/// Access to the index slots of one segment.
+/// Access to the index entries of one segment.
 pub(crate) trait Slots {
     fn slot(&mut self, number: usize) -> Result<Slot, NoSlot>;
 }
 
-/// Facts about a segment that are known without its index slots.
+/// Bounds of a segment that are known without reading its index.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct View {
     pub(crate) base_offset: Offset,
@@ -85,8 +85,8 @@ pub(crate) struct Extent {
 }
 
 impl View {
-    /// Returns the number of the first slot in `from..to` for which `is_before` is false; `to` if it is true for all
-    /// slots.
+    /// Binary search: returns the first index entry in `from..to` for which `is_before` is false, or `to` if there is
+    /// none.
     pub(crate) fn search(
         slots: &mut dyn Slots,
         from: usize,
@@ -105,23 +105,23 @@ impl View {
         Ok(from)
     }
 
-    /// Returns number and index slot of the batch that contains `offset`. Control batches without an offset may precede
-    /// it, with the same base offset.
+    /// Returns the position and index entry of the batch that contains `offset`. Control batches that take no offset
+    /// may precede it with the same base offset.
     pub(crate) fn batch_of(&self, slots: &mut dyn Slots, offset: Offset) -> Result<(usize, Slot), NoSlot> {
         let after = Self::search(slots, 0, self.batches, |slot| slot.base_offset(self.base_offset) <= offset)?;
         let number = after.saturating_sub(1);
         Ok((number, slots.slot(number)?))
     }
 
-    /// Returns the number of the first batch at `offset`: a control batch without an offset, or the batch that contains
-    /// `offset`.
+    /// Returns the position in the segment of the first batch at `offset`: a control batch that takes no offset, or
+    /// else the batch that contains `offset`.
     pub(crate) fn first_at(&self, slots: &mut dyn Slots, offset: Offset) -> Result<usize, NoSlot> {
         let (containing, _) = self.batch_of(slots, offset)?;
         let first = Self::search(slots, 0, containing, |slot| slot.base_offset(self.base_offset) < offset)?;
         Ok(first.min(containing))
     }
 
-    /// Returns the offset after the batch with this number.
+    /// Returns the offset after the segment's `number`th batch, counted from 0.
     pub(crate) fn offset_behind(&self, slots: &mut dyn Slots, number: usize) -> Result<Offset, NoSlot> {
         if number + 1 < self.batches {
             Ok(slots.slot(number + 1)?.base_offset(self.base_offset))
@@ -163,8 +163,8 @@ impl View {
         Ok(Extent { position, bytes, first: first.base_offset(self.base_offset), next })
     }
 
-    /// Returns position and offset of the first committed batch that may have a record from the offset `from` on with
-    /// at least this `timestamp`. It is the first batch whose `max_timestamp` in the index reaches `timestamp`.
+    /// Returns the file position and offset of the first committed batch, from the offset `from` on, whose indexed
+    /// `max_timestamp` is at least `timestamp`.
     pub(crate) fn first_reaching(
         &self,
         slots: &mut dyn Slots,
@@ -204,15 +204,15 @@ impl View {
         Ok(in_batches_before + into_batch.min(records))
     }
 
-    /// Returns whether compaction has removed some records of a batch. `number` is the number of the batch, and
-    /// `records` that of its remaining records.
+    /// Returns whether compaction has removed records from the segment's `number`th batch, which has `records` records
+    /// left.
     fn is_thinned(&self, slots: &mut dyn Slots, number: usize, slot: &Slot, records: u64) -> Result<bool, NoSlot> {
         let offsets = self.offset_behind(slots, number)?.get() - slot.base_offset(self.base_offset).get();
         Ok(self.has_holes && records < offsets as u64)
     }
 
-    /// Returns the offset of the record that has `before` other records before it in the segment. Control records are
-    /// not counted. The record's batch may have to be read, as for [`Self::records_before`].
+    /// Returns the offset of the record at the 0-based position `before` in the segment. Control records are not
+    /// counted. The record's batch may have to be read, as for [`Self::records_before`].
     pub(crate) fn offset_of_record(
         &self,
         slots: &mut dyn Slots,
@@ -260,7 +260,7 @@ impl View {
     }
 }
 
-/// Index slots of the active segment, which are all in memory.
+/// Index entries of the active segment, which are all in memory.
 pub(crate) struct ActiveSlots<'a>(pub(crate) &'a [Slot]);
 
 impl Slots for ActiveSlots<'_> {
@@ -269,7 +269,7 @@ impl Slots for ActiveSlots<'_> {
     }
 }
 
-/// Index slots of a sealed segment, read through the blocks that its log keeps in memory.
+/// Index entries of a sealed segment, read through the blocks that its log keeps in memory.
 pub(crate) struct KeptSlots<'a> {
     pub(crate) kept: &'a mut VecDeque<IndexBlock>,
     pub(crate) files: &'a SealedFiles,
@@ -303,7 +303,7 @@ impl Slots for KeptSlots<'_> {
     }
 }
 
-/// Index slots of a sealed segment, for use on a thread pool. Waits for the disk, and keeps the last used block.
+/// Index entries of a sealed segment, for use on a thread pool. Blocks on disk I/O, and keeps the last used block.
 pub(crate) struct WaitingSlots<'a> {
     files: &'a SealedFiles,
     block: Option<(u32, Box<[Slot]>)>,
@@ -328,7 +328,7 @@ impl Slots for WaitingSlots<'_> {
     }
 }
 
-/// Files of a sealed segment. The log and the tickets that read the segment share them.
+/// Files of a sealed segment, shared between the log and its background reads.
 #[derive(Debug)]
 pub(crate) struct SealedFiles {
     disk: Arc<dyn Disk>,
@@ -339,8 +339,8 @@ pub(crate) struct SealedFiles {
     batches: usize,
     /// Leader epoch of the entry before the segment, if known.
     epoch_before: Option<LeaderEpoch>,
-    /// Locked to open a file or to write an index, never while the whole segment is read. The thread that owns the log
-    /// waits for this lock only to truncate or delete the segment.
+    /// The segment's open files and rebuilt index. Locked to open a file or to write an index, never while the whole
+    /// segment is read. The thread that owns the log waits for this lock only to truncate or delete the segment.
     state: Mutex<FilesState>,
     /// Locked while the index is rebuilt. Other threads of the pool that need the index wait for the result.
     rebuilding: Mutex<()>,
@@ -355,7 +355,8 @@ struct FilesState {
     /// Damage that was found when the index could not be rebuilt. It is kept so that the next lookup does not read the
     /// segment again.
     rot: Option<(u64, Offset, String)>,
-    /// Whether the segment was deleted or has become active again. If so, its files must not be written any more.
+    /// Whether the segment was deleted or has become active again after a truncation. If so, its files must not be
+    /// written any more.
     is_retired: bool,
 }
 
@@ -424,12 +425,13 @@ impl SealedFiles {
         })
     }
 
-    /// Marks the segment as deleted or active again. From then on no lookup writes to its files.
+    /// Marks the sealed segment as deleted, or as active again after a truncation. From then on no lookup writes to its
+    /// files.
     pub(crate) fn retire(&self) {
         self.state().is_retired = true;
     }
 
-    /// Returns whether the segment was deleted or has become active again.
+    /// Returns whether the sealed segment was deleted, or has become active again after a truncation.
     pub(crate) fn is_retired(&self) -> bool {
         self.state().is_retired
     }
@@ -501,7 +503,8 @@ impl SealedFiles {
         }
     }
 
-    /// Returns a block from the result of an earlier rebuild, if that is in memory. Fails if the rebuild found damage.
+    /// Returns an index block from an index that was rebuilt in memory, if there is one. Fails if the rebuild found
+    /// damage.
     fn known(&self, state: &FilesState, block: u32) -> Result<Option<Box<[Slot]>>, StorageError> {
         if let Some((position, offset, detail)) = &state.rot {
             let (position, offset, detail) = (*position, *offset, detail.clone());

@@ -16,15 +16,15 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::disk::{Disk, DiskFile, OpenMode};
 
-/// Size of all fields before the body of a small file.
+/// Size of the header (magic, version, length) of a manifest, checkpoint or similar file.
 const HEAD_BYTES: usize = 16;
-/// Size of the checksum after the body of a small file.
+/// Size of the checksum at the end of a manifest, checkpoint or similar file.
 const CRC_BYTES: usize = 4;
-/// Maximum size of a small file in bytes. The largest checkpoint is far smaller, so a larger length means damage.
-/// Larger files are neither written nor read.
+/// Maximum size of a manifest, checkpoint or similar file in bytes. The largest checkpoint is far smaller, so a larger
+/// length means damage. Larger files are neither written nor read.
 pub(crate) const FILE_BYTES_MAX: usize = 1 << 30;
 
-/// Why bytes are not a valid small file of the expected kind.
+/// Why bytes are not a valid manifest, checkpoint or similar file of the expected kind.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum FrameError {
     /// The bytes are damaged or are another kind of file. Contains a description of the problem.
@@ -33,7 +33,7 @@ pub(crate) enum FrameError {
     Newer { found: u32 },
 }
 
-/// Returns the bytes of a whole small file with this body.
+/// Returns `body` framed with magic, version, length and checksum.
 pub(crate) fn frame(magic: [u8; 8], version: u32, body: &[u8]) -> Bytes {
     let mut file = BytesMut::with_capacity(HEAD_BYTES + body.len() + CRC_BYTES);
     file.put_slice(&magic);
@@ -45,13 +45,13 @@ pub(crate) fn frame(magic: [u8; 8], version: u32, body: &[u8]) -> Bytes {
     file.freeze()
 }
 
-/// Returns the body of a small file. Fails unless the file has this magic and at most this version.
+/// Checks a file's framing and returns its body. Fails unless the file has this magic and at most this version.
 pub(crate) fn unframe(magic: [u8; 8], version: u32, file: &[u8]) -> Result<&[u8], FrameError> {
     unframe_version(magic, version, file).map(|(_, body)| body)
 }
 
-/// Returns the format version and the body of a small file. Fails unless the file has this magic and at most this
-/// version.
+/// Checks a file's framing and returns its format version and body. Fails unless the file has this magic and at most
+/// this version.
 pub(crate) fn unframe_version(magic: [u8; 8], version: u32, file: &[u8]) -> Result<(u32, &[u8]), FrameError> {
     if file.len() < HEAD_BYTES + CRC_BYTES {
         return Err(FrameError::Invalid("too short"));
@@ -77,8 +77,8 @@ pub(crate) fn unframe_version(magic: [u8; 8], version: u32, file: &[u8]) -> Resu
     }
 }
 
-/// Returns the size of the small file with which `bytes` begins, according to the file's own length field. Fails if
-/// that size exceeds `bytes.len()`.
+/// Returns the size of the framed file at the start of `bytes`, according to its length field. Fails if that size
+/// exceeds `bytes.len()`.
 pub(crate) fn framed_bytes(bytes: &[u8]) -> Result<usize, FrameError> {
     let length = bytes.get(12..HEAD_BYTES).ok_or(FrameError::Invalid("too short"))?;
     let body_bytes = u32::from_le_bytes([length[0], length[1], length[2], length[3]]) as usize;
@@ -86,7 +86,7 @@ pub(crate) fn framed_bytes(bytes: &[u8]) -> Result<usize, FrameError> {
     if whole <= bytes.len() { Ok(whole) } else { Err(FrameError::Invalid("wrong length")) }
 }
 
-/// Reads a whole small file.
+/// Reads a whole manifest, checkpoint or similar file into memory.
 pub(crate) fn read_file(disk: &Arc<dyn Disk>, path: &Path) -> io::Result<Bytes> {
     let file = disk.open(path, OpenMode::Read)?;
     let len = usize::try_from(file.len()?).map_err(io::Error::other)?;
@@ -131,7 +131,8 @@ pub(crate) fn temporary_path(path: &Path) -> PathBuf {
 /// Suffix of the name of a file that is being written.
 pub(crate) const TEMPORARY_SUFFIX: &str = ".new";
 
-/// Reads fields from the body of a small file. Every length is checked against the remaining bytes before it is used.
+/// Reads fields from the body of a manifest, checkpoint or similar file. Every length is checked against the remaining
+/// bytes before it is used.
 #[derive(Debug)]
 pub(crate) struct Fields<'a>(pub(crate) &'a [u8]);
 

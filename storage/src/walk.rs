@@ -12,7 +12,7 @@ use crate::disk::DiskFile;
 /// Number of bytes that are read at once, unless a batch is larger.
 const WINDOW_BYTES: u64 = 64 << 10;
 
-/// Zeros, to compare with and to write.
+/// A block of zeros, used to detect and to write zero-filled parts of files.
 pub(crate) static ZEROS: [u8; 64 << 10] = [0; 64 << 10];
 
 /// Result of [`Walker::step`]: what the segment contains at the reader's position.
@@ -22,13 +22,13 @@ pub(crate) enum Step {
     Batch { header: BatchHeader, position: u64, control: Option<i16> },
     /// The end of the file, or zeros that reach to the end.
     Clean,
-    /// Bytes that are no batch of this segment.
+    /// Bytes that are not a valid batch of this segment.
     Bad { detail: String },
-    /// A complete control batch of a type that this program does not know, because a newer program wrote it.
+    /// A complete control batch of a type that this release does not know, because a newer release wrote it.
     Newer { ctype: i16 },
 }
 
-/// A reader of a segment. It is positioned before the batch that should have this offset and index.
+/// Sequential reader of a segment that checks each batch against the expected offset and Raft index.
 #[derive(Debug)]
 pub(crate) struct Walker {
     file: Arc<dyn DiskFile>,
@@ -57,7 +57,7 @@ impl Walker {
         Self { file, len, position, offset, index, epoch, is_raft: true, window: Vec::new(), window_at: 0 }
     }
 
-    /// Returns the reader for use with a cleaned segment, whose batches have no Raft index.
+    /// Switches the reader to a compacted segment, whose batches have no Raft index.
     pub(crate) fn of_cleaned(mut self) -> Self {
         self.is_raft = false;
         self
@@ -141,14 +141,15 @@ impl Walker {
 /// Why a batch is not valid at its position in the log.
 pub(crate) enum Wrong {
     Bad(String),
-    /// The batch is complete, but a newer program wrote it.
+    /// The batch is complete, but a newer release wrote it.
     Newer {
         ctype: i16,
     },
 }
 
 impl Wrong {
-    /// Returns the description of the problem. Succeeds if the batch is only unknown because a newer program wrote it.
+    /// Returns the description of the damage as an error, or `Ok` if the batch is intact but was written by a newer
+    /// release.
     pub(crate) fn unless_newer(self) -> Result<(), String> {
         match self {
             Self::Bad(detail) => Err(detail),
@@ -157,8 +158,8 @@ impl Wrong {
     }
 }
 
-/// Checks that `batch` is valid at this offset and index, after a batch of `epoch`. Returns its control type if it is a
-/// control batch of the log itself.
+/// Checks that `batch` is valid at this offset and index, after a batch of `epoch`. Returns its control type if it is
+/// an internal control batch.
 ///
 /// Offset and epoch are not covered by the CRC. The offset must be the next one. The epoch may change only at a no-op,
 /// which repeats it inside its CRC. So a flipped bit never looks like a higher term.
@@ -172,8 +173,8 @@ pub(crate) fn check(
     check_placed(batch, header, offset, Some(index), epoch)
 }
 
-/// Checks a batch like [`check`], but without the index if that is unknown, as in a cleaned segment. Such a segment
-/// still has its no-ops, so the epoch can be checked.
+/// Validates a batch like [`check`], but skips the Raft index if it is unknown, as in a compacted segment. Such a
+/// segment still has its no-ops, so the epoch is checked.
 pub(crate) fn check_placed(
     batch: &[u8],
     header: &BatchHeader,

@@ -50,7 +50,6 @@ struct Transaction {
     ended: Option<(i64, bool)>,
 }
 
-/// Counters of a test run.
 #[derive(Clone, Copy, Debug, Default)]
 struct Counts {
     passes: u64,

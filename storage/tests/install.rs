@@ -342,7 +342,7 @@ fn install_works_on_real_disk() {
     assert_eq!(batches(&mut copy, first, last), batches(&mut log, first, last));
 }
 
-/// Counters of [`install_through_crashes`].
+/// How often each case occurred while snapshot installs were interrupted by crashes.
 #[derive(Default)]
 struct Seen {
     resumed: u64,

@@ -1,4 +1,4 @@
-//! Ranges of stored entries: their content, and tickets that run after the log has changed.
+//! Tests of reading ranges of stored entries, including deferred reads that run after the log has changed.
 
 mod source;
 

@@ -74,7 +74,7 @@ fn repair_all(log: &mut Log, peer: &Log) -> usize {
     unreachable!("the loop above ends")
 }
 
-/// Reads an entry as a reader does. If it takes no offset, reads it as a replica does.
+/// Reads an entry by offset, as a consumer does, or by Raft index if it takes no offset.
 fn read_at(log: &mut Log, index: RaftIndex) -> Result<(), ReadError> {
     let meta = log.entry_meta(index).expect("held");
     if meta.last_offset < meta.base_offset {

@@ -1,6 +1,5 @@
 //! Measures the processor time of one coordinator command on its shard's thread, and of assigning a group's partitions.
-//! A command is decided, its records are encoded, and they are applied to the leader's state and to the committed
-//! state.
+//! A command is run, its records are encoded, and they are applied to the leader's state and to the committed state.
 #![allow(missing_docs, reason = "criterion's macros make public items")]
 
 use std::hint::black_box;

@@ -47,8 +47,8 @@ impl Leading {
         Self { machine, view, end: Offset::ZERO }
     }
 
-    /// Decides a command, and applies its records to the live and to the committed state. Returns the reply and the
-    /// size of the records.
+    /// Runs a command, and applies its records to the live and to the committed state. Returns the reply and the size
+    /// of the records.
     fn step(&mut self, command: PartitionCommand) -> Result<(PartitionReply, usize), Error> {
         let Commanded { batch, reply } = self.machine.command(command, NOW);
         let reply = reply?;
@@ -248,7 +248,7 @@ impl Sharing {
         Self { topics: (0..TOPICS).map(topic).collect(), members: (0..members).map(member).collect() }
     }
 
-    /// Returns the group after all members have applied their targets and one member has left.
+    /// Returns the group after all members have taken their assigned partitions and one member has left.
     pub(crate) fn after_one_left(mut self) -> Self {
         let targets = self.targets();
         self.members.iter_mut().zip(targets).for_each(|(member, target)| member.current = target);
@@ -260,7 +260,7 @@ impl Sharing {
         assign(Assignor::Cooperative, &self.topics, &self.members)
     }
 
-    /// Computes the members' targets. Returns the number of assigned partitions.
+    /// Computes the target assignment of the group. Returns the number of assigned partitions.
     pub(crate) fn share_out(&self) -> usize {
         self.targets().iter().map(Vec::len).sum()
     }

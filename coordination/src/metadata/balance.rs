@@ -10,10 +10,10 @@ use super::change::PartitionEntry;
 use super::placement::{Draws, Placement, PlannedMove};
 use super::table::{METADATA_TOPIC_ID, MetadataTable, Topic};
 
-/// Moves of all replicas from one broker to other brokers.
+/// Plan that moves all replicas off one broker.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Emptied {
-    /// The moves, at most as many as requested.
+    /// Planned replica moves, up to the caller's limit.
     pub moves: Vec<PlannedMove>,
     /// Partitions whose replica no other broker can take.
     pub stuck: Vec<TopicPartition>,
@@ -52,7 +52,7 @@ pub fn emptied(table: &MetadataTable, broker: BrokerId, moves_max: usize, draws:
 /// Changes that spread replicas and leaders evenly over the brokers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Plan {
-    /// Moves that copy data come first, then those that only change the preferred leader.
+    /// Planned moves: first those that copy data, then those that only change the preferred leader.
     pub moves: Vec<PlannedMove>,
     /// Partitions whose leader is not the preferred one, each with its preferred leader.
     pub transfers: Vec<(TopicPartition, BrokerId)>,
@@ -138,7 +138,7 @@ impl State {
         counts
     }
 
-    /// Returns the number of replicas that share a rack with an earlier one in the list.
+    /// Returns how many of `brokers` are in the same rack as a broker earlier in the list.
     fn crowding(&self, brokers: &[BrokerId]) -> usize {
         let racks: HashSet<Option<usize>> = brokers.iter().map(|broker| self.placement.rack(*broker)).collect();
         brokers.len() - racks.len()
@@ -214,7 +214,7 @@ impl State {
         }
     }
 
-    /// Returns the next partition to move, its source and its target.
+    /// Returns the next partition to move, with its source and target brokers.
     fn next_move(
         &self,
         counts: &BTreeMap<BrokerId, i64>,
@@ -288,9 +288,8 @@ impl State {
         }
     }
 
-    /// Finds partitions whose preferred leader must change so that `start` has one partition fewer to lead, and a
-    /// broker with at least two fewer has one more. Each item contains the partition's index, and its old and new
-    /// leader.
+    /// Finds a chain of preferred-leader changes that shifts one leadership from the broker `start` to a broker with at
+    /// least two fewer. Each item has the partition's index, and its old and new leader.
     fn path_down(
         &self,
         preferred: &BTreeMap<BrokerId, Vec<usize>>,

@@ -1,4 +1,4 @@
-//! The replicas that a partition should have, and the steps in which they change.
+//! Replica assignment of a partition, and the steps of a reassignment.
 //!
 //! ```text
 //!             replicas  leaving  before   may_remove
@@ -36,8 +36,8 @@ impl Leader {
     const NONE: Self = Self { broker: BrokerId::new(-1), epoch: LeaderEpoch::NONE };
 }
 
-/// Replica that became the only voter in a recovery. It took over the log of the replica `from` in the same data
-/// directory.
+/// Replica that became the only voter when its partition was recovered from a lost majority. It took over the log of
+/// the replica `from` in the same data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Recovered {
     pub replica: ReplicaId,
@@ -47,13 +47,13 @@ pub struct Recovered {
 /// Initial voters of a Raft group. Only these replicas may be created as voters; all others begin as learners.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Founders {
-    /// All replicas in [`Assignment::replicas`].
+    /// The initial voters are the partition's current target replicas.
     Replicas,
-    /// The replicas with these ids, sorted. Empty once no initial voter is left.
+    /// Sorted ids of the initial voters. Empty once all of them have been removed.
     These(Vec<ReplicaId>),
 }
 
-/// The replicas that a partition should have, and the state of a change of them.
+/// Target replicas of a partition, and the state of any reassignment in progress.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Assignment {
     /// Target replicas, the preferred leader first.
@@ -61,20 +61,21 @@ pub struct Assignment {
     pub founders: Founders,
     /// Replicas that are to be removed.
     pub leaving: Vec<Place>,
-    /// Replicas before the current change, in their order; empty if no change is under way.
+    /// Replicas before the current reassignment, in their original order; empty if none is in progress.
     pub before: Vec<ReplicaId>,
-    /// Whether `leaving` replicas may be removed. From then on the change cannot be cancelled.
+    /// Whether the leader may remove the `leaving` replicas. Once set, the reassignment cannot be cancelled.
     pub may_remove: bool,
     pub recovered: Option<Recovered>,
 }
 
-/// State of a partition in the metadata. It is small while no change is under way, because a cluster has hundreds of
-/// thousands of partitions.
+/// State of a partition in the metadata. It is small while no reassignment is in progress, because a cluster has
+/// hundreds of thousands of partitions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PartitionEntry {
     replicas: Box<[Place]>,
     leader: Leader,
-    /// `None` if no change is under way and the initial voters are the current replicas.
+    /// Reassignment and recovery state, which few partitions have. `None` if no reassignment is in progress and the
+    /// initial voters are the current replicas.
     unsettled: Option<Box<Unsettled>>,
 }
 
@@ -132,7 +133,7 @@ impl PartitionEntry {
         self.places().find(|place| place.replica == replica)
     }
 
-    /// Returns the replicas before the current change; empty if no change is under way.
+    /// Returns the replicas before the current reassignment; empty if none is in progress.
     pub fn before(&self) -> &[ReplicaId] {
         self.unsettled.as_ref().map_or(&[], |unsettled| &unsettled.before)
     }
@@ -169,27 +170,26 @@ impl PartitionEntry {
         }
     }
 
-    /// Returns the target replicas that the current change adds.
+    /// Returns the replicas that the current reassignment adds.
     pub fn joining(&self) -> impl Iterator<Item = &Place> {
         let before = self.before();
         self.replicas.iter().filter(|place| !before.is_empty() && !before.contains(&place.replica))
     }
 
-    /// Returns whether replicas are being changed. A change ends when no replica is leaving any more.
+    /// Returns whether a reassignment is in progress. It ends when no replica remains to be removed.
     pub fn is_changing(&self) -> bool {
         !self.leaving().is_empty()
     }
 
-    /// Returns the replicas that probably are the voters of the Raft group. While a change is under way, these are the
-    /// replicas from before the change, because new ones are promoted last. Once all old replicas are gone, these are
-    /// the new ones.
+    /// Returns the controller's best guess of the Raft group's voters. During a reassignment these are the old
+    /// replicas, because new ones are promoted last. Once all old replicas are gone, they are the new ones.
     pub fn voters(&self) -> Vec<Place> {
         let old: Vec<Place> = self.before().iter().filter_map(|replica| self.place(*replica).copied()).collect();
         if old.is_empty() { self.replicas.to_vec() } else { old }
     }
 
-    /// Returns every set of voters that the Raft group may have now. While a change is under way, only the leader knows
-    /// which of its steps are done.
+    /// Returns every set of voters that the Raft group may have now. During a reassignment, only the leader knows which
+    /// of its steps are done.
     pub fn electorates(&self) -> Vec<Vec<Place>> {
         let before = self.voters();
         let mut electorates = vec![before.clone()];
@@ -228,12 +228,12 @@ impl PartitionEntry {
     }
 }
 
-/// Why a change cannot be cancelled.
+/// Why a reassignment cannot be cancelled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NotCancelled {
-    /// No change is under way.
+    /// No reassignment is in progress.
     AtRest,
-    /// Old replicas may have been removed already.
+    /// It is too late to cancel: old replicas may already have been removed.
     PastReturn,
 }
 
@@ -250,9 +250,9 @@ impl Assignment {
         }
     }
 
-    /// Returns the assignment that changes the replicas of a partition to `wanted`. No other change may be under way.
-    /// If no replica leaves, the change is complete at once: a new order changes the preferred leader, and added
-    /// replicas begin to follow.
+    /// Returns the assignment that starts a reassignment to `wanted`. No other reassignment may be in progress. If no
+    /// replica is removed, it is complete at once: a new order changes the preferred leader, and added replicas start
+    /// to replicate.
     #[must_use]
     pub fn moved(entry: &PartitionEntry, wanted: Vec<Place>) -> Self {
         let mut next = Self::of_changed(entry);
@@ -262,7 +262,7 @@ impl Assignment {
         next.normal()
     }
 
-    /// Returns the assignment that restores the replicas from before the current change.
+    /// Returns the assignment that cancels the current reassignment and restores the previous replicas.
     ///
     /// # Errors
     /// The reason why the change cannot be cancelled.
@@ -329,14 +329,15 @@ impl Assignment {
         }
     }
 
-    /// Returns the current assignment with the initial voters listed by id, because `replicas` is about to change.
+    /// Returns the partition's current assignment as the basis for a reassignment. It lists the initial voters by id,
+    /// so that they stay the same when `replicas` changes.
     fn of_changed(entry: &PartitionEntry) -> Self {
         let mut assignment = entry.assignment();
         assignment.founders = Founders::These(entry.founders());
         assignment
     }
 
-    /// Normalizes the assignment: clears fields that have no meaning once a change has ended.
+    /// Clears the fields that have no meaning once a reassignment has ended.
     fn normal(mut self) -> Self {
         let members: BTreeSet<ReplicaId> =
             self.replicas.iter().chain(&self.leaving).map(|place| place.replica).collect();

@@ -1,4 +1,4 @@
-//! Tests of the effects of commands, as an operator would see them.
+//! Tests of the visible effects of metadata commands.
 
 use flowstone_protocol::{BrokerId, LeaderEpoch, Offset, ReplicaId, Timestamp, TopicId, TopicPartition};
 

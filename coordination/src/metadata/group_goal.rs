@@ -1,5 +1,4 @@
-//! Replicas that a partition should have according to the metadata, and the next step of the partition's leader towards
-//! them.
+//! Target membership of a partition's Raft group according to the metadata, and the leader's next step towards it.
 
 use std::collections::HashSet;
 
@@ -14,15 +13,15 @@ use super::table::{METADATA_PARTITION, MetadataTable};
 #[derive(Clone, Debug)]
 pub struct GroupGoal {
     wanted: Vec<ReplicaId>,
-    /// Brokers of the replicas in `wanted`, in the same order.
+    /// Broker of each target replica, in the order of `wanted`.
     hosts: Vec<BrokerId>,
     leaving: Vec<ReplicaId>,
     /// Learners that are never promoted.
     observers: Vec<ReplicaId>,
     may_remove: bool,
     is_changing: bool,
-    /// Leader epoch of the partition in the metadata. Only the leader of this epoch may follow this goal. `None` for
-    /// the metadata partition: its log contains both the leadership and everything that was decided before it.
+    /// Leader epoch of the partition in the metadata. Only the leader of this epoch may apply this target membership.
+    /// `None` for the metadata partition, whose leader has all earlier decisions in its own log.
     epoch: Option<LeaderEpoch>,
     /// The preferred leader's broker and replica, if the broker is alive and accepts replicas.
     preferred: Option<(BrokerId, ReplicaId)>,
@@ -53,7 +52,7 @@ impl GroupGoal {
         &self.wanted
     }
 
-    /// Returns whether the partition's replicas are being changed.
+    /// Returns whether the partition is being reassigned.
     pub fn is_changing(&self) -> bool {
         self.is_changing
     }
@@ -109,7 +108,7 @@ impl GroupGoal {
         (preferred != view.replica && may).then_some((broker, preferred))
     }
 
-    /// Returns whether a target replica does not vote yet.
+    /// Returns whether any target replica has not been promoted to voter yet.
     pub fn awaits_voter(&self, view: &GroupStatus) -> bool {
         self.wanted.iter().any(|replica| !view.membership.voters.contains(replica))
     }
@@ -135,7 +134,7 @@ mod tests {
         ReplicaId::new(id)
     }
 
-    /// Replica 1 leads; `in_sync` lists the others that are in sync.
+    /// Returns the status of a Raft group that replica 1 leads. `in_sync` lists the in-sync followers.
     fn view(in_sync: &[u64]) -> GroupStatus {
         let members = [2, 3].map(|id| MemberStatus {
             replica: replica(id),

@@ -32,7 +32,7 @@ impl Liveness {
         Self { session_timeout, began: now, heard: HashMap::new() }
     }
 
-    /// Records a heartbeat; `stopping` if the broker is shutting down.
+    /// Records a broker's heartbeat. `stopping` is set if the broker is shutting down.
     pub fn heard(&mut self, broker: BrokerId, incarnation: u64, stopping: bool, now: Instant) {
         let heard = Heard { at: now, incarnation, stopping };
         let known = self.heard.entry(broker).or_insert(heard);
@@ -82,7 +82,7 @@ impl Liveness {
         due.collect()
     }
 
-    /// Removes brokers that were decommissioned.
+    /// Drops the heartbeat state of decommissioned brokers.
     pub fn keep(&mut self, table: &MetadataTable) {
         self.heard.retain(|broker, _| table.broker(*broker).is_some());
     }

@@ -34,11 +34,11 @@ pub struct LogEnd {
     pub index: RaftIndex,
 }
 
-/// State of a replica, as its broker reports it.
+/// Kind of data loss that a broker reports for one of its replicas.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Told {
-    /// Entries that were only in memory may be gone (`flowstone.flush = relaxed`). The replica cannot vote, but may be
-    /// the survivor of a recovery.
+    /// Unflushed entries may be lost (`flowstone.flush = relaxed`). The replica cannot vote, but the partition may be
+    /// recovered from its log.
     LostMemory(LogEnd),
     /// Entries or votes that the replica had confirmed as stored are gone or unreadable.
     Lost,
@@ -48,8 +48,7 @@ pub enum Told {
 }
 
 impl Told {
-    /// Returns the state for the fields of a report. A replica that lost entries in memory and has none on disk has
-    /// nothing.
+    /// Classifies a broker's loss report. Returns `Nothing` if the replica lost unflushed entries and its log is empty.
     pub fn of(lost_memory: bool, end: LogEnd) -> Self {
         match lost_memory {
             true if end.index == RaftIndex::new(0) => Self::Nothing,
@@ -63,19 +62,19 @@ impl Told {
 struct LossReport {
     told: Told,
     by: BrokerId,
-    /// When the controller first evaluated the report, and the partition's leader epoch at that time.
+    /// When the controller first evaluated this loss report, and the partition's leader epoch at that time.
     seen: Option<(Instant, LeaderEpoch)>,
 }
 
-/// Reports of lost replicas.
+/// Replicas that brokers have reported to the controller as having lost data.
 #[derive(Clone, Debug, Default)]
 pub struct LostReplicas {
     told: HashMap<TopicPartition, BTreeMap<ReplicaId, LossReport>>,
 }
 
 impl LostReplicas {
-    /// Removes the `Nothing` reports of a broker. Call it before storing the reports of a new heartbeat, which lists
-    /// all reports that are still valid.
+    /// Drops a broker's earlier reports of empty replicas (`Told::Nothing`). Call it before storing the reports of a
+    /// new heartbeat, which repeats all that are still valid.
     pub fn heard(&mut self, by: BrokerId) {
         for told in self.told.values_mut() {
             told.retain(|_, word| word.told != Told::Nothing || word.by != by);
@@ -116,7 +115,7 @@ impl LostReplicas {
     }
 }
 
-/// Returns the epoch in which the partition was last led.
+/// Returns the leader epoch of the partition's last reported leader, or `LeaderEpoch::NONE`.
 fn led_in(entry: &PartitionEntry) -> LeaderEpoch {
     entry.leader().map_or(LeaderEpoch::NONE, |leader| leader.epoch)
 }
@@ -227,7 +226,7 @@ mod tests {
             Self { lost: LostReplicas::default(), now: Instant::now() }
         }
 
-        /// Stores a report from the replica's broker.
+        /// Records a loss report as if the replica's broker had sent it.
         fn tell(&mut self, cluster: &Cluster, tp: TopicPartition, replica: ReplicaId, told: Told) {
             let entry = cluster.table().partition(tp).expect("there");
             let by = entry.place(replica).expect("a member").broker;

@@ -78,13 +78,13 @@ pub struct Placement {
 }
 
 impl Placement {
-    /// Returns a placement on all brokers that accept replicas.
+    /// Creates the placement state, with every broker that accepts replicas as a candidate.
     pub fn of(table: &MetadataTable) -> Self {
         Self::over(table, |broker| broker.takes_replicas())
     }
 
-    /// Returns a placement for new partitions. It includes fenced brokers, but chooses them last. A Raft group works
-    /// without a minority of its replicas, so creating a topic need not wait until every broker is up.
+    /// Creates the placement state for new partitions. It includes fenced brokers, but chooses them last. A Raft group
+    /// works without a minority of its replicas, so creating a topic need not wait until every broker is up.
     pub fn of_new(table: &MetadataTable) -> Self {
         Self::over(table, |broker| !broker.draining)
     }
@@ -127,7 +127,7 @@ impl Placement {
         self.racks.get(&broker).copied()
     }
 
-    /// Selects the topic to which the next placed replicas belong.
+    /// Counts each broker's existing replicas of `topic`, so that the next placements spread that topic evenly.
     pub fn focus(&mut self, topic: &Topic) {
         let mut here: HashMap<BrokerId, (u32, u32)> = HashMap::new();
         for entry in topic.partitions.iter() {

@@ -18,8 +18,8 @@ use crate::config::cluster::ClusterConfig;
 use crate::config::topic::TopicOverrides;
 
 impl MetadataTable {
-    /// Returns records that rebuild this state, in an order in which they can be applied. Leaves out derived fields and
-    /// remembered deletions.
+    /// Returns the records that rebuild the metadata table, in an order in which they can be applied. Omits derived
+    /// fields and the list of recently deleted topics.
     pub(super) fn checkpoint_records(&self) -> Vec<MetadataRecord> {
         let founding = self.founding().map(|founding| {
             Kind::ClusterFounded(ClusterFounded {
@@ -62,8 +62,8 @@ impl MetadataTable {
             .collect()
     }
 
-    /// Encodes a partition for a checkpoint, including its leader. Leaves out the ids of data directories with which
-    /// the brokers are registered.
+    /// Encodes a partition for a checkpoint, including its leader. Omits a replica's directory id if it equals the one
+    /// that its broker registered.
     fn show_entry(&self, entry: &PartitionEntry) -> PartitionAssignment {
         let place = |place: &Place| {
             let broker = self.broker(place.broker);
@@ -196,7 +196,7 @@ pub(super) fn show_reassigned(tp: TopicPartition, assignment: &Assignment) -> Ki
     })
 }
 
-/// Encodes a recovery without its assignment, which the table stores with the partition.
+/// Encodes the record of a partition recovery. Omits the replica assignment, which is stored with the partition.
 pub(super) fn show_recovery(recovery: &Recovery) -> PartitionRecovered {
     PartitionRecovered {
         topic_id: show_topic(recovery.tp.topic),

@@ -1,4 +1,5 @@
-//! Tests of refused commands, one per row: error code, a piece of the message, and its end, which says what to do.
+//! Table tests of refused metadata commands. Each row checks the error code, part of the message, and the advice at its
+//! end.
 
 use flowstone_protocol::{BrokerId, Error, ErrorCode, PartitionId, ReplicaId, TopicId, TopicPartition};
 

@@ -20,7 +20,6 @@ use super::testing::{Cluster, rules};
 use super::{balance, upkeep};
 use crate::coordinator::{Coordinator, StateMachine};
 
-/// Size of a measured cluster.
 #[derive(Clone, Copy, Debug)]
 struct Size {
     brokers: usize,

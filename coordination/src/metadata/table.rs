@@ -29,7 +29,7 @@ pub const METADATA_PARTITION: TopicPartition =
 pub const FEATURE_LEVEL: i32 = flowstone_storage::feature_level::NEWEST.cast_signed();
 /// Maximum number of remembered topic deletions. A reader that is further behind must read the whole table again.
 const DELETIONS_MAX: usize = 1024;
-/// Maximum number of remembered recoveries in which records may have been lost. Older ones are only in the log.
+/// Maximum number of partition recoveries with possible data loss that the table keeps. Older ones are only in the log.
 const RECOVERIES_MAX: usize = 256;
 
 /// Content of the first metadata record, which creates the cluster.
@@ -63,7 +63,7 @@ pub struct BrokerEntry {
     pub incarnation: u64,
     /// The newest feature level that the broker's release knows.
     pub feature_level: i32,
-    /// Addresses that Kafka clients are told. Empty if the broker does not serve them, or if it registered before all
+    /// Addresses advertised to Kafka clients. Empty if the broker does not serve them, or if it registered before all
     /// brokers could read such addresses.
     pub kafka_listeners: Vec<KafkaListener>,
     /// Whether the broker is fenced: it has sent no heartbeat for a session, or is shutting down. It then gets no new
@@ -85,7 +85,7 @@ impl BrokerEntry {
 pub struct BrokerLoad {
     /// Number of replicas that the broker should have.
     pub replicas: u32,
-    /// Number of replicas that are their partition's preferred leader; part of `replicas`.
+    /// Number of partitions for which the broker is the preferred leader. These also count in `replicas`.
     pub preferred: u32,
     /// Number of replicas that are to be removed.
     pub leaving: u32,
@@ -100,7 +100,7 @@ pub struct Topic {
     pub name: String,
     pub replication_factor: u32,
     pub internal: bool,
-    /// Settings of this topic alone, in canonical form.
+    /// Topic-level configuration overrides, in canonical form.
     pub overrides: TopicOverrides,
     /// Format of the control batches in all logs of the topic.
     pub control_format: ControlFormat,
@@ -126,7 +126,7 @@ impl Topic {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Recovery {
     pub tp: TopicPartition,
-    /// The replica that survived, under its new id.
+    /// The replica whose log the partition was recovered from, under its new id.
     pub survivor: Place,
     pub given_up: Vec<Place>,
     pub at: Timestamp,
@@ -142,10 +142,10 @@ pub struct MetadataRules {
     pub batch_bytes_max: usize,
     /// Number of partitions with which an internal topic of the coordinators is created.
     pub internal_partitions: u32,
-    /// Names of the settings that each broker has in its own file. Error messages distinguish them from unknown
-    /// settings.
+    /// Keys that can only be set in a broker's configuration file. Error messages distinguish them from unknown keys.
     pub broker_keys: Vec<&'static str>,
-    /// Form of the log's control batches in new topics, once the cluster is at the feature level that has it.
+    /// Whether Raft's control batches take an offset in new topics. Applies once the cluster's feature level supports
+    /// the format.
     pub control_format: ControlFormat,
     /// Initial topic defaults of a cluster that this broker bootstraps.
     pub topic_defaults: TopicOverrides,
@@ -170,20 +170,20 @@ pub struct MetadataTable {
     applied: Option<Offset>,
     /// Last deleted topics, with the offsets of the deletions, oldest first.
     deletions: VecDeque<(Offset, TopicId)>,
-    /// Deletions at or below this offset are not in `deletions` any more.
+    /// Metadata offset up to which topic deletions have been evicted from `deletions`.
     deletions_forgotten: Option<Offset>,
-    /// Offset of the last record about brokers.
+    /// Offset of the last metadata record that changed a broker.
     brokers_changed_at: Offset,
-    /// Last recoveries in which records may have been lost, oldest first.
+    /// Recent partition recoveries that may have lost records, oldest first.
     recoveries: VecDeque<Recovery>,
-    /// Number of the last recovery of the metadata partition itself; 0 if there was none. Each number is greater than
-    /// the one before, whichever replica survives, because it is derived from the time.
+    /// Id of the last forced recovery of the metadata partition; 0 if there was none. Ids are derived from the time, so
+    /// they increase whichever replica survives.
     recovery: i64,
 
     // Derived from the fields above, so that no function has to iterate over all partitions.
-    /// Topics by `changed_at`.
+    /// Topics ordered by the metadata offset of their last change.
     changed: BTreeSet<(Offset, TopicId)>,
-    /// Partitions whose replicas are being changed.
+    /// Partitions with a reassignment in progress.
     changing: BTreeSet<TopicPartition>,
     /// Load of each broker with a replica or a leadership, registered or not.
     loads: BTreeMap<BrokerId, BrokerLoad>,
@@ -283,7 +283,7 @@ impl MetadataTable {
         self.loads.get(&broker).copied().unwrap_or_default()
     }
 
-    /// Returns whether the metadata place a replica in a data directory that no registered broker has.
+    /// Returns whether any replica is assigned to a data directory that no registered broker has.
     pub fn has_orphaned_replicas(&self) -> bool {
         let known: BTreeSet<DirectoryId> = self.brokers.values().map(|broker| broker.directory).collect();
         self.held.keys().any(|directory| !known.contains(directory))
@@ -311,7 +311,7 @@ impl MetadataTable {
         self.topics().flat_map(|topic| topic.entries().map(move |(tp, entry)| (topic, tp, entry)))
     }
 
-    /// Returns the partitions whose replicas are being changed.
+    /// Returns the partitions with a reassignment in progress.
     pub fn changing(&self) -> impl Iterator<Item = (TopicPartition, &PartitionEntry)> {
         self.changing.iter().filter_map(|tp| Some((*tp, self.partition(*tp)?)))
     }
@@ -330,12 +330,12 @@ impl MetadataTable {
             .filter(move |place| metadata.is_none_or(|metadata| metadata.place(place.replica).is_none()))
     }
 
-    /// Returns the last recoveries in which records may have been lost, oldest first; at most `RECOVERIES_MAX`.
+    /// Returns recent partition recoveries in which records may have been lost, oldest first; at most `RECOVERIES_MAX`.
     pub fn recoveries(&self) -> impl Iterator<Item = &Recovery> {
         self.recoveries.iter()
     }
 
-    /// Returns the number of the last recovery of the metadata partition itself; 0 if there was none.
+    /// Returns the id of the last forced recovery of the metadata partition; 0 if there was none.
     ///
     /// A broker that has applied metadata from before this recovery must apply the whole table again. It may have
     /// replicas that this table does not contain, because their records were lost.

@@ -57,7 +57,7 @@ impl Controller {
         })
     }
 
-    /// Decides a command and appends its records without committing them, as a leader does.
+    /// Runs a command and appends its records without committing them, as a leader does.
     fn append(&mut self, command: MetadataCommand) -> Result<MetadataReply, Error> {
         let Commanded { batch, reply } = self.machine.command(command, Timestamp::new(1));
         if let Some(batch) = batch {

@@ -16,7 +16,7 @@ use super::placement::Draws;
 use super::table::{FEATURE_LEVEL, KafkaListener, MetadataTable, Place, Topic};
 use crate::coordinator::StateMachine;
 
-/// A controller's table, with the records that led to it.
+/// Metadata table of a test cluster, with all records applied so far.
 #[derive(Debug)]
 pub(super) struct Cluster {
     table: MetadataTable,
@@ -185,7 +185,7 @@ impl Cluster {
         Arc::clone(self.table.topic_named(name).expect("it exists"))
     }
 
-    /// Reports progress for all partitions that are being changed, until their changes are complete.
+    /// Completes all reassignments by sending the progress reports that their leaders would send.
     pub(super) fn finish_moves(&mut self) {
         let changing: Vec<_> = self.table.changing().map(|(tp, entry)| (tp, entry.clone())).collect();
         for (tp, entry) in changing {

@@ -117,8 +117,8 @@ mod tests {
     use super::*;
     use flowstone_protocol::TopicId;
 
-    /// Runs the due commands until there are none, with leaders that carry out changes at once. Returns how often
-    /// commands were due.
+    /// Runs the controller's maintenance until nothing is due, completing each reassignment at once. Returns the number
+    /// of rounds.
     fn settle(cluster: &mut Cluster, moves_max: usize) -> usize {
         for round in 0..200 {
             let seed = cluster.draw();

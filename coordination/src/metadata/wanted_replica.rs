@@ -1,4 +1,4 @@
-//! The replica of a partition that a data directory should contain, and how that replica starts.
+//! Derives from the metadata which replica of a partition a data directory should hold, and how that replica starts.
 
 use std::sync::Arc;
 

@@ -28,12 +28,12 @@ pub enum Cleaned {
 /// removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Horizon {
-    /// This time, if a tombstone remains and the batch has no horizon yet. A batch without tombstones gets no horizon.
+    /// Set this delete horizon if the batch keeps a tombstone and has no horizon yet. A batch without tombstones gets
+    /// none.
     OfTombstones(Timestamp),
-    /// This time, unless the batch already has a horizon. It is for a transaction marker that may be removed after that
-    /// time.
+    /// Set this delete horizon unless the batch already has one. Used for transaction markers.
     Always(Timestamp),
-    /// The batch keeps its horizon, or stays without one.
+    /// Leave the batch's delete horizon unchanged.
     Untouched,
 }
 
@@ -140,8 +140,7 @@ fn shifted(record: &[u8], shift: i64, into: &mut Vec<u8>) -> Result<(), SourceEr
     Ok(())
 }
 
-/// Creates a batch without records for the offsets from `base_offset` to before `next_offset`, of which compaction left
-/// no record.
+/// Creates an empty batch that covers `base_offset..next_offset`, a range whose records compaction has all removed.
 ///
 /// # Panics
 /// If the range is empty, or larger than a batch can have.

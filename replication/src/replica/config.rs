@@ -16,7 +16,8 @@ pub struct ReplicaConfig {
     pub flush: FlushMode,
     /// Limits of age and size after which segments are deleted.
     pub retention: RetentionConfig,
-    /// Whether the partition belongs to an internal topic, which may use the disk's reserve.
+    /// Whether the partition belongs to an internal topic, which may use the disk space that is kept free for
+    /// emergencies.
     pub internal: bool,
     /// Largest batch that a client may send, in bytes.
     pub max_message_bytes: usize,
@@ -30,8 +31,8 @@ pub struct ReplicaConfig {
     pub parked_reads_max: usize,
     /// Seed for election timeouts.
     pub seed: u64,
-    /// Approximate distance to the newest checkpoint, in bytes, from which a follower gets a snapshot offer instead of
-    /// single entries.
+    /// Approximate lag behind the newest checkpoint, in bytes, at which a follower is sent a snapshot instead of
+    /// appends.
     pub snapshot_after_bytes: u64,
     /// Whether this replica starts the first election of a new Raft group at once. The other replicas wait.
     pub campaigns_first: bool,

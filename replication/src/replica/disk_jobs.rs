@@ -10,7 +10,7 @@ use crate::effects::{Effects, Ended, FlushOrder, HardStateNumber};
 use crate::state_machine::Machine;
 
 impl<M: Machine> Replica<M> {
-    /// Orders a flush of the log if an answer, message or checkpoint waits for it. Orders the writing of a checkpoint
+    /// Requests a log flush if a response, message or checkpoint waits for one. Requests the write of a checkpoint
     /// whose entries are flushed.
     pub(super) fn order_disk_jobs(&mut self, fx: &mut Effects<M>) {
         let is_wanted = self.flushes.is_wanted() || self.checkpoints.wait_for_flush() || self.is_flush_waited_for();
@@ -48,7 +48,7 @@ impl<M: Machine> Replica<M> {
         Ok(())
     }
 
-    /// Takes the content of a checkpoint from the current state, if a checkpoint is due.
+    /// Captures the replica's current state for a checkpoint, if one is due.
     pub(super) fn take_checkpoint(&mut self) {
         if !self.checkpoints.is_due(self.config.checkpoint_entries, self.config.checkpoint_bytes) {
             return;
@@ -77,7 +77,7 @@ impl<M: Machine> Replica<M> {
         }
     }
 
-    /// Adds a new hard state to the effects of this step, and returns its number.
+    /// Requests a write of the hard state through `fx`. Returns the sequence number of the write.
     pub(super) fn put_hard_state(&mut self, state: HardState, fx: &mut Effects<M>) -> HardStateNumber {
         let number = self.hard_states.put(state);
         fx.hard_state = Some((number, state));

@@ -1,4 +1,4 @@
-//! Ends a replica, and chooses the errors for its callers.
+//! Stops a replica that has failed or is being closed, and fails its pending requests.
 
 use flowstone_protocol::{Error, ErrorCode, LeaderEpoch, Term};
 use raft::StateRole;
@@ -30,8 +30,8 @@ impl<M: Machine> Replica<M> {
         .with_partition(self.config.tp.partition)
     }
 
-    /// Ends the replica because something outside of it failed, such as its hard-state file. The effects contain errors
-    /// for all waiting callers.
+    /// Stops the replica because something outside of it failed, such as its hard-state file. The effects contain
+    /// errors for all waiting callers.
     pub fn fail(&mut self, ended: Ended) -> Effects<M> {
         let mut fx = Effects::default();
         if !self.has_ended {
@@ -74,7 +74,7 @@ impl<M: Machine> Replica<M> {
         fx.answers.extend(std::mem::take(&mut self.held).into_iter().filter_map(|event| event.refused(error.clone())));
     }
 
-    /// Returns the error for requests if the replica does not lead and serve.
+    /// Returns the error for client requests, unless the replica is a leader that is ready to serve them.
     pub(super) fn unavailable(&self) -> Option<Error> {
         if self.leadership.is_serving() {
             return None;

@@ -24,7 +24,8 @@ impl<M: Machine> Replica<M> {
         }
     }
 
-    /// Sends the answers for which the leadership is confirmed, and requests a confirmation for the other ones.
+    /// Sends the responses for which a majority has confirmed the leadership, and starts a ReadIndex round for the
+    /// others.
     pub(super) fn settle_linearizable_reads(&mut self, fx: &mut Effects<M>) -> Result<(), Ended> {
         if self.linearizable.is_empty() {
             return Ok(());

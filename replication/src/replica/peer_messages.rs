@@ -121,8 +121,8 @@ impl<M: Machine> Replica<M> {
         }
     }
 
-    /// Handles a snapshot offer. Confirms it if the log already has the offered entries. Otherwise orders the snapshot
-    /// transfer.
+    /// Handles the leader's offer of a snapshot. Acknowledges it if the log already has the entries; otherwise requests
+    /// a snapshot transfer.
     fn offered(&mut self, offered: Offered, fx: &mut Effects<M>) {
         let has_it = {
             let log = self.log();
@@ -188,7 +188,7 @@ impl<M: Machine> Replica<M> {
         Ok(self.raft.append_copied(PeerMessage { from: leader, to: self.config.replica, term, body })?)
     }
 
-    /// Returns messages that tell the other replicas of the Raft group that this replica ends.
+    /// Returns the messages that tell the other members of the Raft group that this replica is stopping.
     pub fn closing_messages(&self) -> Vec<PeerMessage> {
         let Membership { voters, learners } = self.members.current();
         let others = voters.iter().chain(learners).filter(|&&replica| replica != self.config.replica);

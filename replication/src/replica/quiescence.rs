@@ -1,4 +1,4 @@
-//! Handles ticks and heartbeats of an idle Raft group, for which the replica needs no whole step.
+//! Fast path for the ticks and heartbeats of an idle Raft group, which avoids `Replica::step`.
 
 use flowstone_protocol::ReplicaId;
 
@@ -13,13 +13,13 @@ impl<M: Machine> Replica<M> {
         self.raft.ticks()
     }
 
-    /// Sets the number of clock ticks. Called right after the replica was opened.
+    /// Sets the start value of the replica's tick counter. Called right after the replica was opened.
     pub fn begin_at(&mut self, ticks: u64) {
         self.raft.begin_at(ticks);
     }
 
-    /// Adds ticks in which the replica had nothing to do. Work that became due in these ticks is done at the next
-    /// `Event::Tick`.
+    /// Advances the clock by ticks that were skipped while the replica was idle. Work that became due is done at the
+    /// next `Event::Tick`.
     pub fn pass_ticks(&mut self, ticks: u64) {
         self.raft.pass(ticks);
     }
@@ -31,7 +31,7 @@ impl<M: Machine> Replica<M> {
         if self.reads.are_unheard() { Some(1) } else { self.raft.wakes_in() }
     }
 
-    /// Returns whether the replica has no operation in progress that a step would have to continue.
+    /// Returns whether the replica has no operation in progress.
     fn is_idle(&self) -> bool {
         !self.has_ended
             && !self.truncation.is_waiting()
@@ -42,9 +42,8 @@ impl<M: Machine> Replica<M> {
             && self.linearizable.is_empty()
     }
 
-    /// Handles ticks without a step if they cause only heartbeats, which are added to `out`. Returns `None` if
-    /// `Event::Tick` is necessary; then the ticks are not counted yet. Otherwise returns whether the replica needs a
-    /// step without a tick.
+    /// Fast path for ticks that cause only heartbeats, which are added to `out`. Returns `None`, without counting the
+    /// ticks, if they need an `Event::Tick`. Otherwise returns whether `Replica::step` must still be called.
     pub fn quick_ticks(&mut self, ticks: u64, out: &mut Vec<PeerMessage>) -> Option<bool> {
         // Readers that wait at a follower must get an error if the group has no leader.
         if !self.is_idle() || (!self.leadership.is_serving() && !self.reads.is_empty()) {
@@ -60,8 +59,7 @@ impl<M: Machine> Replica<M> {
         }
     }
 
-    /// Handles a heartbeat that changes nothing, or the answer to one, without a step. Returns the answer to send, if
-    /// there is one.
+    /// Fast path for a heartbeat or heartbeat response that changes no state. Returns the response to send, if any.
     ///
     /// # Errors
     /// A step is necessary. The error contains the message, which must be passed on as `Event::Peer`.

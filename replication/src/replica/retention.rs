@@ -1,4 +1,4 @@
-//! What a leader deletes by its clock: old records, and the state of idle producers.
+//! Retention on the leader: deletes old records and expires the state of idle producers.
 
 use flowstone_protocol::{ControlType, Error, Offset, RaftIndex, Timestamp};
 use flowstone_storage::{LogStart, RetentionConfig, feature_level};
@@ -19,13 +19,14 @@ impl<M: Machine> Replica<M> {
         RetentionConfig { time: self.config.retention.time.filter(|_| !self.is_clock_doubted), ..self.config.retention }
     }
 
-    /// Returns whether `Event::Retain` may have anything to do. Most idle partitions have a single segment that is
-    /// not full, so a broker with thousands of them skips most steps.
+    /// Returns whether a retention check could have any work. Most idle partitions have a single segment that is not
+    /// full, so a broker with thousands of them skips most checks.
     pub fn may_retain(&self, now: Timestamp) -> bool {
         self.checkpoints.has_failed() || self.machine.may_expire() || self.log().may_retain(&self.config.retention, now)
     }
 
-    /// Deletes segments that this replica may delete alone, and proposes deletions on which all replicas must agree.
+    /// Runs retention: deletes local segments that are no longer needed, and proposes the deletions that must go
+    /// through Raft.
     pub(super) fn delete_old(&mut self, now: Timestamp) -> Result<(), Ended> {
         self.checkpoints.retry();
         let mut retention = self.retention();
@@ -43,8 +44,8 @@ impl<M: Machine> Replica<M> {
         Ok(())
     }
 
-    /// Proposes a new log start if retention allows to delete records by the leader's clock. All replicas move their
-    /// log start when they apply that entry.
+    /// Proposes a new log start if retention allows deleting records by the leader's clock. All replicas move their log
+    /// start when they apply that entry.
     fn retain(&mut self, now: Timestamp) {
         if !self.leadership.may_propose_log_start() || !self.raft.takes_proposals() {
             return;
@@ -67,8 +68,8 @@ impl<M: Machine> Replica<M> {
         }
     }
 
-    /// Adds an entry with a new log start to this step's proposals. The entry also has the end offset of the deleted
-    /// records. With it, readers below the new log start can tell whether they missed records.
+    /// Proposes an entry that moves the log start to `to`. The entry also has the end offset of the deleted records.
+    /// With it, readers below the new log start can tell whether they missed records.
     pub(super) fn accept_log_start(&mut self, to: Offset) -> Result<RaftIndex, Error> {
         // Records of aborted transactions count as records here. So a reader of committed transactions that stopped
         // before them gets OFFSET_OUT_OF_RANGE once they are deleted, although it has missed nothing. To exclude them,

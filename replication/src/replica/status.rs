@@ -34,7 +34,7 @@ impl<M: Machine> Replica<M> {
         self.flushes.is_dirty() || self.log().is_flush_due()
     }
 
-    /// Returns whether the replica may have acknowledged data that is only in memory.
+    /// Returns whether the replica may have acknowledged unflushed data.
     pub fn is_relaxed(&self) -> bool {
         self.flushes.is_relaxed()
     }
@@ -54,8 +54,8 @@ impl<M: Machine> Replica<M> {
         self.checkpoints.entries()
     }
 
-    /// Returns whether the next step takes a checkpoint that was requested, or retries a failed one, even if few
-    /// entries were applied since the last checkpoint.
+    /// Returns whether a checkpoint was requested or must be retried, even if few entries were applied since the last
+    /// one.
     pub fn wants_checkpoint(&self) -> bool {
         self.checkpoints.is_requested()
     }

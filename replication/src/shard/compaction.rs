@@ -1,7 +1,7 @@
 //! Background compaction. Each shard compacts one log at a time, in small steps and at a limited rate.
 //!
-//! No request waits for compaction. If a replica ends during a compaction pass, the segments that were already replaced
-//! stay, and a later pass does the rest.
+//! No request waits for compaction. If a replica stops during a compaction pass, the segments that were already
+//! replaced stay, and a later pass does the rest.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -16,16 +16,16 @@ use crate::port::{Message, SlotKey};
 use crate::state_machine::Machine;
 use crate::workers::JobKind;
 
-/// Number of replicas that are checked for a due compaction pass without a pause.
+/// Number of replicas that are checked for compaction work before the scan pauses.
 const REPLICAS_AT_ONCE: usize = 1_024;
-/// Pause after [`REPLICAS_AT_ONCE`] replicas were checked.
+/// Pause in the scan for compaction work after every [`REPLICAS_AT_ONCE`] replicas.
 const NEXT_REPLICAS_AFTER: Duration = Duration::from_millis(10);
-/// Pause before all logs are checked again, if a compaction pass only waited for a checkpoint. The checkpoint is
+/// Delay before the logs are scanned again if a compaction was blocked only by a missing checkpoint. The checkpoint is
 /// written by then.
 const AGAIN_AFTER_CHECKPOINT: Duration = Duration::from_secs(1);
 
 impl<M: Machine> Shard<M> {
-    /// Runs the next step of the current compaction pass, or looks for a log with a due pass, if it is time for that.
+    /// Continues the running compaction pass, or looks for a log to compact, once the compaction timer has expired.
     pub(super) fn compact_if_due(&mut self) {
         if self.compacting.at.is_none_or(|at| at > self.now) {
             return;

@@ -55,8 +55,7 @@ pub struct ShardsConfig {
     /// Largest flush that a shard runs on its own thread, in bytes; 0 for none. A shard does so only if a single
     /// replica needs a flush, no message is waiting, and recent flushes were fast.
     pub inline_flush_bytes_max: u64,
-    /// Distance to the newest checkpoint, in bytes, from which a follower copies a snapshot instead of receiving single
-    /// entries.
+    /// Lag behind the newest checkpoint, in bytes, at which a follower copies a snapshot instead of receiving appends.
     pub snapshot_after_bytes: u64,
     /// Maximum size of one request in a snapshot transfer, in bytes.
     pub pull_bytes: u32,
@@ -74,8 +73,8 @@ pub struct ShardsConfig {
     pub seed: u64,
     /// Feature level that new replicas store until `Shards::set_feature_level` changes it.
     pub feature_level: u32,
-    /// Id of the machine's current boot. If the id changed without a clean stop of the broker, data that was only in
-    /// memory may be lost. Empty if the system has no such id.
+    /// Id of the machine's current boot. If the id changed without a clean stop of the broker, unflushed data may be
+    /// lost. Empty if the system has no such id.
     pub boot_id: String,
 }
 

@@ -15,7 +15,7 @@ use crate::port::Message;
 use crate::state_machine::Machine;
 use crate::workers::JobKind;
 
-/// Maximum time until a flushed index in a hard-state file is itself flushed.
+/// Maximum delay until an update of a log's flushed index becomes durable in the hard-state file.
 pub(super) const FLUSHED_INDEX_DURABLE_WITHIN: Duration = Duration::from_millis(900);
 
 impl<M: Machine> Shard<M> {
@@ -66,9 +66,9 @@ impl<M: Machine> Shard<M> {
         }
     }
 
-    /// Tells the waiting replicas that their hard states are durable. A replica that has ended meanwhile is reopened
-    /// only after this. Otherwise its next run could vote based on a state that is not durable yet, or take an earlier
-    /// flush for its own.
+    /// Notifies the waiting replicas that their hard states are durable. A replica that has failed meanwhile is
+    /// reopened only after this. Otherwise it could vote based on a state that is not durable yet, or mistake an
+    /// earlier flush for its own.
     fn notify_durable(&mut self, waited: Vec<Waiter>) {
         for (key, number) in waited {
             let index = key.index;
@@ -86,7 +86,7 @@ impl<M: Machine> Shard<M> {
         }
     }
 
-    /// Ends the waiting of replicas whose hard states will not become durable.
+    /// Releases the replicas that wait for a hard-state flush that will never succeed.
     fn cancel_waiters(&mut self, waited: &[Waiter]) {
         for (key, _) in waited {
             self.slots[key.index as usize].jobs -= 1;
@@ -97,7 +97,7 @@ impl<M: Machine> Shard<M> {
         }
     }
 
-    /// Handles the failure of a hard-state file. All replicas with states in that file end, and are reopened once the
+    /// Handles the failure of a hard-state file. All replicas with states in that file stop, and are reopened once the
     /// file has been reopened.
     fn fail_hard_states(&mut self, number: u32, why: &str) {
         tracing::error!(stripe = number, why, "a hard-state file failed: its replicas are reopened");

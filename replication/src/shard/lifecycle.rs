@@ -313,7 +313,7 @@ impl<M: Machine> Shard<M> {
         }
     }
 
-    /// Schedules the reopening of a replica that ended because of damaged data. The data is repaired now, or no damage
+    /// Schedules the reopening of a replica that failed because of damaged data. The data is repaired now, or no damage
     /// was found.
     pub(super) fn mended(&mut self, index: u32) {
         let slot = &mut self.slots[index as usize];

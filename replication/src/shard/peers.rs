@@ -19,7 +19,7 @@ use crate::request::Role;
 use crate::state_machine::Machine;
 use crate::transport::GroupMessage;
 
-/// Value in `Shard::wakes` for replicas that need no clock ticks.
+/// Wake-up tick of replicas that need no clock ticks.
 pub(super) const NEVER: u64 = u64::MAX;
 
 impl<M: Machine> Shard<M> {
@@ -97,7 +97,7 @@ impl<M: Machine> Shard<M> {
         self.touch(index);
     }
 
-    /// Passes the ticks that a replica has not handled yet to it. Called before its step.
+    /// Advances a replica's clock by the ticks that it skipped while idle. Called before it handles events.
     pub(super) fn pass_ticks(&mut self, index: u32) {
         self.apply_skipped_heartbeats(index);
         let slot = &mut self.slots[index as usize];
@@ -111,7 +111,7 @@ impl<M: Machine> Shard<M> {
 
     // ---- messages --------------------------------------------------------------------------------------------------
 
-    /// Adds a message to those that the shard sends at the end of the current round.
+    /// Adds a message to those that the shard sends at the end of the current event-loop iteration.
     pub(super) fn send(&mut self, index: u32, tp: TopicPartition, message: PeerMessage) {
         match self.slots[index as usize].places.broker_of(message.to) {
             Some(broker) => {
@@ -129,7 +129,7 @@ impl<M: Machine> Shard<M> {
         }
     }
 
-    /// Sends the messages of the current round, with one call of the transport per broker.
+    /// Sends the messages of the current event-loop iteration, with one call of the transport per broker.
     pub(super) fn send_messages(&mut self) {
         while let Some((broker, messages)) = self.outgoing.pop_first() {
             self.transport.send(broker, messages);

@@ -1,4 +1,4 @@
-//! Executes the effects of a replica's step.
+//! Performs the actions that `Replica::step` returns, such as sending messages and starting flushes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use crate::workers::JobKind;
 
 /// Interval at which full disks are checked for free space.
 pub(super) const PROBE_EVERY: Duration = Duration::from_millis(500);
-/// Interval at which reads are dropped whose callers no longer wait.
+/// Interval at which waiting reads are dropped if their callers have gone.
 const DROP_ABANDONED_EVERY: Duration = Duration::from_secs(5);
 
 impl<M: Machine> Shard<M> {
@@ -111,7 +111,7 @@ impl<M: Machine> Shard<M> {
         }
     }
 
-    /// Sets the timers that a replica needs after its step.
+    /// Sets the timers that a replica needs after it has handled events.
     fn arm(&mut self, index: u32) {
         let slot = &mut self.slots[index as usize];
         let State::Running(replica) = &slot.state else { return };

@@ -44,23 +44,24 @@ use crate::raft_adapter::{ELECTION_TICKS, HEARTBEAT_TICKS, QUIESCED_FOLLOWERS_MA
 use crate::state_machine::Machine;
 use crate::transport::GroupMessage;
 
-/// Number of ticks without activity after which a group heartbeat covers a Raft group. Groups with occasional writes
-/// would otherwise be added and removed all the time.
+/// Number of idle ticks after which a Raft group switches from its own heartbeats to the shared group heartbeat. Groups
+/// with occasional writes would otherwise switch back and forth all the time.
 const JOIN_AFTER_TICKS: u64 = 10;
 /// Maximum number of Raft groups in each list of a group heartbeat or its answer. Further groups are added with a later
 /// heartbeat. If more groups must be removed at once, the session ends.
 const ROWS_MAX: usize = 2_048;
-/// Maximum number of heartbeat sessions that a shard has as leader, and as follower. Further Raft groups send their own
-/// heartbeats.
+/// Maximum number of remote shards to which a shard sends group heartbeats, and from which it accepts them. Further
+/// Raft groups send their own heartbeats.
 const SESSIONS_MAX: usize = 4_096;
-/// Ticks without a message after which a heartbeat session ends. Shorter than every election timeout.
+/// Ticks without a message after which two shards stop using shared heartbeats for their idle Raft groups. Shorter than
+/// every election timeout.
 const SILENCE_TICKS: u64 = ELECTION_TICKS as u64;
 
 impl<M: Machine> Shard<M> {
     // ---- one group -------------------------------------------------------------------------------------------------
 
-    /// Handles a heartbeat, or an answer to one, if it changes nothing. Returns false if the replica must handle the
-    /// message.
+    /// Handles a heartbeat or heartbeat response for a quiesced Raft group without waking its replica. Returns false if
+    /// the replica must handle the message.
     pub(super) fn handle_while_quiesced(
         &mut self,
         index: u32,
@@ -187,7 +188,7 @@ impl<M: Machine> Shard<M> {
         });
     }
 
-    /// Ends the quiesced state of a Raft group, because the group is active again or its replica has ended. The group
+    /// Ends the quiesced state of a Raft group, because the group is active again or its replica has stopped. The group
     /// then sends its own heartbeats again.
     pub(super) fn unquiesce(&mut self, index: u32) {
         let Some(quiet) = self.quiet[index as usize].take() else { return };
@@ -200,7 +201,7 @@ impl<M: Machine> Shard<M> {
     }
 
     /// Publishes that the Raft group is quiesced, and frees memory that only a busy replica needs. Called when group
-    /// heartbeats begin to cover the group, and after steps that did not change this.
+    /// heartbeats begin to cover the group, and after events that left it quiesced.
     pub(super) fn publish_quiesced(&mut self, index: u32) {
         let slot = &mut self.slots[index as usize];
         slot.status.rests(Some(self.ticks));
@@ -210,8 +211,8 @@ impl<M: Machine> Shard<M> {
         }
     }
 
-    /// Returns whether group heartbeats replace all heartbeats of the Raft group. Such a group needs no clock of its
-    /// own.
+    /// Returns whether shared group heartbeats have replaced all of this Raft group's own heartbeats. Such a group
+    /// needs no clock ticks.
     pub(super) fn has_group_heartbeats(&self, index: u32) -> bool {
         self.quiet[index as usize].is_some_and(|quiet| quiet.has_group_heartbeats())
     }
@@ -242,7 +243,7 @@ impl<M: Machine> Shard<M> {
         }
     }
 
-    /// Sends a group heartbeat to each shard with which there is a session, if heartbeats are due.
+    /// Sends the group heartbeats that are due: one to each remote shard that follows quiesced Raft groups led here.
     pub(super) fn beat(&mut self) {
         if !self.ticks.is_multiple_of(HEARTBEAT_TICKS) || self.stopping.is_some() {
             return;
@@ -300,8 +301,8 @@ impl<M: Machine> Shard<M> {
         self.resting.told.insert(lane, told);
     }
 
-    /// Returns a Raft group that the session covers. The group heartbeat is addressed to it, as all covered groups are
-    /// in the receiving shard.
+    /// Picks one of the Raft groups that a group heartbeat covers as the message's address. Any of them routes it to
+    /// the right shard.
     fn carrier(&self, lane: Lane, told: &mut Told) -> Option<RestingGroup> {
         if told.groups == 0 {
             return None;
@@ -338,7 +339,8 @@ impl<M: Machine> Shard<M> {
         }
     }
 
-    /// Returns the table index of a Raft group and the position of its follower, if the session covers the group.
+    /// Looks up a Raft group that the group heartbeats with the remote shard `lane` cover. Returns the local replica's
+    /// index in the shard, and the remote replica's position among its peers.
     fn find(&self, row: &RestingGroup, lane: Lane, leads: bool) -> Option<(u32, usize)> {
         let index = *self.by_partition.get(&row.tp)?;
         let quiet = self.quiet[index as usize].as_ref().filter(|quiet| quiet.rest.leads == leads)?;
@@ -346,7 +348,7 @@ impl<M: Machine> Shard<M> {
         Some((index, at))
     }
 
-    /// Ends a heartbeat session in which this shard has the leaders.
+    /// Stops sending group heartbeats to the remote shard `lane`.
     fn end_leader_session(&mut self, lane: Lane) {
         self.end(lane, true);
         self.resting.told.remove(&lane);
@@ -385,8 +387,8 @@ impl<M: Machine> Shard<M> {
         self.outgoing.entry(from).or_default().push(GroupMessage { tp, message: answer });
     }
 
-    /// Handles the next group heartbeat of a session. Returns whether both shards cover the same groups, and which
-    /// groups this shard has removed.
+    /// Applies a received group heartbeat. Returns whether both shards agree on the Raft groups that it covers, and the
+    /// groups that this shard has dropped from it.
     fn apply_group_heartbeat(&mut self, lane: Lane, beat: &Beat) -> (bool, Vec<RestingGroup>) {
         let now = self.ticks;
         let begun = Heard { session: beat.session, number: 0, heard_at: now, groups: 0, sum: 0, left: Vec::new() };
@@ -444,7 +446,7 @@ impl<M: Machine> Shard<M> {
         (heard.sum == beat.sum && heard.left.len() <= ROWS_MAX, heard.left.clone())
     }
 
-    /// Ends a heartbeat session in which this shard has the followers.
+    /// Ends the session in which this shard receives group heartbeats from the remote shard `lane`.
     fn end_follower_session(&mut self, lane: Lane) {
         self.end(lane, false);
         self.resting.heard.remove(&lane);
@@ -452,8 +454,8 @@ impl<M: Machine> Shard<M> {
 
     // ---- both ------------------------------------------------------------------------------------------------------
 
-    /// Removes all Raft groups from a session. The groups send their own heartbeats again, and their clocks continue
-    /// from the last group heartbeat.
+    /// Ends the shared heartbeats with the remote shard `lane`. The Raft groups that they covered send their own
+    /// heartbeats again, and their clocks continue from the last shared one.
     fn end(&mut self, lane: Lane, leads: bool) {
         let is_in = |quiet: &QuiescedState| quiet.rest.leads == leads && quiet.lanes.contains(&Some(lane));
         for index in 0..self.quiet.len() as u32 {
@@ -471,7 +473,7 @@ impl<M: Machine> Shard<M> {
         }
     }
 
-    /// Ends the heartbeat sessions in which no message was received for too long.
+    /// Stops using group heartbeats with remote shards that have been silent for too long.
     pub(super) fn end_silent(&mut self) {
         let is_silent = |at: u64| self.ticks >= at + SILENCE_TICKS;
         let resting = &self.resting;
@@ -487,7 +489,7 @@ impl<M: Machine> Shard<M> {
         }
     }
 
-    /// Ends the sessions whose followers are on this broker, as messages to the broker may be lost.
+    /// Stops sending group heartbeats to `broker`, because messages to it may have been lost.
     pub(super) fn end_leader_sessions(&mut self, broker: BrokerId) {
         let lanes: Vec<_> = self.resting.told.keys().copied().filter(|lane| lane.broker == broker).collect();
         for lane in lanes {
@@ -495,7 +497,7 @@ impl<M: Machine> Shard<M> {
         }
     }
 
-    /// Ends the sessions whose leaders are on this broker, as the broker sends no messages any more.
+    /// Ends all sessions that receive group heartbeats from `broker`, because it has stopped sending.
     pub(super) fn end_follower_sessions(&mut self, broker: BrokerId) {
         let lanes: Vec<_> = self.resting.heard.keys().copied().filter(|lane| lane.broker == broker).collect();
         for lane in lanes {

@@ -30,19 +30,19 @@ use crate::workers::JobKind;
 
 /// Maximum number of damaged ranges of one replica that wait for their repair. Scrubbing finds further damage again.
 const WAITING_MAX: usize = 64;
-/// Pause after another broker failed to return data for a repair. The pause doubles with each further failure.
+/// Retry delay after another broker failed to return data for a repair. The delay doubles with each further failure.
 const PAUSE_MIN: Duration = Duration::from_millis(200);
 /// Maximum pause between two attempts of a repair. It is short because a follower may need the damaged data.
 const PAUSE_MAX: Duration = Duration::from_secs(5);
-/// Pause of a repair while a checkpoint is taken that it needs.
+/// Delay before a repair is retried if it needs a new checkpoint first.
 const CHECKPOINT_PAUSE: Duration = Duration::from_secs(1);
-/// Number of consecutive failed repairs after which a replica that ended because of damage counts as lost. This takes
+/// Number of consecutive failed repairs after which a replica that failed because of damage counts as lost. This takes
 /// about three minutes.
 const MENDING_FAILURES_MAX: u32 = 38;
-/// Pause of a repair after another replica did not have the requested data.
+/// Retry delay of a repair after another replica did not have the requested data.
 const REFUSED_PAUSE: Duration = Duration::from_secs(1);
-/// Time to wait for a replica whose compaction matches a damaged compacted segment. This is longer than the interval at
-/// which logs are checked for compaction.
+/// How long the repair of a compacted segment waits for a source replica with compatible compaction progress. Longer
+/// than the interval at which logs are checked for compaction.
 const UNEQUAL_WAITED_MAX: Duration = Duration::from_secs(20);
 
 impl<M: Machine> Shard<M> {
@@ -67,7 +67,7 @@ impl<M: Machine> Shard<M> {
         }
     }
 
-    /// Continues the repairs whose pause is over.
+    /// Resumes the log repairs whose retry delay has expired.
     pub(super) fn repair_if_due(&mut self) {
         for index in std::mem::take(&mut self.repairs.slots) {
             let Some(repairing) = &mut self.slots[index as usize].repair else { continue };
@@ -243,7 +243,7 @@ impl<M: Machine> Shard<M> {
         }
     }
 
-    /// Continues a repair after data was added to the replacement, or handles the error if it was refused.
+    /// Continues a log repair after a fetched chunk was written, or handles the error if the chunk was refused.
     fn on_repair_taken(&mut self, index: u32, work: Work, error: Option<StorageError>) {
         let Some(repairing) = &mut self.slots[index as usize].repair else { return };
         match error {
@@ -265,7 +265,7 @@ impl<M: Machine> Shard<M> {
         }
     }
 
-    /// Handles a repair that cannot replace the data at the moment.
+    /// Handles a log repair that cannot start yet, for the reason `why`.
     fn repair_waits(&mut self, index: u32, why: NoRepair) {
         let slot = &mut self.slots[index as usize];
         let Some(repairing) = &mut slot.repair else { return };
@@ -303,8 +303,8 @@ impl<M: Machine> Shard<M> {
         }
     }
 
-    /// Handles the answer of a replica that no longer has the requested data, or whose compaction does not match this
-    /// log.
+    /// Handles a source replica's refusal to send repair data: it has deleted the data, or its compaction progress is
+    /// incompatible with this log's.
     fn repair_refused(&mut self, index: u32, error: &Error) {
         let now = self.now;
         self.repair_failed(index, &error.to_string());
@@ -353,7 +353,7 @@ impl<M: Machine> Shard<M> {
         self.next_repair(index);
     }
 
-    /// Begins the next repair that waits. Its segment may no longer exist.
+    /// Starts to repair the next queued damaged range. Its segment may no longer exist.
     fn next_repair(&mut self, index: u32) {
         let slot = &mut self.slots[index as usize];
         let Some(repairing) = &mut slot.repair else { return };

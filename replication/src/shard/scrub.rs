@@ -17,13 +17,13 @@ use crate::port::{Message, SlotKey};
 use crate::state_machine::Machine;
 use crate::workers::JobKind;
 
-/// Pause after [`REPLICAS_AT_ONCE`] replicas without sealed segments were checked.
+/// Pause in the scrubbing scan after every [`REPLICAS_AT_ONCE`] replicas without sealed segments.
 const NEXT_REPLICAS_AFTER: Duration = Duration::from_millis(10);
-/// Number of replicas that are checked for sealed segments without a pause.
+/// Number of replicas that are checked for segments to scrub before the scan pauses.
 const REPLICAS_AT_ONCE: usize = 1_024;
 
 impl<M: Machine> Shard<M> {
-    /// Begins to read the next piece of a sealed segment if it is time for that.
+    /// Starts to check the next chunk of a sealed segment for damage, once the scrub timer has expired.
     pub(super) fn scrub_if_due(&mut self) {
         if self.stopping.is_some() || self.scrubbing.at.is_none_or(|at| at > self.now) {
             return;
@@ -136,7 +136,7 @@ impl<M: Machine> Shard<M> {
         }
     }
 
-    /// Determines which range of data is damaged after the damage ended a replica.
+    /// Determines the damaged range of a log after corrupt data made its replica fail.
     pub(super) fn locate_damage(&mut self, index: u32, job: ScrubJob) {
         self.scrubbing.looking.insert(index);
         self.scrub(index, job, true);

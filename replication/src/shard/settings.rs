@@ -1,4 +1,5 @@
-//! Changes of a replica's settings, and the file that says that the replica may acknowledge unflushed data.
+//! Applies setting changes to a replica, and maintains the marker file that shows that it may acknowledge unflushed
+//! data.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -15,8 +16,8 @@ use crate::state_machine::Machine;
 use crate::workers::JobKind;
 
 impl<M: Machine> Shard<M> {
-    /// Passes the current settings to a running replica. A relaxed flush mode takes effect only after the replica's
-    /// directory has a durable file that says so.
+    /// Passes the current settings to a running replica. A relaxed flush mode takes effect only after a marker file for
+    /// it is durable in the replica's directory.
     pub(super) fn reconfigure(&mut self, index: u32) {
         let slot = &mut self.slots[index as usize];
         if !matches!(slot.state, State::Running(_)) || slot.closing.is_some() {
@@ -37,7 +38,7 @@ impl<M: Machine> Shard<M> {
         self.touch(index);
     }
 
-    /// Creates or removes, on a thread pool, the file that says that a replica may acknowledge unflushed data.
+    /// Creates or removes, on a thread pool, the marker file that shows that a replica may acknowledge unflushed data.
     pub(super) fn note_relaxed(
         &mut self,
         index: u32,

@@ -35,26 +35,27 @@ use crate::state_machine::Machine;
 use crate::transport::{PullAnswer, PullRequest, PullWhat};
 use crate::workers::JobKind;
 
-/// Pause of a snapshot transfer after its first failed request. The pause doubles with each further failure.
+/// Retry delay of a snapshot transfer after its first failed request. The delay doubles with each further failure.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 /// Maximum pause between two requests of a snapshot transfer.
 const PAUSE_MAX: Duration = Duration::from_secs(5);
-/// Pause of a snapshot transfer while the disk is full.
+/// Retry delay of a snapshot transfer while the disk is full.
 const FULL_PAUSE: Duration = Duration::from_secs(1);
 /// Time after which a voter stops copying and continues with its old log, if running replicas have refused all its
 /// requests. If the other voters could elect a leader without this one, there would be a leader by now, and it would
 /// send the data.
 const REFUSED_MAX: Duration = Duration::from_secs(10);
-/// Number of the hard state whose flush a snapshot transfer waits for. No replica uses this number.
+/// Reserved sequence number for the hard-state write with which a snapshot transfer lowers the flushed index. Running
+/// replicas never use it.
 pub(super) const LOWERED_FLUSHED_INDEX: HardStateNumber = HardStateNumber(u64::MAX);
 /// Number of copied bytes after which a snapshot transfer flushes them, so that a crash does not start it again.
 const INSTALL_FLUSH_BYTES: u64 = 32 << 20;
-/// Maximum number of bytes that one job copies from an existing log and then flushes.
+/// Maximum number of bytes that one job of a snapshot transfer reuses from the old local log and then flushes.
 const COPY_BYTES_MAX: u64 = 32 << 20;
-/// Maximum number of bytes that are read from an existing log at once.
+/// Maximum number of bytes that a snapshot transfer reads from the old local log at once.
 const COPY_PIECE_BYTES: usize = 1 << 20;
-/// Limit for consecutive misses. A miss is a position at which the existing log has no usable data. Entries are then
-/// copied from other replicas, and their number doubles with each consecutive miss up to this limit.
+/// Cap on the backoff of a snapshot transfer that finds no usable entries in the old local log. Each consecutive miss,
+/// up to this many, doubles the number of entries fetched from other replicas instead.
 const COPY_MISSES_MAX: u32 = 16;
 
 /// Copies valid entries from an existing log in the replica's directory, up to [`COPY_BYTES_MAX`].
@@ -264,7 +265,7 @@ impl<M: Machine> Shard<M> {
         self.slots[index as usize].pull.as_deref().map(Pull::progress)
     }
 
-    /// Continues the snapshot transfers whose pause is over.
+    /// Resumes the snapshot transfers whose retry delay has expired.
     pub(super) fn drive_due_transfers(&mut self) {
         for index in std::mem::take(&mut self.pulls) {
             let Some(pull) = &mut self.slots[index as usize].pull else { continue };
@@ -568,7 +569,8 @@ impl<M: Machine> Shard<M> {
         }
     }
 
-    /// Continues the transfer after the lower flushed index became durable, or after the hard-state file failed.
+    /// Continues a snapshot transfer that waited for a hard state with a lowered flushed index. `is_durable` is false
+    /// if the hard-state file failed.
     pub(super) fn on_flushed_index_lowered(&mut self, index: u32, is_durable: bool) {
         let now = self.now;
         if let Some(pull) = self.slots[index as usize].pull.as_mut().filter(|pull| pull.step == Step::Mark) {
@@ -665,7 +667,7 @@ impl<M: Machine> Shard<M> {
         }
     }
 
-    /// Opens the log in the replica's directory after a transfer has ended.
+    /// Opens the log in the replica's directory after a snapshot transfer has ended.
     fn open_transferred(&mut self, index: u32) {
         let slot = &mut self.slots[index as usize];
         slot.pull = None;
@@ -695,8 +697,8 @@ impl<M: Machine> Shard<M> {
         self.transfer_failed(index, &Error::new(ErrorCode::CorruptBatch, error.to_string()));
     }
 
-    /// Pauses the transfer and then continues with the next replica, because this one does not have the data or cannot
-    /// be reached.
+    /// Handles a source replica that lacks the data or is unreachable: the snapshot transfer backs off, then tries the
+    /// next replica.
     fn transfer_failed(&mut self, index: u32, error: &Error) {
         let slot = &mut self.slots[index as usize];
         let tp = slot.spec.tp;

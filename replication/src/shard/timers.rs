@@ -1,4 +1,4 @@
-//! Timers of a shard: what it does at a certain time.
+//! Runs a shard's timers.
 
 use std::sync::atomic::Ordering;
 use std::time::Instant;
@@ -13,12 +13,12 @@ use super::state::timers::RETENTION_SLICES;
 use crate::effects::Event;
 use crate::state_machine::Machine;
 
-/// Free bytes, in addition to the reserve, from which on a disk no longer counts as full. With less space, writes would
+/// Free bytes needed, beyond the reserved headroom, before a full disk accepts writes again. With less, writes would
 /// succeed only for a moment.
 const PROBE_BYTES: u64 = 1 << 20;
 
 impl<M: Machine> Shard<M> {
-    /// Returns the time at which the next round is due if no message arrives.
+    /// Returns when the event loop must next run if no message arrives.
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
         let timers = &self.timers;
         let reopen = timers.reopen.iter().filter_map(|&index| match &self.slots[index as usize] {

@@ -41,7 +41,7 @@ pub struct Ledger {
     pub leads: Vec<Term>,
     /// Whether the batches of a producer must arrive in the order of their sequence numbers.
     pub demands_order: bool,
-    /// The last log start that contained the end offset of the records below it.
+    /// Last applied log-start entry that included the end offset of the deleted records.
     pub let_go: Option<LogStart>,
 }
 
@@ -172,7 +172,7 @@ impl Machine for Ledger {
 pub struct Counter {
     total: i64,
     applied: RaftIndex,
-    /// Sum that the uncommitted entries add. `appended` is the index of the last one.
+    /// Sum of the increments in uncommitted entries. `appended` is the index of the last such entry.
     in_flight: i64,
     appended: RaftIndex,
 }
@@ -212,7 +212,7 @@ impl Machine for Counter {
         }
     }
 
-    /// The command 0 returns the total without writing a record.
+    /// Adds `add` to the counter. Adding 0 returns the total without writing a record.
     fn command(&mut self, add: i64, now: Timestamp) -> Commanded<i64> {
         let reply = self.total + self.in_flight + add;
         let batch = (add != 0).then(|| {

@@ -114,7 +114,7 @@ impl<M: Machine + Default> Place<M> {
     }
 }
 
-/// One replica with its effects that are not executed yet.
+/// Test harness for one replica, which holds its pending flushes, messages and other effects.
 pub struct Shell<M: Machine> {
     pub replica: Replica<M>,
     pub now: Timestamp,

@@ -41,14 +41,14 @@ use crate::walk::check_placed;
 struct Given {
     header: BatchHeader,
     batch: Bytes,
-    /// Type of the control batch, if the log itself wrote it and this program knows the type.
+    /// Control type if this is an internal control batch, such as a Raft no-op, and this release knows the type.
     control: Option<i16>,
 }
 
 /// How the leader epochs of received batches are checked.
 #[derive(Debug)]
 pub(crate) enum EpochCheck {
-    /// The first batch of each epoch must follow a no-op.
+    /// Require a Raft no-op before the first batch of each leader epoch.
     ByNoOps,
     /// The epochs are compared with the given list of the log's epochs. The received batches have no no-ops, as no-ops
     /// take no offset in this log.
@@ -114,7 +114,7 @@ pub struct OffsetRange {
     pub cleanness: Cleanness,
 }
 
-/// An offset range to read on a thread pool. The ticket stays valid whatever happens to the log.
+/// Deferred read of an offset range, to run on a thread pool. It stays safe to run however the log changes.
 #[derive(Debug)]
 pub struct OffsetRangeTicket {
     read: ReadTicket,
@@ -124,9 +124,9 @@ pub struct OffsetRangeTicket {
 }
 
 impl Log {
-    /// Returns a ticket for the committed batches from `from` up to, but not including, `to`. It covers at least one
-    /// batch, and as many as fit in `max_bytes` and are in one segment. Both offsets must be boundaries of originally
-    /// written batches. They may be below the log start.
+    /// Returns a deferred read of the committed batches from `from` up to, but not including, `to`. It covers at least
+    /// one batch, and as many as fit in `max_bytes` and are in one segment. Both offsets must be boundaries of
+    /// originally written batches. They may be below the log start.
     ///
     /// Fails with [`ReadError::OutOfRange`] if the log's files begin after `from`, or if `to` is not committed here.
     pub fn offset_range(&self, from: Offset, to: Offset, max_bytes: usize) -> Result<OffsetRangeTicket, ReadError> {
@@ -154,9 +154,9 @@ impl Log {
         self.compaction.cleaning.cleanness()
     }
 
-    /// Returns whether this log's records from `from` up to `to` may be combined with the copy that another replica has
-    /// of this partition. `held` says how far that copy is compacted. It covers the offsets below `from`, and perhaps
-    /// those above `to`. If the result is true, no deleted record comes back.
+    /// Returns whether another replica can add this log's records in `from..to` to its own without bringing deleted
+    /// records back. `held` is the compaction progress of that replica's data, which covers the offsets below `from`
+    /// and perhaps those above `to`.
     pub fn is_compatible_with(&self, held: Cleanness, from: Offset, to: Offset) -> bool {
         let own = self.cleanness();
         // What was removed here before `from` does not matter: the other replica copied that part as it is here.
@@ -166,7 +166,7 @@ impl Log {
 }
 
 impl OffsetRangeTicket {
-    /// Reads and checks the whole range. Waits for the disk.
+    /// Reads and checks the whole range. Blocks on disk I/O.
     pub fn run(self) -> Result<OffsetRange, ReadError> {
         let Self { read, from, to, cleanness } = self;
         let mut read = read.run()?;
@@ -195,7 +195,7 @@ pub(crate) struct SegmentsMax {
 }
 
 impl SegmentsMax {
-    /// Limits for a copy that must fit into one segment file, whatever its size.
+    /// Size limits under which a whole copied range goes into a single segment file.
     const ONE: Self = Self { bytes: LogConfig::SEGMENT_BYTES_MAX, batches: usize::MAX };
 
     pub(crate) fn of(config: &LogConfig) -> Self {
@@ -212,10 +212,11 @@ struct Outputs {
     segments_max: SegmentsMax,
     /// Writer of the current segment. `None` if the next batch begins a new segment.
     writer: Option<Writer>,
-    /// Number of the next segment, which becomes part of its name.
+    /// Generation number of the next compacted segment, which becomes part of its file name.
     number: u64,
     next: Offset,
-    /// First index in the next segment's name. The real indexes are unknown, so each batch gets the next free one.
+    /// Raft index for the next segment's file name. The original indexes of compacted batches are unknown, so they are
+    /// numbered consecutively.
     next_index: RaftIndex,
     epoch: Option<LeaderEpoch>,
     epochs: EpochCheck,
@@ -231,7 +232,7 @@ impl Outputs {
         (self.next < self.end).then_some((self.next, self.end))
     }
 
-    /// Checks received batches that should begin at [`Self::wanted`].
+    /// Validates batches received from another replica, which must start at the first missing offset.
     ///
     /// Fails with [`StorageError::Refused`] if they are not the next ones.
     fn check(&self, bytes: Bytes) -> Result<Vec<Given>, StorageError> {
@@ -239,7 +240,7 @@ impl Outputs {
         given(bytes, self.next..self.end, self.epoch, &self.epochs).map_err(refused)
     }
 
-    /// Appends a batch. If the current segment is full, closes the segment first and returns it.
+    /// Appends a batch. If the current segment is full, rolls first and returns the finished segment.
     fn put(&mut self, Given { header, batch, control }: &Given) -> Result<Option<CleanedSegment>, StorageError> {
         let is_full = self.writer.as_ref().is_some_and(|writer| {
             writer.bytes() + batch.len() as u64 > self.segments_max.bytes
@@ -368,12 +369,13 @@ impl Copying {
         self.outputs.wanted()
     }
 
-    /// Returns how far the copied part is compacted.
+    /// Returns the compaction progress of the data copied so far.
     pub(crate) fn held(&self) -> Cleanness {
         self.cleaning.cleanness()
     }
 
-    /// Writes received batches that begin at [`Self::wanted`]. `cleanness` says how far the source's log is compacted.
+    /// Writes batches received from another replica, which must start at the first missing offset. `cleanness` is the
+    /// compaction progress of that replica's log.
     ///
     /// Fails with [`StorageError::Refused`] if the batches are not the next ones. Nothing is written in that case.
     pub(crate) fn append(&mut self, bytes: Bytes, cleanness: Cleanness) -> Result<(), StorageError> {
@@ -414,8 +416,8 @@ impl Copying {
     }
 }
 
-/// Repair of a damaged part of a log. Cleaned segments replace that part. They contain the data that another replica
-/// has for the same offsets. Compaction continues afterwards. If the copy is dropped unfinished, it removes its files.
+/// Repair that replaces damaged segments with another replica's data for the same offsets, written as compacted
+/// segments. Compaction resumes afterwards. Dropping it unfinished removes its files.
 #[derive(Debug)]
 pub struct OffsetCopy {
     outputs: Outputs,
@@ -424,24 +426,24 @@ pub struct OffsetCopy {
     room_kept_bytes: u64,
     /// Segments that are completely written.
     written: Vec<CleanedSegment>,
-    /// Content of the file `compacted` after the repair.
+    /// List of cleaned segments and compaction progress, as they will be after the repair.
     cleaning: Cleaning,
     /// Offset below which all records were deleted.
     oldest: Offset,
-    /// How far the copied part and the rest of the log are compacted, taken together.
+    /// Combined compaction progress of the copied data and the rest of the log.
     held: Cleanness,
     swap: Option<Swap>,
     busy: Arc<Busy>,
 }
 
-/// Part of a log that an [`OffsetCopy`] replaces.
+/// Range of a log that a repair replaces with another replica's compacted data.
 #[derive(Clone, Copy, Debug)]
 struct CopyExtent {
     /// Offset at which the copied range begins.
     start: Offset,
     /// Offset below which all records were deleted, or will be when the copy is finished.
     oldest: Offset,
-    /// How far the copied part and the rest of the log are compacted, taken together.
+    /// Combined compaction progress of the copied data and the rest of the log.
     held: Cleanness,
     segments_max: SegmentsMax,
 }
@@ -458,7 +460,7 @@ impl Log {
 
     /// Begins to replace all data from `start` to the end of a damaged segment. `start` is the offset at which the
     /// other replicas' logs begin. This includes all cleaned segments, so no old data is left that could conflict with
-    /// the copy. The replaced entries are no Raft entries afterwards, as if the log had been compacted up to there.
+    /// the copy. The replaced entries are not Raft entries afterwards, as if the log had been compacted up to there.
     pub fn copy_all_to(&self, segment: SegmentName, start: Offset) -> Result<OffsetCopy, NoRepair> {
         let at = self.sealed.iter().position(|other| other.name == segment).ok_or(NoRepair::Gone)?;
         let count = (at + 1).max(self.compaction.cleaned_segments);
@@ -529,14 +531,15 @@ impl OffsetCopy {
         self.outputs.wanted()
     }
 
-    /// Returns how far this log is compacted. A source needs this to decide whether it can send its data: see
-    /// [`Log::is_compatible_with`].
+    /// Returns this log's compaction progress. The source replica needs it to check that its data cannot bring deleted
+    /// records back.
     pub fn held(&self) -> Cleanness {
         self.held
     }
 
-    /// Writes received batches that begin at [`Self::wanted`]. `cleanness` says how far the source's log is compacted.
-    /// After the last batch the new files have replaced the old ones and are durable.
+    /// Writes batches received from another replica, which must start at the first missing offset. `cleanness` is the
+    /// compaction progress of that replica's log. After the last batch the new files have replaced the old ones and are
+    /// durable.
     ///
     /// - Fails with [`StorageError::Refused`] if the batches are not the next ones. Nothing is written in that case.
     ///   Ask another replica.

@@ -21,7 +21,7 @@ pub(crate) const COMPACTED_NAME: &str = "compacted";
 const COMPACTED_MAGIC: [u8; 8] = *b"FLOWCOMP";
 /// Newest format version of the file `compacted` and of cleaned segments.
 pub const COMPACTED_FORMAT_VERSION: u32 = 1;
-/// Size of the entry for one segment in the file `compacted`.
+/// Size in bytes of one entry in the stored list of cleaned segments.
 const ENTRY_BYTES: usize = 76;
 
 /// A segment that compaction has written, as listed in the file `compacted`.
@@ -56,35 +56,36 @@ pub struct Cleanness {
 }
 
 impl Cleanness {
-    /// Returns the value for a part up to `end` that has no records yet, and so no outdated ones.
+    /// Returns the compaction progress of an empty range, which counts as compacted up to `end`.
     pub(super) fn of_nothing(end: Offset) -> Self {
         Self { clean_to: end, dropped_to: Offset::ZERO }
     }
 
-    /// Returns the value for this part and another one taken together. The other part ends at `end`.
+    /// Returns the combined compaction progress of this range and another one, which ends at `end`.
     pub(super) fn and(self, other: Self, end: Offset) -> Self {
         Self { clean_to: self.clean_to.min(other.clean_to), dropped_to: self.dropped_to.max(other.dropped_to.min(end)) }
     }
 }
 
-/// Content of the file `compacted`.
+/// A log's list of cleaned segments and its compaction progress, as stored in the file `compacted`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Cleaning {
-    /// Number of the next cleaned segment. Each number is used only once.
+    /// Generation number for the file name of the next compacted segment. Each number is used only once.
     pub(crate) next_number: u64,
     /// Offset below which each key occurs only once.
     pub(crate) clean_to: Offset,
-    /// Offset below which records may have been removed because of their age. It is above `clean_to` only after a crash
-    /// during a compaction pass.
+    /// Offset below which expired tombstones and transaction markers may have been removed. It is above `clean_to` only
+    /// after a crash during a compaction pass.
     pub(crate) dropped_to: Offset,
-    /// Time from which on all remaining tombstones and transaction markers may be removed; -1 if there are none.
+    /// Time from which all remaining tombstones and transaction markers may be removed; -1 if there are none.
     pub(crate) horizon: Timestamp,
     /// Cleaned segments, oldest first, without gaps.
     pub(crate) segments: Vec<CleanedSegment>,
 }
 
 impl Cleaning {
-    /// Returns the offset and index at which the Raft log begins; `None` if there are no cleaned segments.
+    /// Returns the offset and index after the last cleaned segment, where the Raft log begins; `None` if there is no
+    /// cleaned segment.
     pub(crate) fn end(&self) -> Option<(Offset, RaftIndex)> {
         self.segments.last().map(|last| (last.end_offset, last.end_index))
     }
@@ -93,8 +94,8 @@ impl Cleaning {
         Cleanness { clean_to: self.clean_to, dropped_to: self.dropped_to }
     }
 
-    /// Replaces all segments that overlap the new ones. The new segments must follow each other. Also removes the
-    /// segments that end at or before `oldest`, as their files were deleted.
+    /// Adds the contiguous segments `written` to the list, replacing those that they overlap. Also drops segments that
+    /// end at or before `oldest`, whose files were deleted.
     pub(crate) fn put(&mut self, written: &[CleanedSegment], oldest: Offset) {
         let (Some(first), Some(last)) = (written.first(), written.last()) else { return };
         self.segments.retain(|other| {
@@ -176,7 +177,8 @@ impl Cleaning {
         Ok(Self { next_number, clean_to, dropped_to, horizon, segments })
     }
 
-    /// Reads the file `compacted` in `dir`. If there is no such file, the log has no cleaned segments.
+    /// Reads the list of cleaned segments from the file `compacted` in `dir`. If there is no such file, the log has
+    /// none.
     pub(crate) fn read(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Self, OpenError> {
         let path = dir.join(COMPACTED_NAME);
         let file = match small_file::read_file(disk, &path) {
@@ -205,8 +207,8 @@ impl Cleaning {
         Self { next_number: 1, horizon: Timestamp::NONE, ..Self::default() }
     }
 
-    /// Replaces the file `compacted` in `dir`. On return the file is durable, together with all earlier changes in the
-    /// directory.
+    /// Writes the list of cleaned segments to the file `compacted` in `dir`. On return the file is durable, together
+    /// with all earlier changes in the directory.
     pub(crate) fn write(&self, disk: &Arc<dyn Disk>, dir: &Path) -> Result<(), StorageError> {
         let path = dir.join(COMPACTED_NAME);
         small_file::replace_file(disk, &path, &self.encode()).map(|_| ()).map_err(StorageError::io("write", &path))

@@ -23,8 +23,8 @@ pub struct CompactionConfig {
     /// Age of not yet compacted records after which a compaction pass begins, even if there is little to compact.
     /// `None` for no limit.
     pub lag_max: Option<Duration>,
-    /// Share of not yet compacted bytes from which on a compaction pass begins, in thousandths of the size of all
-    /// segments that may be compacted.
+    /// Minimum dirty ratio that triggers a compaction pass, in thousandths of the size of all segments that may be
+    /// compacted.
     pub dirty_per_mille_min: u32,
 }
 
@@ -45,7 +45,7 @@ pub(crate) struct LogCompaction {
     /// Number of cleaned segments, which are the first ones of the log's sealed segments.
     pub(crate) cleaned_segments: usize,
     pub(crate) cleaning: Cleaning,
-    /// Reference that a running compaction pass or copy shares. The reference count shows whether there is one.
+    /// Shared with the running compaction pass or repair. The reference count shows whether one is running.
     pub(super) busy: Arc<Busy>,
     /// Offset up to which another replica needs this log to be compacted.
     pub(super) wanted_to: Offset,
@@ -60,16 +60,17 @@ impl LogCompaction {
     }
 }
 
-/// State that a log shares with the compaction pass or copy that changes its cleaned segments.
+/// State that a log shares with the compaction pass or repair that changes its cleaned segments.
 #[derive(Debug, Default)]
 pub(crate) struct Busy {
-    /// Whether the file `compacted` may differ from the log's state in memory. This is so if replacing the file failed,
-    /// or if the log has not switched to the new state yet.
+    /// Whether the stored list of cleaned segments may differ from the one in memory. True if writing it failed, or if
+    /// the log has not switched to the new list yet.
     is_unsure: AtomicBool,
 }
 
 impl Busy {
-    /// Replaces the file `compacted`. Afterwards the log must switch to the new state and call [`Self::mark_applied`].
+    /// Stores a new list of cleaned segments. Afterwards the log must switch to the new state and call
+    /// [`Self::mark_applied`].
     pub(super) fn write(&self, cleaning: &Cleaning, disk: &Arc<dyn Disk>, dir: &Path) -> Result<(), StorageError> {
         self.is_unsure.store(true, Ordering::Relaxed);
         cleaning.write(disk, dir)
@@ -79,13 +80,13 @@ impl Busy {
         self.is_unsure.store(false, Ordering::Relaxed);
     }
 
-    /// Returns whether the file `compacted` may differ from the log's state in memory.
+    /// Returns whether the stored list of cleaned segments may differ from the one in memory.
     pub(super) fn is_unsure(&self) -> bool {
         self.is_unsure.load(Ordering::Relaxed)
     }
 
-    /// Writes the file `compacted` again if it may differ from the state `known`. Otherwise a segment file that is
-    /// already listed there could be overwritten.
+    /// Rewrites the stored list of cleaned segments if it may differ from `known`. Otherwise a segment file that it
+    /// already lists could be overwritten.
     pub(super) fn rewrite_if_unsure(
         &self,
         known: &Cleaning,

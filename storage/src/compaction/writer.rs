@@ -33,7 +33,7 @@ pub(crate) struct Writer {
     end: u64,
     slots: Vec<Slot>,
     next: Offset,
-    /// Start and leader epoch of the removed batches before `next`; `None` if the batch before `next` is kept.
+    /// First offset and leader epoch of the current run of removed batches; `None` if the last batch was kept.
     gap: Option<(Offset, LeaderEpoch)>,
     epoch_before: Option<LeaderEpoch>,
     /// Leader epoch of the last batch, if known.

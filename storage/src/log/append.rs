@@ -16,8 +16,8 @@ use crate::error::StorageError;
 use crate::log_start::LogStart;
 use crate::walk::ZEROS;
 
-/// Number of unflushed bytes from which on no zeros are written ahead. Otherwise a large append would write everything
-/// twice.
+/// Number of unflushed bytes at which appends stop pre-filling the file with zeros. Otherwise a large append would
+/// write everything twice.
 const LARGE_GROUP_BYTES: u64 = 128 << 10;
 
 /// An entry whose offset and leader epoch are set, ready to be written.
@@ -187,8 +187,8 @@ impl Log {
         Ok(())
     }
 
-    /// Returns the position up to which the file should contain zeros after a write that ends at `end`. Returns `end`
-    /// if no zeros should be written.
+    /// Returns the position up to which the file should be pre-filled with zeros after a write that ends at `end`.
+    /// Returns `end` if no zeros are needed.
     fn zeros_wanted(&mut self, end: u64, run_bytes: u64) -> u64 {
         let is_large = self.flushes.active_bytes() + run_bytes >= LARGE_GROUP_BYTES;
         if end <= self.active.zeroed_to || is_large || self.config.zero_ahead_bytes == 0 {

@@ -121,8 +121,8 @@ impl Log {
         Ok(())
     }
 
-    /// Returns the index of the checkpoint that is kept as a spare for the newest one. The log is opened from it if the
-    /// newest checkpoint is damaged.
+    /// Returns the index of the checkpoint that is kept as a fallback for the newest one. The log is opened from it if
+    /// the newest checkpoint is damaged.
     pub fn spare_checkpoint(&self) -> Option<RaftIndex> {
         self.spare_checkpoint
     }

@@ -1,4 +1,4 @@
-//! The committed index and the high watermark of a log.
+//! The commit index and the high watermark of a log.
 
 use flowstone_protocol::{Offset, RaftIndex};
 

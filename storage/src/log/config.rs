@@ -15,8 +15,8 @@ pub struct LogConfig {
     pub segment_bytes: u64,
     /// Maximum age of a segment's first records. An older segment is closed.
     pub segment_age: Option<Duration>,
-    /// Maximum number of zeros that are written after a small append, in preparation for the next ones. Fewer are
-    /// written in small segments, and none after large appends.
+    /// Maximum number of bytes that are pre-filled with zeros after a small append, for the next appends to overwrite.
+    /// Fewer in small segments, and none after large appends.
     pub zero_ahead_bytes: u64,
     /// Disk space in bytes that `Log::reserve` leaves free for control batches, checkpoints and internal topics. This
     /// much is kept for every 256 logs that are open on the disk, see [`LogConfig::headroom_on`].

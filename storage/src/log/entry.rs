@@ -8,7 +8,7 @@ use flowstone_protocol::{BatchHeader, ControlType, Offset, RaftIndex, Term};
 pub enum EntryBody {
     /// One record batch of a client. `Log::append` sets its base offset and leader epoch.
     Batch(Bytes),
-    /// A control batch of the log itself.
+    /// An internal control batch, such as a Raft no-op or a membership change.
     Control {
         /// Type of the control batch, such as a no-op.
         ctype: ControlType,
@@ -53,7 +53,7 @@ pub struct Appended {
     pub header: BatchHeader,
 }
 
-/// Data that the index has about an entry.
+/// Metadata of a log entry, from the segment index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EntryMeta {
     /// Raft index of the entry.
@@ -66,6 +66,6 @@ pub struct EntryMeta {
     pub last_offset: Offset,
     /// Size of the stored batch.
     pub batch_bytes: u32,
-    /// Type of the control batch, if the log itself wrote it; `None` for a client's batch.
+    /// Control type if this is an internal control batch, such as a Raft no-op; `None` for a client's batch.
     pub control: Option<ControlType>,
 }

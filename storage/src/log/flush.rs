@@ -102,7 +102,7 @@ impl Flushes {
         self.written(segment).is_some()
     }
 
-    /// Returns the file handle with which a closed segment was written; `None` if flushes cover all its writes. The
+    /// Returns the file handle through which a sealed segment was written; `None` if flushes cover all its writes. The
     /// system reports failed writes only to this handle.
     pub(super) fn written(&self, segment: SegmentName) -> Option<&Arc<dyn DiskFile>> {
         self.dirty.sealed.iter().find(|(name, _)| *name == segment).map(|(_, file)| file)
@@ -137,7 +137,7 @@ impl Flushes {
         self.dirty.dir = true;
     }
 
-    /// Removes closed segments from the list if they were replaced or have become active again.
+    /// Removes sealed segments from the list of files to flush, if they were replaced or have become active again.
     pub(crate) fn forget(&mut self, is_gone: impl Fn(SegmentName) -> bool) {
         self.dirty.sealed.retain(|(name, _)| !is_gone(*name));
     }

@@ -23,7 +23,7 @@ impl Log {
         self.config.segment_age.is_some_and(|age| !self.active.slots.is_empty() && born.after(age) <= now)
     }
 
-    /// Closes the active segment if it is older than `LogConfig::segment_age`, or if retention may delete all its
+    /// Rolls the active segment if it is older than `LogConfig::segment_age`, or if retention may delete all its
     /// records. So retention works even if no records are appended. Below the feature level [`RECORDS_END`] only the
     /// age counts. Returns whether the segment was closed. If that failed, for example on a full disk, the next call
     /// tries again.
@@ -39,8 +39,8 @@ impl Log {
         self.roll_unless_it_fails(0)
     }
 
-    /// Closes the active segment if it has any batches, whatever its size, so that damage in it can be repaired.
-    /// Returns whether the segment was closed. After a failure, for example on a full disk, this can be called again.
+    /// Rolls the active segment if it has any batches, whatever its size, so that damage in it can be repaired. Returns
+    /// whether the segment was closed. After a failure, for example on a full disk, this can be called again.
     pub fn seal(&mut self) -> Result<bool, StorageError> {
         self.check_writable()?;
         if self.active.slots.is_empty() {
@@ -162,7 +162,7 @@ impl Log {
     }
 
     /// Writes the full index blocks of the active segment that are not in its index file yet. If `all` is set, also
-    /// writes the last, partial block. After a failure the next opening rebuilds the index.
+    /// writes the last, partial block. After a failure the index is rebuilt when the log is next opened.
     pub(crate) fn write_index_blocks(&mut self, all: bool) {
         let written = self.index_blocks_written();
         let slots = &self.active.slots;

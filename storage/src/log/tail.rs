@@ -1,4 +1,4 @@
-//! Entries above the committed index, which are kept in memory. They are read from here, because they may still be
+//! Entries above the commit index, which are kept in memory. They are read from here, because they may still be
 //! truncated in the files.
 
 use std::collections::VecDeque;
@@ -7,10 +7,10 @@ use flowstone_protocol::{Offset, RaftIndex, Term};
 
 use super::EntryBody;
 
-/// Number of entries for which memory is kept when the tail is empty.
+/// Capacity, in entries, that the buffer of uncommitted entries keeps when it is empty.
 const CAPACITY_KEPT: usize = 16;
 
-/// An entry above the committed index, kept in memory.
+/// An entry above the commit index, kept in memory.
 #[derive(Debug)]
 pub(crate) struct TailEntry {
     pub(crate) term: Term,
@@ -19,7 +19,7 @@ pub(crate) struct TailEntry {
     pub(crate) body: EntryBody,
 }
 
-/// Entries above the committed index that were appended since the log was opened.
+/// Entries above the commit index that were appended since the log was opened.
 #[derive(Debug)]
 pub(crate) struct Tail {
     /// Index of the first entry in `entries`. If there is none, this is the index after the log's last entry.
@@ -28,7 +28,7 @@ pub(crate) struct Tail {
 }
 
 impl Tail {
-    /// Creates the empty tail of a log whose next entry will have the index `next`.
+    /// Creates an empty buffer of uncommitted entries for a log whose next entry has the index `next`.
     pub(crate) fn new(next: RaftIndex) -> Self {
         Self { first: next, entries: VecDeque::new() }
     }

@@ -105,7 +105,7 @@ struct Model {
     first_offset: i64,
     /// Checkpoints that may be the newest one. There are two while a checkpoint is being written.
     checkpoints: Vec<(u64, i64)>,
-    /// Earlier checkpoints, beginning with the oldest. The last one may be kept as a spare.
+    /// Earlier checkpoints, beginning with the oldest. The last one may be kept as a fallback.
     older: Vec<(u64, i64)>,
     /// Flushed index in the hard state. It is never above the real flushed index.
     hard_state: u64,

@@ -78,7 +78,7 @@ impl FaultKind {
     }
 
     /// Returns whether this fault destroys the data of a replica. Such a fault needs a healthy cluster: if a second
-    /// replica was already damaged, acknowledged records could be lost for a good reason.
+    /// replica was already damaged, acknowledged records could be lost without any bug.
     pub const fn destroys_replica(self) -> bool {
         matches!(self, FaultKind::Wipe | FaultKind::Rot)
     }

@@ -19,7 +19,7 @@ pub enum Kind {
     /// An acknowledged value is missing at the end of the log although a reader passed its offset, or no value of a
     /// committed transaction was read.
     Unseen,
-    /// A reader received a value whose send had failed for certain, or whose transaction was aborted.
+    /// A reader received a value whose send had definitely failed, or whose transaction was aborted.
     AbortedRead,
     /// A reader with `ReadCommitted` received a value before the commit of its transaction was requested.
     PreCommittedRead,
@@ -31,7 +31,8 @@ pub enum Kind {
     NonMonotonicRead,
     /// Two values of an idempotent sender were stored in the wrong order.
     NonMonotonicSend,
-    /// A mark decreased: the high watermark, the last stable offset, the log start or a committed offset.
+    /// An offset that must never decrease did so: the high watermark, the last stable offset, the log start or a
+    /// committed offset.
     Regression,
     /// The cluster accepted no more records after all faults had ended.
     Stuck,
@@ -106,7 +107,7 @@ pub struct Anomaly {
     pub partition: PartitionId,
     /// Offset of the anomaly, if it concerns one.
     pub offset: Option<Offset>,
-    /// Description for people: what was expected and what was observed.
+    /// Human-readable description: what was expected and what was observed.
     pub detail: String,
 }
 
@@ -128,7 +129,7 @@ pub struct Verdict {
     pub operations: u64,
     /// Number of sends that the cluster acknowledged.
     pub acknowledged: u64,
-    /// Number of sends that failed for certain.
+    /// Number of sends that definitely failed.
     pub failed: u64,
     /// Number of sends whose outcome is unknown.
     pub unknown: u64,

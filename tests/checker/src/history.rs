@@ -80,7 +80,7 @@ pub enum Isolation {
 pub enum Observed {
     /// Exactly the bytes of this value.
     Value(ValueId),
-    /// Bytes that no client can have written. The text describes them.
+    /// A record that no client can have written. The text describes it.
     Phantom(String),
     /// The record was written by another program that uses the same topic.
     Other,
@@ -143,9 +143,9 @@ pub(crate) struct Log {
     pub(crate) partition: PartitionId,
     pub(crate) values: OffsetMap,
     pub(crate) gaps: Vec<Gap>,
-    /// Offset ranges that readers passed before they were assigned a different position.
+    /// Offset ranges that readers consumed before they moved to a different position.
     pub(crate) covered: Ranges,
-    /// The part of `covered` that readers with `ReadCommitted` passed.
+    /// Offset ranges that `ReadCommitted` readers consumed before they moved to a different position.
     pub(crate) covered_committed: Ranges,
     /// Lowest offset whose record must still exist. Earlier records may have been deleted.
     pub(crate) trimmed: i64,
@@ -157,8 +157,8 @@ pub(crate) struct Log {
     stable_end: i64,
     /// Number of sends whose outcome is still open.
     open: u64,
-    /// Since when no send was acknowledged although one was pending or had been given up. `None` if there is no such
-    /// gap.
+    /// Start of the current availability gap, in which a send was pending or abandoned and none was acknowledged.
+    /// `None` outside of a gap.
     waiting_since: Option<Duration>,
     pub(crate) longest_gap: Duration,
 }
@@ -299,7 +299,7 @@ impl History {
         log.waiting_since = (log.open > 0).then_some(at);
     }
 
-    /// Records that a send failed for certain. The value is not stored and never will be.
+    /// Records that a send definitely failed. The value is not stored and never will be.
     pub fn failed(&mut self, value: ValueId) {
         self.end(value, Outcome::Failed);
     }
@@ -517,14 +517,14 @@ impl History {
         GroupId(self.groups)
     }
 
-    /// Adds an observer, which requests marks one after the other. Returns its id.
+    /// Adds a client that queries offsets such as the high watermark, one request at a time. Returns its id.
     pub fn observer(&mut self) -> ObserverId {
         self.observers += 1;
         ObserverId(self.observers)
     }
 
-    /// Records that a client is about to request a mark. Pass the result to [`told`](Self::told) together with the
-    /// answer.
+    /// Records that a client is about to query an offset such as the high watermark. Pass the result to
+    /// [`told`](Self::told) together with the answer.
     pub fn ask(&self, log: LogId, mark: Mark, view: View) -> Asked {
         let state = &self.logs[log.0 as usize];
         let known = self.marks.known(log, mark, view);
@@ -536,7 +536,7 @@ impl History {
         Asked { log, mark, view, floor }
     }
 
-    /// Records the answer to a request for a mark, and checks that the mark has not decreased.
+    /// Records the response to an offset query, and checks that the offset has not decreased.
     pub fn told(&mut self, asked: Asked, offset: Offset) {
         let Asked { log, mark, view, floor } = asked;
         let offset = offset.get();
@@ -555,7 +555,8 @@ impl History {
         self.marks.raise(log, mark, View::Fresh, offset);
     }
 
-    /// Records that a mark was decreased on purpose, for example because a consumer group reset its offsets.
+    /// Records that a normally monotonic offset was decreased on purpose, for example because a consumer group reset
+    /// its offsets.
     pub fn set_back(&mut self, log: LogId, mark: Mark) {
         self.marks.forget(log, mark);
     }

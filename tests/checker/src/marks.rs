@@ -1,4 +1,4 @@
-//! Marks of a partition, which are offsets that never decrease, as several observers see them.
+//! Offsets of a partition that must never decrease, such as the high watermark, as clients observe them.
 
 use std::collections::HashMap;
 
@@ -8,7 +8,7 @@ use crate::history::LogId;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct GroupId(pub(crate) u32);
 
-/// Identifies an observer, which requests marks one after the other.
+/// Identifies a client that queries offsets such as the high watermark, one request at a time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct ObserverId(pub(crate) u32);
 
@@ -36,27 +36,29 @@ impl Mark {
     }
 }
 
-/// Which earlier observations an answer must not contradict.
+/// Consistency level of an offset query: which earlier observations its result must not contradict.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum View {
-    /// All observations from before the request, by any client. For linearizable requests.
+    /// The result must not contradict anything that any client observed before the request. For linearizable requests.
     Fresh,
-    /// Earlier answers to the same observer. For requests to a replica that may be behind the leader.
+    /// The result must not contradict earlier results of the same client. For requests to a replica that may lag behind
+    /// the leader.
     Session(ObserverId),
 }
 
-/// A pending request for a mark. Pass it to [`History::told`](crate::History::told) together with the answer.
+/// A pending query for an offset such as the high watermark. Pass it to [`History::told`](crate::History::told)
+/// together with the answer.
 #[derive(Clone, Copy, Debug)]
 #[must_use = "the response is checked only if it is recorded"]
 pub struct Asked {
     pub(crate) log: LogId,
     pub(crate) mark: Mark,
     pub(crate) view: View,
-    /// Minimum value of the answer, according to what was known when the request was sent.
+    /// Lowest offset that the query may return, given what was known when it was sent.
     pub(crate) floor: i64,
 }
 
-/// Highest value of each mark that clients have observed.
+/// Highest observed value of each monotonic offset, such as a partition's high watermark.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Marks(HashMap<(LogId, Mark, View), i64>);
 
@@ -70,7 +72,7 @@ impl Marks {
         *known = to.max(*known);
     }
 
-    /// Removes all observations of a mark, because the mark was decreased on purpose.
+    /// Forgets the observed values of a monotonic offset, because it was decreased on purpose.
     pub(crate) fn forget(&mut self, log: LogId, mark: Mark) {
         self.0.retain(|(of, known, _), _| (*of, *known) != (log, mark));
     }

@@ -11,10 +11,10 @@ use crate::history::ValueId;
 /// First bytes of every value.
 const MAGIC: &str = "flowstone-checker";
 
-/// Minimum length of a value in bytes. It has room for the header and enough filling to verify the number.
+/// Minimum length of a test value in bytes: the header, and enough padding to verify the value's number.
 pub const BYTES_MIN: usize = MAGIC.len() + 1 + 16 + 1 + 16 + 1 + 8 + 1 + 16;
 
-/// Number of letters of the filling that one random number provides.
+/// Number of padding letters generated from one random number.
 const LETTERS: usize = 8;
 
 /// Identifies a run of a workload. Several runs can thus use the same topic.

@@ -1,4 +1,4 @@
-//! The metadata as a state machine: commands decide on records, and records change the table.
+//! The metadata state machine: commands produce records, and applying the records updates the table.
 
 use std::sync::Arc;
 

@@ -21,7 +21,7 @@ pub(crate) struct Checkpoints {
 enum Progress {
     #[default]
     None,
-    /// The content of the checkpoint is taken. Its entries must be flushed before it is written.
+    /// The state for the checkpoint is captured. It is written once the entries that it covers are flushed.
     Taken(CheckpointState),
     Writing,
 }
@@ -33,7 +33,7 @@ pub(crate) struct CheckpointState {
     pub(crate) log_start: Offset,
     pub(crate) membership: Bytes,
     pub(crate) machine: Bytes,
-    /// Number of the log write whose flush covers all entries of the checkpoint.
+    /// Sequence number of the log write that must be flushed before the checkpoint may be written.
     pub(crate) write: WriteNumber,
 }
 

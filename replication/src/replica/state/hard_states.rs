@@ -4,7 +4,7 @@ use flowstone_storage::HardState;
 
 use crate::effects::HardStateNumber;
 
-/// Last hard state of a replica, and the numbers of the newest written and flushed states.
+/// Latest hard state of a replica, and the sequence numbers of its last written and last flushed versions.
 #[derive(Debug)]
 pub(crate) struct HardStates {
     last: HardState,
@@ -13,7 +13,7 @@ pub(crate) struct HardStates {
 }
 
 impl HardStates {
-    /// Creates the value from the hard state with which a replica is opened. That state is flushed.
+    /// Starts from the hard state that was read when the replica was opened, which is already durable.
     pub(crate) fn new(last: HardState) -> Self {
         Self { last, written: HardStateNumber::default(), flushed: HardStateNumber::default() }
     }
@@ -22,7 +22,7 @@ impl HardStates {
         self.last
     }
 
-    /// Replaces the last hard state. Returns the number by which its flush is reported.
+    /// Stores a new hard state. Returns the sequence number under which its flush will be reported.
     pub(crate) fn put(&mut self, state: HardState) -> HardStateNumber {
         self.last = state;
         self.written = HardStateNumber(self.written.0 + 1);

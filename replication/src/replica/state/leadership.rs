@@ -44,7 +44,7 @@ impl Leadership {
         matches!(self, Self::Serving { .. })
     }
 
-    /// Stops answering requests. The term stays, as the state machine still has to step down.
+    /// Stops serving requests. Keeps the term, because the state machine must still be told to step down.
     pub(crate) fn stop_serving(&mut self) {
         if let Self::Serving { term, .. } = *self {
             *self = Self::Elected { term };
@@ -82,7 +82,7 @@ impl Leadership {
 pub(crate) struct LeadershipTransfer {
     pub(crate) reply: Reply<Result<(), Error>>,
     pub(crate) to: ReplicaId,
-    /// Tick at which the transfer counts as failed.
+    /// Tick at which the leadership transfer counts as failed.
     pub(crate) until: u64,
 }
 

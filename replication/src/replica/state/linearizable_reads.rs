@@ -8,15 +8,15 @@ use crate::reply::{Permit, Reply};
 use crate::request::Produced;
 use crate::state_machine::Machine;
 
-/// Answers that wait until a majority confirms that this replica still leads. One request for confirmation is in
-/// progress at a time. An answer that arrives meanwhile waits for the next request, as only that one is sent after it.
+/// Responses that wait until a majority confirms that this replica still leads. One ReadIndex round runs at a time. A
+/// response that is added meanwhile waits for the next round, as the current one began before it.
 #[derive(Debug, Default)]
 pub(crate) struct LinearizableReads {
-    /// Number of the last request for a confirmation.
+    /// Sequence number of the last ReadIndex round.
     number: u64,
     to_ask: Vec<Linearizable>,
     asked: Vec<Linearizable>,
-    /// Answers with confirmed leadership. Each has the index of the entry that must be applied before it is sent.
+    /// Responses whose ReadIndex round has succeeded, each with the index that must be applied before it is sent.
     confirmed: Vec<(RaftIndex, Linearizable)>,
 }
 
@@ -25,7 +25,8 @@ pub(crate) struct LinearizableReads {
 pub(crate) enum Linearizable {
     /// The answer to a linearizable read: the high watermark.
     Read { reply: Reply<Result<Offset, Error>> },
-    /// The refusal of a client's batch because earlier batches are missing in the log. A new leader may have them.
+    /// Out-of-sequence error for a produced batch. It is sent only once leadership is confirmed, since a newer leader
+    /// may have the missing batches.
     Missing { reply: Reply<Result<Produced, Error>>, error: Error, permit: Permit },
 }
 
@@ -54,12 +55,12 @@ impl LinearizableReads {
         self.to_ask.len() + self.asked.len() + self.confirmed.len()
     }
 
-    /// Adds an answer that waits for the next request for a confirmation.
+    /// Queues a response until the next ReadIndex round confirms the leadership.
     pub(crate) fn push(&mut self, waiting: Linearizable) {
         self.to_ask.push(waiting);
     }
 
-    /// Returns the number of the next request for a confirmation, if one must be sent now.
+    /// Returns the sequence number of the next ReadIndex round, if one must start now.
     pub(crate) fn next_request(&mut self) -> Option<u64> {
         if !self.asked.is_empty() || self.to_ask.is_empty() {
             return None;
@@ -78,7 +79,7 @@ impl LinearizableReads {
         }
     }
 
-    /// Sends the answers with confirmed leadership whose entries are applied.
+    /// Sends the responses whose read index is confirmed and applied.
     pub(crate) fn answer<M: Machine>(
         &mut self,
         applied: RaftIndex,

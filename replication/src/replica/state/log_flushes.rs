@@ -11,10 +11,11 @@ use crate::request::FlushMode;
 /// Duration of a flush, in ticks, after which a leader transfers leadership to a replica with a faster disk. This is
 /// about the duration of an election. If no replica has a faster disk, the leader checks again after the same time.
 pub(crate) const SLOW_FLUSH_TICKS: u32 = 15;
-/// Maximum number of bytes that wait for a slow flush on a follower. A leader sends about as much without an answer.
+/// Maximum number of unflushed bytes that a follower accepts during a slow flush. A leader sends about as much without
+/// an acknowledgement.
 const UNFLUSHED_BYTES_MAX: u64 = 64 << 20;
 
-/// Number of a write to the log. Numbers start again whenever the replica is opened.
+/// Sequence number of a write to the log. Restarts whenever the replica is opened.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct WriteNumber(u64);
 
@@ -24,7 +25,8 @@ pub(crate) struct LogFlushes {
     written: WriteNumber,
     flushed: WriteNumber,
     in_flight: Option<FlushInFlight>,
-    /// Bytes of batches that are written and that no flush covers yet. A leader's control batches are not counted.
+    /// Bytes of batches that are written and that no started flush covers yet. A leader's control batches are not
+    /// counted.
     bytes_waiting: u64,
     /// Whether to flush even if no answer waits for the flush. Only replicas with [`FlushMode::Relaxed`] need this.
     is_requested: bool,
@@ -37,19 +39,19 @@ struct FlushInFlight {
     covers: WriteNumber,
     /// Bytes of batches that the flush writes to the disk.
     bytes: u64,
-    /// Tick from which on the flush counts as slow.
+    /// Tick from which the flush counts as slow.
     slow_at: u64,
 }
 
 /// When a written entry may be acknowledged.
 #[derive(Debug)]
 enum AnswerRule {
-    /// After the entry's flush ([`FlushMode::Quorum`]). `owed` is set after a change from [`FlushMode::Relaxed`]:
-    /// writes up to `owed` may have been acknowledged before their flush, and are not all flushed yet.
+    /// Acknowledge an entry after it is flushed ([`FlushMode::Quorum`]). After a switch from [`FlushMode::Relaxed`],
+    /// `owed` is the last write that may have been acknowledged unflushed, until it is flushed.
     AfterFlush { owed: Option<WriteNumber> },
-    /// As soon as the entry is written ([`FlushMode::Relaxed`]). `leader_flushes` is set if the last leader counts only
-    /// flushed entries, because its flush setting may be newer than this replica's. Then this replica also flushes
-    /// first, even after it was elected itself, until its own setting changes.
+    /// Acknowledge an entry as soon as it is written ([`FlushMode::Relaxed`]). `leader_flushes` is set if the last
+    /// leader required flushes; its setting may be newer than this replica's. This replica then flushes first too, even
+    /// as leader, until its own setting changes.
     AfterWrite { leader_flushes: bool },
 }
 
@@ -86,7 +88,7 @@ impl LogFlushes {
         }
     }
 
-    /// Sets whether the leader counts only flushed entries.
+    /// Records whether the leader requires followers to flush entries before acknowledging them.
     pub(crate) fn follow(&mut self, flush_first: bool) {
         if let AnswerRule::AfterWrite { leader_flushes } = &mut self.answers {
             *leader_flushes = flush_first;
@@ -175,7 +177,7 @@ impl LogFlushes {
         self.in_flight.as_ref().is_some_and(|flush| ticks >= flush.slow_at)
     }
 
-    /// Restarts the time after which the flush in progress counts as slow.
+    /// Restarts the timer after which the flush in progress counts as slow.
     pub(crate) fn defer_slow(&mut self, ticks: u64) {
         if let Some(flush) = &mut self.in_flight {
             flush.slow_at = ticks + u64::from(SLOW_FLUSH_TICKS);

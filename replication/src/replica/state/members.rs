@@ -10,11 +10,11 @@ use crate::membership::{Membership, MembershipChange};
 #[derive(Debug)]
 pub(crate) struct Members {
     applied: Membership,
-    /// Members after changes that are committed but not applied yet. `None` once all changes that were found at the
-    /// opening are applied.
+    /// Membership including committed changes that are not applied yet. `None` once all changes that were in the log at
+    /// startup are applied.
     ahead: Option<Ahead>,
-    /// Whether the last applied change was empty. An empty change proves that the change before it is committed: see
-    /// [`Members::open`].
+    /// Whether the last applied membership change was a no-op. Such an entry proves, even after a restart, that the
+    /// change before it is committed: see [`Members::open`].
     is_change_known: bool,
 }
 
@@ -78,7 +78,7 @@ impl Members {
         self.is_change_known
     }
 
-    /// Applies a committed change. Returns whether Raft does not know the change yet.
+    /// Applies a committed membership change. Returns whether it must still be passed to Raft.
     pub(crate) fn apply(&mut self, index: RaftIndex, change: MembershipChange) -> bool {
         let after = self.applied.after(change);
         self.is_change_known = after == self.applied;

@@ -8,7 +8,7 @@ use crate::effects::{CountOrder, Counted};
 #[derive(Debug)]
 pub(crate) struct ReadableRecords {
     records: u64,
-    /// Number of the newest count of the records. Results of older counts are ignored.
+    /// Sequence number of the latest recount. Results of earlier recounts are ignored.
     counts: u64,
 }
 
@@ -37,7 +37,7 @@ impl ReadableRecords {
         self.records += records;
     }
 
-    /// Counts the log's records again. Returns an order for the exact number if that needs the disk.
+    /// Recounts the log's records. Returns a background job if the exact count needs the disk.
     pub(crate) fn recount(&mut self, log: &mut Log) -> Option<CountOrder> {
         self.counts += 1;
         match count(log) {
@@ -52,7 +52,7 @@ impl ReadableRecords {
         }
     }
 
-    /// Replaces the estimated number by the exact one. Entries that were applied since the count began are kept.
+    /// Replaces the estimated record count by the exact one, keeping the records applied since the count began.
     ///
     /// # Errors
     /// The log could not be read. The number remains an estimate.
@@ -66,8 +66,8 @@ impl ReadableRecords {
         Ok(())
     }
 
-    /// Updates the number after a part of the log was counted again or replaced: the part had `before` records and has
-    /// `after`.
+    /// Adjusts the record count after a part of the log was recounted or replaced. The part had `before` records and
+    /// now has `after`.
     pub(crate) fn replaced(&mut self, before: u64, after: u64) {
         self.records = (self.records + after).saturating_sub(before);
     }

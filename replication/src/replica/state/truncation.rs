@@ -19,7 +19,8 @@ use crate::effects::HardStateNumber;
 pub(crate) enum Truncation {
     /// No truncation is in progress.
     None,
-    /// The truncation waits until the lower flushed index is durable and the flush in progress is done.
+    /// The truncation waits for the running log flush, and for a durable hard state whose flushed index is below the
+    /// truncation point.
     Waiting(Box<WaitingTruncation>),
     /// The next write truncates the log from this entry on.
     Due { from: RaftIndex },
@@ -30,18 +31,18 @@ pub(crate) enum Truncation {
 pub(crate) struct WaitingTruncation {
     ready: Ready,
     from: RaftIndex,
-    /// Number of the hard state with the lower flushed index.
+    /// Sequence number of the hard-state write that lowers the flushed index to below the truncation point.
     number: HardStateNumber,
 }
 
 impl Truncation {
-    /// Begins to truncate the log from the entry `from` on, so that the entries of `ready` can be appended. `number` is
-    /// the number of the hard state with the lower flushed index.
+    /// Begins to truncate the log from the entry `from` on, so that the entries of `ready` can be appended. `number`
+    /// identifies the hard-state write that lowers the flushed index to below `from`.
     pub(crate) fn begin(ready: Ready, from: RaftIndex, number: HardStateNumber) -> Self {
         Self::Waiting(Box::new(WaitingTruncation { ready, from, number }))
     }
 
-    /// Returns whether the replica must hold back all other events.
+    /// Returns whether a log truncation is waiting for flushes. The replica defers all other events meanwhile.
     pub(crate) fn is_waiting(&self) -> bool {
         matches!(self, Self::Waiting(_))
     }
@@ -60,7 +61,7 @@ impl Truncation {
         }
     }
 
-    /// Returns the flushed index without the entries that the truncation removes.
+    /// Caps `flushed` so that it excludes the entries that a pending truncation removes.
     pub(crate) fn limit(&self, flushed: RaftIndex) -> RaftIndex {
         let from = match self {
             Self::None => return flushed,

@@ -1,5 +1,5 @@
-//! [`UnflushedReadies`]: output of the Raft crate that waits for a flush. It keeps the order in which acknowledgements
-//! are safe.
+//! [`UnflushedReadies`]: queue of Raft `Ready`s that wait for a flush. It releases them in order, so that nothing is
+//! acknowledged too early.
 
 use std::collections::VecDeque;
 
@@ -10,7 +10,7 @@ use super::log_flushes::WriteNumber;
 use crate::effects::HardStateNumber;
 use crate::peer::PeerMessage;
 
-/// Output of the Raft crate that waits until a write of the log and a hard state are flushed.
+/// A Raft `Ready` that waits until its log write and its hard state are flushed.
 #[derive(Debug)]
 pub(crate) struct UnflushedReady {
     pub(crate) number: u64,
@@ -20,7 +20,7 @@ pub(crate) struct UnflushedReady {
     pub(crate) messages: Vec<PeerMessage>,
 }
 
-/// Output of the Raft crate that is not persisted yet, in order.
+/// Raft `Ready`s that are not durable yet, oldest first.
 #[derive(Debug, Default)]
 pub(crate) struct UnflushedReadies(VecDeque<UnflushedReady>);
 
@@ -38,13 +38,13 @@ impl UnflushedReadies {
         self.0.shrink_to_fit();
     }
 
-    /// Returns whether any output waits for a later log write than `flushed`.
+    /// Returns whether any queued `Ready` depends on a log write after `flushed`.
     pub(crate) fn wait_for_more_than(&self, flushed: WriteNumber) -> bool {
         self.0.iter().any(|ready| ready.write.is_some_and(|write| write > flushed))
     }
 
-    /// Removes the output that is durable now, strictly in order, and adds its messages to `send`. Returns the number
-    /// of the last removed `Ready`.
+    /// Removes the `Ready`s that have become durable, strictly in order, and adds their messages to `send`. Returns the
+    /// number of the last removed `Ready`.
     ///
     /// A `Ready` without writes also waits for those before it. Otherwise a repeated append would be acknowledged while
     /// its bytes are still being flushed.

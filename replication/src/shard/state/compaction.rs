@@ -22,12 +22,11 @@ pub(crate) struct Compacting {
     pub(crate) at: Option<Instant>,
     pub(crate) round_began: Instant,
     pub(crate) slot: u32,
-    /// Whether a log only waited for a checkpoint since all logs were last checked.
+    /// Whether the current scan found a log whose compaction is blocked only by a missing checkpoint.
     pub(crate) awaits_checkpoint: bool,
-    /// Compaction pass that continues at `at`, with its replica.
+    /// Compaction pass in progress, and its replica. The pass resumes at the time `at`.
     pub(crate) pass: Option<(SlotKey, Box<Compaction>)>,
-    /// Bytes that no compaction pass has processed, and all bytes in sealed segments. Counts the logs that were checked
-    /// in the current round.
+    /// Uncompacted bytes and total bytes in sealed segments, summed over the logs visited in the current scan.
     pub(crate) dirty: (u64, u64),
 }
 

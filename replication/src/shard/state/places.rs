@@ -11,7 +11,7 @@ const LEARNED_MAX: usize = 16;
 #[derive(Debug, Clone)]
 pub(crate) struct Places {
     pub(crate) told: Arc<[(ReplicaId, BrokerId)]>,
-    /// Replicas whose messages came from another broker than `told` has for them.
+    /// Brokers learned from incoming messages, for replicas whose broker differs from the metadata.
     pub(crate) learned: Vec<(ReplicaId, BrokerId)>,
 }
 

@@ -1,4 +1,4 @@
-//! Quiesced Raft groups, and the sessions whose group heartbeats cover them.
+//! State of quiesced (idle) Raft groups, and of the shard-to-shard sessions that send one heartbeat for many of them.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use flowstone_protocol::{BrokerId, ReplicaId, TopicPartition};
 use crate::peer::RestingGroup;
 use crate::raft_adapter::{QUIESCED_FOLLOWERS_MAX, Rest, mix};
 
-/// A shard of another broker, with which there may be a heartbeat session.
+/// Identifies a shard of another broker, with which group heartbeats may be exchanged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Lane {
     pub(crate) broker: BrokerId,
@@ -22,16 +22,17 @@ pub(crate) struct QuiescedState {
     pub(crate) own: ReplicaId,
     /// Broker of the Raft group's leader.
     pub(crate) broker: BrokerId,
-    /// Whether the replica has handled no events since this state was read. If it has, the state is read again after
-    /// its step.
+    /// Whether this cached Raft state is current. Cleared when the replica gets an event, after which the state is read
+    /// again.
     pub(crate) is_certain: bool,
-    /// Tick since which the state has not changed.
+    /// Tick at which the Raft group's state last changed.
     pub(crate) since: u64,
-    /// Tick of the last heartbeat that the leader sent for this Raft group alone.
+    /// Tick of the leader's last ordinary Raft heartbeat. Shared group heartbeats do not count.
     pub(crate) heard_at: Option<u64>,
-    /// Bit set of the followers that answered a heartbeat for this Raft group alone.
+    /// Bit set of the followers that responded to an ordinary Raft heartbeat. Shared group heartbeats do not count.
     pub(crate) answered: u8,
-    /// Shards whose sessions cover the group: the leader's shard, or the shard of each follower.
+    /// Remote shards with which group heartbeats for this Raft group are exchanged: the leader's shard, or each
+    /// follower's.
     pub(crate) lanes: [Option<Lane>; QUIESCED_FOLLOWERS_MAX],
 }
 
@@ -41,7 +42,7 @@ impl QuiescedState {
         self.rest.others.into_iter().enumerate().take_while(|(_, other)| other.get() != 0)
     }
 
-    /// Returns whether group heartbeats replace all heartbeats of the Raft group.
+    /// Returns whether shared group heartbeats have replaced all of this Raft group's own heartbeats.
     pub(crate) fn has_group_heartbeats(&self) -> bool {
         self.is_certain && self.others().all(|(at, _)| self.lanes[at].is_some())
     }
@@ -53,16 +54,16 @@ impl QuiescedState {
     }
 }
 
-/// All heartbeat sessions of a shard.
+/// A shard's sessions with remote shards. Each session exchanges one heartbeat for many idle Raft groups.
 #[derive(Debug)]
 pub(crate) struct HeartbeatSessions {
     /// Number of the shard, counted from 1.
     pub(crate) own: u32,
-    /// Id of the next session. It grows with every session and across restarts.
+    /// Id of the next group-heartbeat session. It grows with every session and across restarts.
     pub(crate) next_session: u64,
-    /// Sessions in which this shard has the leaders, by the followers' shard.
+    /// Sessions in which this shard sends group heartbeats, by receiving shard.
     pub(crate) told: BTreeMap<Lane, Told>,
-    /// Sessions in which this shard has the followers, by the leaders' shard.
+    /// Sessions in which this shard receives group heartbeats, by sending shard.
     pub(crate) heard: BTreeMap<Lane, Heard>,
 }
 
@@ -74,14 +75,14 @@ impl HeartbeatSessions {
         Self { own, next_session: start << 20, told: BTreeMap::new(), heard: BTreeMap::new() }
     }
 
-    /// Returns whether the shard has no heartbeat sessions, so that they need no clock.
+    /// Returns whether the shard neither sends nor receives group heartbeats, so that they need no timer.
     pub(crate) fn is_empty(&self) -> bool {
         self.told.is_empty() && self.heard.is_empty()
     }
 }
 
 impl HeartbeatSessions {
-    /// Removes a Raft group from the session with the shard `lane`.
+    /// Removes a Raft group from the group heartbeats exchanged with the remote shard `lane`.
     pub(crate) fn left(&mut self, lane: Lane, leads: bool, row: RestingGroup) {
         if leads {
             if let Some(told) = self.told.get_mut(&lane) {
@@ -96,40 +97,41 @@ impl HeartbeatSessions {
     }
 }
 
-/// A heartbeat session in which the local shard has the leaders.
+/// Sender state of the group heartbeats to one remote shard, for idle Raft groups that are led here.
 #[derive(Debug)]
 pub(crate) struct Told {
     pub(crate) session: u64,
-    /// Number of the last group heartbeat that was sent.
+    /// Sequence number of the last group heartbeat that was sent.
     pub(crate) number: u64,
-    /// Number of the last group heartbeat that was answered. `answered_at` is the tick of the answer.
+    /// Sequence number of the last group heartbeat that was answered. `answered_at` is the tick of the answer.
     pub(crate) answered: u64,
     pub(crate) answered_at: u64,
     pub(crate) groups: usize,
-    /// Checksum over all groups of the session.
+    /// Checksum over all Raft groups that the group heartbeat covers.
     pub(crate) sum: u64,
-    /// Groups that the next group heartbeat adds if they are still quiesced: table index, and id of the follower.
+    /// Raft groups to add to the next group heartbeat if they are still quiesced: the local replica's index in the
+    /// shard, and the follower's id.
     pub(crate) joins: Vec<(u32, ReplicaId)>,
     pub(crate) leaves: Vec<RestingGroup>,
-    /// Table index of a group that the session covered recently. Each group heartbeat is addressed to a group that the
-    /// session covers.
+    /// Index in the shard of the replica whose Raft group was last used to address the group heartbeat. The search for
+    /// the next address starts here.
     pub(crate) carrier: u32,
 }
 
-/// A heartbeat session in which the local shard has the followers.
+/// Receiver state of the group heartbeats from one remote shard, for idle Raft groups that are led there.
 #[derive(Debug)]
 pub(crate) struct Heard {
     pub(crate) session: u64,
     pub(crate) number: u64,
     pub(crate) heard_at: u64,
     pub(crate) groups: usize,
-    /// Checksum over all groups that the leaders' shard counts: the groups of the session, and those in `left`.
+    /// Checksum that the sender of the group heartbeats should have: over the covered Raft groups and those in `left`.
     pub(crate) sum: u64,
-    /// Groups that this shard has removed from the session. The leaders' shard has not confirmed this yet.
+    /// Raft groups that this shard has dropped from the group heartbeat, until the sender confirms it.
     pub(crate) left: Vec<RestingGroup>,
 }
 
-/// Returns the checksum of a Raft group in a session. It must be the same on every broker.
+/// Returns one Raft group's contribution to the checksum of a group heartbeat. It must be the same on every broker.
 pub(crate) fn sum_of(row: &RestingGroup) -> u64 {
     let topic = row.tp.topic.get();
     let words = [

@@ -11,9 +11,9 @@ use crate::port::Work;
 /// Repairs of all replicas of a shard.
 #[derive(Debug, Default)]
 pub(crate) struct Repairs {
-    /// Table indexes of the replicas with a repair, or with one that ended recently.
+    /// Indexes in the shard of the replicas whose log is being repaired, or was recently.
     pub(crate) slots: Vec<u32>,
-    /// Number of the newest request or job of any repair.
+    /// Sequence number of the newest request or job of any repair.
     pub(crate) last_number: u64,
 }
 
@@ -29,17 +29,17 @@ impl Repairs {
 pub(crate) struct Repairing {
     pub(crate) rotten: DamagedRange,
     pub(crate) way: Way,
-    /// The replacement that is being built. `None` while a job on a thread pool has it.
+    /// Writer of the data that replaces the damaged range. `None` while a background job owns it.
     pub(crate) work: Option<Work>,
     pub(crate) waiting: VecDeque<DamagedRange>,
     pub(crate) step: Step,
-    /// Number of the current request or job. Results of earlier ones are ignored.
+    /// Sequence number of the current request or job. Results of earlier ones are ignored.
     pub(crate) number: u64,
     pub(crate) source: Source,
     /// Number of consecutive failures of this repair.
     pub(crate) failures: u32,
-    /// Number of consecutive replicas that no longer had the data. `refused_since` is the time of the first such
-    /// answer.
+    /// Number of source replicas in a row that no longer had the data for the repair. `refused_since` is the time of
+    /// the first refusal.
     pub(crate) refusals: usize,
     pub(crate) refused_since: Option<Instant>,
 }
@@ -90,10 +90,10 @@ impl Source {
 /// Which part of the log a repair replaces.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Way {
-    /// The damaged entries. If the segment is compacted: the whole segment.
+    /// Replace only the damaged entries, or the whole segment if it is compacted.
     Part,
-    /// Everything up to the end of the damaged segment, because the other replicas have compacted or deleted the
-    /// damaged data. `start` is the first offset that the other replica has; it is requested first.
+    /// Replace everything up to the end of the damaged segment, because the other replicas have compacted or deleted
+    /// the damaged data. `start` is the first offset that the other replica has; it is requested first.
     All { start: Option<Offset> },
 }
 

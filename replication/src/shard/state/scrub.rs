@@ -18,12 +18,13 @@ const PIECE_BYTES_MAX: u64 = 1 << 20;
 pub(crate) struct Scrubbing {
     pub(crate) bytes_per_second: u64,
     pub(crate) every: Duration,
-    /// Time at which the next piece is read. `None` while a piece is being read, or if scrubbing is disabled.
+    /// When the next chunk of a segment is checked for damage. `None` while a check is running, or if scrubbing is
+    /// disabled.
     pub(crate) at: Option<Instant>,
     pub(crate) round_began: Instant,
     pub(crate) slot: u32,
     pub(crate) position: ScrubPosition,
-    /// Table indexes of replicas that are checked because a read found damage.
+    /// Indexes in the shard of the replicas whose logs are being checked because a read found damage.
     pub(crate) looking: BTreeSet<u32>,
 }
 

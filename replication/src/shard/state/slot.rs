@@ -24,11 +24,11 @@ pub(crate) struct Slot<M: Machine> {
     pub(crate) spec: ReplicaSpec,
     pub(crate) status: Arc<StatusCell>,
     pub(crate) state: State<M>,
-    /// Events that the replica handles in its next step.
+    /// Events queued for the next call of `Replica::step`.
     pub(crate) events: Vec<Event<M>>,
     pub(crate) touched: bool,
-    /// Whether the entry is in the timers' list of replicas to flush. `awaits_disk_space`: whether it is in the list of
-    /// replicas whose disk is full.
+    /// Whether the replica is queued for a timed flush. `awaits_disk_space` is whether it is queued for a check of free
+    /// disk space.
     pub(crate) awaits_flush: bool,
     pub(crate) awaits_disk_space: bool,
     /// Number of the replica's jobs in progress, such as flushes, checkpoints and openings. Flushes of its hard states
@@ -36,7 +36,7 @@ pub(crate) struct Slot<M: Machine> {
     pub(crate) jobs: u32,
     /// Last published status. The offsets in it do not go back while the replica is reopened.
     pub(crate) shown: ReplicaStatus,
-    /// Number of failures since the replica last counted as recovered.
+    /// Number of consecutive failures of the replica. Reset once it has run for long enough.
     pub(crate) ends: u32,
     pub(crate) running_since: Instant,
     pub(crate) opened: Option<Reply<Result<OpenedSlot, Error>>>,
@@ -44,12 +44,12 @@ pub(crate) struct Slot<M: Machine> {
     pub(crate) places: Places,
     /// The replica's snapshot transfer in progress.
     pub(crate) pull: Option<Box<Pull>>,
-    /// Last known broker of the leader. Used while the replica has no log and learns of no leader.
+    /// Last known broker of the leader. Used while the replica has no log and so cannot learn the leader through Raft.
     pub(crate) hint: Option<BrokerId>,
     pub(crate) repair: Option<Box<Repairing>>,
     /// Whether the log has just been copied from other replicas.
     pub(crate) is_copied: bool,
-    /// Id of another replica with files in the same directory. They are removed after the copy.
+    /// Id of another replica with files in the same directory. They are removed after the snapshot transfer.
     pub(crate) replaces: Option<ReplicaId>,
     pub(crate) relaxed: RelaxedNote,
 }
@@ -92,7 +92,7 @@ pub(crate) enum State<M: Machine> {
     Ending,
 }
 
-/// Returns whether the replica may have acknowledged data that was only in memory.
+/// Returns whether the replica may have acknowledged unflushed data.
 pub(crate) fn is_in_doubt<M: Machine>(state: &State<M>) -> bool {
     matches!(state, State::Failed { .. } | State::Mending { .. } | State::Lost(Lost { lost_memory: true, .. }))
 }

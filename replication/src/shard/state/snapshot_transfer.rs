@@ -10,25 +10,25 @@ use crate::effects::Offered;
 pub(crate) struct Pull {
     pub(crate) goal: Goal,
     pub(crate) step: Step,
-    /// Number of the current request. Answers to earlier requests are ignored.
+    /// Sequence number of the current request. Answers to earlier requests are ignored.
     pub(crate) number: u64,
-    /// Number of consecutive failures, which determines the pause.
+    /// Number of consecutive failed requests, which determines the backoff.
     pub(crate) failures: u32,
-    /// Time since which running replicas refuse the requests, because they do not have the data or do not know that it
-    /// is committed.
+    /// Since when source replicas have refused the snapshot transfer's requests, because they lack the data or do not
+    /// know that it is committed.
     pub(crate) refused_since: Option<std::time::Instant>,
     /// Index of the replica to copy from, in the list of sources. It stays the same as long as that replica answers, as
     /// only it certainly has the data that belongs to its checkpoint.
     pub(crate) turn: usize,
-    /// Whether the last request was sent to the leader.
+    /// Whether the snapshot transfer's last request was sent to the leader.
     pub(crate) asks_leader: bool,
-    /// Broker and replica to which the last request was sent.
+    /// Broker and replica to which the snapshot transfer's last request was sent.
     pub(crate) asked: Option<(BrokerId, ReplicaId)>,
-    /// Number of replicas that could be asked at the last request.
+    /// Number of source replicas that were known when the last request was sent.
     pub(crate) sources: usize,
-    /// Number of consecutive replicas that have deleted the requested data.
+    /// Number of source replicas in a row that had deleted the requested data.
     pub(crate) trimmed: usize,
-    /// Whether the transfer waits for disk space.
+    /// Whether the snapshot transfer waits for disk space.
     pub(crate) is_disk_full: bool,
 }
 
@@ -80,25 +80,24 @@ pub(crate) enum Goal {
         last_chunk: RaftIndex,
         /// Whether to compare this log's uncommitted entries with the leader's first. Equal entries need not be copied.
         compare: bool,
-        /// Index and term of the last entry of this log that was found to be the committed one.
+        /// Index and term of the last local entry that was verified to match the committed log.
         compared: Option<(RaftIndex, Term)>,
     },
     Install {
         install: Option<Box<Install>>,
         unflushed: u64,
-        /// Index that the copied checkpoint must reach, if the replica has a log with which it can vote. Such a
-        /// checkpoint covers every entry that the replica has acknowledged. Later entries of its log are not the
-        /// committed ones.
+        /// Minimum index of the snapshot, if it replaces a log with which the replica can vote. Such a snapshot covers
+        /// every entry that the replica has acknowledged; later local entries differ from the committed log.
         at_least: Option<RaftIndex>,
         /// Broker and replica from which the checkpoint was copied.
         source: Option<(BrokerId, ReplicaId)>,
         /// Existing log in the replica's directory, written by this or another replica. Its valid entries need not be
         /// copied from other brokers.
         kept: Option<Box<KeptLog>>,
-        /// Index of the last entry that is missing or damaged in the existing log, and that must be copied from other
+        /// Index of the last entry that is missing or damaged in the old local log, and that must be copied from other
         /// replicas.
         missing: Option<RaftIndex>,
-        /// Number of consecutive attempts in which the existing log had no usable data.
+        /// Number of consecutive attempts to reuse entries of the old local log that found none.
         misses: u32,
     },
 }
@@ -116,13 +115,13 @@ impl Goal {
 /// What a snapshot transfer waits for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Step {
-    /// The transfer waits for nothing: the next request is due.
+    /// The snapshot transfer waits for nothing: the next request is due.
     Ask,
     Answer,
-    /// The transfer waits until its job on a thread pool is done.
+    /// The snapshot transfer waits until its job on a thread pool is done.
     Job,
-    /// The transfer waits until a lower flushed index of the replica is durable.
+    /// The snapshot transfer waits until a hard state with a lowered flushed index is durable.
     Mark,
-    /// The transfer is paused until this time.
+    /// The snapshot transfer is paused until this time.
     Until(std::time::Instant),
 }

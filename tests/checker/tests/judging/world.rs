@@ -93,8 +93,8 @@ pub(crate) struct World {
     observers: Vec<(ObserverId, Vec<usize>)>,
     values: Vec<Sent>,
     transactions: Vec<Fate>,
-    /// Pending requests for marks. Each has the request, the log's index, the value of the mark when the request was
-    /// sent, and the mark.
+    /// Pending offset queries: the query, the log's index, the offset's value when the query was sent, and the kind of
+    /// offset.
     asked: Vec<(Asked, usize, usize, Mark)>,
 }
 
@@ -384,8 +384,7 @@ impl World {
         self.did("ask");
     }
 
-    /// Answers a pending request for a mark. The answer lies between the mark's value when the request was sent and the
-    /// current one.
+    /// Answers a pending offset query with a value between the offset when the query was sent and the current one.
     fn tell(&mut self) {
         if self.asked.is_empty() {
             return;

@@ -203,7 +203,7 @@ fn run_many(arguments: &Arguments) -> std::process::ExitCode {
     if found == 0 && !is_vacuous { std::process::ExitCode::SUCCESS } else { std::process::ExitCode::FAILURE }
 }
 
-/// Number of seeds from which on every kind of event must have happened.
+/// Number of seeds after which the run is reported as vacuous if some kind of event never occurred.
 const VACUOUS_FROM: u64 = 200;
 
 /// Results of all runs so far.
