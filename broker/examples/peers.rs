@@ -39,7 +39,7 @@ struct Taker {
     answers: mpsc::SyncSender<()>,
 }
 
-/// The `Taker` as the network's event handler.
+/// Passes events of the peer network to the benchmark's receiver.
 struct Events(Arc<Taker>);
 
 impl PeerEvents for Events {

@@ -6,7 +6,7 @@ use flowstone_protocol::Timestamp;
 use flowstone_replication::WallClock;
 use parking_lot::Mutex;
 
-/// Returns the current time.
+/// Returns the wall-clock time in milliseconds since the Unix epoch.
 pub(crate) fn now() -> Timestamp {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     Timestamp::new(i64::try_from(since.as_millis()).unwrap_or(i64::MAX))
@@ -18,14 +18,13 @@ pub(crate) fn now() -> Timestamp {
 /// must know about the change.
 #[derive(Debug, Default)]
 pub(crate) struct ExpiryClock {
-    /// Locked only briefly; never held across an `await`.
+    /// Tracks jumps of the system clock. The lock is never held across an `await`.
     clock: Mutex<WallClock>,
 }
 
 impl ExpiryClock {
-    /// Returns the current time for deleting expired data. Returns `None` while the clock is in doubt because it was
-    /// set ahead; nothing may be deleted then. Callers must call this every few seconds, so that a jump of the clock is
-    /// detected.
+    /// Returns the current time for deleting expired data. Returns `None` for a while after the system clock jumped
+    /// forward; nothing may be deleted then. Call this every few seconds, so that a jump is detected.
     pub(crate) fn now(&self) -> Option<Timestamp> {
         let mut clock = self.clock.lock();
         read(&mut clock, Instant::now(), now())

@@ -26,7 +26,7 @@ pub(crate) struct ClusterView {
     pub(crate) brokers: Vec<Arc<BrokerEntry>>,
     /// Offset in the metadata log up to which this broker has applied the metadata (exclusive).
     pub(crate) applied: Offset,
-    /// Number of metadata recoveries so far.
+    /// Identifies the last forced recovery of the metadata log; 0 if there was none.
     pub(crate) recovery: i64,
     /// All topics, sorted by name.
     topics: Vec<Arc<Topic>>,
@@ -147,7 +147,8 @@ pub(crate) struct Watcher {
     include_internal: bool,
     /// Offset up to which metadata was sent to the client; `None` before the first update.
     told: Option<Offset>,
-    /// Number of metadata recoveries when `told` was set. After another recovery, the client gets everything again.
+    /// Last forced recovery of the metadata log as of the previous update. After another one, the client gets a full
+    /// update.
     recovery: i64,
     /// Leader and leader epoch of each partition in the last update.
     leaders: HashMap<TopicPartition, (Option<BrokerId>, LeaderEpoch)>,

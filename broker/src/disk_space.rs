@@ -50,10 +50,11 @@ impl DiskSpace {
                 tracing::error!(
                     free_bytes = free,
                     min = self.state.free_bytes_min,
-                    "the disk is full: producing stops"
+                    "the disk is full: produce requests are refused; free disk space, lower retention, or delete \
+                     topics"
                 );
             } else {
-                tracing::info!(free_bytes = free, "the disk has room again: producing goes on");
+                tracing::info!(free_bytes = free, "disk space is available again: produce requests are accepted");
             }
         }
     }
@@ -69,8 +70,8 @@ impl DiskSpace {
         Err(Error::new(
             ErrorCode::DiskFull,
             format!(
-                "the broker's disk has {} bytes left, below storage.free_bytes_min ({}): nothing is written until there is \
-                 room; free some, lower retention.ms or retention.bytes, or delete topics. Reading goes on",
+                "the broker's disk has {} bytes left, below `storage.free_bytes_min` ({}): writes are refused, reads \
+                 still work; free disk space, lower `retention.ms` or `retention.bytes`, or delete topics",
                 self.free_bytes(),
                 self.state.free_bytes_min
             ),

@@ -122,16 +122,16 @@ impl Metrics {
         let received_bytes = counters(
             &mut registry,
             "received",
-            "Bytes of requests, by call; of Produce, of their batches",
+            "Bytes received, by call; for Produce, only the batches",
             Some(Unit::Bytes),
         );
         let sent_bytes =
-            counters(&mut registry, "sent", "Bytes of answers, by call; of Fetch, of their batches", Some(Unit::Bytes));
+            counters(&mut registry, "sent", "Bytes sent, by call; for Fetch, only the batches", Some(Unit::Bytes));
         let latency =
             Family::<ApiLabels, Histogram, fn() -> Histogram>::new_with_constructor(|| Histogram::new(LATENCY_BUCKETS));
         registry.register_with_unit(
             "request_latency",
-            "Time from a request's arrival to its answer, by call; of fetches, from read to delivery",
+            "Time from a request's arrival to its response, by call; for Fetch, from the read to its delivery",
             Unit::Seconds,
             latency.clone(),
         );
@@ -143,20 +143,21 @@ impl Metrics {
             registry.register(name, help, counter.clone());
             counter
         };
-        let produce_waits = counter("produce_waits", "Times that a producer had to wait for room in flight");
-        let connections_refused = counter("connections_refused", "Client connections turned away by a limit");
-        let connections_timed_out = counter("connections_timed_out", "Client connections cut off by a deadline");
+        let produce_waits = counter("produce_waits", "Times that a produce request had to wait for buffer space");
+        let connections_refused = counter("connections_refused", "Client connections refused because of a limit");
+        let connections_timed_out = counter("connections_timed_out", "Client connections closed because of a timeout");
         let accept_errors = counter("accept_errors", "Connections that the system could not accept");
-        let group_rebalances = counter("group_rebalances", "Times that a consumer group's targets were set anew");
+        let group_rebalances =
+            counter("group_rebalances", "Times that a consumer group's target assignment was recomputed");
         let group_members_removed =
-            counter("group_members_removed", "Members of consumer groups that were removed: silent, or too slow");
-        let group_commits = counter("group_commits", "Offsets of consumer groups that were committed");
+            counter("group_members_removed", "Consumer group members removed after a session or rebalance timeout");
+        let group_commits = counter("group_commits", "Offsets committed by consumer groups");
         let connections = Gauge::default();
         registry.register("connections", "Client connections open now", connections.clone());
         let reads_parked = Gauge::default();
         registry.register(
             "reads_parked",
-            "Reads at the end of a partition that wait for something to be written",
+            "Reads that wait for new records at the end of a partition",
             reads_parked.clone(),
         );
         Self {
@@ -178,7 +179,7 @@ impl Metrics {
         }
     }
 
-    /// Registers metrics that are computed from the broker's state for each output.
+    /// Registers a collector whose metrics are computed at each scrape.
     pub(crate) fn watch(&self, collector: impl Collector) {
         self.registry.write().register_collector(Box::new(collector));
     }

@@ -63,5 +63,8 @@ impl Node {
 
 /// Returns the error that ends streams and requests when the broker shuts down.
 pub(crate) fn shutting_down() -> Error {
-    Error::new(ErrorCode::ShuttingDown, "this broker is shutting down; go on at another one, or when it is back")
+    Error::new(
+        ErrorCode::ShuttingDown,
+        "this broker is shutting down; use another broker, or try again when it is back",
+    )
 }

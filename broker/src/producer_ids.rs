@@ -1,4 +1,4 @@
-//! Ids of producers.
+//! Generates ids for idempotent and transactional producers.
 
 use flowstone_protocol::ProducerId;
 

@@ -14,8 +14,7 @@ const SICK_NAMED_MAX: usize = 10;
 /// Reasons why the broker is not ready to serve clients.
 #[derive(Clone, Debug)]
 pub(crate) struct Readiness {
-    /// Pairs of a concern, such as `shutdown`, and the reason for it. Locked only briefly; never held across an
-    /// `await`.
+    /// Reasons for not being ready, each under a key such as `shutdown`. The lock is never held across an `await`.
     reasons: Arc<RwLock<Vec<(&'static str, String)>>>,
     /// This broker's replicas. Their health is checked at each readiness probe.
     replicas: LocalReplicas,
@@ -72,7 +71,7 @@ impl Readiness {
                         }
                         // If a partition has several replicas, electing a leader does not depend on this broker alone.
                         Health::Ok | Health::DiskFull if !status.is_ready() && !partition.has_peers() => {
-                            recovering.push(format!("partition {name}: nobody leads it yet"));
+                            recovering.push(format!("partition {name}: no leader yet"));
                         }
                         Health::Ok | Health::DiskFull => {}
                     }

@@ -148,7 +148,7 @@ impl RunningBroker {
                 futures::stream::iter(led(metadata))
                     .for_each_concurrent(HANDED_OVER_AT_ONCE, |replica| async move {
                         if let Err(error) = calls::transfer(&replica, None).await {
-                            tracing::debug!(tp = %replica.tp(), %error, "a leadership was not handed over");
+                            tracing::debug!(tp = %replica.tp(), %error, "cannot transfer a leadership before shutdown");
                         }
                     })
                     .await;
@@ -157,8 +157,8 @@ impl RunningBroker {
         if tokio::time::timeout(within, handing).await.is_err() {
             tracing::warn!(
                 ?within,
-                "some partitions have no other broker that can lead them now: they are without a leader until one elects itself, \
-                 or this broker is back"
+                "cannot transfer the leadership of some partitions: they have no leader until another replica is \
+                 elected or this broker is back"
             );
         }
     }

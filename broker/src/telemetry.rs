@@ -34,8 +34,8 @@ pub enum TelemetryError {
         /// Explanation of the mistake, and a correct form.
         reason: String,
     },
-    /// The program has already set up its log messages.
-    #[error("the program's messages are set up already")]
+    /// Logging was already initialized in this process.
+    #[error("logging is already initialized")]
     Twice,
 }
 
@@ -62,8 +62,10 @@ impl LogLevel {
             let wanted = wanted.unwrap_or_else(|| self.own.clone());
             if wanted != held {
                 match self.set(&wanted) {
-                    Ok(()) => tracing::info!(from = held, to = wanted, "the level of messages was changed"),
-                    Err(error) => tracing::warn!(%error, "the cluster's level of messages is not taken over"),
+                    Ok(()) => tracing::info!(from = held, to = wanted, "log level changed"),
+                    Err(error) => {
+                        tracing::warn!(%error, "cannot apply the cluster's `log.level`; keeping the current level")
+                    }
                 }
                 held = wanted;
             }

@@ -51,7 +51,7 @@ pub(crate) struct Common {
     )]
     pub(crate) output: Format,
 
-    /// Sources of the flags whose values a profile may set.
+    /// Origin (command line, environment or default) of each flag that a profile can also set.
     #[arg(skip)]
     pub(crate) given: Given,
 
@@ -82,7 +82,7 @@ impl FlagSource {
     }
 }
 
-/// Where the values of the flags came from that a profile may set.
+/// Origin (command line, environment or default) of each flag that a profile can also set.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Given {
     pub(crate) server: FlagSource,

@@ -17,7 +17,7 @@ use std::time::Duration;
 /// process after 10 s at the earliest.
 pub(crate) const SHUTDOWN_DEADLINE: Duration = Duration::from_secs(9);
 
-/// Run a broker in the foreground, as a service manager starts it; SIGTERM or Ctrl-C stops it in order
+/// Run a broker in the foreground, as a service manager starts it; SIGTERM or Ctrl-C stops it gracefully
 #[derive(Args, Debug)]
 #[command(after_help = "\
 A file that is enough for one broker, broker.toml:
@@ -123,7 +123,7 @@ async fn check_health(config: &Config, common: &Common) -> Outcome {
 fn end_with_parent(parent: i32) -> Outcome {
     let kill = Some(rustix::process::Signal::KILL);
     rustix::process::set_parent_process_death_signal(kill)
-        .map_err(|error| Failure::failed(format!("cannot ask to end with the parent process: {error}")))?;
+        .map_err(|error| Failure::failed(format!("cannot set the parent-death signal: {error}")))?;
     // The parent may have ended before the call above took effect.
     if rustix::process::getppid() != rustix::process::Pid::from_raw(parent) {
         return Err(Failure::failed("the process that started this broker has ended"));
@@ -150,7 +150,7 @@ pub(crate) fn start_failure(error: StartError) -> Failure {
     Failure::new(exit, chain(&error))
 }
 
-/// Serves until a signal arrives, then stops the broker in order. A second signal stops it at once. While the broker
+/// Serves until a signal arrives, then stops the broker gracefully. A second signal stops it at once. While the broker
 /// runs, the cluster's configuration can change the log `level`.
 pub(crate) async fn serve(mut broker: RunningBroker, level: LogLevel, mut signals: StopSignals) -> Outcome {
     broker.follow_log_level(level);

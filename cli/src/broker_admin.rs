@@ -126,7 +126,7 @@ async fn drain(admin: &Admin, args: &DrainArgs, format: Format) -> Outcome {
     confirm(&format!("Move {} replicas away from broker {id}?", planned.len()), args.yes)?;
     let planned = admin.drain_broker(id).await?;
     if args.no_wait {
-        say(format_args!("broker {id} is being drained; `flowstone partition list --moving` shows how far it is"));
+        say(format_args!("broker {id} is being drained; `flowstone partition list --moving` shows the progress"));
     } else {
         moves::wait(admin, Awaited::Emptied(id)).await?;
         say(format_args!(
@@ -163,13 +163,13 @@ async fn replace(admin: &Admin, args: &ReplaceArgs, format: Format) -> Outcome {
     confirm(&question, args.yes)?;
     let planned = admin.replace_broker(old, new).await?;
     if args.no_wait {
-        say(format_args!("broker {new} takes over; `flowstone partition list --moving` shows how far it is"));
+        say(format_args!("broker {new} takes over; `flowstone partition list --moving` shows the progress"));
     } else {
         moves::wait(admin, Awaited::Emptied(old)).await?;
         // The dead broker's replicas are removed before the new broker has caught up.
         say(format_args!(
-            "broker {new} has the place of broker {old}; `flowstone cluster health` tells when it has caught up, and \
-             `flowstone broker-admin decommission {old}` forgets the old one"
+            "broker {new} has replaced broker {old}; `flowstone cluster health` shows when it has caught up, and \
+             `flowstone broker-admin decommission {old}` removes the old broker"
         ));
     }
     output::print_done(format, &List(planned))

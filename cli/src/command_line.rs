@@ -79,8 +79,7 @@ impl Command {
     }
 }
 
-/// Returns the definition of the whole command line. It includes the names that other systems use for the same
-/// commands.
+/// Returns the definition of the whole command line, with aliases that users know from tools such as Kafka's.
 pub(crate) fn model() -> clap::Command {
     completion::with_names(tips::with_usual_names(Cli::command()))
 }

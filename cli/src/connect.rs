@@ -47,7 +47,7 @@ pub(crate) async fn quiet(common: &Common, timeout: Duration) -> flowstone_clien
     plain(common.server.clone(), timeout).connect().await
 }
 
-/// As [`quiet`], but does not wait for a connection.
+/// Creates a client that prints nothing to stderr and connects on first use.
 pub(crate) fn quiet_lazy(common: &Common, timeout: Duration) -> Outcome<Client> {
     Ok(plain(common.servers()?.join(","), timeout).connect_lazy()?)
 }

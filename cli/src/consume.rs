@@ -25,7 +25,7 @@ use std::time::{Duration, Instant};
 
 /// The buffered output is written when it has this many bytes, even if more records are available.
 const PRINT_BYTES: usize = 256 << 10;
-/// Time between two checks whether all wanted records were read, for consumers that do not stop on their own.
+/// Interval at which the consumer's positions are compared with the offsets at which reading must stop.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 /// Time without records after which the command prints what it is waiting for.
 const PATIENCE: Duration = Duration::from_secs(1);
@@ -230,7 +230,7 @@ async fn build(client: &Client, args: &ConsumeArgs, topics: &Topics) -> Outcome<
     Ok((reader, Ends::look_up(client, args, places).await?))
 }
 
-/// Returns the ends of the partitions that end before `offset`, at which reading should begin. The inner result is a
+/// Returns the high watermarks of the partitions that end before the start offset `offset`. The inner result is a
 /// failure if no partition reaches the offset, or if a partition has already deleted it. Reading would then wait for
 /// the offset or end at once, and the user wants neither.
 async fn shorter_than(client: &Client, offset: i64, places: &[(String, i32)]) -> Outcome<Outcome<Vec<Position>>> {
@@ -248,7 +248,7 @@ async fn shorter_than(client: &Client, offset: i64, places: &[(String, i32)]) ->
     Ok(Ok(shorter.map(|place| Position::new(&place.topic, place.partition, place.high_watermark)).collect()))
 }
 
-/// Prints records until all wanted records were read.
+/// Prints records until the limit set by `-n`, `-e` or `--until` is reached.
 ///
 /// If all wanted records exist already, silence for as long as the timeout means that a broker does not answer.
 /// Otherwise there may simply be no new records.
@@ -306,7 +306,7 @@ async fn print_all(mut reader: Reader, mut ends: Ends, printing: &mut Printing, 
 #[derive(Debug)]
 struct Printing {
     form: Form,
-    /// Number of records that are still wanted; `None` if there is no limit.
+    /// Number of records left to print before the limit of `-n`; `None` without a limit.
     left: Option<u64>,
     printed: Vec<u8>,
 }

@@ -459,7 +459,8 @@ async fn seek(admin: &Admin, args: &SeekArgs, topics: &[String], format: Format)
     }
     for partition in &args.partitions {
         if !places.iter().any(|(_, known)| known == partition) {
-            let message = format!("there is no partition {partition} to seek in; leave -p out for all there are");
+            let message =
+                format!("there is no partition {partition} to seek in; leave -p out to seek in all partitions");
             return Err(Failure::new(Exit::NotFound, message));
         }
     }

@@ -25,8 +25,8 @@ pub(crate) struct Chunk {
     bytes: Vec<u8>,
     /// Whether a `\r` before a `\n` is part of the line end.
     carriage_returns: bool,
-    /// Whether `carriage_returns` was decided by the first line only. A removed `\r` may then have been part of a
-    /// value.
+    /// Whether `\r\n` counts as a line end only because the first line ended with it. A removed `\r` may then have been
+    /// data.
     like_first: bool,
 }
 
@@ -119,7 +119,10 @@ impl<R: Read> Lines<R> {
             if self.rest.len() > self.line_bytes_max {
                 return Err(io::Error::new(
                     io::ErrorKind::InvalidData,
-                    format!("a line is longer than {} bytes; is this a text of lines?", self.line_bytes_max),
+                    format!(
+                        "a line is longer than {} bytes; check that the input is text with one record per line",
+                        self.line_bytes_max
+                    ),
                 ));
             }
         }

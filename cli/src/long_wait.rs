@@ -10,7 +10,7 @@ const SAY_AFTER: Duration = Duration::from_secs(1);
 /// Minimum time between two messages if stderr is not a terminal.
 const SAY_AGAIN_AFTER: Duration = Duration::from_secs(10);
 
-/// A wait of the command, and what was shown about it.
+/// Shows on stderr what a long-running command is waiting for, and limits how often that is printed.
 #[derive(Debug)]
 pub(crate) struct LongWait {
     progress: Progress,

@@ -43,8 +43,9 @@ pub(crate) fn parse_moment(text: &str, now_ms: i64) -> Result<i64, String> {
         let number = text.parse().map_err(|_| format!("`{text}` is too large for milliseconds since 1970"))?;
         return check_unit(number).map(|()| number);
     }
-    parse_rfc3339(text)
-        .ok_or_else(|| format!("`{text}` is no time; write 2026-01-31T12:00:00Z, milliseconds since 1970, or -1h"))
+    parse_rfc3339(text).ok_or_else(|| {
+        format!("`{text}` is not a valid time; write 2026-01-31T12:00:00Z, milliseconds since 1970, or -1h")
+    })
 }
 
 /// Checks that a number is in milliseconds since 1970. Refuses numbers that are a time of the present in another unit.

@@ -80,8 +80,8 @@ pub(crate) async fn wait(admin: &Admin, wanted: Awaited<'_>) -> Outcome {
     tokio::select! {
         waited = until_done(admin, wanted) => waited,
         _ = tokio::signal::ctrl_c() => Err(Failure::failed(
-            "no longer waiting; the moves go on: `flowstone partition list --moving` shows them, and `flowstone cluster health` \
-             replicas that are still to vote",
+            "stopped waiting; the moves go on: `flowstone partition list --moving` shows them, and `flowstone cluster \
+             health` shows replicas that are not voters yet",
         )),
     }
 }

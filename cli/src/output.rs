@@ -16,9 +16,9 @@ pub(crate) enum Format {
     Wide,
     /// For programs; lists are arrays, fields may be added and never change their meaning.
     Json,
-    /// As json.
+    /// The same fields as json, in YAML.
     Yaml,
-    /// Names alone, one a line.
+    /// Only names, one per line.
     Name,
 }
 
@@ -53,7 +53,7 @@ pub(crate) fn print_done(format: Format, done: &impl Shown) -> Outcome {
     if format == Format::Table { Ok(()) } else { print(format, done) }
 }
 
-/// Result of a change that has no other output than the name and what was done.
+/// Output of a command that reports only an object's name and the action, such as `deleted`.
 #[derive(Debug, Serialize)]
 pub(crate) struct Done {
     /// Name of the topic, group or profile that was changed.

@@ -248,7 +248,8 @@ pub(crate) async fn run(command: PartitionCommand, common: &Common) -> Outcome {
             match leader {
                 Some(leader) => say(format_args!("{topic}/{partition} is led by broker {leader}")),
                 None => say(format_args!(
-                    "{topic}/{partition} is handed over; `flowstone topic describe {topic}` says to whom"
+                    "the leadership of {topic}/{partition} was transferred; `flowstone topic describe {topic}` shows \
+                     the new leader"
                 )),
             }
             output::print_done(common.output, &List(vec![Led { topic, partition, leader }]))
@@ -299,7 +300,7 @@ async fn move_partition(admin: &Admin, args: &MoveArgs, format: Format) -> Outco
     }
     let planned = admin.move_partition(topic, partition, &args.to).await?;
     if args.no_wait {
-        say(format_args!("{topic}/{partition} moves; `flowstone partition list --moving` shows how far it is"));
+        say(format_args!("{topic}/{partition} moves; `flowstone partition list --moving` shows the progress"));
     } else {
         moves::wait(admin, Awaited::Moved(std::slice::from_ref(&planned))).await?;
         say(format_args!("{topic}/{partition} is on brokers {}", output::numbers(&planned.to)));
@@ -315,7 +316,7 @@ async fn rebalance(admin: &Admin, args: &RebalanceArgs, format: Format) -> Outco
         return output::print(format, &plan);
     }
     if plan.moves.is_empty() && plan.leader_transfers == 0 {
-        say(format_args!("replicas and leaders are even already"));
+        say(format_args!("replicas and leaders are already balanced"));
         tell_single_copies(admin).await;
         return output::print_done(format, &plan);
     }
@@ -324,7 +325,7 @@ async fn rebalance(admin: &Admin, args: &RebalanceArgs, format: Format) -> Outco
     let plan = admin.rebalance(args.leaders_only).await?;
     let (moves, leaders) = (moves::counted(plan.moves.len()), plan.leader_transfers);
     if args.no_wait {
-        say(format_args!("{moves} began to move; `flowstone partition list --moving` shows how far they are"));
+        say(format_args!("{moves} began to move; `flowstone partition list --moving` shows the progress"));
     } else {
         moves::wait(admin, Awaited::Moved(&plan.moves)).await?;
         say(format_args!("{moves} and {leaders} leaderships moved"));
@@ -385,6 +386,6 @@ async fn recover(admin: &Admin, args: &RecoverArgs, format: Format) -> Outcome {
     let question = format!("Continue with {kept}? All other acknowledged records are lost for good.");
     confirm(&question, args.yes)?;
     let recovered = admin.recover_partition(topic, partition, from).await?;
-    say(format_args!("{topic}/{partition} goes on: {}", recovered.detail));
+    say(format_args!("{topic}/{partition} was recovered: {}", recovered.detail));
     output::print_done(format, &recovered)
 }

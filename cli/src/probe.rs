@@ -13,7 +13,6 @@ const ANSWER_BYTES_MAX: u64 = 64 << 10;
 /// Answer of a broker to the question whether it is ready.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Readiness {
-    /// Whether the broker is ready.
     pub(crate) ready: bool,
     /// The broker's reasons why it is not ready. Each is on a separate line.
     pub(crate) reasons: String,

@@ -28,8 +28,8 @@ use std::time::{Duration, Instant};
 /// Time between two checks for acknowledgements while no input arrives. Awaiting an acknowledgement instead would send
 /// its batch before the batch is full.
 const LOOK_INTERVAL: Duration = Duration::from_millis(5);
-/// How long the command waits until the end of a transaction has reached all partitions. This takes long only if a
-/// partition has no leader. The transaction is committed in any case.
+/// How long the command waits until the commit markers have reached all partitions. This takes long only if a partition
+/// has no leader. The transaction is committed in any case.
 const TOLD_WITHIN: Duration = Duration::from_secs(5);
 /// Time without input after which the command prints what it is waiting for.
 const PATIENCE: Duration = Duration::from_secs(1);
@@ -272,7 +272,7 @@ fn with_room_for(producer: ProducerBuilder, message_bytes_max: usize) -> Produce
     producer.record_bytes_max(RECORD_BYTES_MAX).buffer_bytes(buffer_bytes)
 }
 
-/// Waits until the end of the transaction has reached all partitions, so that the next command can read its records.
+/// Waits until the transaction's markers have reached all partitions, so that the next command can read its records.
 async fn until_told(client: &Client, id: &str) {
     let told = async {
         while let Ok(described) = client.admin().describe_transaction(id).await

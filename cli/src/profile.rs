@@ -212,7 +212,7 @@ fn create(mut profiles: Profiles, args: &CreateArgs, common: &Common) -> Outcome
     let timeout = (common.given.timeout == FlagSource::Flag).then_some(common.timeout);
     if server.is_none() && !exists {
         return Err(Failure::usage(format!(
-            "name its cluster, as in `flowstone profile create {name} --server HOST:PORT`"
+            "a new profile needs the cluster's address, as in `flowstone profile create {name} --server HOST:PORT`"
         )));
     }
     for address in server.unwrap_or_default().split(',').filter(|_| server.is_some()) {
@@ -227,7 +227,7 @@ fn create(mut profiles: Profiles, args: &CreateArgs, common: &Common) -> Outcome
     if profiles.current() == Some(name) {
         say(format_args!("profile {name} {verb}; commands use it"));
     } else {
-        say(format_args!("profile {name} {verb}; `flowstone profile use {name}` has all commands use it"));
+        say(format_args!("profile {name} {verb}; `flowstone profile use {name}` makes it the default"));
     }
     output::print_done(common.output, &List(vec![Done::new(name, verb, false)]))
 }

@@ -66,7 +66,7 @@ fn drawn() -> std::sync::MutexGuard<'static, Option<ProgressBar>> {
     DRAWN.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Calls `write`, which writes to stderr. The progress line is removed meanwhile.
+/// Hides the progress line while `write` prints to stderr.
 pub(crate) fn beside(write: impl FnOnce()) {
     match &*drawn() {
         Some(bar) if in_foreground() => bar.suspend(write),

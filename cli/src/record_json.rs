@@ -162,7 +162,9 @@ pub(crate) fn parse(line: &[u8]) -> Result<Parsed, String> {
         Some(b'{') => {}
         Some(b'[') => {
             return Err(
-                "expected a JSON object on a line of its own, found an array; `jq -c '.[]'` writes one so".to_owned()
+                "expected a JSON object on a line of its own, found an array; `jq -c '.[]'` converts it to one object \
+                 per line"
+                    .to_owned(),
             );
         }
         _ => return Err("expected a JSON object, as `consume -o json` writes them".to_owned()),

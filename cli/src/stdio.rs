@@ -32,8 +32,7 @@ pub(crate) fn say(what: std::fmt::Arguments<'_>) {
     });
 }
 
-/// As [`say`], for messages about the progress of a command. Prints nothing if the process is a background job of a
-/// terminal.
+/// Prints a progress message on stderr, unless the process is a background job of a terminal.
 pub(crate) fn remark(what: std::fmt::Arguments<'_>) {
     if !progress::in_background() {
         say(what);

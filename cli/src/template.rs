@@ -17,7 +17,6 @@ enum Piece {
     Timestamp,
 }
 
-/// A parsed template for printing records.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Template {
     pieces: Vec<Piece>,

@@ -174,7 +174,8 @@ impl<R: Read> Text<R> {
                 Some(End::Whole) => return Ok(0),
                 Some(End::Malformed) => {
                     return Err(invalid(
-                        "it begins as UTF-16 and goes on as something else; save it as UTF-8, or send its bytes as they are with --raw",
+                        "it begins as UTF-16 but contains invalid UTF-16; save it as UTF-8, or send its bytes as they \
+                         are with --raw",
                     ));
                 }
                 None if self.decoder.is_none() => return self.input.read(out),

@@ -27,7 +27,7 @@ const TIPS: &[Tip] = &[
     Tip(
         "",
         &["start", "server", "serve", "run", "up"],
-        "`flowstone dev` runs a broker to try things out, `flowstone broker --config FILE` a lasting one",
+        "`flowstone dev` runs a broker to try things out, `flowstone broker --config FILE` runs one for production",
     ),
     Tip(
         "",
@@ -47,7 +47,7 @@ const TIPS: &[Tip] = &[
     Tip(
         "",
         &["health", "status", "ping"],
-        "`flowstone cluster health` shows how the cluster is, `flowstone doctor` why it does not answer",
+        "`flowstone cluster health` shows the state of the cluster, `flowstone doctor` why it does not answer",
     ),
     Tip(
         "",
@@ -65,7 +65,7 @@ const TIPS: &[Tip] = &[
     Tip(
         "",
         &["reassign", "reassign-partitions"],
-        "`flowstone partition move` moves a partition, `flowstone partition rebalance` evens all out",
+        "`flowstone partition move` moves a partition, `flowstone partition rebalance` balances all partitions",
     ),
     Tip("", &["-C"], "`flowstone consume TOPIC` reads records"),
     Tip("", &["-P"], "`flowstone produce TOPIC` writes records"),
@@ -80,7 +80,7 @@ const TIPS: &[Tip] = &[
     Tip(
         "topic",
         &["alter-config", "set-config", "config", "configs"],
-        "`flowstone topic alter NAME -c KEY=VALUE` changes its configuration, `--unset KEY` gives the default back",
+        "`flowstone topic alter NAME -c KEY=VALUE` changes its configuration, `--unset KEY` restores the default",
     ),
     Tip("topic", &["add-partitions"], "`flowstone topic alter NAME -p TOTAL` gives it more partitions"),
     Tip("topic", &["purge", "truncate", "empty", "clear"], "`flowstone topic trim NAME all end` removes all records"),
@@ -93,14 +93,14 @@ const TIPS: &[Tip] = &[
     Tip(
         "group",
         &["reset", "reset-offsets", "reset-offset", "--reset-offsets", "offset-reset", "rewind"],
-        "`flowstone group seek GROUP --to start` sets where it goes on; --to takes an offset, a time or `end` too",
+        "`flowstone group seek GROUP --to start` sets the group's position; --to takes an offset, a time or `end` too",
     ),
     Tip(
         "group",
         &["offsets", "offset", "commits", "members", "--members", "--offsets"],
         "`flowstone group describe GROUP` shows members and committed offsets, `flowstone group lag GROUP` how far behind it is",
     ),
-    Tip("group", &["offset-delete", "delete-offsets"], "`flowstone group delete GROUP` forgets all that it committed"),
+    Tip("group", &["offset-delete", "delete-offsets"], "`flowstone group delete GROUP` deletes its committed offsets"),
     Tip("group seek", &["--to-earliest", "--earliest"], "--to start"),
     Tip("group seek", &["--to-latest", "--latest"], "--to end"),
     Tip("group seek", &["--to-offset"], "--to OFFSET"),
@@ -110,7 +110,7 @@ const TIPS: &[Tip] = &[
         "--to @TIME, as in `--to @2026-01-31T12:00:00Z` or `--to @-1h`",
     ),
     Tip("group seek", &["--shift-by"], "--to -N goes N records back from the end"),
-    Tip("group seek", &["--execute"], "it is done unless --dry-run is given"),
+    Tip("group seek", &["--execute"], "no flag is needed: the change is applied unless --dry-run is given"),
     Tip("group seek", &["--all-topics"], "without --topic it seeks in all topics that the group has committed"),
     Tip(
         "consume",
@@ -184,7 +184,7 @@ pub(crate) fn with_tip(mut error: clap::Error, model: &Command, arguments: &[OsS
     error
 }
 
-/// Returns the names of the typed commands that exist, such as `group seek`.
+/// Returns the valid subcommand names at the start of the typed arguments, such as `group seek`.
 fn path(model: &Command, arguments: &[OsString]) -> String {
     let mut at = model;
     let mut path = Vec::new();

@@ -186,7 +186,7 @@ pub(crate) async fn run(command: TopicCommand, common: &Common) -> Outcome {
         && args.config.is_empty()
         && args.unset.is_empty()
     {
-        return Err(Failure::usage("nothing to change; say -p TOTAL, -c KEY=VALUE or --unset KEY"));
+        return Err(Failure::usage("nothing to change; use -p TOTAL, -c KEY=VALUE or --unset KEY"));
     }
     let client = connect(common).await?;
     match command {
@@ -256,7 +256,7 @@ async fn create(admin: &Admin, args: &CreateArgs, format: Format) -> Outcome {
                 created.push(answer?);
                 // The other formats print the topic itself.
                 if format == Format::Table {
-                    let verb = if args.dry_run { "could be created" } else { "created" };
+                    let verb = if args.dry_run { "would be created" } else { "created" };
                     say(format_args!("topic {name} {verb}, partitions: {}", args.partitions));
                 }
             }
@@ -286,7 +286,7 @@ async fn alter(client: &Client, args: &AlterArgs, format: Format) -> Outcome {
     for name in &names {
         altered.push(admin.alter_topic(change(name, args.dry_run)).await?);
         if format == Format::Table {
-            say(format_args!("topic {name} {}", if args.dry_run { "could be changed" } else { "changed" }));
+            say(format_args!("topic {name} {}", if args.dry_run { "would be changed" } else { "changed" }));
         }
     }
     output::print_done(format, &as_asked(&args.names, altered))

@@ -68,7 +68,7 @@ impl Topics {
         }
     }
 
-    /// As [`resolve`](Self::resolve), but a pattern may match no topic. The second value is the first such pattern.
+    /// Returns the named topics and those that match the patterns, and the first pattern that matched no topic.
     pub(crate) async fn resolve_matched(&self, client: &Client) -> Outcome<(Vec<String>, Option<&str>)> {
         let mut resolved = self.names.clone();
         let mut unmatched = None;
@@ -111,7 +111,8 @@ fn compile(pattern: &str) -> Result<Regex, String> {
         let error = error.to_string();
         let why = error.lines().last().unwrap_or_default().trim_start_matches("error: ");
         format!(
-            "the pattern `{pattern}` is no regular expression: {why}; write it as in 'orders.*' or 'eu-(orders|bills)'"
+            "the pattern `{pattern}` is not a valid regular expression: {why}; write it as in 'orders.*' or \
+             'eu-(orders|bills)'"
         )
     })
 }
@@ -175,7 +176,7 @@ mod tests {
             assert!(error.contains(meant), "{pattern}: {error}");
         }
         for pattern in ["orders.(", "orders{eu}", "[a"] {
-            assert!(parse(&[pattern]).expect_err(pattern).contains("no regular expression"), "{pattern}");
+            assert!(parse(&[pattern]).expect_err(pattern).contains("not a valid regular expression"), "{pattern}");
         }
     }
 }

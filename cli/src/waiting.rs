@@ -9,8 +9,7 @@ use std::io::{self, IsTerminal, Write};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-/// Whether a line is drawn that [`clear`] must remove. The lock is held only while something is written to the
-/// terminal.
+/// Whether a "waiting for" line is on the terminal. The lock is held only while writing to the terminal.
 static DRAWN: Mutex<bool> = Mutex::new(false);
 
 /// Terminal codes that delete the line with the cursor.
@@ -54,7 +53,7 @@ fn show(wait: impl Display) {
     };
 }
 
-/// Removes the line that shows a wait. Must be called before anything else is written to the terminal.
+/// Erases the "waiting for" line. Must be called before anything else is written to the terminal.
 pub(crate) fn clear() {
     let mut drawn = DRAWN.lock().unwrap_or_else(PoisonError::into_inner);
     if std::mem::take(&mut *drawn) {

@@ -13,7 +13,10 @@ impl ServerAddress {
         let refuse = |why: &str| {
             Err(Error::new(
                 ErrorCode::InvalidRequest,
-                format!("{text:?} is no server address: {why}; write HOST:PORT, such as 127.0.0.1:7070 or [::1]:7070"),
+                format!(
+                    "{text:?} is not a valid server address: {why}; write HOST:PORT, such as 127.0.0.1:7070 or \
+                     [::1]:7070"
+                ),
             ))
         };
         if text.contains("://") {
@@ -41,7 +44,7 @@ impl ServerAddress {
         }
         match port.parse::<u16>() {
             Ok(0) | Err(_) => refuse("the port must be a number from 1 to 65535"),
-            Ok(_) if !port.bytes().all(|digit| digit.is_ascii_digit()) => refuse("the port must be digits alone"),
+            Ok(_) if !port.bytes().all(|digit| digit.is_ascii_digit()) => refuse("the port must contain only digits"),
             Ok(_) => Ok(Self(text.to_owned())),
         }
     }

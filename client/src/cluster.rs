@@ -1,5 +1,5 @@
-//! The state that producers, consumers and administration share: the metadata cache and the control connections. Also
-//! finds a broker that answers a call.
+//! State that producers, consumers and the admin client share: the metadata cache and one connection per broker for
+//! small requests. Also finds a broker that answers a call.
 
 use std::collections::{HashSet, VecDeque};
 use std::sync::{Arc, Mutex, Weak};
@@ -28,7 +28,8 @@ struct Watched {
     refused: HashSet<ServerAddress>,
 }
 
-/// The metadata cache and the control connections. The background tasks end when the last reference is dropped.
+/// The metadata cache and the shared connections to brokers. The background tasks end when the last reference is
+/// dropped.
 #[derive(Debug)]
 pub(crate) struct Cluster {
     connections: ControlConnections,
@@ -50,9 +51,10 @@ struct Doubts {
     /// Topics to ask brokers about. The lock is held only to access the set.
     topics: Mutex<HashSet<Arc<str>>>,
     raised: Notify,
-    /// Notified if the watched broker does not answer. The watch then moves to another broker.
+    /// Notified if the broker that streams metadata updates stops responding. The client then subscribes at another
+    /// broker.
     watch_elsewhere: Notify,
-    /// Address of the broker whose metadata is watched. The lock is held only to access the address.
+    /// Address of the broker that streams metadata updates to this client. The lock is held only to access the address.
     watching: Mutex<Option<ServerAddress>>,
 }
 
@@ -130,7 +132,7 @@ impl Cluster {
         self.watched.borrow().snapshot.as_ref().is_some_and(|snapshot| !snapshot.cluster_id.is_empty())
     }
 
-    /// Returns the registry of what this client waits for, from which waits are reported.
+    /// Returns the tracker that reports long waits to the application.
     pub(crate) fn waits(&self) -> &Arc<Waits> {
         &self.waits
     }
@@ -228,8 +230,8 @@ impl Cluster {
         }
     }
 
-    /// Marks a topic's metadata as possibly stale. Several brokers, not only the watched one, are soon asked about the
-    /// topic. Cheap to call repeatedly.
+    /// Marks a topic's cached metadata as possibly stale, so that it is soon requested from several brokers. Cheap to
+    /// call repeatedly.
     pub(crate) fn doubt(&self, topic: &str) {
         let mut topics = locked(&self.doubts.topics);
         if topics.len() < DOUBT_TOPICS_MAX && !topics.contains(topic) {
@@ -358,7 +360,8 @@ impl Cluster {
         self.call(first, |address| Ok(attempt(self.connections.log(address)?)), &mut false).await
     }
 
-    /// As [`call`](Self::call), for the coordinator services.
+    /// Calls a coordinator service on brokers in turn, until one returns a result or a final error, or the request
+    /// times out.
     pub(crate) async fn call_coordinating<T, F: Future<Output = Answered<T>>>(
         &self,
         first: Option<&ServerAddress>,
@@ -380,8 +383,8 @@ impl Cluster {
         self.call_admin_at(self.controller().as_ref(), attempt, &mut false).await
     }
 
-    /// As [`call_admin`](Self::call_admin), for requests that are not idempotent. Sets `retried` if an earlier attempt
-    /// may have been carried out.
+    /// Sends an admin request that is not idempotent, to the controller first. Sets `retried` if an earlier attempt may
+    /// have been carried out.
     pub(crate) async fn call_admin_once<T, F: Future<Output = Answered<T>>>(
         &self,
         attempt: impl Fn(pb::admin_client::AdminClient<tonic::transport::Channel>) -> F,
@@ -484,7 +487,7 @@ async fn ended(alive: &mut watch::Receiver<Watched>) {
     while alive.changed().await.is_ok() {}
 }
 
-/// Follows the metadata watch of one broker until it ends, and returns the reason.
+/// Applies the stream of metadata updates from one broker until it ends, and returns the reason.
 async fn follow(
     cluster: &Weak<Cluster>,
     address: &ServerAddress,
@@ -514,8 +517,8 @@ async fn follow(
     }
 }
 
-/// Asks brokers about topics with stale metadata, until the cluster is dropped. Also asks the watched broker: its next
-/// update may be on its way, or it may hang.
+/// Refreshes topics whose metadata may be stale, until the cluster is dropped. Also asks the broker that streams
+/// metadata updates: its next update may be on its way, or it may hang.
 async fn settle_doubts(cluster: Weak<Cluster>, doubts: Arc<Doubts>, mut alive: watch::Receiver<Watched>) {
     loop {
         tokio::select! {

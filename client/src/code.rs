@@ -24,7 +24,7 @@ impl ErrorKind {
 
     /// Converts the kind into the generated gRPC type.
     #[doc(hidden)]
-    #[deprecated(note = "gRPC's types are no part of this crate's interface any more; use `as_str`")]
+    #[deprecated(note = "gRPC's types are not part of this crate's interface any more; use `as_str`")]
     pub const fn to_pb(self) -> pb::ErrorKind {
         self.to_protocol().to_pb()
     }
@@ -210,10 +210,10 @@ impl ErrorCode {
     }
 }
 
-/// Deprecated functions, kept for programs written when this type was the protocol's own.
+/// Deprecated functions, kept for compatibility with earlier releases.
 #[doc(hidden)]
 impl ErrorCode {
-    #[deprecated(note = "gRPC's types are no part of this crate's interface any more; use `kind`")]
+    #[deprecated(note = "gRPC's types are not part of this crate's interface any more; use `kind`")]
     pub const fn status_code(self) -> tonic::Code {
         self.to_protocol().status_code()
     }
@@ -246,7 +246,7 @@ pub struct UnknownErrorCode(i32);
 
 impl fmt::Display for UnknownErrorCode {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} is no error code that is known here", self.0)
+        write!(f, "{} is not a known error code", self.0)
     }
 }
 

@@ -41,15 +41,15 @@ impl Compression {
     }
 }
 
-/// Deprecated functions, kept for programs written when this type was the protocol's own.
+/// Deprecated functions, kept for compatibility with earlier releases.
 #[doc(hidden)]
 impl Compression {
-    #[deprecated(note = "the number in a record batch is no part of this crate's interface any more; use `as_str`")]
+    #[deprecated(note = "the number in a record batch is not part of this crate's interface any more; use `as_str`")]
     pub const fn id(self) -> u8 {
         self.to_protocol().id()
     }
 
-    #[deprecated(note = "the number in a record batch is no part of this crate's interface any more; parse its name")]
+    #[deprecated(note = "the number in a record batch is not part of this crate's interface any more; parse its name")]
     pub const fn from_id(id: u8) -> Option<Self> {
         match id {
             0 => Some(Self::None),

@@ -27,15 +27,16 @@ const WINDOW_BYTES: u32 = 64 << 20;
 /// consumer's credit does not allow that many small responses.
 const CONNECTION_WINDOW_BYTES: u32 = 4 * WINDOW_BYTES;
 
-/// Largest credit of a consumer. It must fit into the HTTP/2 window, or the window would limit the prefetch instead.
+/// Maximum number of bytes that a consumer allows a broker to send ahead. It must fit into the HTTP/2 window, or the
+/// window would limit the prefetch instead.
 pub(crate) const CREDIT_BYTES_MAX: usize = WINDOW_BYTES as usize / 2;
 
 /// Largest payload of one HTTP/2 frame sent to this client. With the default of 16 KiB, 1 MiB of records needs 64
 /// frames.
 const FRAME_BYTES: u32 = 1 << 20;
 
-/// Idle time after which a control connection is pinged. Metadata comes over this connection, so a broker that hangs
-/// must be detected quickly.
+/// Idle time after which the shared connection to a broker is pinged. Metadata comes over this connection, so a broker
+/// that hangs must be detected quickly.
 const CONTROL_PING_AFTER: Duration = Duration::from_secs(2);
 const CONTROL_PONG_MAX: Duration = Duration::from_secs(3);
 
@@ -57,7 +58,7 @@ pub(crate) struct ConnectionSettings {
 impl ConnectionSettings {
     fn endpoint(&self, address: &ServerAddress) -> Result<Endpoint> {
         let invalid = |error: tonic::transport::Error| {
-            Error::new(ErrorCode::InvalidRequest, format!("{address} is no server address; write HOST:PORT"))
+            Error::new(ErrorCode::InvalidRequest, format!("{address} is not a valid server address; write HOST:PORT"))
                 .caused_by(error)
         };
         Ok(Endpoint::from_shared(address.uri())
@@ -90,7 +91,8 @@ fn refused(address: &ServerAddress, error: tonic::transport::Error) -> Error {
     Error::unreachable(format!("cannot reach the broker at {address}: {reason}; is it running?")).caused_by(error)
 }
 
-/// The shared connections for control calls, one per address. Each is opened at first use, and again after a failure.
+/// Shared connections for metadata, offset and admin requests, one per address. Each is opened at first use, and again
+/// after a failure.
 #[derive(Debug)]
 pub(crate) struct ControlConnections {
     settings: ConnectionSettings,
@@ -106,7 +108,7 @@ impl ControlConnections {
         Self { settings, channels: Mutex::default(), troubles: Mutex::default() }
     }
 
-    /// Records that the broker answered. It is then no longer asked after the other brokers.
+    /// Clears the broker's last failure, so that it is no longer tried last.
     pub(crate) fn answered(&self, address: &ServerAddress) {
         crate::locked(&self.troubles).remove(address);
     }

@@ -70,7 +70,8 @@ pub struct Consumer {
     of_group: bool,
     /// Indexes in `partitions` of removed partitions, which can be reused.
     free: Vec<usize>,
-    /// Indexes of partitions whose position moved although no record was returned. Used only in consumer groups.
+    /// Indexes of partitions whose position advanced past control or aborted records only. Used only in consumer
+    /// groups.
     passed_over: Vec<usize>,
     streams: Vec<BrokerStream>,
     /// Index in `streams` of the stream to poll first.
@@ -83,9 +84,9 @@ pub struct Consumer {
     lookups: FuturesUnordered<BoxFuture<'static, Lookup>>,
     wake_at: Option<(Instant, Pin<Box<Sleep>>)>,
     changed: BoxFuture<'static, MetadataChanges>,
-    /// Whether some partition may have to be requested, or moved to another stream.
+    /// Whether a partition may have to be added to a fetch stream, or moved to another broker's stream.
     dirty: bool,
-    /// The current reason why a partition cannot be read, for reports.
+    /// Reports to the application why a partition cannot be read, if that lasts.
     waiting: Waiting,
     transaction_look: TransactionLook,
 }
@@ -280,7 +281,8 @@ impl Consumer {
         self.index(topic, partition).map_or(-1, |index| self.partitions[index].last_epoch)
     }
 
-    /// Returns the partitions whose position moved since the last call although no record was returned.
+    /// Returns the partitions whose position has advanced without a record being returned since the last call, for
+    /// example past control records.
     pub(crate) fn take_passed_over(&mut self) -> Vec<(Bytes, i32, LogPosition)> {
         let moved = std::mem::take(&mut self.passed_over);
         let place = |index: usize| {
@@ -383,8 +385,7 @@ impl Consumer {
         self.dirty = true;
     }
 
-    /// Removes a partition from the stream that fetches it. Answers in flight then have an old session number and are
-    /// ignored.
+    /// Removes a partition from its fetch stream. Responses that are still in flight for it are ignored.
     fn unset(&mut self, index: usize) {
         let partition = &mut self.partitions[index];
         if let Fetching::Set(broker) = partition.state {
@@ -491,7 +492,7 @@ impl Consumer {
         Poll::Pending
     }
 
-    /// Requests each partition that is not requested yet from its broker, and connects the streams needed for that.
+    /// Adds each partition that is not being fetched to the fetch stream of its broker, and connects streams as needed.
     fn place(&mut self, context: &mut Context<'_>) {
         let snapshot = self.settings.cluster.snapshot();
         let now = Instant::now();
@@ -607,7 +608,7 @@ impl Consumer {
         self.errors.push_back(error.at(&partition.topic, partition.partition));
     }
 
-    /// Handles a message from a broker, and returns the wanted records in it.
+    /// Handles a fetch response. Returns the partition's index and the records to deliver, if there are any.
     fn take_in(&mut self, response: pb::FetchResponse) -> Option<(usize, RecordBatch)> {
         let index = response.fetch_id as usize;
         let partition = self.partitions.get_mut(index)?;

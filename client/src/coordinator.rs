@@ -82,8 +82,8 @@ impl Coordinator {
         self.call_once(attempt, &mut false).await
     }
 
-    /// As [`call`](Self::call), for requests that are not idempotent. Sets `retried` if an earlier attempt may have
-    /// been carried out.
+    /// Sends a request that is not idempotent to the coordinator, with retries. Sets `retried` if an earlier attempt
+    /// may have been carried out.
     pub(crate) async fn call_once<T, F: Future<Output = std::result::Result<tonic::Response<T>, tonic::Status>>>(
         &self,
         attempt: impl Fn(Coordinating) -> F,
@@ -147,8 +147,8 @@ impl Coordinator {
     }
 }
 
-/// Calls every broker that coordinates keys of this kind once. If a broker fails, it or its successor is called again,
-/// until the request timeout.
+/// Calls each group coordinator or each transaction coordinator once. If a broker fails, it or its successor is called
+/// again, until the request timeout.
 pub(crate) async fn ask_all_coordinators<
     T,
     F: Future<Output = std::result::Result<tonic::Response<T>, tonic::Status>>,

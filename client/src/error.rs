@@ -198,7 +198,7 @@ pub(crate) fn innermost<'a>(error: &'a (dyn std::error::Error + 'static)) -> &'a
     reason
 }
 
-/// Kept for programs written when the protocol's types were part of this crate's public interface.
+/// Kept for compatibility with earlier releases, whose public API contained the protocol's error type.
 #[doc(hidden)]
 impl From<flowstone_protocol::Error> for Error {
     fn from(detail: flowstone_protocol::Error) -> Self {

@@ -100,8 +100,8 @@ pub(crate) struct Snapshot {
     topics: HashMap<Arc<str>, Arc<TopicInfo>>,
     metadata_offset: i64,
     metadata_recovery: i64,
-    /// Topics that were fetched by name, with the metadata offset of the answer. Updates of the watch may lack such a
-    /// topic until they reach that offset.
+    /// Topics that were fetched by name, with the metadata offset of the answer. Streamed metadata updates may lack
+    /// such a topic until they reach that offset.
     ahead: HashMap<Arc<str>, i64>,
 }
 
@@ -141,7 +141,7 @@ impl Snapshot {
         there.get(number % there.len().max(1)).copied()
     }
 
-    /// Applies an update of the metadata watch. With `whole`, the update replaces all topics.
+    /// Applies a streamed metadata update. With `whole`, the update replaces all topics.
     ///
     /// If the update is older than the snapshot, only its leaders with a later epoch are used.
     pub(crate) fn apply(&mut self, update: &pb::MetadataResponse, deleted: &[Bytes], whole: bool) {
@@ -296,7 +296,8 @@ impl Snapshot {
     }
 }
 
-/// Returns a key that orders answers by the age of their metadata. A later recovery is newer, whatever the offset.
+/// Returns a sort key for how recent a metadata response is. Metadata from after a forced recovery is newer, whatever
+/// its offset.
 fn reach(told: &pb::MetadataResponse) -> (i64, i64) {
     (told.metadata_recovery, told.metadata_offset)
 }

@@ -107,8 +107,7 @@ pub(crate) async fn list_offsets(
     query_offsets(cluster, &queries, linearizable).await
 }
 
-/// As [`list_offsets`], for a consumer: [`OffsetSpec::FromEnd`] counts the records that it receives at this isolation
-/// level.
+/// Looks up offsets for a consumer: [`OffsetSpec::FromEnd`] counts only the records visible at its isolation level.
 pub(crate) async fn list_offsets_for(
     isolation: pb::IsolationLevel,
     cluster: &Arc<Cluster>,
@@ -124,7 +123,7 @@ pub(crate) async fn list_offsets_for(
 /// default).
 const QUERIES_PER_CALL: usize = 1_000;
 
-/// As [`list_offsets`], but for every kind of query that a broker supports.
+/// Looks up offsets at the partitions' leaders. Accepts every kind of query in the protocol, not only the public ones.
 pub(crate) async fn query_offsets(
     cluster: &Arc<Cluster>,
     queries: &[(&str, i32, pb::offset_query::At)],
@@ -133,7 +132,8 @@ pub(crate) async fn query_offsets(
     look_up(cluster, queries, pb::ListOffsetsRequest { linearizable, ..Default::default() }).await
 }
 
-/// Looks up offsets by calls like `call`, which has everything but the queries.
+/// Sends `queries` to the partitions' leaders, with retries. `call` is the template for the other fields of each
+/// request.
 async fn look_up(
     cluster: &Arc<Cluster>,
     queries: &[(&str, i32, pb::offset_query::At)],

@@ -55,7 +55,7 @@ impl TestBroker {
     /// The reason why the broker did not start, such as an unknown key.
     pub async fn with_config(settings: &[(&str, &str)]) -> Result<Self> {
         let dir = tempfile::tempdir().map_err(|error| {
-            Error::new(ErrorCode::StorageFailed, format!("no temporary folder can be made: {error}")).caused_by(error)
+            Error::new(ErrorCode::StorageFailed, format!("cannot create a temporary folder: {error}")).caused_by(error)
         })?;
         let settings: Vec<(String, String)> =
             settings.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();

@@ -94,8 +94,8 @@ struct TransactionalId {
 }
 
 impl TransactionalId {
-    /// Requests a new identity, which fences the current owner of the transactional id. So a producer that already had
-    /// an identity calls this only if the coordinator has deleted the transactional id.
+    /// Requests a new producer id and epoch, which fences the current owner of the transactional id. So an initialized
+    /// producer calls this only if the coordinator has deleted the transactional id.
     async fn init(&self) -> Result<Identity> {
         let request = pb::InitTransactionsRequest { transactional_id: self.name.clone(), timeout_ms: self.timeout_ms };
         let answer = self
@@ -116,7 +116,7 @@ impl TransactionalId {
         }
     }
 
-    /// Commits or aborts the transaction of this identity, and returns the identity for the next transaction. The
+    /// Commits or aborts the transaction of this producer id and epoch, and returns those for the next transaction. The
     /// coordinator answers a repeated request in the same way.
     async fn end(&self, identity: Identity, commit: bool) -> Result<Identity> {
         let request = pb::EndTransactionRequest { transaction: Some(self.reference(identity)), commit };
@@ -130,13 +130,13 @@ impl TransactionalId {
         Identity::from_pb(answer.producer_id, answer.producer_epoch)
     }
 
-    /// Commits the transaction of this identity, and returns the identity for the next transaction. Repeats the request
-    /// until `deadline` if there is no answer.
+    /// Commits the transaction of this producer id and epoch, and returns those for the next transaction. Repeats the
+    /// request until `deadline` if there is no answer.
     async fn commit(&self, identity: Identity, deadline: Instant) -> Result<Identity> {
         loop {
             match self.end(identity, true).await {
                 Err(error) if error.is_retriable() && Instant::now() < deadline => {
-                    tracing::debug!(%error, "no answer whether the transaction is committed; asking again");
+                    tracing::debug!(%error, "no response to the transaction's commit; retrying");
                 }
                 Err(error) if error.is_retriable() => {
                     let message = format!(
@@ -150,8 +150,8 @@ impl TransactionalId {
         }
     }
 
-    /// Aborts the transaction of this identity, and returns the identity for the next transaction. The second value is
-    /// true if the transaction was already committed, by a request whose answer was lost.
+    /// Aborts the transaction of this producer id and epoch, and returns those for the next transaction. The second
+    /// value is true if the transaction was already committed, by a request whose answer was lost.
     async fn abort(&self, identity: Identity) -> Result<(Identity, bool)> {
         let next = match self.end(identity, false).await {
             // The transaction is already committed. Repeating the commit returns the next identity.
@@ -209,9 +209,8 @@ impl<E: Into<Box<dyn std::error::Error + Send + Sync>>> From<E> for BodyError {
 pub struct TransactionalProducer {
     producer: Producer,
     id: TransactionalId,
-    /// Identity of the open transaction, or of the next one. It changes only when the coordinator has assigned the next
-    /// identity, even if the end of the transaction was not answered. The coordinator uses it to recognize a producer
-    /// that was replaced.
+    /// Producer id and epoch of the open transaction, or of the next one. They change only when the coordinator assigns
+    /// new ones, even if a commit or abort went unanswered. The coordinator recognizes a fenced producer by them.
     identity: Identity,
     /// Whether a transaction has begun and is not known to have ended.
     open: bool,
@@ -355,14 +354,15 @@ impl TransactionalProducer {
 /// [`begin`]: TransactionalProducer::begin
 /// [`close`]: TransactionalProducer::close
 #[derive(Debug)]
-#[must_use = "what is not committed is aborted"]
+#[must_use = "a transaction that is not committed is aborted"]
 pub struct Transaction<'a> {
     producer: &'a mut TransactionalProducer,
     /// Consumed offsets to commit with the transaction. The lock is held only to access them.
     consumed: Mutex<Consumed>,
 }
 
-/// Next offset by topic id and partition, with the serial number of the member's ownership period.
+/// Next offset to read by topic id and partition, with the number that identifies the partition's assignment to the
+/// member.
 type Offsets = BTreeMap<Part, (i64, u64)>;
 
 /// Consumed offsets, by name of the consumer group and member id.
@@ -394,7 +394,7 @@ enum Unfinished {
 
 /// Returns the error for an aborted transaction. A temporary error affects only this transaction, so it becomes
 /// abortable. So does the error for a transactional id that the cluster deleted after long disuse, because the producer
-/// has a new identity by now.
+/// has a new producer id and epoch by now.
 fn aborted_by(error: Error) -> Error {
     if !error.is_retriable() && error.code() != ErrorCode::UnknownTransaction {
         return error;

@@ -15,11 +15,11 @@ use crate::locked;
 
 /// Time after which a wait is reported to the program.
 const SILENCE_MAX: Duration = Duration::from_secs(1);
-/// Time between two checks of the recorded waits.
+/// Interval of the check for waits that have lasted long enough to be reported.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
-/// Time after which a message that was reported may be reported again.
+/// Minimum interval between two identical "waiting for" reports.
 const REPEAT_EVERY: Duration = Duration::from_secs(60);
-/// Maximum number of remembered messages. While it is reached, new messages are not reported.
+/// Maximum number of reports remembered to suppress repeats. At this limit, new waits are not reported.
 const SENTENCES_MAX: usize = 256;
 
 /// Something that a client has been waiting for, for at least one second. Its [`Display`](fmt::Display) text is a
@@ -188,12 +188,12 @@ struct Entry {
     since: Instant,
     what: WaitFor,
     cause: Option<Error>,
-    /// Time when the program turned to something else; `None` while it is waiting.
+    /// Since when reporting is suspended because the application has records to process; `None` while it is waiting.
     set_aside: Option<Instant>,
 }
 
 impl Waits {
-    /// Creates an empty registry. Must be called within a Tokio runtime.
+    /// Creates a tracker without waits. Must be called within a Tokio runtime.
     pub(crate) fn new(on_wait: Option<OnWait>) -> Arc<Self> {
         Arc::new(Self { on_wait, runtime: tokio::runtime::Handle::current(), noted: Mutex::default() })
     }
@@ -204,13 +204,12 @@ impl Waits {
         self.on_wait.is_some() || tracing::enabled!(tracing::Level::INFO)
     }
 
-    /// Returns a wait that starts now. It is reported only after [`Waiting::note`] has recorded what the client waits
-    /// for.
+    /// Starts timing a wait now. It is reported only after [`Waiting::note`] has recorded what the client waits for.
     pub(crate) fn begin(self: &Arc<Self>) -> Waiting {
         Waiting { waits: self.clone(), id: None, since: Some(Instant::now()) }
     }
 
-    /// Returns a wait that starts when [`Waiting::note`] is first called.
+    /// Returns a handle for reporting a wait. Timing starts when [`Waiting::note`] is first called.
     pub(crate) fn later(self: &Arc<Self>) -> Waiting {
         Waiting { waits: self.clone(), id: None, since: None }
     }
@@ -262,13 +261,13 @@ impl Noted {
     }
 }
 
-/// One wait of the client. It ends when this value is dropped or [`over`](Self::over) is called.
+/// Handle through which an operation reports what it is blocked on. The wait ends on drop or with [`over`](Self::over).
 #[derive(Debug)]
 pub(crate) struct Waiting {
     waits: Arc<Waits>,
     /// Id of the recorded wait; `None` if nothing is recorded yet.
     id: Option<u64>,
-    /// Start of the wait, if it began before anything was recorded.
+    /// Start of the wait, if timing began before its reason was known.
     since: Option<Instant>,
 }
 
@@ -308,7 +307,7 @@ impl Waiting {
         }
     }
 
-    /// Sets whether the program is doing something else instead of waiting.
+    /// Suspends or resumes the reporting of this wait. It is suspended while the application has records to process.
     pub(crate) fn set_aside(&self, is_set_aside: bool) {
         let Some(id) = self.id else { return };
         if let Some(entry) = locked(&self.waits.noted).entries.get_mut(&id) {
@@ -331,7 +330,7 @@ impl Drop for Waiting {
     }
 }
 
-/// Returns the leader that is missing according to this error, if there is one.
+/// Returns a wait for a partition's leader if `error` says that the partition has no usable leader.
 fn missing(error: &Error) -> Option<WaitFor> {
     let is_leader = matches!(error.code(), ErrorCode::NoLeader | ErrorCode::NotLeader | ErrorCode::LeaderNotReady);
     let (topic, partition) = (error.topic()?, error.partition()?);

@@ -31,7 +31,7 @@ const PREFIX_BYTES: usize = 5;
 /// Largest payload that is copied into the same frame as its head. Up to this size a copy costs less than a second
 /// frame.
 const INLINE_BYTES_MAX: usize = 4 << 10;
-/// Size from which no further message is added to a frame.
+/// Target size of an HTTP/2 frame. No further message is added once it is reached.
 const FRAME_BYTES_AIM: usize = 16 << 10;
 
 /// An outgoing message: its encoded fields up to the payload, and the payload.

@@ -31,7 +31,7 @@ const CONNECTION_AGE_MAX: Duration = Duration::from_secs(60);
 const HEAD_BYTES_MAX: usize = 16 << 10;
 /// Pause after a connection could not be accepted because file descriptors or memory ran out.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-/// Minimum interval between log messages about connections that were closed for new ones.
+/// Minimum interval between warnings that old connections are evicted because the listener is at its limit.
 const LOG_EVERY: Duration = Duration::from_secs(60);
 
 /// Answers requests until `stop` becomes true. Then finishes the requests in progress and returns.
@@ -68,8 +68,8 @@ pub(super) async fn serve(
     Ok(())
 }
 
-/// Answers one request on a connection. Closes the connection early if a new one takes its place or if
-/// [`CONNECTION_AGE_MAX`] has passed.
+/// Serves one HTTP request. Closes the connection early if it is evicted for a new one, or after
+/// [`CONNECTION_AGE_MAX`].
 async fn answer(
     socket: TcpStream,
     mut place: Place,
@@ -115,7 +115,7 @@ struct PlacesState {
     open: Vec<Open>,
     /// Number of connections so far. Each connection gets the next number.
     count: u64,
-    /// When it was last logged that a connection was closed for a new one.
+    /// When the last warning about an evicted connection was logged.
     logged: Option<Instant>,
 }
 
@@ -123,16 +123,16 @@ struct PlacesState {
 struct Open {
     number: u64,
     address: IpAddr,
-    /// Dropped when a new connection takes the place of this one, which then closes.
+    /// Dropped to evict this connection, which then closes.
     _taken: oneshot::Sender<()>,
 }
 
-/// Marks one connection as open in [`Places`] until this is dropped.
+/// Counts one connection against the listener's limit until it is dropped.
 #[derive(Debug)]
 struct Place {
     places: Arc<Places>,
     number: u64,
-    /// Completes when a new connection takes the place of this one.
+    /// Completes when this connection is evicted for a new one.
     taken: oneshot::Receiver<()>,
 }
 
@@ -154,7 +154,7 @@ impl Places {
                 tracing::warn!(
                     address = %gone.address,
                     most = self.most,
-                    "admin connections are closed to make way for new ones"
+                    "too many admin connections: closing old ones to accept new ones"
                 );
             }
         }

@@ -1,5 +1,5 @@
-//! Keeps the addresses and identities of the other brokers up to date. They come from the bootstrap record first, then
-//! from the seeds, then from the metadata.
+//! Keeps the addresses and identities of the other brokers up to date. They come from the list of initial voters first,
+//! then from the seed brokers, then from the metadata.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
@@ -14,7 +14,7 @@ use super::bootstrap::{Founder, Heard};
 use super::identity_file::IdentityFile;
 use crate::peer::{PeerBook, PeerEntry, PeerIdentity, PeerNetwork};
 
-/// Interval at which the seeds are asked for addresses.
+/// Interval at which the seed brokers are asked for the addresses of other brokers.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 
 /// Adds an initial voter to the address book. This broker then accepts connections from the voter's data directory even
@@ -24,7 +24,7 @@ pub(crate) fn enter(book: &PeerBook, founder: &Founder) {
     book.set(founder.broker, entry);
 }
 
-/// Result of asking for a broker at an address.
+/// Result of probing an address with a `Hello` request.
 enum Found {
     /// No broker answered.
     Nobody,

@@ -8,7 +8,7 @@
 //! This module uses no sockets or clocks. Its inputs are the seeds' answers and the time, its output is a [`Decision`].
 //!
 //! ```text
-//!   no seed has a cluster, same list, this broker is first     -> Found
+//!   no seed has a cluster, same list, this broker is first     -> Bootstrap
 //!   no seed has a cluster, same list, another broker is first  -> Wait for that broker
 //!   a cluster exists, and this directory is an initial voter   -> Follow
 //!   a cluster exists, and this directory is no initial voter   -> Join
@@ -45,11 +45,11 @@ pub(crate) struct Founder {
     pub(crate) directory: DirectoryId,
     /// Id of this voter's replica of the metadata.
     pub(crate) replica: ReplicaId,
-    /// Address for other brokers when the cluster was bootstrapped.
+    /// Address of the voter's peer listener at the time of the bootstrap.
     pub(crate) peer_address: String,
 }
 
-/// The bootstrap record, which defines a new cluster. It never changes.
+/// The bootstrap record: id, initial voters and feature level of a new cluster. It never changes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Founding {
     pub(crate) cluster: ClusterId,
@@ -72,7 +72,7 @@ impl Founding {
         }
     }
 
-    /// Converts the message. Returns `None` if the message is incomplete.
+    /// Converts from protobuf. Returns `None` if the message is incomplete.
     pub(crate) fn from_message(message: &peer::Founding) -> Option<Self> {
         let voters = message.voters.iter().map(founder_of).collect::<Option<Vec<_>>>()?;
         if voters.is_empty() {
@@ -116,7 +116,7 @@ pub(crate) struct ThisBroker {
     pub(crate) feature_level: i32,
 }
 
-/// A seed's answer to the question about its cluster.
+/// A seed broker's response to `Hello`: its identity, its seed list and its cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Heard {
     pub(crate) broker: BrokerId,
@@ -133,7 +133,7 @@ pub(crate) struct Heard {
 }
 
 impl Heard {
-    /// Converts the message. Returns `None` if required fields are missing.
+    /// Converts from protobuf. Returns `None` if required fields are missing.
     pub(crate) fn from_message(message: &peer::HelloResponse) -> Option<Self> {
         let answerer = message.answerer.as_ref()?;
         let founding = match &message.founding {
@@ -172,7 +172,7 @@ pub(crate) enum Decision {
 struct Seed {
     address: String,
     asked: Option<Instant>,
-    /// When the question was sent whose answer is in `state`.
+    /// When the request was sent whose result is in `state`.
     said_at: Option<Instant>,
     state: SeedState,
 }
@@ -190,7 +190,7 @@ enum SeedState {
     Failed { reason: String },
 }
 
-/// A broker's search for its cluster.
+/// State machine of a starting broker. Decides from the seed brokers' responses whether to join or bootstrap a cluster.
 #[derive(Clone, Debug)]
 pub(crate) struct Form {
     me: ThisBroker,
@@ -198,7 +198,7 @@ pub(crate) struct Form {
 }
 
 impl Form {
-    /// Begins a search. `seeds` are the addresses in their configured order, without duplicates.
+    /// Creates the state machine. `seeds` are the addresses in their configured order, without duplicates.
     pub(crate) fn new(me: ThisBroker, seeds: &[String]) -> Self {
         let seeds = seeds.iter().map(|address| Seed {
             address: address.clone(),
@@ -222,20 +222,20 @@ impl Form {
         asked
     }
 
-    /// Returns the time when [`Form::ask`] next returns a seed.
+    /// Returns when the next request to a seed broker is due.
     pub(crate) fn ask_again_at(&self) -> Option<Instant> {
         self.seeds.iter().filter_map(|seed| seed.asked.map(|asked| asked + ASK_EVERY)).min()
     }
 
-    /// Stores the answer of a seed to the question that was sent at `at`. Ignores the answer if the seed has already
-    /// answered a later question.
+    /// Stores a seed broker's response to the request that was sent at `at`. Ignores it if the seed has already
+    /// answered a later request.
     pub(crate) fn heard(&mut self, number: usize, said: Heard, at: Instant) {
         if let Some(seed) = self.seeds.get_mut(number).filter(|seed| seed.is_news(at)) {
             (seed.state, seed.said_at) = (SeedState::Heard { said, at }, Some(at));
         }
     }
 
-    /// Records that a seed did not answer the question that was sent at `at`, or that its name could not be resolved.
+    /// Records that a seed did not answer the request that was sent at `at`, or that its name could not be resolved.
     /// This discards the seed's earlier answer, unless that contained a bootstrap record, which never changes.
     pub(crate) fn failed(&mut self, number: usize, at: Instant, reason: String) {
         if let Some(seed) = self.seeds.get_mut(number).filter(|seed| seed.is_news(at)) {
@@ -253,7 +253,7 @@ impl Form {
         })
     }
 
-    /// Returns whether this process itself sent the answer.
+    /// Returns whether the response came from this process, which may be in its own seed list.
     fn is_me(&self, said: &Heard) -> bool {
         said.directory == self.me.directory && said.incarnation == self.me.incarnation
     }
@@ -280,7 +280,7 @@ impl Form {
             None => match self.answers().next() {
                 Some((_, first, _)) if self.is_me(first) => Decision::Found,
                 Some((address, first, _)) => Decision::Wait(format!(
-                    "broker {} at {address}, the first of cluster.seeds, is to found the cluster; it has not yet",
+                    "waiting for broker {} at {address}, the first of `cluster.seeds`, to bootstrap the cluster",
                     first.broker
                 )),
                 None => Decision::Wait("no seed has answered yet".to_owned()),
@@ -346,13 +346,16 @@ impl Form {
                 }
                 let (address, theirs) = elsewhere.first()?;
                 Some(format!(
-                    "this data directory belongs to cluster {mine}, and the seeds to another ({address} to {theirs}); \
-                     correct cluster.seeds, or start with an empty data directory to join that cluster"
+                    "this data directory belongs to cluster {mine}, but the seeds belong to another ({address} is in \
+                     cluster {theirs}); correct cluster.seeds, or start with an empty data directory to join that \
+                     cluster"
                 ))
             }
             None if clusters.len() > 1 => {
                 let of_each: Vec<String> = others()
-                    .filter_map(|(address, said, _)| Some(format!("{address} of {}", said.founding.as_ref()?.cluster)))
+                    .filter_map(|(address, said, _)| {
+                        Some(format!("{address} is in {}", said.founding.as_ref()?.cluster))
+                    })
                     .collect();
                 Some(format!(
                     "the seeds belong to different clusters ({}); name brokers of one cluster in cluster.seeds",
@@ -391,15 +394,15 @@ impl Form {
                 SeedState::NotHeard => lacking.push(format!("{} has not answered yet", seed.address)),
                 SeedState::Failed { reason } => lacking.push(format!("{}: {reason}", seed.address)),
                 SeedState::Heard { said, .. } if said.seeds != mine => lacking.push(format!(
-                    "broker {} at {} has other seeds ([{}], this broker has [{}]): set the same list, in the same order, \
-                     on all",
+                    "broker {} at {} has a different seed list ([{}], this broker has [{}]): set the same list, in the \
+                     same order, on all brokers",
                     said.broker,
                     seed.address,
                     said.seeds.join(", "),
                     mine.join(", ")
                 )),
                 SeedState::Heard { at, .. } if now.saturating_duration_since(*at) > FRESH => {
-                    lacking.push(format!("{} answered once, and does not any more", seed.address));
+                    lacking.push(format!("{} has stopped answering", seed.address));
                 }
                 SeedState::Heard { .. } => {}
             }
@@ -444,8 +447,8 @@ impl Form {
 /// Returns the error for a broker whose release is too old to read the cluster's metadata.
 pub(crate) fn too_old(address: &str, needed: i32, known: i32) -> String {
     format!(
-        "the cluster's feature level is {needed}, as the broker at {address} says, and this broker's release knows up to \
-         {known}: it could not read the metadata; start it with a newer release"
+        "the broker at {address} reports that the cluster's feature level is {needed}, but this broker's release knows \
+         up to {known} and could not read the metadata; start it with a newer release"
     )
 }
 
@@ -577,7 +580,7 @@ pub(super) mod tests {
         check("alone without seeds", 1, &[], vec![], Wants::Found(&[1]));
         check("alone with its own seed", 1, &[1], empty(&[1]), Wants::Found(&[1]));
         check("the first", 1, ALL, empty(ALL), Wants::Found(ALL));
-        check("not the first", 2, ALL, empty(ALL), Wants::Wait(&["broker 1", "is to found"]));
+        check("not the first", 2, ALL, empty(ALL), Wants::Wait(&["broker 1", "to bootstrap"]));
         check("the first by place, not by id", 3, &[3, 1, 2], empty(&[3, 1, 2]), Wants::Found(&[3, 1, 2]));
         check("two", 1, &[1, 2], empty(&[1, 2]), Wants::Found(&[1, 2]));
         check("four: three vote", 1, &[1, 2, 3, 4], empty(&[1, 2, 3, 4]), Wants::Found(&[1, 2, 3]));
@@ -598,10 +601,16 @@ pub(super) mod tests {
             1,
             ALL,
             vec![said(1), said(2), other_order],
-            Wants::Wait(&["broker 3", "other seeds", "host-3:7071, host-1:7071", "same list"]),
+            Wants::Wait(&["broker 3", "a different seed list", "host-3:7071, host-1:7071", "same list"]),
         );
         let fewer = Said(says(2, &[1, 2]));
-        check("a shorter list", 1, ALL, vec![said(1), fewer, said(3)], Wants::Wait(&["broker 2", "other seeds"]));
+        check(
+            "a shorter list",
+            1,
+            ALL,
+            vec![said(1), fewer, said(3)],
+            Wants::Wait(&["broker 2", "a different seed list"]),
+        );
         let none = Said(says(2, &[]));
         check("an empty list", 1, ALL, vec![said(1), none, said(3)], Wants::Wait(&["other seeds ([]"]));
     }
@@ -725,7 +734,7 @@ pub(super) mod tests {
         }
         assert_eq!(form.decide(start), Decision::Found);
         let late = start + FRESH + Duration::from_millis(1);
-        assert!(matches!(form.decide(late), Decision::Wait(reason) if reason.contains("does not any more")));
+        assert!(matches!(form.decide(late), Decision::Wait(reason) if reason.contains("has stopped answering")));
         form.failed(1, start, "connection refused".to_owned());
         assert!(matches!(form.decide(start), Decision::Wait(reason) if reason.contains("connection refused")));
         form.heard(1, member(2, ALL, &founding(7, ALL)), start);
@@ -742,11 +751,11 @@ pub(super) mod tests {
             form.heard(number as usize - 1, says(number, ALL), start);
         }
         form.heard(1, says(2, &[2, 1, 3]), later);
-        assert!(matches!(form.decide(later), Decision::Wait(reason) if reason.contains("has other seeds")));
+        assert!(matches!(form.decide(later), Decision::Wait(reason) if reason.contains("has a different seed list")));
         form.heard(1, says(2, ALL), start);
         assert!(matches!(form.decide(later), Decision::Wait(_)), "its later list counts");
         form.failed(1, start, "connection refused".to_owned());
-        assert!(matches!(form.decide(later), Decision::Wait(reason) if reason.contains("has other seeds")));
+        assert!(matches!(form.decide(later), Decision::Wait(reason) if reason.contains("has a different seed list")));
     }
 
     #[test]

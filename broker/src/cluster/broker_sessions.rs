@@ -37,7 +37,7 @@ pub(crate) async fn register(
     {
         return Err(Error::new(
             ErrorCode::LeaderNotReady,
-            "the controller has not registered its own start yet; try again in a moment",
+            "the controller has not registered itself yet; try again in a moment",
         ));
     }
     let replaces = not_a_copy(&control, &from, &request).await?;
@@ -104,8 +104,8 @@ pub(crate) async fn heartbeat(
         return Err(Error::new(
             ErrorCode::InvalidRequest,
             format!(
-                "broker {from} has no session for this start: it was decommissioned, or another start has \
-                 registered since; restart it if it belongs to the cluster, else stop it"
+                "this process of broker {from} has no session: the broker was decommissioned, or another process has \
+                 registered with its id; restart it if it belongs to the cluster, else stop it"
             ),
         ));
     };

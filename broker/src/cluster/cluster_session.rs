@@ -1,4 +1,5 @@
-//! Tracks whether this broker has a session with its cluster. Without a session, it serves no clients.
+//! Tracks whether the controller accepts this broker's heartbeats. Without such a session, the broker serves no
+//! clients.
 
 use std::sync::Arc;
 
@@ -8,7 +9,7 @@ use tokio::sync::watch;
 
 use crate::readiness::Readiness;
 
-/// State of this broker's session with the cluster. The listeners for clients read it.
+/// State of this broker's session with the controller. Client listeners refuse requests after the session has ended.
 #[derive(Debug)]
 pub(crate) struct ClusterSession {
     readiness: Readiness,
@@ -26,13 +27,14 @@ impl ClusterSession {
     /// Records that the session has ended. Clients are refused from now on, because the metadata and logs on this
     /// broker may be out of date.
     pub(super) fn lose(&self, why: &Error) {
-        self.readiness.hold("registration", format!("the session with the cluster is over: {why}"));
-        let text = format!("this broker has no session with its cluster any more, ask another one ({})", why.message);
+        self.readiness.hold("registration", format!("the session with the cluster has ended: {why}"));
+        let text =
+            format!("this broker has no session with its cluster any more ({}); try another broker", why.message);
         *self.refusal.write() = Some(Error::new(ErrorCode::ShuttingDown, text));
         self.ends.send_replace(true);
     }
 
-    /// Records that this broker has a session again.
+    /// Resumes serving clients, because the controller accepts this broker's heartbeats again.
     pub(super) fn regain(&self) {
         self.readiness.release("registration");
         *self.refusal.write() = None;

@@ -25,11 +25,11 @@ use crate::peer::{PeerBook, PeerClient, PeerNetwork};
 /// Maximum time for which a call looks for the controller: about two elections. A controller that has not answered for
 /// this long counts as unreachable.
 const LOOK_FOR_CONTROLLER_MAX: Duration = Duration::from_secs(8);
-/// Timeout of the request for the end of the committed metadata.
+/// Timeout for asking the controller for the committed end offset of the metadata log.
 const ANSWER_MAX: Duration = Duration::from_secs(2);
-/// Timeout of a forwarded call. It can be short, because such a call copies no data.
+/// Timeout of a call that is forwarded to the controller. It can be short, because such a call copies no data.
 pub(crate) const FORWARD_MAX: Duration = Duration::from_secs(30);
-/// Maximum time for which a lookup of an unknown name waits until the local metadata is up to date.
+/// Maximum wait for the local metadata to catch up when a client names something unknown, such as a new topic.
 const LOOK_UP_MAX: Duration = Duration::from_secs(2);
 /// Interval at which a call looks for the controller again if the status of the metadata replica does not change.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
@@ -176,8 +176,9 @@ impl ControllerClient {
         Ok(())
     }
 
-    /// Like [`ControllerClient::caught_up`], for lookups of something that may have just been created. Waits at most
-    /// [`LOOK_UP_MAX`]. The caller then uses the metadata that this broker has.
+    /// Waits until the local metadata has caught up with the controller, for at most [`LOOK_UP_MAX`]. Used before
+    /// looking up something that may have just been created. After a timeout, the caller uses the local metadata as it
+    /// is.
     pub(crate) async fn caught_up_soon(&self) {
         drop(tokio::time::timeout(LOOK_UP_MAX, self.caught_up()).await);
     }
@@ -206,7 +207,8 @@ impl ControllerClient {
         Ok(MetadataPosition { recovery: self.table.with(MetadataTable::recovery), end })
     }
 
-    /// Submits a command to the metadata, which this broker must lead. Returns when the result is committed.
+    /// Submits a command to the metadata state machine, and waits until its result is committed. This broker must be
+    /// the controller.
     ///
     /// # Errors
     /// `NOT_LEADER` if another broker is the controller; `LEADER_NOT_READY` or `NO_LEADER` if there is none at the
@@ -231,7 +233,7 @@ impl ControllerClient {
             Some(controller) => {
                 let error = Error::new(
                     ErrorCode::NotLeader,
-                    format!("broker {} is not the controller, broker {controller} is; ask that one", self.me),
+                    format!("broker {} is not the controller; send the request to broker {controller}", self.me),
                 );
                 let address =
                     self.table.with(|table| table.broker(controller).map(|broker| broker.client_address.clone()));
@@ -246,8 +248,9 @@ impl ControllerClient {
                     if voters.is_empty() { String::new() } else { format!(" ({})", voters.join(", ")) }
                 });
                 let text = format!(
-                    "the cluster has no controller at the moment: it is being elected, or most of the brokers that vote on \
-                     the metadata{voters} cannot be reached; try again in a moment, or start those that are down"
+                    "the cluster has no controller at the moment: an election is in progress, or a majority of the \
+                     metadata voters{voters} cannot be reached; try again in a moment, or start the brokers that are \
+                     down"
                 );
                 Error::new(ErrorCode::NoLeader, text)
             }
@@ -332,7 +335,9 @@ pub(crate) async fn command_to(metadata: &Replica, command: MetadataCommand) -> 
     let answered = receiver.await.map_err(|_| shutting_down())?;
     match answered?? {
         PartitionReply::Metadata(reply) => Ok(reply),
-        other => Err(Error::new(ErrorCode::Internal, format!("the metadata answered {other:?}"))),
+        other => {
+            Err(Error::new(ErrorCode::Internal, format!("unexpected reply from the metadata state machine: {other:?}")))
+        }
     }
 }
 

@@ -12,7 +12,7 @@ use flowstone_coordination::metadata::table::MetadataTable;
 use super::controller_client::ControllerClient;
 use super::recovery;
 
-/// Interval at which the controller checks what must be done.
+/// Interval at which the controller checks for expired broker sessions, lost replicas and pending moves.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 
 /// Does the controller's background work whenever this broker is the controller. Runs until aborted.
@@ -60,14 +60,15 @@ async fn carry_out(control: &Arc<ControllerClient>, command: MetadataCommand) {
     match command {
         // If all brokers stop together, the last ones no longer receive heartbeats from the others.
         MetadataCommand::FenceBroker { broker, .. } if control.state.stops(control.me) => {
-            tracing::debug!(%broker, "a broker counts as stopped while this one stops");
+            tracing::debug!(%broker, "fenced a broker while this one is shutting down");
         }
         MetadataCommand::FenceBroker { broker, .. } if control.state.stops(broker) => {
             tracing::info!(%broker, "another broker is stopping as requested");
         }
         MetadataCommand::FenceBroker { broker, .. } => tracing::warn!(
             %broker,
-            "another broker is silent and counts as dead: others lead its partitions; start it, and see `flowstone cluster health`"
+            "fenced a broker that sends no heartbeats: other brokers take over its partitions; start it, and see \
+             `flowstone cluster health`"
         ),
         MetadataCommand::UnfenceBroker { broker, .. } => tracing::info!(%broker, "another broker is back"),
         MetadataCommand::RecoverPartition(recover) => tracing::error!(
@@ -78,6 +79,6 @@ async fn carry_out(control: &Arc<ControllerClient>, command: MetadataCommand) {
         MetadataCommand::RaiseFeatureLevel => {
             tracing::info!("all brokers run the newer release: its new features are used from now on");
         }
-        command => tracing::debug!(?command, "the controller has acted"),
+        command => tracing::debug!(?command, "controller command committed"),
     }
 }

@@ -18,24 +18,26 @@ use parking_lot::Mutex;
 const MOVES_AT_ONCE: usize = 8;
 /// Time for which an unreachable broker is not called again.
 pub(crate) const CUT_FOR: Duration = Duration::from_secs(5);
-/// Minimum duration of a detour before it is reported. A shorter detour may be due to a single late answer.
+/// Time for which a broker's heartbeats must arrive through another broker before that is reported as a problem. A
+/// shorter time may be due to a single late response.
 const DETOUR_MIN: Duration = CUT_FOR.saturating_add(Duration::from_secs(1));
 
 /// In-memory state of the controller. It is dropped when another broker becomes the controller.
 #[derive(Debug)]
 pub(crate) struct ControllerState {
     session_timeout: Duration,
-    /// State behind a lock that is never held across an `await`.
+    /// The lock is never held across an `await`.
     state: Mutex<State>,
 }
 
 #[derive(Debug, Default)]
 struct State {
-    /// When each broker last sent something. `None` while another broker is the controller.
+    /// Time of each broker's last heartbeat or registration. `None` while another broker is the controller.
     liveness: Option<Liveness>,
     lost: LostReplicas,
     disks: HashMap<BrokerId, Disk>,
-    /// Brokers whose heartbeats arrive only through another broker. The value is that other broker, and since when.
+    /// Brokers that cannot reach the controller directly, each with the broker that relays its heartbeats and the time
+    /// when relaying began.
     detours: HashMap<BrokerId, (BrokerId, Instant)>,
 }
 
@@ -59,7 +61,7 @@ pub(crate) struct Lost {
 }
 
 impl Lost {
-    /// Converts the message. Returns `None` if it does not name a valid partition.
+    /// Converts from protobuf. Returns `None` if the message does not name a valid partition.
     pub(crate) fn of(message: &LostReplica) -> Option<Self> {
         let end = LogEnd { term: Term::new(message.last_term), index: RaftIndex::new(message.last_index) };
         Some(Self {
@@ -75,7 +77,8 @@ impl ControllerState {
         Self { session_timeout, state: Mutex::default() }
     }
 
-    /// Records that `broker` has sent a message. If that was the heartbeat `said`, also stores the disk state in it.
+    /// Renews the session of `broker` after a registration or a heartbeat. For a heartbeat, also stores the reported
+    /// disk state.
     pub(crate) fn heard(
         &self,
         broker: BrokerId,
@@ -98,8 +101,8 @@ impl ControllerState {
         }
     }
 
-    /// Stores which replicas on broker `by` are lost or have no data yet. `lost` must be the complete list: replicas
-    /// without data are dropped if they are not in it.
+    /// Stores which replicas on broker `by` are lost or still empty. `lost` must be complete: an earlier report of an
+    /// empty replica is forgotten unless it is repeated.
     pub(crate) fn lost(&self, by: BrokerId, lost: impl IntoIterator<Item = Lost>) {
         let mut state = self.state.lock();
         state.lost.heard(by);
@@ -113,7 +116,8 @@ impl ControllerState {
         self.state.lock().lost.known_lost(tp)
     }
 
-    /// Returns how long ago the broker last sent something (`None` if never), and the state of its disk.
+    /// Returns the time since the broker's last heartbeat or registration (`None` if there was none), and the state of
+    /// its disk.
     pub(crate) fn of(&self, broker: BrokerId, now: Instant) -> (Option<Duration>, Disk) {
         let state = self.state.lock();
         let silence = state.liveness.as_ref().and_then(|liveness| liveness.silence(broker, now));
@@ -130,8 +134,8 @@ impl ControllerState {
     }
 
     /// Returns the broker that forwards the heartbeats of `broker`, if `broker` cannot reach the controller directly.
-    /// Returns `None` until the direct connection has been tried again, because a single late answer also causes a
-    /// detour.
+    /// Returns `None` until the direct connection has been tried again, because a single late answer also makes a
+    /// broker relay its heartbeats.
     pub(crate) fn detour(&self, broker: BrokerId, now: Instant) -> Option<BrokerId> {
         let state = self.state.lock();
         let (by, since) = state.detours.get(&broker)?;
@@ -165,7 +169,10 @@ impl ControllerState {
     /// process could not receive heartbeats in that time, so missing ones do not mean that a broker is dead.
     pub(super) fn woke(&self, rested: Instant, now: Instant) {
         if now.saturating_duration_since(rested) > self.session_timeout / 2 {
-            tracing::warn!("this process stood still for a while, as on a machine that is suspended or out of memory");
+            tracing::warn!(
+                "this process was paused for a while: restarting the session timeouts of all brokers; check whether \
+                 the machine was suspended or is out of memory"
+            );
             self.state.lock().liveness = Some(Liveness::new(self.session_timeout, now));
         }
     }

@@ -52,7 +52,7 @@ const ROWS_MAX: usize = 10_000;
 struct Told {
     /// Last reported epoch of each partition, and when it was reported.
     leaders: HashMap<TopicPartition, (LeaderEpoch, Instant)>,
-    /// Number of the last metadata recovery when the controller last accepted a heartbeat; 0 if there was none.
+    /// Identifies the last forced recovery of the metadata log, as of the last accepted heartbeat; 0 if there was none.
     recovery: i64,
     /// When all local replicas were last checked without finding anything to report.
     looked: Option<Instant>,
@@ -60,7 +60,7 @@ struct Told {
     unknown_since: Option<Instant>,
 }
 
-/// Sends this broker's heartbeats.
+/// Task that sends this broker's heartbeats to the controller.
 #[derive(Debug)]
 pub(crate) struct Heartbeats {
     pub(crate) control: Arc<ControllerClient>,
@@ -183,7 +183,7 @@ impl Heartbeats {
                 }
             }
             Err(error) => {
-                tracing::debug!(%error, "a heartbeat was not taken");
+                tracing::debug!(%error, "heartbeat to the controller failed");
                 if self.control.controller().is_none() {
                     self.say_where();
                 }
@@ -210,7 +210,7 @@ impl Heartbeats {
             let (peers, request) = (self.control.peers.clone(), request.clone());
             tokio::spawn(async move {
                 if let Err(error) = peers.hello(&entry.address, request, HELLO_MAX).await {
-                    tracing::debug!(%broker, %error, "it was not told where this broker is");
+                    tracing::debug!(%broker, %error, "cannot announce this broker's address");
                 }
             });
         }
@@ -252,7 +252,7 @@ impl Heartbeats {
                 told.looked = None;
                 self.take_metadata_replica(response.metadata_replica_id);
             }
-            Err(error) => tracing::warn!(%error, "the registration was refused; it is tried again"),
+            Err(error) => tracing::warn!(%error, "registration refused; retrying"),
         }
     }
 
@@ -396,7 +396,7 @@ fn has_nothing(partition: &OpenPartition) -> Option<LostReplica> {
         topic_id: partition.tp.topic.to_bytes().to_vec().into(),
         partition: partition.tp.partition.get(),
         replica_id: partition.replica_id.get(),
-        reason: "it is being copied from the others".to_owned(),
+        reason: "the replica is being copied from other replicas".to_owned(),
         lost_memory: true,
         last_term: 0,
         last_index: 0,

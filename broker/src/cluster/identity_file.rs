@@ -19,13 +19,13 @@ pub(crate) struct ClusterIdentity {
     /// Id of this broker's replica of the metadata. `None` until the broker first registers, unless it is an initial
     /// voter.
     pub(crate) metadata_replica: Option<ReplicaId>,
-    /// Replica whose log this broker's metadata replica continues as the only voter after a recovery. It is persisted
-    /// before the recovery begins, so that a restart can continue an interrupted recovery.
+    /// Previous id of this broker's metadata replica, if a forced recovery made it the only voter under a new id.
+    /// Persisted before the recovery begins, so that a restart can complete it.
     pub(crate) recovered_from: Option<ReplicaId>,
     /// Brokers that were registered when the file was written. A starting broker uses their addresses until it can read
     /// the metadata, because the initial voters in `founding` may have been replaced.
     pub(crate) brokers: Vec<Founder>,
-    /// Number of the last metadata recovery after which the local replicas were compared with the metadata.
+    /// Last forced recovery of the metadata log for which the local replica folders have been reconciled.
     pub(crate) settled_recovery: i64,
 }
 

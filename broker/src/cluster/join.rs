@@ -1,5 +1,5 @@
-//! Asks the seeds about their cluster until this broker can join or bootstrap one. [`Form`] decides; this module has
-//! the timers and calls.
+//! Polls the seed brokers until this broker can join or bootstrap a cluster. [`Form`] decides; this module has the
+//! timers and calls.
 
 use std::collections::HashSet;
 use std::time::{Duration, Instant};
@@ -85,7 +85,7 @@ where
             Some(answered) = asked.join_next() => {
                 // `at` is the time of the question. So a slow answer does not count as recent, and does not replace the
                 // answer to a later question.
-                let (number, at, answer) = answered.expect("asking does not panic");
+                let (number, at, answer) = answered.expect("the request to a seed does not panic");
                 waiting.remove(&number);
                 match answer {
                     Ok(response) => match Heard::from_message(&response) {

@@ -1,4 +1,5 @@
-//! What this broker knows about its cluster. It answers other brokers from this, even before it has joined.
+//! Cluster membership of this broker. Calls from other brokers are answered from it, even before this broker has
+//! joined.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
@@ -18,8 +19,8 @@ pub(crate) struct JoinedCluster {
     pub(super) book: PeerBook,
     /// The bootstrap record, once it is known and durable. It is set only once.
     founding: RwLock<Option<Founding>>,
-    /// True from before the bootstrap record is written. Until the record is durable, this broker must not answer that
-    /// it has no cluster.
+    /// Set just before the bootstrap record is written to disk. From then on, this broker must not answer that it has
+    /// no cluster.
     is_noting: AtomicBool,
     /// The controller client, while the local replica of the metadata is open.
     control: RwLock<Option<Arc<ControllerClient>>>,
@@ -86,7 +87,7 @@ impl JoinedCluster {
     pub(super) fn starting(&self) -> Error {
         Error::new(
             ErrorCode::LeaderNotReady,
-            format!("broker {} is starting; try again in a moment, or ask another one", self.me.broker),
+            format!("broker {} is starting; try again in a moment, or try another broker", self.me.broker),
         )
     }
 

@@ -36,7 +36,7 @@ use crate::partitions::calls::group;
 const RECOVERY_MAX: Duration = Duration::from_secs(30);
 /// Time without an answer after which a broker counts as dead.
 const HELLO_MAX: Duration = Duration::from_secs(2);
-/// Timeout of a recovery that runs on another broker.
+/// Timeout of a metadata recovery request that is forwarded to the surviving broker.
 const FORWARD_MAX: Duration = Duration::from_secs(60);
 
 fn refused(text: String) -> Error {
@@ -130,8 +130,8 @@ async fn run(control: &ControllerClient, validate_only: bool) -> Result<pb::Reco
 fn not_while_led(control: &ControllerClient) -> Result<(), Error> {
     match control.controller() {
         Some(controller) => Err(refused(format!(
-            "broker {controller} leads the metadata: there is a majority, and nothing to recover; see flowstone cluster \
-             health"
+            "broker {controller} leads the metadata: it has a majority, so there is nothing to recover; see `flowstone \
+             cluster health`"
         ))),
         None => Ok(()),
     }
@@ -157,8 +157,8 @@ async fn others_have_no_majority(control: &ControllerClient) -> Result<(), Error
     }
 }
 
-/// Returns the reason if the answers `said` of other brokers show that the metadata needs no recovery. `own` is the
-/// metadata replica of this broker `me`, if it can vote.
+/// Returns a reason to refuse the recovery if the other brokers' responses show a controller or a live majority of
+/// voters. `own` is this broker's metadata replica, if it can vote.
 fn majority(
     me: BrokerId,
     own: Option<ReplicaId>,
@@ -167,8 +167,9 @@ fn majority(
 ) -> Option<String> {
     if let Some((broker, said)) = said.iter().find(|(_, said)| said.controller_id >= 0) {
         return Some(format!(
-            "broker {broker} says that broker {} leads the metadata: a second one would lead every partition twice; connect \
-             broker {me} to them, or, if that one has just died, try again in a moment",
+            "broker {broker} reports that broker {} leads the metadata: a recovery would create a second controller \
+             and two leaders per partition; connect broker {me} to these brokers, or try again in a moment if that \
+             controller has just failed",
             said.controller_id
         ));
     }
@@ -179,15 +180,15 @@ fn majority(
         voters.iter().filter(|voter| answers(voter.replica)).map(|voter| voter.broker.to_string()).collect();
     (2 * alive.len() > voters.len()).then(|| {
         format!(
-            "most voters of the metadata answer (brokers {}): they elect a controller by themselves, and recovering would \
-             throw away what they have acknowledged; see what keeps them from reaching each other",
+            "a majority of the metadata voters is running (brokers {}): they can elect a controller, and a recovery \
+             would discard changes that they have acknowledged; check the network between them",
             alive.join(", ")
         )
     })
 }
 
-/// Returns the id of this broker's metadata replica according to the metadata, if the replica already has a new id that
-/// the metadata does not contain yet. This is so between a recovery and the commit of its record.
+/// Returns the previous id of this broker's metadata replica while a forced recovery is unfinished: the replica runs
+/// under a new id, but the record of that change is not committed yet. Returns `None` otherwise.
 pub(crate) fn unnamed(control: &ControllerClient) -> Option<ReplicaId> {
     let own = control.metadata_id();
     control.table.with(|table| {
@@ -202,7 +203,8 @@ pub(crate) fn unnamed(control: &ControllerClient) -> Option<ReplicaId> {
     })
 }
 
-/// Commits the record of a recovery if this broker leads the metadata and the record is missing.
+/// Completes a forced recovery of the metadata log by committing its `PartitionRecovered` record. Does nothing unless
+/// this broker is the controller and the record is missing.
 ///
 /// # Errors
 /// This broker no longer leads the metadata, or is stopping.
@@ -270,10 +272,10 @@ mod tests {
         check(Some(own), &[], None);
         // The replicas of these brokers were wiped or lost. The brokers answer, but their replicas cannot vote.
         check(Some(own), &[says(1, -1, 0), says(2, -1, 0)], None);
-        check(Some(own), &[says(2, -1, 20)], Some("most voters of the metadata answer (brokers 2, 3)"));
+        check(Some(own), &[says(2, -1, 20)], Some("a majority of the metadata voters is running (brokers 2, 3)"));
         check(None, &[says(2, -1, 20)], None);
         check(None, &[says(1, -1, 10), says(2, -1, 20)], Some("(brokers 1, 2)"));
         // The answer of a broker without a vote counts too, because this broker may be cut off from the controller.
-        check(Some(own), &[says(4, 1, 0)], Some("broker 4 says that broker 1 leads"));
+        check(Some(own), &[says(4, 1, 0)], Some("broker 4 reports that broker 1 leads"));
     }
 }

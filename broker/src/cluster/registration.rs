@@ -53,7 +53,7 @@ where
                         if since.elapsed() > patience {
                             return Err(error);
                         }
-                        tracing::debug!(%broker, %error, "the registration was refused; it is tried again");
+                        tracing::debug!(%broker, %error, "registration refused; retrying");
                         (why, was_refused) = (Some(error), true);
                         break;
                     }
@@ -73,12 +73,12 @@ where
         if is_due {
             // The first message is not a warning, because the other brokers may be starting too.
             match said_why {
-                None => tracing::info!(%why, "waiting for the cluster to take this broker in"),
-                Some(_) => tracing::warn!(%why, "the cluster has still not taken this broker in; it goes on trying"),
+                None => tracing::info!(%why, "waiting to register with the controller"),
+                Some(_) => tracing::warn!(%why, "still not registered with the controller; retrying"),
             }
             said_why = Some(Instant::now());
         }
-        readiness.hold("registration", format!("the cluster has not taken this broker in yet: {why}"));
+        readiness.hold("registration", format!("this broker is not registered with the controller yet: {why}"));
         tokio::time::sleep(REGISTER_EVERY).await;
     }
 }

@@ -1,4 +1,4 @@
-//! Reports on replicas. Each broker reports its own replicas, and [`Reports`] collects the reports of several brokers.
+//! Collects the status of replicas (role, offsets, health) from this broker and from others, for admin requests.
 
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
@@ -13,7 +13,7 @@ use crate::node::Node;
 use crate::partitions::calls::group;
 use crate::partitions::open::{OpenPartition, Slot};
 
-/// Timeout of the request for a broker's report. A broker that takes longer counts as silent.
+/// Timeout for asking a broker for the status of its replicas. A broker that takes longer counts as unresponsive.
 const ANSWER_MAX: Duration = Duration::from_secs(5);
 /// Timeout of the request for the status of a replica's Raft group. The report then lacks that status, so that one
 /// faulty disk does not delay the whole report.
@@ -110,7 +110,7 @@ pub(crate) fn sickness(health: &Health) -> Option<Error> {
         Health::Ok => None,
         Health::DiskFull => Some(Error::new(
             ErrorCode::DiskFull,
-            "there is no room on the disk: the partition is read-only until there is; free some, or lower retention",
+            "the disk is full: the partition is read-only; free disk space, or lower retention",
         )),
         Health::Failed { message } => Some(Error::new(ErrorCode::StorageFailed, message.clone())),
         Health::Quarantined { message } => Some(Error::new(ErrorCode::Quarantined, message.clone())),
@@ -148,7 +148,7 @@ impl Reports {
             match node.control.peers.report(broker, request, ANSWER_MAX).await {
                 Ok(report) => Ok((broker, report)),
                 Err(error) => {
-                    tracing::debug!(%broker, %error, "a broker does not report");
+                    tracing::debug!(%broker, %error, "cannot get the replica status of a broker");
                     Err(broker)
                 }
             }
@@ -171,7 +171,7 @@ impl Reports {
         })
     }
 
-    /// Returns an index for looking up many replicas.
+    /// Indexes the reports by broker, partition and replica id.
     pub(crate) fn rows(&self) -> Rows<'_> {
         let rows = self.replicas().map(|(broker, tp, row)| ((broker, tp, row.replica_id), row)).collect();
         Rows { answered: &self.by_broker, rows }
@@ -191,7 +191,7 @@ impl Reports {
     }
 }
 
-/// Index of the replicas in [`Reports`].
+/// Status reports of replicas, indexed by broker, partition and replica id.
 #[derive(Debug)]
 pub(crate) struct Rows<'a> {
     answered: &'a HashMap<BrokerId, ReportResponse>,
@@ -199,14 +199,14 @@ pub(crate) struct Rows<'a> {
 }
 
 impl Rows<'_> {
-    /// Returns the report on the replica at `place`. `None` if no broker reported it.
+    /// Returns the reported status of the given replica. `None` if its broker did not report it.
     pub(crate) fn of(&self, tp: TopicPartition, place: &Place) -> Option<&ReplicaReport> {
         self.rows.get(&(place.broker, tp, place.replica.get())).copied()
     }
 
-    /// Returns whether the replica at `place` is out of service: its own broker reports that it is being opened or
-    /// copied, or has failed. The partition's leader may not have noticed this yet, for example after a restart.
-    /// Returns `false` if the broker did not answer.
+    /// Returns whether the given replica is out of service: its own broker reports that it is being opened or copied,
+    /// or has failed. The partition's leader may not have noticed this yet, for example after a restart. Returns
+    /// `false` if the broker did not answer.
     pub(crate) fn is_away(&self, tp: TopicPartition, place: &Place) -> bool {
         let takes_part = |row: &ReplicaReport| !matches!(row.role.as_str(), OPENING | PULLING | FAILED);
         self.answered.contains_key(&place.broker) && !self.of(tp, place).is_some_and(takes_part)

@@ -31,17 +31,17 @@ impl Config {
                 .map_err(|reason| ConfigError::Conflict(format!("listen.{name} = `{listen}`: {reason}")))?;
             if is_off_loopback(&host) && !self.security.insecure {
                 return conflict(format!(
-                    "listen.{name} = `{listen}` is off loopback, and there is no TLS and no login yet: whoever reaches \
-                     it can read, write and delete everything; listen on 127.0.0.1 or [::1], or set \
-                     security.insecure = true where the network keeps others out"
+                    "listen.{name} = `{listen}` is off loopback, and there is no TLS and no login yet: anyone who \
+                     reaches it can read, write and delete everything; listen on 127.0.0.1 or [::1], or set \
+                     security.insecure = true if the network is trusted"
                 ));
             }
             // The admin address may be unspecified: `flowstone doctor` then uses the host of the broker's client
             // address. The other two must be reachable as advertised.
             if advertise.is_empty() && is_unspecified(&host) && name != "admin" {
                 return conflict(format!(
-                    "listen.{name} = `{listen}` listens on every address, so others cannot be told it; set \
-                     advertise.{name} to the address by which they reach this broker"
+                    "listen.{name} = `{listen}` listens on every address, so it cannot be advertised; set \
+                     advertise.{name} to the address at which others reach this broker"
                 ));
             }
         }
@@ -51,8 +51,8 @@ impl Config {
         }
         if self.limits.receiving_bytes < 2 * self.limits.request_bytes {
             return conflict(format!(
-                "limits.receiving_bytes ({}) is below twice limits.request_bytes ({}): large messages would wait for each \
-                 other; raise the one or lower the other",
+                "limits.receiving_bytes ({}) is below twice limits.request_bytes ({}): large messages would wait for \
+                 each other; raise the first or lower the second",
                 self.limits.receiving_bytes, self.limits.request_bytes
             ));
         }
@@ -60,8 +60,8 @@ impl Config {
             && self.limits.connection_window_bytes < self.limits.stream_window_bytes
         {
             return conflict(format!(
-                "limits.connection_window_bytes ({}) is below limits.stream_window_bytes ({}); raise the one or lower \
-                 the other",
+                "limits.connection_window_bytes ({}) is below limits.stream_window_bytes ({}); raise the first or \
+                 lower the second",
                 self.limits.connection_window_bytes, self.limits.stream_window_bytes
             ));
         }
@@ -69,7 +69,7 @@ impl Config {
         if !(shortest..=longest).contains(&self.group.session_timeout) {
             return conflict(format!(
                 "group.session_timeout ({}) is not within group.session_timeout_min ({}) and group.session_timeout_max \
-                 ({}); move one of them",
+                 ({}); change one of them",
                 show_duration(self.group.session_timeout),
                 show_duration(shortest),
                 show_duration(longest)
@@ -84,8 +84,8 @@ impl Config {
             seeds.iter().find(|seed| split_address(seed).is_ok_and(|(host, port)| is_unspecified(&host) || port == 0))
         {
             return conflict(format!(
-                "cluster.seeds names `{nowhere}`, where nobody can be reached; write the address and port by which brokers \
-                 reach that one"
+                "cluster.seeds names `{nowhere}`, which is not a reachable address; write the address and port at \
+                 which other brokers reach that broker"
             ));
         }
         let topics = TopicConfig::resolve(&self.topic, &TopicOverrides::new())
@@ -101,16 +101,16 @@ impl Config {
                 .map_err(|reason| ConfigError::Conflict(format!("listen.kafka = `{listener}`: {reason}")))?;
             if is_off_loopback(&host) && !self.security.insecure {
                 return conflict(format!(
-                    "listen.kafka = `{listener}` is off loopback, and there is no TLS and no login yet: whoever reaches it \
-                     can read, write and delete everything; listen on 127.0.0.1 or [::1], or set security.insecure = true \
-                     where the network keeps others out"
+                    "listen.kafka = `{listener}` is off loopback, and there is no TLS and no login yet: anyone who \
+                     reaches it can read, write and delete everything; listen on 127.0.0.1 or [::1], or set \
+                     security.insecure = true if the network is trusted"
                 ));
             }
             let is_told = self.kafka.advertise.iter().any(|address| address.name == listener.name);
             if is_unspecified(&host) && !is_told {
                 return conflict(format!(
-                    "listen.kafka = `{listener}` listens on every address, so clients cannot be told it; set \
-                     advertise.kafka to the address by which they reach this broker"
+                    "listen.kafka = `{listener}` listens on every address, so it cannot be advertised; set \
+                     advertise.kafka to the address at which clients reach this broker"
                 ));
             }
         }

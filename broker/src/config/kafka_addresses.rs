@@ -38,7 +38,7 @@ pub(super) fn listened(text: &str) -> Result<Vec<KafkaAddress>, String> {
     parse(text, |address| split_address(address).map(drop))
 }
 
-/// Parses the addresses that clients are told. They must be reachable from elsewhere.
+/// Parses the addresses that are advertised to Kafka clients. They must be reachable from other machines.
 pub(super) fn told(text: &str) -> Result<Vec<KafkaAddress>, String> {
     parse(text, |address| advertised(address).map(drop))
 }
@@ -56,7 +56,7 @@ fn parse(text: &str, check: impl Fn(&str) -> Result<(), String>) -> Result<Vec<K
             return Err("an address is blank; is a variable not set?".to_owned());
         }
         if name.is_empty() || !name.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c)) {
-            return Err(format!("`{name}` is no name of a listener; use letters, digits, `-`, `_` and `.`"));
+            return Err(format!("`{name}` is not a valid listener name; use letters, digits, `-`, `_` and `.`"));
         }
         check(address)?;
         if addresses.iter().any(|known| known.name == name) {
@@ -93,7 +93,7 @@ mod tests {
             ("a:1,,b:2", "blank"),
             ("a:1,b:2", "two addresses have the name `default`"),
             ("x=a:1,x=b:2", "two addresses have the name `x`"),
-            ("a b=c:1", "no name of a listener"),
+            ("a b=c:1", "not a valid listener name"),
             ("9092", "the port is missing"),
         ] {
             let error = listened(text).expect_err(text);

@@ -62,9 +62,16 @@ pub const NEW_KEYS: &[&str] = &[
 /// All configuration keys, except for those of section `[topic]`. The name of such a key is `topic.` and the name of a
 /// topic setting.
 pub const KEYS: &[Key] = &[
-    key!("node.id", "1", node.id, broker_id, shown, "This broker's number, unique in the cluster and never changed."),
-    key!("node.data_dir", "data", node.data_dir, path, shown_path, "Folder of everything that the broker keeps."),
-    key!("node.rack", "", node.rack, text, shown, "Failure domain of this broker."),
+    key!(
+        "node.id",
+        "1",
+        node.id,
+        broker_id,
+        shown,
+        "Id of this broker. It is unique in the cluster and never changes."
+    ),
+    key!("node.data_dir", "data", node.data_dir, path, shown_path, "Directory for all data of this broker."),
+    key!("node.rack", "", node.rack, text, shown, "Rack or other failure domain of this broker."),
     key!("listen.client", "127.0.0.1:7070", listen.client, address, shown, "Where clients connect (gRPC)."),
     key!("listen.peer", "127.0.0.1:7071", listen.peer, address, shown, "Where other brokers connect (gRPC)."),
     key!("listen.admin", "127.0.0.1:7072", listen.admin, address, shown, "`/livez`, `/readyz`, `/metrics` (HTTP)."),
@@ -76,16 +83,37 @@ pub const KEYS: &[Key] = &[
         shown_addresses,
         "Where Kafka clients connect; several as `name=host:port,name=host:port`; `[]`: nowhere."
     ),
-    key!("advertise.client", "", advertise.client, advertised, shown, "What clients are told, if not `listen.client`."),
-    key!("advertise.peer", "", advertise.peer, advertised, shown, "What brokers are told, if not `listen.peer`."),
-    key!("advertise.admin", "", advertise.admin, advertised, shown, "What others are told, if not `listen.admin`."),
+    key!(
+        "advertise.client",
+        "",
+        advertise.client,
+        advertised,
+        shown,
+        "Address advertised to clients, if not `listen.client`."
+    ),
+    key!(
+        "advertise.peer",
+        "",
+        advertise.peer,
+        advertised,
+        shown,
+        "Address advertised to other brokers, if not `listen.peer`."
+    ),
+    key!(
+        "advertise.admin",
+        "",
+        advertise.admin,
+        advertised,
+        shown,
+        "Advertised address of the admin listener, if not `listen.admin`."
+    ),
     key!(
         "advertise.kafka",
         "[]",
         kafka.advertise,
         told,
         shown_addresses,
-        "What Kafka clients are told, by the name of their listener, if not the address in `listen.kafka`."
+        "Addresses advertised to Kafka clients, by listener name, if not those in `listen.kafka`."
     ),
     key!(
         "kafka.auto_create_topics",
@@ -101,7 +129,8 @@ pub const KEYS: &[Key] = &[
         cluster.seeds,
         addresses,
         shown_list,
-        "Peer addresses that form the cluster, the same list on every broker; `[]` or only this broker's own: a cluster of one."
+        "Peer addresses of the brokers that form the cluster, the same list on every broker. `[]` or only this \
+         broker's address means a single-broker cluster."
     ),
     key!(
         "cluster.preferred_leaders",
@@ -109,7 +138,7 @@ pub const KEYS: &[Key] = &[
         cluster.preferred_leaders,
         parsed,
         shown,
-        "Leaderships go back by themselves to the first replica of each partition once that has caught up."
+        "Returns the leadership of each partition to its first replica once that replica has caught up."
     ),
     key!(
         "cluster.internal_partitions",
@@ -117,7 +146,7 @@ pub const KEYS: &[Key] = &[
         cluster.internal_partitions,
         positive32,
         shown,
-        "Partitions of `__consumer_offsets` and `__transaction_state`, each when it is first used; fixed afterwards."
+        "Number of partitions of `__consumer_offsets` and `__transaction_state`. Fixed when each topic is first used."
     ),
     key!(
         "cluster.dense_offsets",
@@ -133,7 +162,7 @@ pub const KEYS: &[Key] = &[
         security.insecure,
         parsed,
         shown,
-        "Allows listeners off loopback although there is no TLS and no login yet."
+        "Allows listeners on addresses other than loopback, although there is no TLS and no authentication yet."
     ),
     key!(
         "storage.shards",
@@ -143,15 +172,29 @@ pub const KEYS: &[Key] = &[
         shown,
         "Threads that run partitions; 0: half of the machine's cores."
     ),
-    key!("storage.flush_threads", "16", storage.flush_threads, positive, shown, "Flushes that run side by side."),
-    key!("storage.read_threads", "4", storage.read_threads, positive, shown, "Reads from disk that run side by side."),
+    key!(
+        "storage.flush_threads",
+        "16",
+        storage.flush_threads,
+        positive,
+        shown,
+        "Maximum number of concurrent flushes."
+    ),
+    key!(
+        "storage.read_threads",
+        "4",
+        storage.read_threads,
+        positive,
+        shown,
+        "Maximum number of concurrent disk reads."
+    ),
     key!(
         "storage.free_bytes_min",
         "16 MiB",
         storage.free_bytes_min,
         parse_bytes,
         size_u64,
-        "Free bytes on the data directory's file system below which producing is refused until there is room."
+        "Minimum free space on the data directory's file system. Below it, produce requests are refused."
     ),
     key!(
         "storage.in_flight_bytes_max",
@@ -159,18 +202,25 @@ pub const KEYS: &[Key] = &[
         storage.in_flight_bytes_max,
         size,
         size_usize,
-        "Bytes of clients' batches received and not yet answered; producers wait above it."
+        "Maximum total size of received batches that are not answered yet. Above it, producers wait."
     ),
-    key!("limits.connections", "1024", limits.connections, positive, shown, "Client connections."),
+    key!("limits.connections", "1024", limits.connections, positive, shown, "Maximum number of client connections."),
     key!(
         "limits.connections_per_address",
         "512",
         limits.connections_per_address,
         positive,
         shown,
-        "Client connections from one address."
+        "Maximum number of client connections from one IP address."
     ),
-    key!("limits.kafka_connections", "8192", kafka.connections, positive, shown, "Connections of Kafka clients."),
+    key!(
+        "limits.kafka_connections",
+        "8192",
+        kafka.connections,
+        positive,
+        shown,
+        "Maximum number of connections from Kafka clients."
+    ),
     key!(
         "limits.kafka_connections_per_address",
         "4096",
@@ -185,7 +235,7 @@ pub const KEYS: &[Key] = &[
         limits.streams_per_connection,
         positive32,
         shown,
-        "Open calls of one connection."
+        "Maximum number of open calls on one connection."
     ),
     key!(
         "limits.request_bytes",
@@ -193,7 +243,7 @@ pub const KEYS: &[Key] = &[
         limits.request_bytes,
         size,
         size_usize,
-        "Largest message of `Produce`; a topic's `max.message.bytes` stays 1 KiB below."
+        "Maximum size of a `Produce` message. A topic's `max.message.bytes` must be at least 1 KiB lower."
     ),
     key!(
         "limits.admin_request_bytes",
@@ -201,7 +251,7 @@ pub const KEYS: &[Key] = &[
         limits.admin_request_bytes,
         size,
         size_usize,
-        "Largest message of any other call than `Produce`."
+        "Maximum size of a message of any call except `Produce`."
     ),
     key!(
         "limits.receiving_bytes",
@@ -209,7 +259,8 @@ pub const KEYS: &[Key] = &[
         limits.receiving_bytes,
         size,
         size_usize,
-        "Bytes of all clients' messages above 64 KiB that are being received or wait to be taken; clients wait above it. At least twice `limits.request_bytes`."
+        "Memory for all client messages above 64 KiB that are being received or wait to be handled. When it is used \
+         up, clients wait. At least twice `limits.request_bytes`."
     ),
     key!(
         "limits.message_timeout",
@@ -217,16 +268,25 @@ pub const KEYS: &[Key] = &[
         limits.message_timeout,
         positive_duration,
         shown_duration,
-        "Time in which a client that has begun a message, or a call that takes a single one, must send the rest of it, or another MiB."
+        "Timeout for receiving the rest of a message, or its next MiB. For calls with a single message, it starts with \
+         the call."
     ),
-    key!("limits.header_bytes", "16 KiB", limits.header_bytes, size32, size_u32, "Headers of one call."),
+    key!(
+        "limits.header_bytes",
+        "16 KiB",
+        limits.header_bytes,
+        size32,
+        size_u32,
+        "Maximum size of the headers of one call."
+    ),
     key!(
         "limits.handshake_timeout",
         "5s",
         limits.handshake_timeout,
         positive_duration,
         shown_duration,
-        "Time in which a connection must have begun to speak HTTP/2, and one to the admin listener must have sent its request."
+        "Timeout for the HTTP/2 handshake of a new connection, and for the request on a connection to the admin \
+         listener."
     ),
     key!(
         "limits.idle_timeout",
@@ -242,7 +302,8 @@ pub const KEYS: &[Key] = &[
         limits.connection_age,
         positive_duration,
         shown_duration,
-        "Age at which a connection is asked to go; its open calls go on, new ones take another."
+        "Age at which a client is asked to replace its connection. Open calls continue; new calls use a new \
+         connection."
     ),
     key!(
         "limits.keepalive_interval",
@@ -250,7 +311,7 @@ pub const KEYS: &[Key] = &[
         limits.keepalive_interval,
         positive_duration,
         shown_duration,
-        "Silence after which a connection is pinged."
+        "Time without received data after which a connection is pinged."
     ),
     key!(
         "limits.keepalive_timeout",
@@ -258,7 +319,7 @@ pub const KEYS: &[Key] = &[
         limits.keepalive_timeout,
         positive_duration,
         shown_duration,
-        "Time to answer that ping."
+        "Time after which a connection with an unanswered ping is closed."
     ),
     key!(
         "limits.stream_window_bytes",
@@ -266,7 +327,8 @@ pub const KEYS: &[Key] = &[
         limits.stream_window_bytes,
         window,
         size_u32,
-        "HTTP/2 window of one call: bytes that a client may send ahead. At most a quarter of `limits.connection_window_bytes` is used, where that is set."
+        "HTTP/2 window of one call: bytes that a client may send ahead. At most a quarter of \
+         `limits.connection_window_bytes` is used, if that is set."
     ),
     key!(
         "limits.connection_window_bytes",
@@ -274,7 +336,7 @@ pub const KEYS: &[Key] = &[
         limits.connection_window_bytes,
         window,
         size_u32,
-        "HTTP/2 window of one connection. Where it is not set, at least four times `limits.stream_window_bytes` is used."
+        "HTTP/2 window of one connection. If it is not set, at least four times `limits.stream_window_bytes` is used."
     ),
     key!(
         "limits.pending_reset_streams",
@@ -282,7 +344,8 @@ pub const KEYS: &[Key] = &[
         limits.pending_reset_streams,
         positive,
         shown,
-        "Calls of one connection that the client may have cancelled before the broker began them; a connection with more is closed."
+        "Maximum number of calls on one connection that the client cancels before the broker starts them. A connection \
+         with more is closed."
     ),
     key!(
         "limits.fetch_response_bytes",
@@ -290,7 +353,7 @@ pub const KEYS: &[Key] = &[
         limits.fetch_response_bytes,
         size,
         size_usize,
-        "Aim for one fetch response; a larger batch goes alone."
+        "Target size of a fetch response. A larger batch is sent alone."
     ),
     key!(
         "limits.fetch_partitions",
@@ -298,7 +361,7 @@ pub const KEYS: &[Key] = &[
         limits.fetch_partitions,
         positive,
         shown,
-        "Partitions of one fetch stream."
+        "Maximum number of partitions on one fetch stream."
     ),
     key!(
         "limits.queries_per_request",
@@ -306,7 +369,7 @@ pub const KEYS: &[Key] = &[
         limits.queries_per_request,
         positive,
         shown,
-        "Partitions of one ListOffsets call, names of one Metadata call."
+        "Maximum number of partitions in one `ListOffsets` call, and of topic names in one `Metadata` call."
     ),
     key!(
         "limits.decompressed_bytes",
@@ -314,26 +377,40 @@ pub const KEYS: &[Key] = &[
         limits.decompressed_bytes,
         decompressed_size,
         size_usize,
-        "Bytes that one batch may decompress to: at most 128 MiB."
+        "Maximum decompressed size of a batch, up to 128 MiB."
     ),
-    key!("limits.records_per_batch", "1000000", limits.records_per_batch, positive32, shown, "Records of one batch."),
-    key!("limits.topics", "10000", limits.topics, positive, shown, "Topics of the cluster."),
+    key!(
+        "limits.records_per_batch",
+        "1000000",
+        limits.records_per_batch,
+        positive32,
+        shown,
+        "Maximum number of records in a batch."
+    ),
+    key!("limits.topics", "10000", limits.topics, positive, shown, "Maximum number of topics in the cluster."),
     key!(
         "limits.partitions_per_topic",
         "10000",
         limits.partitions_per_topic,
         positive32,
         shown,
-        "Partitions of one topic."
+        "Maximum number of partitions of a topic."
     ),
-    key!("limits.partitions", "20000", limits.partitions, positive, shown, "Partitions of the cluster."),
+    key!(
+        "limits.partitions",
+        "20000",
+        limits.partitions,
+        positive,
+        shown,
+        "Maximum number of partitions in the cluster."
+    ),
     key!(
         "limits.metrics_partitions",
         "1000",
         limits.metrics_partitions,
         parsed,
         shown,
-        "Partitions with series of their own in `/metrics`; the rest only count in the totals."
+        "Maximum number of partitions with their own series in `/metrics`. The others only count in the totals."
     ),
     key!(
         "limits.open_files",
@@ -341,7 +418,7 @@ pub const KEYS: &[Key] = &[
         limits.open_files,
         parsed,
         shown,
-        "Open files asked of the system at start (as many as its hard limit gives)."
+        "Limit on open files that the broker requests at start, up to the system's hard limit."
     ),
     key!(
         "limits.broker_session_timeout",
@@ -349,7 +426,8 @@ pub const KEYS: &[Key] = &[
         limits.broker_session_timeout,
         positive_duration,
         shown_duration,
-        "Silence after which the controller takes a broker for dead: it is given nothing new until it is back. Leaderships move long before, by themselves."
+        "Time without heartbeats after which the controller considers a broker dead, and assigns nothing new to it \
+         until it returns. Partitions elect new leaders much sooner."
     ),
     key!(
         "limits.pull_bytes_per_second",
@@ -357,7 +435,8 @@ pub const KEYS: &[Key] = &[
         limits.pull_bytes_per_second,
         size64,
         size_u64,
-        "Bytes per second that this broker pulls from others for replicas that are new, far behind or damaged, so that serving goes on."
+        "Maximum rate at which this broker copies data for replicas that are new, far behind or damaged. It leaves \
+         bandwidth for clients."
     ),
     key!(
         "limits.pulls_served",
@@ -365,7 +444,7 @@ pub const KEYS: &[Key] = &[
         limits.pulls_served,
         positive,
         shown,
-        "Pulls of other brokers that this one serves side by side; more wait."
+        "Maximum number of snapshot transfer requests that this broker serves at the same time. Further ones wait."
     ),
     key!(
         "limits.scrub_bytes_per_second",
@@ -373,7 +452,7 @@ pub const KEYS: &[Key] = &[
         limits.scrub_bytes_per_second,
         parse_bytes,
         size_u64,
-        "Bytes per second of old segments that are read again in the background to find rot; 0: none."
+        "Rate at which old segments are read in the background to detect corruption. 0 turns this off."
     ),
     key!(
         "limits.compaction_bytes_per_second",
@@ -381,7 +460,7 @@ pub const KEYS: &[Key] = &[
         limits.compaction_bytes_per_second,
         parse_bytes,
         size_u64,
-        "Bytes per second that the compaction of topics with `cleanup.policy=compact` reads and writes; 0: nothing is compacted."
+        "Maximum rate at which compaction (`cleanup.policy=compact`) reads and writes. 0 turns compaction off."
     ),
     key!(
         "limits.compaction_memory",
@@ -389,7 +468,7 @@ pub const KEYS: &[Key] = &[
         limits.compaction_memory,
         size64,
         size_u64,
-        "Memory for the keys that compaction looks at in one pass, some 30 bytes each; with less, a pass cleans less."
+        "Memory for the keys of one compaction pass, about 30 bytes per key. With less memory, each pass cleans less."
     ),
     key!(
         "group.session_timeout",
@@ -397,7 +476,8 @@ pub const KEYS: &[Key] = &[
         group.session_timeout,
         positive_duration,
         shown_duration,
-        "Silence after which a member of a consumer group is removed, where it does not say."
+        "Time without heartbeats after which a member of a consumer group is removed, unless it requests its own \
+         timeout."
     ),
     key!(
         "group.session_timeout_min",
@@ -421,7 +501,7 @@ pub const KEYS: &[Key] = &[
         group.heartbeat_interval,
         positive_duration,
         shown_duration,
-        "How often members are told to send a heartbeat; never more seldom than a third of their session timeout."
+        "Heartbeat interval of group members; at most a third of their session timeout is used."
     ),
     key!(
         "group.rebalance_timeout",
@@ -429,7 +509,8 @@ pub const KEYS: &[Key] = &[
         group.rebalance_timeout,
         positive_duration,
         shown_duration,
-        "Time in which a member gives partitions up that it was asked for, where it does not say; past it, it is removed."
+        "Time that a member has to release revoked partitions before it is removed, unless it requests its own \
+         timeout."
     ),
     key!(
         "group.initial_delay",
@@ -447,14 +528,14 @@ pub const KEYS: &[Key] = &[
         shown,
         "Assignor of groups whose members name none: `range`, `roundrobin`, `sticky` or `cooperative`."
     ),
-    key!("group.members", "10000", group.members, positive, shown, "Members of one consumer group."),
+    key!("group.members", "10000", group.members, positive, shown, "Maximum number of members of a consumer group."),
     key!(
         "group.groups_per_partition",
         "10000",
         group.groups_per_partition,
         positive,
         shown,
-        "Consumer groups of one partition of `__consumer_offsets`."
+        "Maximum number of consumer groups in one partition of `__consumer_offsets`."
     ),
     key!(
         "group.offsets",
@@ -462,7 +543,7 @@ pub const KEYS: &[Key] = &[
         group.offsets,
         positive,
         shown,
-        "Committed offsets of one consumer group, those in open transactions included."
+        "Maximum number of committed offsets of a consumer group, including those in open transactions."
     ),
     key!(
         "group.offsets_retention",
@@ -486,7 +567,7 @@ pub const KEYS: &[Key] = &[
         transaction.id_expiration,
         positive_duration,
         shown_duration,
-        "A transactional id without an open transaction is forgotten after this long without use."
+        "Time after which an unused transactional id without an open transaction is removed."
     ),
     key!(
         "transaction.ids_per_partition",
@@ -494,7 +575,7 @@ pub const KEYS: &[Key] = &[
         transaction.ids_per_partition,
         positive,
         shown,
-        "Transactional ids of one partition of `__transaction_state`."
+        "Maximum number of transactional ids in one partition of `__transaction_state`."
     ),
     key!(
         "producer.id.expiration.ms",
@@ -502,7 +583,8 @@ pub const KEYS: &[Key] = &[
         producer.id_expiration,
         positive_duration,
         shown_duration,
-        "What a partition remembers of an idempotent producer is forgotten after this long without a write of it; a producer that goes on later is told `PRODUCER_EXPIRED`."
+        "Time without a write after which a partition drops its state of an idempotent producer. If the producer \
+         continues later, it gets `PRODUCER_EXPIRED`."
     ),
     key!(
         "log.level",
@@ -510,7 +592,8 @@ pub const KEYS: &[Key] = &[
         log.level,
         log_level,
         shown,
-        "The broker's own messages: `error`, `warn`, `info`, `debug`, `trace`, or per module as in `info,flowstone_broker=debug`. The cluster's `log.level` goes before it, where that is set."
+        "Log level: `error`, `warn`, `info`, `debug`, `trace`, or per module as in `info,flowstone_broker=debug`. The \
+         cluster's `log.level` overrides it."
     ),
     key!(
         "log.format",

@@ -109,11 +109,11 @@ fn mistakes_are_refused_with_remedy() {
     check("", &["listen.client=10.0.0.1:7070"], "security.insecure = true");
     check("", &["listen.client=0.0.0.0:7070", "security.insecure=true"], "set advertise.client");
     check("", &["listen.client=[::]:7070", "security.insecure=true"], "set advertise.client");
-    check("", &["advertise.client=0.0.0.0:7070"], "nobody can connect");
-    check("", &["advertise.client=[::]:7070"], "nobody can connect");
+    check("", &["advertise.client=0.0.0.0:7070"], "cannot be connected to");
+    check("", &["advertise.client=[::]:7070"], "cannot be connected to");
     check("", &["cluster.seeds=127.0.0.1:7071,127.0.0.1:7071"], "twice");
-    check("", &["cluster.seeds=127.0.0.1:7071,127.0.0.1:0"], "nobody can be reached");
-    check("", &["cluster.seeds=0.0.0.0:7071"], "nobody can be reached");
+    check("", &["cluster.seeds=127.0.0.1:7071,127.0.0.1:0"], "not a reachable address");
+    check("", &["cluster.seeds=0.0.0.0:7071"], "not a reachable address");
     check("", &["cluster.seeds=host"], "the port is missing");
     check("", &["cluster.seeds="], "or [] for a cluster of one");
     check("", &["cluster.seeds=127.0.0.1:7071,"], "an address is blank");

@@ -13,7 +13,7 @@ use flowstone_storage::DECOMPRESSED_BYTES_MAX;
 
 use super::settings::LogFormat;
 
-/// The text for an empty list in every configuration source. Lists with items are written with commas.
+/// Text that stands for an empty list in the file, the environment and `--set`. Other lists are separated by commas.
 pub(super) const EMPTY_LIST: &str = "[]";
 
 /// Splits an address into its host (without brackets) and its port.
@@ -23,7 +23,7 @@ pub(crate) fn split_address(address: &str) -> Result<(String, u16), String> {
     let host = match host.strip_prefix('[') {
         Some(inner) => {
             let inner = inner.strip_suffix(']').ok_or_else(|| format!("a bracket is missing; {example}"))?;
-            inner.parse::<std::net::Ipv6Addr>().map_err(|_| format!("`{inner}` is no IPv6 address; {example}"))?;
+            inner.parse::<std::net::Ipv6Addr>().map_err(|_| format!("`{inner}` is not an IPv6 address; {example}"))?;
             inner
         }
         None if host.contains(':') => return Err(format!("an IPv6 host needs brackets; {example}")),
@@ -32,7 +32,7 @@ pub(crate) fn split_address(address: &str) -> Result<(String, u16), String> {
     if host.is_empty() {
         return Err(format!("the host is missing; {example}"));
     }
-    let port = port.parse().map_err(|_| format!("`{port}` is no port; {example}"))?;
+    let port = port.parse().map_err(|_| format!("`{port}` is not a port; {example}"))?;
     Ok((host.to_owned(), port))
 }
 
@@ -65,7 +65,9 @@ pub(super) fn advertised(text: &str) -> Result<String, String> {
     }
     let (host, port) = split_address(text)?;
     if is_unspecified(&host) {
-        return Err("nobody can connect to that; write the address by which others reach this broker".to_owned());
+        return Err(
+            "this address cannot be connected to; write the address by which others reach this broker".to_owned()
+        );
     }
     if port == 0 {
         return Err("port 0 cannot be reached; write the port by which others reach this broker".to_owned());

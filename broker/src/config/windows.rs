@@ -42,8 +42,8 @@ impl Config {
         let (wanted, Windows { call, connection }) = (self.limits.stream_window_bytes, self.windows());
         (self.is_set("limits.stream_window_bytes") && call < wanted).then(|| {
             format!(
-                "limits.stream_window_bytes ({}) is above a quarter of limits.connection_window_bytes ({}): a call gets {}; \
-                 raise the one or lower the other",
+                "limits.stream_window_bytes ({}) is above a quarter of limits.connection_window_bytes ({}): a call \
+                 gets {}; lower the first or raise the second",
                 show_bytes(wanted.into()),
                 show_bytes(connection.into()),
                 show_bytes(call.into())

@@ -49,11 +49,14 @@ async fn find_coordinators(
     request: pb::FindCoordinatorsRequest,
 ) -> Result<pb::FindCoordinatorsResponse, Error> {
     let Some(kind) = InternalTopic::of_kind(request.kind()) else {
-        let what = "say in `kind` whether the keys are groups or transactional ids";
+        let what = "`kind` is not set; set it to specify whether the keys are groups or transactional ids";
         return Err(Error::new(ErrorCode::InvalidRequest, what));
     };
     if request.keys.len() > KEYS_MAX {
-        let what = format!("{} keys in one call, and {KEYS_MAX} is the limit; split them", request.keys.len());
+        let what = format!(
+            "{} keys in one call exceed the limit of {KEYS_MAX}; split them into several calls",
+            request.keys.len()
+        );
         return Err(Error::new(ErrorCode::InvalidRequest, what));
     }
     let topic = ensured(node, kind).await?;

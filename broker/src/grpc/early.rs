@@ -45,7 +45,10 @@ impl EarlyAdmin {
 pub(crate) fn starting(readiness: &Readiness) -> Error {
     Error::new(
         ErrorCode::LeaderNotReady,
-        format!("this broker is starting ({}); try again in a moment, or ask another one", readiness.held().join("; ")),
+        format!(
+            "this broker is starting ({}); try again in a moment, or try another broker",
+            readiness.held().join("; ")
+        ),
     )
 }
 

@@ -25,7 +25,8 @@ pub(super) async fn metadata(
         return Err(Error::new(
             ErrorCode::InvalidRequest,
             format!(
-                "{} names in one call, and {names_max} is the limit (limits.queries_per_request); name none to get all",
+                "{} topic names in one call exceed the limit of {names_max} (`limits.queries_per_request`); send an \
+                 empty list to get all topics",
                 request.topics.len()
             ),
         ));

@@ -72,7 +72,7 @@ impl Log for LogService {
         &self,
         _request: Request<Streaming<pb::FetchRequest>>,
     ) -> Result<Response<Self::FetchStream>, Status> {
-        Err(Status::internal("Fetch did not reach its own service"))
+        Err(Status::internal("`Fetch` was routed to the wrong handler; report this bug"))
     }
 
     async fn metadata(&self, request: Request<pb::MetadataRequest>) -> Result<Response<pb::MetadataResponse>, Status> {
@@ -172,7 +172,7 @@ fn parse_tp(topic_id: &[u8], partition: i32) -> Result<TopicPartition, Error> {
         Some(topic) => Ok(TopicPartition { topic, partition: PartitionId::new(partition) }),
         None => Err(Error::new(
             ErrorCode::InvalidRequest,
-            format!("topic_id has {} bytes and needs 16; take it from Metadata", topic_id.len()),
+            format!("`topic_id` has {} bytes but needs 16; use the id that `Metadata` returns", topic_id.len()),
         )),
     }
 }
@@ -194,7 +194,10 @@ fn unreadable(status: &Status, carries: &str, limit: &str, bytes_max: usize) -> 
         // The message could not be decoded.
         Code::Internal => Some(Error::new(
             ErrorCode::InvalidRequest,
-            format!("a message on this stream is no {carries}: {}; check which call this is", status.message()),
+            format!(
+                "a message on this stream is not a {carries}: {}; check that the client calls the right method",
+                status.message()
+            ),
         )),
         Code::DeadlineExceeded => Some(Error::new(ErrorCode::TimedOut, status.message())),
         Code::Unimplemented => Some(Error::new(ErrorCode::Unsupported, status.message())),

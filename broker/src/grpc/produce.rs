@@ -45,8 +45,8 @@ pub(crate) struct ProduceSession {
     requests: Streaming<pb::ProduceRequest>,
     /// Buffer space reserved for the requests that were received on this stream.
     held: Held,
-    /// Whether `held` still contains the space of the last request. That space is released when the shard has reserved
-    /// buffer space for the batch.
+    /// Whether the last request still occupies receive buffer space. It is released once the partition's shard thread
+    /// has reserved space for the batch.
     holds_last: bool,
     writer: Writer<Sender>,
     answers: Arc<Answers>,
@@ -66,7 +66,7 @@ struct Sender {
 /// Queue of answers for the client. The session and the threads of the shards add to it.
 #[derive(Debug, Default)]
 struct Answers {
-    /// Locked only to add an answer or to take all.
+    /// Pending responses. Locked only to add one or to take all.
     state: Mutex<AnswersState>,
     session: AtomicWaker,
 }

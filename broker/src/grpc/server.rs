@@ -53,8 +53,8 @@ const SERVICES: [&str; 6] = [
 #[derive(Debug)]
 pub(crate) struct Gate {
     routes: OnceLock<Routes>,
-    /// Answers `RecoverPartition` before the gate opens, and no other call. Without this, a cluster whose metadata log
-    /// lost its majority could not start.
+    /// Serves only `RecoverPartition` while the broker has not joined its cluster. Without this, a cluster whose
+    /// metadata log lost its majority could not start.
     early: OnceLock<AdminServer<EarlyAdmin>>,
     session: Arc<ClusterSession>,
     readiness: Readiness,
@@ -65,12 +65,12 @@ impl Gate {
         Arc::new(Self { routes: OnceLock::new(), early: OnceLock::new(), session, readiness })
     }
 
-    /// Lets all calls pass from now on. Only the first call of this function has an effect.
+    /// Starts passing client calls to the gRPC services. Calling it again has no effect.
     pub(crate) fn open(&self, node: &Arc<Node>) {
         self.routes.get_or_init(|| routes(node, &node.config.limits));
     }
 
-    /// From now on, accepts an operator's request to recover the metadata log, although the gate is still closed.
+    /// Starts accepting requests to recover the metadata log, while all other client calls are still refused.
     pub(crate) fn serve_recovery(&self, joined: &Arc<JoinedCluster>) {
         let early = EarlyAdmin::new(Arc::clone(joined), self.readiness.clone());
         self.early.get_or_init(|| AdminServer::new(early));
@@ -184,7 +184,8 @@ async fn tell_health(mut health: HealthReporter, mut drain: watch::Receiver<bool
     }
 }
 
-/// Service for the calls of one connection. It passes them on if the [`Gate`] is open.
+/// Service for one client connection. Refuses calls while the broker has not joined its cluster or has lost its
+/// session.
 #[derive(Clone, Debug)]
 struct GatedCalls {
     gate: Arc<Gate>,

@@ -72,13 +72,19 @@ async fn end(
     request: pb::EndTransactionRequest,
 ) -> Result<pb::EndTransactionResponse, Error> {
     let Some(pb::TransactionRef { transactional_id: id, producer_id, producer_epoch }) = request.transaction else {
-        return Err(Error::new(ErrorCode::InvalidRequest, "set `transaction`: which one is to be ended"));
+        return Err(Error::new(
+            ErrorCode::InvalidRequest,
+            "`transaction` is not set; set it to the transaction to end",
+        ));
     };
     check_id(&id)?;
     let Ok(epoch) = i16::try_from(producer_epoch) else {
         return Err(Error::new(
             ErrorCode::InvalidRequest,
-            format!("{producer_epoch} is no epoch; send the one that InitTransactions or EndTransaction gave"),
+            format!(
+                "{producer_epoch} is not a valid epoch; send the one that `InitTransactions` or `EndTransaction` \
+                 returned"
+            ),
         ));
     };
     let transaction = OpenTransaction {
@@ -106,7 +112,7 @@ async fn list(
     request: pb::ListTransactionsRequest,
 ) -> Result<pb::ListTransactionsResponse, Error> {
     if let Some(state) = request.states.iter().find(|state| pb::TransactionState::try_from(**state).is_err()) {
-        return Err(Error::new(ErrorCode::InvalidRequest, format!("{state} is no state of a transaction")));
+        return Err(Error::new(ErrorCode::InvalidRequest, format!("{state} is not a valid transaction state")));
     }
     let filter = Filter {
         stages: (!request.states.is_empty())

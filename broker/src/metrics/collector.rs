@@ -50,7 +50,7 @@ pub(crate) struct BrokerCollector {
     pub(crate) network: Weak<PeerNetwork>,
     pub(crate) control: Arc<ControllerClient>,
     pub(crate) groups: GroupCoordinators,
-    /// State of the Raft groups whose leaders are on this broker, as last collected.
+    /// Source of the number of under-replicated partitions that this broker leads.
     pub(crate) exchange: Arc<MembershipExchange>,
     /// Total buffer space of all shards, in bytes.
     pub(crate) in_flight_bytes_max: usize,
@@ -110,7 +110,7 @@ impl Collector for BrokerCollector {
         }
         let lag = self.groups.lag();
         if !lag.is_empty() {
-            let help = "Records that a consumer group has yet to read of a topic, some seconds old";
+            let help = "Records of a topic that a consumer group has not read yet; may be a few seconds old";
             let mut family = encoder.encode_descriptor("group_lag", help, None, ConstGauge::new(0i64).metric_type())?;
             for row in lag.iter() {
                 let labels = GroupLabels { group: row.group.to_string(), topic: row.topic.clone() };
@@ -129,23 +129,33 @@ impl Collector for BrokerCollector {
         let (groups, members) = self.groups.counts();
         let gauges: [(&str, &str, Option<Unit>, i64); 30] = [
             ("groups", "Consumer groups that this broker coordinates", None, groups as i64),
-            ("group_members", "Members of these groups", None, members as i64),
-            ("topics", "Topics of the cluster, its own aside", None, topics as i64),
-            ("metadata_offset", "Last metadata record taken in", None, metadata_offset.get()),
+            ("group_members", "Members of the consumer groups that this broker coordinates", None, members as i64),
+            ("topics", "Topics in the cluster, without internal topics", None, topics as i64),
+            (
+                "metadata_offset",
+                "Offset up to which this broker has applied the metadata log",
+                None,
+                metadata_offset.get(),
+            ),
             ("replicas", "Replicas of this broker", None, replicas.len() as i64),
             ("replicas_leading", "Replicas that lead and serve", None, totals.leading),
-            ("partitions_leaderless", "Partitions of this broker that nobody leads", None, totals.leaderless()),
+            ("partitions_leaderless", "Partitions on this broker that have no leader", None, totals.leaderless()),
             (
                 "partitions_under_replicated",
-                "Partitions led here that lack replicas in sync",
+                "Partitions led by this broker whose replicas are not all in sync",
                 None,
                 self.exchange.under_replicated() as i64,
             ),
             ("brokers", "Brokers of the cluster", None, brokers),
-            ("brokers_fenced", "Brokers that the controller has not heard of for too long", None, fenced),
-            ("controller", "1 where this broker is the controller", None, i64::from(self.control.leads())),
-            ("peers_connected", "Other brokers that both streams to are open", None, peers.brokers_connected as i64),
-            ("peer_connections", "Connections of other brokers open now", None, peers.connections as i64),
+            ("brokers_fenced", "Brokers that the controller has fenced for missing heartbeats", None, fenced),
+            ("controller", "1 if this broker is the controller", None, i64::from(self.control.leads())),
+            (
+                "peers_connected",
+                "Other brokers to which both the vote and the append stream are open",
+                None,
+                peers.brokers_connected as i64,
+            ),
+            ("peer_connections", "Open connections from other brokers", None, peers.connections as i64),
             (
                 "peer_messages_waiting",
                 "Messages that wait to be sent to other brokers",
@@ -153,23 +163,13 @@ impl Collector for BrokerCollector {
                 peers.messages_waiting as i64,
             ),
             ("peer_waiting", "Bytes of messages that wait to be sent", Some(Unit::Bytes), peers.bytes_waiting as i64),
-            ("partitions_read_only", "Partitions that refuse writes for want of room", None, totals.full),
+            ("partitions_read_only", "Partitions that refuse writes because the disk is full", None, totals.full),
             ("partitions_failed", "Partitions whose log failed or is quarantined", None, totals.failed),
-            (
-                "partitions_quarantined",
-                "Those of the failed partitions that only an operator can bring back",
-                None,
-                totals.quarantined,
-            ),
-            (
-                "replicas_lost",
-                "Those of the failed partitions whose replica here is to be replaced by another one",
-                None,
-                totals.lost,
-            ),
+            ("partitions_quarantined", "Failed partitions that only an operator can restore", None, totals.quarantined),
+            ("replicas_lost", "Failed replicas on this broker that the cluster has to replace", None, totals.lost),
             (
                 "replicas_set_aside",
-                "Folders of replicas that a recovered metadata does not know; nothing reads them",
+                "Unused replica folders that were set aside after a metadata recovery",
                 None,
                 set_aside,
             ),
@@ -190,7 +190,7 @@ impl Collector for BrokerCollector {
             ("process_resident", "Memory of the process", Some(Unit::Bytes), process.resident_bytes),
             (
                 "process_virtual",
-                "Address space of the process, maps included",
+                "Virtual memory of the process, including mapped files",
                 Some(Unit::Bytes),
                 process.virtual_bytes,
             ),
@@ -199,7 +199,7 @@ impl Collector for BrokerCollector {
             ("process_threads", "Threads of the process", None, process.threads),
             (
                 "process_start_time",
-                "When the process started, from 1970-01-01 UTC on",
+                "Start time of the process since the Unix epoch",
                 Some(Unit::Seconds),
                 process.started_seconds,
             ),
@@ -211,51 +211,62 @@ impl Collector for BrokerCollector {
         let shards = ShardTotals::of(&self.shards.upgrade().map(|shards| shards.metrics()).unwrap_or_default());
         let in_flight = self.in_flight_bytes_max.saturating_sub(shards.bytes_free) as i64;
         for (name, help, unit, value) in [
-            ("requests_waiting", "Requests in the shards' inboxes", None, shards.requests_waiting as i64),
+            (
+                "requests_waiting",
+                "Requests queued for the threads that run partitions",
+                None,
+                shards.requests_waiting as i64,
+            ),
             ("in_flight", "Bytes of batches received and not answered", Some(Unit::Bytes), in_flight),
         ] {
             let gauge = ConstGauge::new(value);
             gauge.encode(encoder.encode_descriptor(name, help, unit.as_ref(), gauge.metric_type())?)?;
         }
         let dirty = ConstGauge::new(shards.dirty_ratio());
-        let help = "Share of compacted topics' closed segments that no compaction has looked at, from 0 to 1";
+        let help = "Share of compacted topics' closed segments that is not compacted yet, from 0 to 1";
         dirty.encode(encoder.encode_descriptor("compaction_dirty_ratio", help, None, dirty.metric_type())?)?;
         let counters: [(&str, &str, Option<Unit>, f64); 20] = [
             ("process_cpu", "Processor time of the process", Some(Unit::Seconds), process.cpu_seconds),
-            ("replica_steps", "Steps of replicas", None, shards.steps as f64),
-            ("flushes_inline", "Flushes that a shard ran itself", None, shards.flushes_inline as f64),
-            ("replicas_ended", "Replicas that ended since their disk failed", None, shards.replicas_ended as f64),
-            ("elections", "Elections that replicas here stood for", None, shards.elections as f64),
-            ("leader_changes", "Leaderships that began here", None, shards.leader_changes as f64),
+            ("replica_steps", "Steps run by the state machines of replicas", None, shards.steps as f64),
+            ("flushes_inline", "Flushes run directly on a partition's thread", None, shards.flushes_inline as f64),
+            ("replicas_ended", "Replicas stopped by a disk failure", None, shards.replicas_ended as f64),
+            ("elections", "Elections started by replicas on this broker", None, shards.elections as f64),
+            ("leader_changes", "Times that a replica on this broker became leader", None, shards.leader_changes as f64),
             ("peer_messages_sent", "Messages to other brokers' replicas", None, shards.messages_sent as f64),
             (
                 "peer_messages_dropped",
-                "Messages of or to other brokers' replicas that there was no room or no way for",
+                "Raft messages from or to other brokers that were dropped because of a full queue or a missing \
+                 connection",
                 None,
                 shards.messages_dropped as f64 + peers.messages_dropped as f64,
             ),
             ("peer_sent", "Bytes of messages to other brokers", Some(Unit::Bytes), peers.bytes_sent as f64),
-            ("peer_received", "Bytes of messages of other brokers", Some(Unit::Bytes), peers.bytes_received as f64),
+            ("peer_received", "Bytes of messages from other brokers", Some(Unit::Bytes), peers.bytes_received as f64),
             ("peer_streams_opened", "Streams to other brokers that were opened", None, peers.streams_opened as f64),
             ("peers_refused", "Streams and calls of other brokers that were refused", None, peers.refused as f64),
-            ("pulled", "Bytes pulled from other brokers", Some(Unit::Bytes), shards.pulled_bytes as f64),
+            (
+                "pulled",
+                "Bytes copied from other brokers for new, lagging or damaged replicas",
+                Some(Unit::Bytes),
+                shards.pulled_bytes as f64,
+            ),
             (
                 "pulls_served",
-                "Bytes that other brokers pulled from here",
+                "Bytes that other brokers copied from this one for new, lagging or damaged replicas",
                 Some(Unit::Bytes),
                 shards.served_bytes as f64,
             ),
-            ("scrubbed", "Bytes of old segments read to find rot", Some(Unit::Bytes), shards.scrubbed_bytes as f64),
+            (
+                "scrubbed",
+                "Bytes of old segments read to detect corruption",
+                Some(Unit::Bytes),
+                shards.scrubbed_bytes as f64,
+            ),
             ("rotten_ranges", "Damaged ranges found", None, shards.rotten_ranges as f64),
             ("repaired_ranges", "Damaged ranges replaced from another replica", None, shards.repaired_ranges as f64),
-            ("compactions", "Passes of compaction that ended", None, shards.compactions as f64),
+            ("compactions", "Completed compaction passes", None, shards.compactions as f64),
             ("compacted", "Bytes that compaction read and wrote", Some(Unit::Bytes), shards.compacted_bytes as f64),
-            (
-                "compaction_freed",
-                "Bytes that compaction made room for",
-                Some(Unit::Bytes),
-                shards.compaction_freed_bytes as f64,
-            ),
+            ("compaction_freed", "Bytes freed by compaction", Some(Unit::Bytes), shards.compaction_freed_bytes as f64),
         ];
         for (name, help, unit, value) in counters {
             let counter = ConstCounter::new(value);

@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// Maximum size of messages that need no buffer space. The limit on the number of calls also limits the memory for
-/// them. So small requests continue while large unfinished ones use up the budget.
+/// Messages up to this size are exempt from the receive budget; the limit on open calls bounds their memory. So small
+/// requests continue while large unfinished ones use up the budget.
 pub(super) const FREE_BYTES_MAX: u32 = 64 << 10;
 
 /// Budget of buffer space that all clients share.
@@ -16,7 +16,7 @@ pub(super) const FREE_BYTES_MAX: u32 = 64 << 10;
 pub(crate) struct BufferSpace {
     permits: Arc<Semaphore>,
     bytes_max: u32,
-    /// Maximum size of messages that need no buffer space: [`FREE_BYTES_MAX`], or 0 in some tests.
+    /// Messages up to this size are exempt from the budget: [`FREE_BYTES_MAX`], or 0 in some tests.
     free_bytes_max: u32,
 }
 

@@ -60,7 +60,7 @@ impl From<Arc<Metrics>> for ConnectionMetrics {
 #[derive(Debug)]
 pub(crate) struct Connections {
     limits: LimitsConfig,
-    /// Names of the keys for the two limits on the number of connections.
+    /// Configuration keys of the total and the per-address connection limit, for log messages.
     keys: [&'static str; 2],
     metrics: ConnectionMetrics,
     /// Number of open connections from each address. Locked only briefly; no `await` while it is held.
@@ -123,12 +123,12 @@ impl Connections {
         let last = self.refusal_logged_ms.load(Ordering::Relaxed);
         if last == 0 || now - last >= LOG_EVERY_MS {
             self.refusal_logged_ms.store(now, Ordering::Relaxed);
-            tracing::warn!(%address, limit, "connections are turned away");
+            tracing::warn!(%address, limit, "refusing connections: a connection limit is reached");
         }
     }
 }
 
-/// Marks one connection as open in [`Connections`] until this is dropped.
+/// Counts one connection against the listener's limits until it is dropped.
 #[derive(Debug)]
 struct Place {
     connections: Arc<Connections>,
@@ -153,7 +153,7 @@ impl Drop for Place {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Handshake {
     pub(crate) bytes: usize,
-    /// Reason for closing a connection on which these bytes did not arrive.
+    /// Error text for a connection whose handshake did not arrive in time.
     pub(crate) missing: &'static str,
 }
 

@@ -161,7 +161,7 @@ impl MeteredBody {
         data
     }
 
-    /// Clears the deadline. It is set again when the client is next silent.
+    /// Clears the receive deadline. It is set again when the broker next waits for bytes from the client.
     fn begin_anew(&mut self) {
         self.progress_bytes = 0;
         self.deadline = None;

@@ -81,7 +81,7 @@ pub(crate) async fn settled(replica: &Replica, has_peers: bool) -> Result<(), Er
 pub(super) async fn answer<T>(receiver: oneshot::Receiver<Result<T, Error>>) -> Result<T, Error> {
     match tokio::time::timeout(ANSWER_MAX, receiver).await {
         Ok(Ok(answer)) => answer,
-        Ok(Err(_)) => Err(Error::new(ErrorCode::ShuttingDown, "this broker is shutting down; ask another one")),
+        Ok(Err(_)) => Err(Error::new(ErrorCode::ShuttingDown, "this broker is shutting down; try another broker")),
         Err(_) => Err(Error::new(
             ErrorCode::TimedOut,
             format!("the partition did not answer within {ANSWER_MAX:?}; check its health, and try again"),

@@ -35,7 +35,7 @@ const AT_ONCE: usize = 64;
 const STEPPING_MAX: usize = 256;
 /// Timeout of the request for the status of a Raft group. A group that takes longer is left to the next check.
 const VIEW_MAX: Duration = Duration::from_secs(1);
-/// Maximum number of steps that are carried out for one Raft group without a break.
+/// Maximum number of consecutive membership changes that one task makes to a Raft group.
 const STEPS_MAX: usize = 8;
 /// How long the preferred leader must have been in sync before leadership returns to it. A replica that often falls
 /// behind is not worth the transfer.
@@ -55,8 +55,8 @@ pub(crate) struct MembershipDriver {
     in_sync_since: HashMap<TopicPartition, Instant>,
     /// Partitions whose Raft group did not match the metadata at the last check of all groups.
     odd: HashSet<TopicPartition>,
-    /// Quiesced Raft groups that matched the metadata at offset `settled_by`, and since when each is quiesced. The
-    /// check of all groups skips them.
+    /// Idle (quiesced) Raft groups whose members matched the metadata at offset `settled_by`, each with the time when
+    /// it became idle. The periodic check skips them.
     settled: HashMap<TopicPartition, u64>,
     settled_by: Offset,
     steps: JoinSet<()>,
@@ -88,7 +88,7 @@ impl MembershipDriver {
         }
     }
 
-    /// Changes Raft groups until the task is aborted.
+    /// Reconciles the members of the Raft groups led here with the metadata, until the task is aborted.
     pub(crate) async fn run(mut self) {
         let mut ticks = tokio::time::interval(STEP_EVERY);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -132,15 +132,15 @@ impl MembershipDriver {
             let begun = self.steps.spawn(async move {
                 if let Err(error) = step(&replica, &goal, &exchange).await {
                     // The replica no longer leads, or another change is in progress. The next check decides what to do.
-                    tracing::debug!(%tp, %error, "a step of a change of members was refused");
+                    tracing::debug!(%tp, %error, "membership change refused");
                 }
             });
             self.stepping.insert(tp, begun.id());
         }
     }
 
-    /// Checks all Raft groups that are led on this broker. Skips groups that matched the metadata at an earlier check
-    /// and have been quiesced since.
+    /// Compares the members of all Raft groups led here with the metadata, and starts leadership transfers that are
+    /// due. Skips groups that matched earlier and have been idle since.
     async fn survey(&mut self) {
         let (full, unfit) = (self.exchange.full(), self.exchange.unfit());
         let applied = self.control.table.with(MetadataTable::applied);
@@ -220,9 +220,9 @@ impl MembershipDriver {
             self.giving_back.spawn(async move {
                 match transfer(&replica, Some(to)).await {
                     Ok(()) => {
-                        tracing::info!(tp = %replica.tp(), "the disk here is full: a broker with disk space leads the partition now")
+                        tracing::info!(tp = %replica.tp(), "the disk is full: transferred leadership to a broker with disk space")
                     }
-                    Err(error) => tracing::debug!(tp = %replica.tp(), %error, "no replica with disk space took over"),
+                    Err(error) => tracing::debug!(tp = %replica.tp(), %error, "cannot transfer leadership away from the full disk"),
                 }
             });
         }
@@ -248,8 +248,8 @@ impl MembershipDriver {
             let replica = Replica::clone(replica);
             self.giving_back.spawn(async move {
                 match transfer(&replica, Some(preferred)).await {
-                    Ok(()) => tracing::debug!(tp = %replica.tp(), %broker, "leadership went back"),
-                    Err(error) => tracing::debug!(tp = %replica.tp(), %broker, %error, "leadership did not go back"),
+                    Ok(()) => tracing::debug!(tp = %replica.tp(), %broker, "transferred leadership to the preferred leader"),
+                    Err(error) => tracing::debug!(tp = %replica.tp(), %broker, %error, "cannot transfer leadership to the preferred leader"),
                 }
             });
         }
@@ -278,7 +278,7 @@ async fn step(replica: &Replica, goal: &GroupGoal, exchange: &MembershipExchange
                 return Ok(());
             }
         };
-        tracing::debug!(tp = %replica.tp(), ?change, "the group's members change");
+        tracing::debug!(tp = %replica.tp(), ?change, "changing the members of a Raft group");
         let (sender, receiver) = oneshot::channel();
         replica.change_membership(change, Reply::from(sender));
         answer(receiver).await?;

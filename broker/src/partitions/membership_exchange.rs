@@ -1,4 +1,4 @@
-//! State that the membership driver and the heartbeats to the controller exchange.
+//! State shared by the task that changes Raft group members and the task that sends heartbeats to the controller.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -7,7 +7,7 @@ use flowstone_protocol::{BrokerId, ReplicaId, TopicPartition};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-/// What the last check of all Raft groups led here found, and progress that must be reported to the controller.
+/// Passes the progress of replica moves to the heartbeat task, and the controller's lists of full and slow disks back.
 #[derive(Debug, Default)]
 pub(crate) struct MembershipExchange {
     /// Number of Raft groups in which an assigned replica is missing or not in sync.
@@ -29,7 +29,7 @@ pub(crate) struct MembershipExchange {
 pub(crate) struct Progress {
     pub(crate) may_remove: bool,
     pub(crate) removed: Vec<ReplicaId>,
-    /// Replicas that the partition was to have when the leader made this progress.
+    /// Target replica set of the move that this progress belongs to.
     pub(crate) wanted: Vec<ReplicaId>,
 }
 

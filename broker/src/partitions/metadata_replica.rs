@@ -28,7 +28,7 @@ const METADATA_LOG_BYTES: u64 = 128 << 20;
 /// Size at which a segment of the metadata's log is closed and a new one begins.
 const METADATA_SEGMENT_BYTES: u64 = 64 << 20;
 
-/// What is needed to replace this broker's replica of the metadata while the broker runs.
+/// Replaces this broker's replica of the metadata log while the broker runs.
 #[derive(Clone, Debug)]
 pub(crate) struct Succession {
     /// Id of the metadata replica that the controller assigned to this broker.

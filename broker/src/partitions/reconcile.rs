@@ -47,8 +47,8 @@ pub(crate) struct Reconciler {
     pub(crate) machine_rules: MachineRules,
     /// Metadata offset up to which the replicas match the metadata. `None` until they were compared for the first time.
     done: Option<Offset>,
-    /// Number of the last metadata recovery when `done` was set. After another recovery, all replicas are compared
-    /// again.
+    /// Last forced recovery of the metadata log as of the last reconciliation. After another one, all replicas are
+    /// reconciled again.
     recovery: i64,
     /// Tasks that open replicas. When a task ends, its replica is compared with the metadata again, because a change
     /// could not be applied while the replica was being opened.
@@ -61,8 +61,8 @@ pub(crate) struct Reconciler {
     clearing: HashMap<TopicPartition, task::Id>,
     /// The task that notifies watchers when the leadership or health of a replica changes.
     _watch: JoinSet<()>,
-    /// What is needed to replace this broker's replica of the metadata. `None` if the reconciler does not manage that
-    /// replica.
+    /// Replaces this broker's metadata replica when the controller assigns a new one. `None` if the reconciler does not
+    /// manage that replica.
     succession: Option<Succession>,
     /// Whether the controller assigned another metadata replica while one was being opened.
     succeeds_again: bool,
@@ -202,7 +202,8 @@ impl Reconciler {
         }
     }
 
-    /// Returns what the metadata assigns to this broker for partition `tp`. Returns `None` if the topic does not exist.
+    /// Returns the replica of `tp` that the metadata assigns to this broker, with its topic. Returns `None` if there is
+    /// none.
     fn wanted_of(&self, tp: TopicPartition) -> Option<WantedTopic> {
         let mut wanted = self.table.with(|table| table.topic(tp.topic).map(|topic| self.wanted(table, topic)))?;
         wanted.replicas.retain(|wanted| wanted.tp == tp);
@@ -262,7 +263,7 @@ impl Reconciler {
         let Some(succession) = &self.succession else { return };
         let Some(Slot::Open(earlier)) = self.replicas.get(METADATA_PARTITION) else { return };
         let from = earlier.replica_id;
-        tracing::error!(%from, to = %recovery.survives_as, "the metadata goes on with what this broker has of it");
+        tracing::error!(%from, to = %recovery.survives_as, "recovering the metadata from this broker's replica alone");
         let start = Start::Recovered { from };
         let peers: Peers = Arc::from([(recovery.survives_as, succession.control.me)]);
         let (succession, shards) = (succession.clone(), self.shards.clone());
@@ -277,7 +278,7 @@ impl Reconciler {
             // If opening the replica failed, `recovery.done` is dropped. The request that waits for it then returns an
             // error.
             if is_done && recovery.done.send(()).is_err() {
-                tracing::debug!("the request for the metadata's recovery has stopped waiting");
+                tracing::debug!("the caller no longer waits for the metadata recovery");
             }
             slot
         });
@@ -507,7 +508,7 @@ impl Reconciler {
                 Ends::Unknown => set_aside(&data_dir, tp).map_err(|error| error.to_string()),
             });
             if let Ok(Err(error)) = clearing.await {
-                tracing::warn!(%tp, error, "cannot clear the folder of a removed replica; the next start tries again");
+                tracing::warn!(%tp, error, "cannot remove the folder of a removed replica; the next start tries again");
             }
         });
         self.clearing.insert(tp, clearing.id());
@@ -531,8 +532,8 @@ struct Differences {
 enum Ends {
     /// The files are deleted, because the topic was deleted or the replica was moved to another broker.
     Deleted,
-    /// The files are set aside, because the metadata was recovered with possible data loss and does not contain the
-    /// replica.
+    /// The files are moved to the folder `set-aside`. The metadata does not contain the replica, but may have lost it
+    /// in a forced recovery.
     Unknown,
 }
 

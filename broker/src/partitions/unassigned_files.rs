@@ -1,5 +1,5 @@
-//! Handles files of replicas that the metadata does not assign to this broker. They are deleted, or set aside if the
-//! metadata may have lost the assignment.
+//! Handles files of replicas that the metadata does not assign to this broker. They are deleted, or moved to the folder
+//! `set-aside` if the metadata may have lost the assignment.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -81,8 +81,8 @@ pub(super) fn set_aside(data_dir: &DataDir, tp: TopicPartition) -> std::io::Resu
     let to = aside.join(format!("{}-{}-{:016x}", tp.topic, tp.partition, rand::random::<u64>()));
     tracing::error!(
         %tp, to = %to.display(),
-        "the metadata, which was recovered with a possible loss, does not know this replica: its folder is set aside; \
-         delete it once nobody misses its records"
+        "this replica is missing from the recovered metadata: its folder is set aside; delete it if you do not need \
+         its records"
     );
     disk.rename(&from, &to)?;
     disk.sync_dir(&aside)?;
@@ -100,7 +100,8 @@ fn held(data_dir: &DataDir, tp: TopicPartition) -> Option<ReplicaId> {
     ReplicaIdentity::read(data_dir.disk(), &data_dir.replica_dir(tp)).ok().map(|identity| identity.replica)
 }
 
-/// Returns whether the assigned replica `wanted` continues the files of replica `held`.
+/// Returns whether the assigned replica `wanted` may use the files of replica `held`: both are the same, or `wanted`
+/// was recovered from `held`.
 pub(super) fn goes_on_with(entry: &PartitionEntry, wanted: ReplicaId, held: ReplicaId) -> bool {
     let from = entry.recovered().filter(|recovered| recovered.replica == wanted).map(|recovered| recovered.from);
     held == wanted || from == Some(held)

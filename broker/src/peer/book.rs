@@ -40,7 +40,7 @@ struct Inner {
     changed: watch::Sender<u64>,
 }
 
-/// Process with which a broker is registered.
+/// Incarnation and address of a broker's registered process.
 #[derive(Debug, PartialEq, Eq)]
 struct Start {
     incarnation: u64,

@@ -29,7 +29,8 @@ pub trait PeerCalls: Send + Sync + 'static {
     /// Returns the state of the replicas on this broker. The caller is registered.
     async fn report(&self, from: PeerIdentity, request: pb::ReportRequest) -> Result<pb::ReportResponse, Error>;
 
-    /// Carries out an instruction for a partition that this broker leads. The caller is registered.
+    /// Transfers the leadership of a partition on this broker, or force-recovers it from the local replica. The caller
+    /// is registered.
     async fn instruct(&self, from: PeerIdentity, request: pb::InstructRequest) -> Result<pb::InstructResponse, Error>;
 
     /// Adds partitions to transactions that this broker coordinates. It is called before the first write to these
@@ -39,7 +40,10 @@ pub trait PeerCalls: Send + Sync + 'static {
         _from: PeerIdentity,
         _request: pb::AddToTransactionRequest,
     ) -> Result<pb::AddToTransactionResponse, Error> {
-        Err(Error::new(ErrorCode::Unsupported, "no transactions are coordinated here; look for the coordinator again"))
+        Err(Error::new(
+            ErrorCode::Unsupported,
+            "this broker coordinates no transactions; look up the coordinator again",
+        ))
     }
 
     /// Writes the markers that end committed or aborted transactions, in partitions that this broker leads. The caller
@@ -49,7 +53,7 @@ pub trait PeerCalls: Send + Sync + 'static {
         _from: PeerIdentity,
         _request: pb::WriteMarkersRequest,
     ) -> Result<pb::WriteMarkersResponse, Error> {
-        Err(Error::new(ErrorCode::Unsupported, "no partitions are led here; look for their leaders again"))
+        Err(Error::new(ErrorCode::Unsupported, "this broker leads no partitions; look up the leaders again"))
     }
 }
 
@@ -61,7 +65,7 @@ pub trait PeerEvents: Send + Sync + 'static {
     fn unreachable(&self, broker: BrokerId);
     /// Handles a connection that the other broker has closed or reset. Most likely that broker's process has ended.
     fn peer_gone(&self, broker: BrokerId);
-    /// Answers a request of another broker for a range of a log.
+    /// Serves another broker's request for a checkpoint or a range of a log, as in a snapshot transfer.
     fn serve_pull(&self, request: PullRequest, reply: Reply<Result<PullAnswer, Error>>);
 }
 

@@ -16,7 +16,7 @@ use super::config::RESPONSE_BYTES_MAX;
 use super::identity::PeerIdentity;
 use super::shared::Shared;
 
-/// HTTP/2 window for the response of one call. It is large enough for a copied range of a log.
+/// HTTP/2 window for the response of one call. It is large enough for one log range of a snapshot transfer.
 const STREAM_WINDOW_BYTES: u32 = 4 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
 /// Time limit for finding out which broker listens at an address.
@@ -96,7 +96,7 @@ impl PeerClient {
         ReportResponse
     );
     call!(
-        /// Sends an instruction for a partition to the broker that leads it.
+        /// Asks a broker to transfer the leadership of a partition, or to force-recover it from its own replica.
         instruct,
         InstructRequest,
         InstructResponse
@@ -193,10 +193,11 @@ impl PeerClient {
         // A broker without a cluster cannot tell whether the other one belongs to the same cluster.
         let own = self.shared.identity().cluster?;
         if there.cluster == Some(own) {
-            return (there.broker != to).then(|| format!("broker {} has its address {address} now", there.broker));
+            return (there.broker != to)
+                .then(|| format!("its address {address} now belongs to broker {}", there.broker));
         }
         let of = there.cluster.map_or_else(|| "no cluster yet".to_owned(), |cluster| format!("cluster {cluster}"));
-        Some(format!("its address {address} is that of broker {} of {of} now", there.broker))
+        Some(format!("its address {address} now belongs to broker {} ({of})", there.broker))
     }
 }
 
@@ -207,7 +208,10 @@ fn grpc(channel: Channel) -> GrpcClient<Channel> {
 /// Returns a gRPC channel to `address`. It connects with the first call, and connects again after the connection broke.
 fn connect(shared: &Shared, address: &str) -> Result<Channel, Error> {
     let endpoint = Endpoint::from_shared(format!("http://{address}")).map_err(|error| {
-        Error::new(ErrorCode::InvalidConfig, format!("`{address}` is no address of a broker: {error}; write host:port"))
+        Error::new(
+            ErrorCode::InvalidConfig,
+            format!("`{address}` is not a valid broker address: {error}; use `host:port`"),
+        )
     })?;
     let config = &shared.config;
     Ok(endpoint
@@ -237,8 +241,10 @@ async fn answered_at<T>(
         Ok(Ok(response)) => Ok(response.into_inner()),
         Ok(Err(status)) => Err(error_of(whom, &status)),
         Err(_) => {
-            let why =
-                format!("{whom} did not answer within {deadline:?}: what was asked of it may have been done; look");
+            let why = format!(
+                "{whom} did not answer within {deadline:?}: the request may have been carried out; check before \
+                     you repeat it"
+            );
             Err(Error::new(ErrorCode::TimedOut, why))
         }
     }
@@ -260,11 +266,11 @@ fn error_of(whom: &str, status: &Status) -> Error {
     match status.code() {
         Code::Unimplemented => Error::new(
             ErrorCode::Unsupported,
-            format!("{whom} is no peer listener of Flowstone: {}; check its address", status.message()),
+            format!("{whom} is not a Flowstone peer listener: {}; check its address", status.message()),
         ),
         Code::OutOfRange => Error::new(
             ErrorCode::MessageTooLarge,
-            format!("the answer of {whom} is too large: {}; ask for less at a time", status.message()),
+            format!("the response of {whom} is too large: {}; request less data at a time", status.message()),
         ),
         _ => {
             let mut why = status.message().to_owned();
@@ -277,7 +283,8 @@ fn error_of(whom: &str, status: &Status) -> Error {
             }
             if was_sent {
                 let text = format!(
-                    "{whom} broke off before it answered ({why}): what was asked of it may have been done; look"
+                    "the connection to {whom} broke before the response arrived ({why}): the request may have been \
+                     carried out; check before you repeat it"
                 );
                 return Error::new(ErrorCode::TimedOut, text);
             }

@@ -28,11 +28,11 @@ pub struct PeerConfig {
     pub backoff_min: Duration,
     /// Maximum pause between two attempts to connect.
     pub backoff_max: Duration,
-    /// Time limit for copying one range of a log. The time for which the request waits for its turn does not count.
+    /// Timeout for fetching one log range of a snapshot transfer. Time spent in the queue does not count.
     pub pull_timeout: Duration,
-    /// Maximum number of ranges that this broker copies from others at the same time.
+    /// Maximum number of concurrent snapshot transfer requests that this broker sends.
     pub pulls_asked_max: usize,
-    /// Maximum number of ranges that may wait until this broker can copy them.
+    /// Maximum number of snapshot transfer requests that are queued on this broker.
     pub pulls_waiting_max: usize,
 }
 

@@ -7,11 +7,11 @@ use crate::net::connections::ConnectionMetrics;
 /// Values of the peer network's counters since its start, and current values.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PeerFigures {
-    /// Number of messages sent, including heartbeat rows.
+    /// Number of Raft messages sent, including heartbeats.
     pub messages_sent: u64,
     /// Size of all sent messages in bytes, without the overhead of HTTP/2.
     pub bytes_sent: u64,
-    /// Number of messages received, including heartbeat rows.
+    /// Number of Raft messages received, including heartbeats.
     pub messages_received: u64,
     /// Size of all received messages in bytes.
     pub bytes_received: u64,
@@ -25,7 +25,7 @@ pub struct PeerFigures {
     pub pulled_bytes: u64,
     /// Number of bytes that other brokers have copied from logs on this one.
     pub served_bytes: u64,
-    /// Number of brokers to which both streams are open now.
+    /// Number of brokers to which both the vote stream and the append stream are open.
     pub brokers_connected: u64,
     /// Number of open connections from other brokers.
     pub connections: u64,

@@ -1,5 +1,4 @@
-//! Identities of brokers. Every call and every stream begins with one, by which this broker decides whether to accept
-//! it.
+//! Identity checks between brokers. Every call and stream carries the sender's identity, which the receiver verifies.
 
 use bytes::Bytes;
 use flowstone_protocol::peer as pb;
@@ -35,8 +34,8 @@ pub(crate) enum Trust {
 }
 
 impl PeerIdentity {
-    /// Converts the identity to a message. `to` is the broker that the caller expects to reach, if it knows the
-    /// broker's id.
+    /// Converts the identity to protobuf. `to` is the broker that the caller expects to reach, if it knows the broker's
+    /// id.
     pub(crate) fn to_caller(self, to: Option<BrokerId>) -> pb::Caller {
         pb::Caller {
             protocol_version: PROTOCOL_VERSION,
@@ -48,13 +47,15 @@ impl PeerIdentity {
         }
     }
 
-    /// Converts the identity in a message.
+    /// Converts from protobuf.
     ///
     /// # Errors
     /// The protocol version differs, or an id is malformed.
     pub(crate) fn from_caller(caller: Option<&pb::Caller>) -> Result<Self, Error> {
         let Some(caller) = caller else {
-            return Err(refused("it does not say who it is; only brokers connect to the peer listener".to_owned()));
+            return Err(refused(
+                "the caller sent no broker identity; only brokers may connect to the peer listener".to_owned(),
+            ));
         };
         if caller.protocol_version != PROTOCOL_VERSION {
             return Err(Error::new(
@@ -68,14 +69,14 @@ impl PeerIdentity {
         }
         let Some(directory) = DirectoryId::from_slice(&caller.directory_id) else {
             return Err(refused(format!(
-                "broker {} names no data directory; this is a defect there",
+                "broker {} sent no data directory id; this is a bug in that broker",
                 caller.broker_id
             )));
         };
         let cluster = match &*caller.cluster_id {
             [] => None,
             id => Some(ClusterId::from_slice(id).ok_or_else(|| {
-                refused(format!("broker {} names a cluster by {} bytes rather than 16", caller.broker_id, id.len()))
+                refused(format!("broker {} sent a cluster id of {} bytes instead of 16", caller.broker_id, id.len()))
             })?),
         };
         let broker = BrokerId::new(caller.broker_id);
@@ -97,7 +98,8 @@ pub(crate) fn check_caller(
     let to = caller.map_or(-1, |caller| caller.to_broker_id);
     if to != -1 && to != own.broker.get() {
         return Err(refused(format!(
-            "broker {} looks for broker {to} and has reached broker {}; correct the advertised peer address of broker {to}",
+            "broker {} tried to connect to broker {to} but has reached broker {}; correct the advertised peer address \
+             of broker {to}",
             from.broker, own.broker
         )));
     }
@@ -115,8 +117,8 @@ pub(crate) fn check_caller(
         (theirs, Some(ours)) => {
             let theirs = theirs.map_or_else(|| "none".to_owned(), |id| id.to_string());
             return Err(refused(format!(
-                "broker {} is of cluster {theirs}, and broker {} of cluster {ours}; correct cluster.seeds, or give it the \
-                 data directory that belongs here",
+                "broker {} belongs to cluster {theirs}, but broker {} to cluster {ours}; correct cluster.seeds, or \
+                 start it with a data directory of this cluster",
                 from.broker, own.broker
             )));
         }
@@ -150,7 +152,7 @@ pub(crate) fn check_directory(book: &PeerBook, from: &PeerIdentity) -> Result<()
         // registration yet.
         None => Err(Error::new(
             ErrorCode::LeaderNotReady,
-            format!("broker {} is not registered, as far as is known here; it has to register first", from.broker),
+            format!("broker {} is not registered in this broker's metadata; it has to register first", from.broker),
         )),
     }
 }
@@ -220,7 +222,7 @@ mod tests {
         let good = identity(2, 22, Some(5));
         check(good.to_caller(to_one), Trust::Registered, None);
         check(good.to_caller(None), Trust::Registered, None);
-        check(good.to_caller(Some(BrokerId::new(3))), Trust::Anyone, Some("looks for broker 3"));
+        check(good.to_caller(Some(BrokerId::new(3))), Trust::Anyone, Some("tried to connect to broker 3"));
         check(identity(2, 23, Some(5)).to_caller(to_one), Trust::Registered, Some("is registered with data directory"));
         check(identity(2, 23, Some(5)).to_caller(to_one), Trust::SameCluster, None);
         check(identity(3, 33, Some(5)).to_caller(to_one), Trust::Registered, Some("not registered"));
@@ -233,7 +235,7 @@ mod tests {
         let cut = pb::Caller { directory_id: Bytes::from_static(b"short"), ..good.to_caller(to_one) };
         check(cut, Trust::Anyone, Some("no data directory"));
         let odd = pb::Caller { cluster_id: Bytes::from_static(b"short"), ..good.to_caller(to_one) };
-        check(odd, Trust::Anyone, Some("by 5 bytes"));
+        check(odd, Trust::Anyone, Some("of 5 bytes"));
         assert!(check_caller(&own, &book, None, Trust::Anyone).is_err());
         let alone = identity(1, 11, None);
         let early = check_caller(&alone, &book, Some(&good.to_caller(to_one)), Trust::SameCluster);

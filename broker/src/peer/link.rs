@@ -1,5 +1,5 @@
-//! A stream to another broker, as the rest of the network uses it. Messages are queued here, and the task in
-//! [`super::sending`] sends them.
+//! Handle of an outgoing stream to another broker. Raft messages are queued here, and the task in [`super::sending`]
+//! sends them.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -15,7 +15,7 @@ use super::queue::Queue;
 use super::reach::Reach;
 use super::stream_kind::StreamKind;
 
-/// One of the two streams to another broker. It exists even while no connection is open.
+/// Outgoing stream of votes or of appends to another broker. It exists even while no connection is open.
 #[derive(Debug)]
 pub(crate) struct Link {
     pub(super) to: BrokerId,
@@ -26,7 +26,7 @@ pub(crate) struct Link {
     pub(super) retry: Notify,
     /// Notified when the other broker has left the cluster.
     pub(super) over: Notify,
-    /// Shared by both streams to the broker. Locked for single reads and changes only.
+    /// Decides when to log that the broker is unreachable. Shared by its vote and append streams; locked only briefly.
     pub(super) reach: Arc<Mutex<Reach>>,
 }
 

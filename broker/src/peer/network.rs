@@ -58,7 +58,7 @@ impl PeerNetwork {
     /// handler are dropped.
     pub fn attach(&self, events: impl PeerEvents) {
         if self.shared.events.set(Arc::new(events)).is_err() {
-            tracing::error!("the peer network was attached twice: the first stays");
+            tracing::error!("the peer network already has an event handler; ignoring the second one");
         }
     }
 
@@ -191,7 +191,7 @@ impl PeerTransport for PeerNetwork {
     }
 }
 
-/// Returns the two streams to a broker. Creates them for the first message.
+/// Returns the vote and append streams to a broker. Creates them on first use.
 fn peer(shared: &Arc<Shared>, broker: BrokerId) -> Arc<Peer> {
     if let Some(peer) = shared.peers.read().get(&broker) {
         return Arc::clone(peer);

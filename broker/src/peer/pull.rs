@@ -1,5 +1,5 @@
-//! Copies ranges of logs from other brokers, and answers their requests for ranges. [`super::pull_limits`] has the
-//! limits.
+//! Network side of snapshot transfers: fetches checkpoints and log ranges from other brokers, and serves them.
+//! [`super::pull_limits`] has the limits.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,7 +21,7 @@ use super::shared::Shared;
 const PULL_BYTES_MAX: u32 = 16 << 20;
 /// Assumed size of a checkpoint before it has arrived. The rate limit needs it.
 const CHECKPOINT_BYTES_GUESS: u32 = 64 << 10;
-/// Maximum time for which the request of another broker waits until this broker can answer it.
+/// Maximum time for which another broker's snapshot transfer request is queued before it is refused.
 const TURN_MAX: Duration = Duration::from_secs(5);
 /// Copies one range of a log from broker `from`. Passes the result to `asked`, also after an error.
 pub(crate) async fn run(shared: Arc<Shared>, from: BrokerId, request: PullRequest, asked: Asked) {
@@ -32,7 +32,10 @@ pub(crate) async fn run(shared: Arc<Shared>, from: BrokerId, request: PullReques
 async fn pull(shared: &Arc<Shared>, from: BrokerId, request: PullRequest) -> Result<PullAnswer, Error> {
     let pulling = &shared.pulling;
     let Ok(_place) = pulling.places.try_acquire() else {
-        return Err(Error::new(ErrorCode::Overloaded, "too many ranges are being pulled here; try again later"));
+        return Err(Error::new(
+            ErrorCode::Overloaded,
+            "too many snapshot transfer requests are queued on this broker; try again later",
+        ));
     };
     // This cannot fail, because the semaphore is never closed.
     let _turn = pulling.turns.acquire().await.ok();
@@ -55,10 +58,10 @@ pub(crate) async fn serve(shared: &Shared, request: &pb::PullRequest) -> Result<
     let Ok(Ok(_turn)) = timeout(TURN_MAX, shared.serving.turns.acquire()).await else {
         return Err(Error::new(
             ErrorCode::Overloaded,
-            "too many ranges are being pulled from this broker; try another one, or later",
+            "this broker is serving too many snapshot transfers; try another broker, or try again later",
         ));
     };
-    let not_ready = || Error::new(ErrorCode::LeaderNotReady, "the broker is starting, or stopping; try again");
+    let not_ready = || Error::new(ErrorCode::LeaderNotReady, "the broker is starting or stopping; try again");
     let events = shared.events().ok_or_else(not_ready)?;
     let (reply, answer) = oneshot::channel();
     events.serve_pull(request, Reply::from(reply));
@@ -93,8 +96,8 @@ pub(crate) async fn serve(shared: &Shared, request: &pb::PullRequest) -> Result<
     Ok(response)
 }
 
-/// Reply that a replica expects for its request for a range. If this is dropped without an answer, the replica gets an
-/// error. So every request is answered, even if its task never completes.
+/// Reply to a local replica's snapshot transfer request. Sends an error if it is dropped unanswered, so the replica
+/// gets a result even if the task never completes.
 pub(crate) struct Asked {
     reply: Option<Reply<Result<PullAnswer, Error>>>,
 }
@@ -116,7 +119,7 @@ impl Drop for Asked {
         if let Some(reply) = self.reply.take() {
             reply.send(Err(Error::new(
                 ErrorCode::ShuttingDown,
-                "this broker is shutting down; pull again when it is back",
+                "this broker is shutting down; try again when it is back",
             )));
         }
     }
@@ -150,8 +153,12 @@ fn to_pb(request: PullRequest) -> pb::PullRequest {
 }
 
 fn request_of(request: &pb::PullRequest) -> Result<PullRequest, Error> {
-    let invalid =
-        |what: &str| Error::new(ErrorCode::InvalidRequest, format!("a pull {what}; this is a defect of its sender"));
+    let invalid = |what: &str| {
+        Error::new(
+            ErrorCode::InvalidRequest,
+            format!("a snapshot transfer request {what}; this is a bug in the sender"),
+        )
+    };
     let topic = TopicId::from_slice(&request.topic_id).ok_or_else(|| invalid("names no topic"))?;
     let what = match &request.what {
         Some(What::Checkpoint(pb::PullCheckpoint {})) => PullWhat::Checkpoint,
@@ -171,7 +178,7 @@ fn request_of(request: &pb::PullRequest) -> Result<PullRequest, Error> {
                 dropped_to: Offset::new(offsets.held_dropped_to),
             },
         },
-        None => return Err(invalid("does not say what is wanted")),
+        None => return Err(invalid("names neither a checkpoint nor a range")),
     };
     let tp = TopicPartition::new(topic, PartitionId::new(request.partition));
     Ok(PullRequest { tp, of: ReplicaId::new(request.replica_id), what })
@@ -186,7 +193,7 @@ fn from_pb(from: BrokerId, request: PullRequest, response: pb::PullResponse) -> 
         PullWhat::Batches { .. } | PullWhat::Offsets { .. } => response.batches,
     };
     if checksum(&bytes) != response.checksum {
-        let why = format!("a range of {} did not come over whole from broker {from}; pull it again", request.tp);
+        let why = format!("a log range of {} from broker {from} has a wrong checksum; request it again", request.tp);
         let mut error = Error::new(ErrorCode::CorruptBatch, why);
         error.kind = ErrorKind::Retriable;
         return Err(error);

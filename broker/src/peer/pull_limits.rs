@@ -1,4 +1,4 @@
-//! Limits the number of ranges of logs that brokers copy from each other, and the bytes per second.
+//! Limits the concurrency and the bandwidth of snapshot transfers between brokers.
 
 use std::time::Duration;
 
@@ -8,14 +8,14 @@ use tokio::time::Instant;
 
 use super::config::PeerConfig;
 
-/// Unused time for which the rate limit makes up after a pause. Bytes are then copied faster than the limit.
+/// Burst allowance of the rate limit: unused bandwidth accumulates for at most this long.
 const BURST: Duration = Duration::from_millis(100);
 
-/// Limits for ranges of logs that this broker copies from others.
+/// Limits of the snapshot transfers that this broker receives.
 #[derive(Debug)]
 pub(crate) struct Pulling {
     pub(super) turns: Semaphore,
-    /// Permits for all requests, both for ranges that are being copied and for those that wait for their turn.
+    /// Limits the total number of running and queued snapshot transfer requests.
     pub(super) places: Semaphore,
     pub(super) rate: Rate,
     pub(super) timeout: Duration,
@@ -32,7 +32,7 @@ impl Pulling {
     }
 }
 
-/// Limits for ranges of logs that other brokers copy from this one.
+/// Limits of the snapshot transfers that this broker serves to others.
 #[derive(Debug)]
 pub(crate) struct Serving {
     pub(super) turns: Semaphore,

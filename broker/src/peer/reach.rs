@@ -10,10 +10,10 @@ const TELL_AFTER: Duration = Duration::from_secs(5);
 /// Interval at which a lasting interruption is logged again.
 const TELL_AGAIN_AFTER: Duration = Duration::from_mins(5);
 
-/// Maximum time between two refusals that belong to the same series.
+/// Maximum gap between two refusals of other brokers that count as one lasting problem.
 const REFUSED_AGAIN_WITHIN: Duration = Duration::from_secs(15);
 
-/// State of the two streams to one broker, from which this decides what to log.
+/// Tracks for how long another broker has been unreachable, to limit warnings about it.
 #[derive(Debug, Default)]
 pub(crate) struct Reach {
     /// When each stream first failed. `None` for a stream that works.
@@ -49,7 +49,7 @@ impl Reach {
     }
 }
 
-/// Refused streams and calls of other brokers, from which this decides what to log.
+/// Tracks for how long this broker has been refusing streams and calls of other brokers, to limit warnings about it.
 #[derive(Debug, Default)]
 pub(crate) struct Refusals {
     /// Times of the first and the last refusal in the current series.

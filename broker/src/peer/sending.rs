@@ -42,7 +42,7 @@ use super::wire::{self, PREFIX_BYTES};
 /// Target size of a stream message. The message is one HTTP/2 frame, and large enough to make the cost per frame
 /// negligible.
 pub(crate) const MESSAGE_BYTES_AIM: usize = 1 << 20;
-/// Maximum number of items in one stream message. Items are messages, heartbeat rows and log entries. A single message
+/// Maximum number of items in one stream message. Items are Raft messages, heartbeats and log entries. A single message
 /// with more items is sent alone.
 const MESSAGE_ITEMS_MAX: usize = 8 << 10;
 /// Maximum number of bytes that HTTP/2 buffers before it writes them to the socket.
@@ -58,7 +58,7 @@ const TELL_EVERY: Duration = Duration::from_millis(100);
 const STRANGER_PAUSE: Duration = Duration::from_secs(5);
 
 const _: () = assert!(MESSAGE_ITEMS_MAX < wire::ITEMS_MAX);
-/// Capacity that the field `group` of [`Stream`] keeps after a burst of messages.
+/// Capacity that a stream's buffer of outgoing Raft messages keeps after a burst.
 const GROUP_KEPT: usize = 256;
 
 /// Reason why a stream to another broker ended.
@@ -142,7 +142,7 @@ impl Link {
     fn log_open(&self, address: &str) {
         tracing::debug!(broker = %self.to, %address, stream = self.kind.name(), "connected to a broker");
         if self.reach.lock().opens() {
-            tracing::info!(broker = %self.to, %address, "another broker is reached again");
+            tracing::info!(broker = %self.to, %address, "another broker is reachable again");
         }
     }
 
@@ -150,13 +150,14 @@ impl Link {
         let why = match end {
             End::Refused(error) => error.message.clone(),
             End::Gone(why) | End::Broken(why) => why.clone(),
-            End::Moved => "its address has changed, or it is no broker of this cluster any more".to_owned(),
+            End::Moved => "its address has changed, or it has left the cluster".to_owned(),
         };
         let lasts = self.reach.lock().fails(self.kind, std::time::Instant::now());
         match lasts {
             Some(lasts) => tracing::warn!(
                 broker = %self.to, why, seconds = lasts.as_secs(),
-                "another broker cannot be reached: start it if it is down, else look at the network between the two"
+                "another broker cannot be reached: start it if it is down, else check the network between the two \
+                 brokers"
             ),
             None => tracing::debug!(broker = %self.to, stream = self.kind.name(), why, "no stream to a broker"),
         }
@@ -202,7 +203,7 @@ impl Link {
             .header(http::header::CONTENT_TYPE, "application/grpc")
             .header(http::header::TE, "trailers")
             .body(())
-            .map_err(|error| End::Broken(format!("{address} is no address: {error}")))?;
+            .map_err(|error| End::Broken(format!("{address} is not a valid address: {error}")))?;
         let (response, mut sender) = send_request.send_request(request, false).map_err(end_of)?;
         let caller = shared.identity().to_caller(Some(self.to));
         sender.send_data(wire::encode_hello(caller), false).map_err(end_of)?;
@@ -242,7 +243,7 @@ struct Stream {
     keepalive: Interval,
     /// Messages that are encoded into one stream message. Reused for the next one.
     group: Vec<GroupMessage>,
-    /// Whether messages were dropped since the time in `told`.
+    /// Whether messages were dropped that have not been reported to Raft yet.
     untold: bool,
     /// When dropped messages were last reported.
     told: Option<Instant>,
@@ -292,7 +293,9 @@ impl Stream {
         }
         match self.answers.poll(cx) {
             // A broker that has accepted the stream sends nothing more until the stream ends.
-            Poll::Ready(Ok(_)) => return Poll::Ready(End::Broken("it answers twice".to_owned())),
+            Poll::Ready(Ok(_)) => {
+                return Poll::Ready(End::Broken("unexpected second response on the stream".to_owned()));
+            }
             Poll::Ready(Err(end)) => return Poll::Ready(end),
             Poll::Pending => {}
         }
@@ -359,7 +362,7 @@ impl Stream {
             let Some(ping) = &mut self.ping else { return Poll::Pending };
             match self.asked {
                 Some(asked) if asked.elapsed() >= shared.config.keepalive_timeout => {
-                    return Poll::Ready(End::Broken(format!("silent for {:?}", asked.elapsed())));
+                    return Poll::Ready(End::Broken(format!("no response to a ping for {:?}", asked.elapsed())));
                 }
                 Some(_) => {}
                 None => {
@@ -386,7 +389,7 @@ fn fits(shared: &Shared, message: &GroupMessage) -> bool {
         partition = %message.tp,
         bytes,
         items,
-        "a message between replicas is larger than any broker takes and is dropped: this is a defect, report it"
+        "dropped a Raft message that exceeds the size limit; report this bug"
     );
     shared.counters.dropped(1);
     false
@@ -411,7 +414,10 @@ impl Answers {
                     return Poll::Ready(Err(refused(&status)));
                 }
                 if head.status != http::StatusCode::OK {
-                    return Poll::Ready(Err(End::Broken(format!("no broker answers, but HTTP {}", head.status))));
+                    return Poll::Ready(Err(End::Broken(format!(
+                        "the remote side is not a broker: HTTP status {}",
+                        head.status
+                    ))));
                 }
                 self.body = Some(body);
             }
@@ -452,23 +458,25 @@ impl Answers {
         let [flag, length @ ..] = *prefix;
         let bytes = u32::from_be_bytes(length) as usize;
         if flag != 0 || bytes > ANSWER_BYTES_MAX {
-            return Err("what answers is no broker".to_owned());
+            return Err("the remote side is not a broker".to_owned());
         }
         if rest.len() < bytes {
             return Ok(None);
         }
         self.received.advance(PREFIX_BYTES);
         let message: Bytes = self.received.split_to(bytes).freeze();
-        pb::StreamAnswer::decode(message).map(Some).map_err(|error| format!("what answers is no broker: {error}"))
+        pb::StreamAnswer::decode(message).map(Some).map_err(|error| format!("the remote side is not a broker: {error}"))
     }
 }
 
 fn refused(status: &Status) -> End {
     match Error::from_status(status) {
         Some(error) => End::Refused(error),
-        None => {
-            End::Broken(format!("what answers is no broker's peer listener: {:?} {}", status.code(), status.message()))
-        }
+        None => End::Broken(format!(
+            "the remote side is not a broker's peer listener: {:?} {}",
+            status.code(),
+            status.message()
+        )),
     }
 }
 

@@ -35,8 +35,8 @@ use crate::net::receiving::Receiving;
 const FRAME_BYTES: u32 = MESSAGE_BYTES_AIM as u32 + (64 << 10);
 /// HTTP/2 window of a stream: the number of bytes that another broker may send before this one has read them.
 const STREAM_WINDOW_BYTES: u32 = 8 << 20;
-/// Minimum of the size limit for calls between brokers, even if the limit for clients is lower. A heartbeat lists every
-/// lost replica of its broker; 20 000 of them take about 4 MB.
+/// Lower bound for the request size limit between brokers, even if the limit for clients is lower. A heartbeat lists
+/// every lost replica of its broker; 20 000 of them take about 4 MB.
 const REQUEST_BYTES_MIN: usize = 16 << 20;
 /// HTTP/2 window of a connection, which all its streams and calls share.
 const CONNECTION_WINDOW_BYTES: u32 = 12 << 20;
@@ -123,7 +123,7 @@ struct PeerService {
 }
 
 impl PeerService {
-    /// Answers one call if its caller meets the condition `trust`.
+    /// Checks the calling broker's identity as strictly as `trust` requires, then runs `call`.
     async fn answer<T, A>(
         &self,
         caller: Option<&pb::Caller>,
@@ -143,7 +143,7 @@ impl PeerService {
             Ok(from) => call(from).await.map(Response::new).map_err(|error| error.to_status()),
             Err(error) => {
                 let broker = caller.map(|caller| caller.broker_id.into());
-                self.shared.refused("a call of another broker", broker, &error);
+                self.shared.refused("a call from another broker", broker, &error);
                 Err(error.to_status())
             }
         }
@@ -169,14 +169,14 @@ impl Peer for PeerService {
         &self,
         _request: Request<Streaming<pb::StreamMessage>>,
     ) -> Result<Response<Self::VotesStream>, Status> {
-        Err(Status::internal("Votes did not reach its own service"))
+        Err(Status::internal("`Votes` was routed to the wrong handler; report this bug"))
     }
 
     async fn appends(
         &self,
         _request: Request<Streaming<pb::StreamMessage>>,
     ) -> Result<Response<Self::AppendsStream>, Status> {
-        Err(Status::internal("Appends did not reach its own service"))
+        Err(Status::internal("`Appends` was routed to the wrong handler; report this bug"))
     }
 
     async fn hello(&self, request: Request<pb::HelloRequest>) -> Result<Response<pb::HelloResponse>, Status> {

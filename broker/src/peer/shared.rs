@@ -50,7 +50,7 @@ impl fmt::Debug for Shared {
     }
 }
 
-/// The two streams to another broker.
+/// The vote stream and the append stream to another broker.
 #[derive(Debug)]
 pub(crate) struct Peer {
     pub(super) votes: Arc<Link>,
@@ -92,9 +92,9 @@ impl Shared {
         self.counters.refused.fetch_add(1, Ordering::Relaxed);
         let broker = broker.map(BrokerId::get);
         if self.refusals.lock().refused(Instant::now()) {
-            tracing::warn!(broker, %error, "{what} is refused again and again");
+            tracing::warn!(broker, %error, "repeatedly refused {what}");
         } else {
-            tracing::debug!(broker, %error, "{what} is refused");
+            tracing::debug!(broker, %error, "refused {what}");
         }
     }
 
@@ -122,8 +122,8 @@ impl Shared {
         Err(Error::new(
             ErrorCode::PermissionDenied,
             format!(
-                "broker {} runs already, on the same data directory: one of the two is a copy; stop the newer one, and start \
-                 it with an empty directory and a node.id of its own",
+                "broker {} is already running on the same data directory: one of the two is a copy; stop the newer \
+                 one, and start it with an empty directory and a node.id of its own",
                 from.broker
             ),
         ))

@@ -82,7 +82,7 @@ struct Session {
     ended: bool,
 }
 
-/// Sender of a stream, which has passed the checks.
+/// The broker that opened a stream, after its identity was verified.
 struct Sender {
     identity: PeerIdentity,
     /// Version of the address book when the sender was checked. After a change, the sender is checked again.
@@ -104,14 +104,16 @@ impl Session {
             None => {
                 if self.deadline.as_mut().poll(cx).is_ready() {
                     let timeout = self.shared.config.hello_timeout;
-                    let why = format!("nobody said who speaks within {timeout:?}; say so first");
+                    let why = format!(
+                        "the sender did not identify itself within {timeout:?}; a stream must begin with `hello`"
+                    );
                     return Poll::Ready(Err(Error::new(ErrorCode::TimedOut, why)));
                 }
                 false
             }
         };
         if is_superseded {
-            let why = "the same broker has opened a newer stream, which takes this one's place";
+            let why = "a newer stream from the same broker has replaced this one";
             return Poll::Ready(Err(Error::new(ErrorCode::NotLeader, why)));
         }
         let mut taken = 0;
@@ -172,7 +174,7 @@ impl Session {
                     return Err(Error::new(
                         ErrorCode::MessageTooLarge,
                         format!(
-                            "a message of {bytes} bytes is larger than the {bytes_max} that are taken; this is a defect of its sender"
+                            "a message of {bytes} bytes exceeds the limit of {bytes_max}; this is a bug in the sender"
                         ),
                     ));
                 }
@@ -192,19 +194,19 @@ impl Session {
     fn take(&mut self, (received, bytes): (wire::Received, usize)) -> Result<(), Error> {
         let wire::Received { hello, messages } = received;
         match (&mut self.from, hello) {
-            (None, None) => return Err(invalid("came before it was said who speaks")),
-            (Some(_), Some(_)) => return Err(invalid("says again who speaks")),
+            (None, None) => return Err(invalid("arrived before the sender identified itself")),
+            (Some(_), Some(_)) => return Err(invalid("identifies the sender a second time")),
             (None, Some(caller)) => {
                 let own = self.shared.identity();
                 let book_version = self.shared.book.version();
                 let identity = check_caller(&own, &self.shared.book, Some(&caller), Trust::Registered)?;
                 if identity.broker == own.broker {
-                    return Err(invalid("came from this very broker"));
+                    return Err(invalid("came from this broker itself"));
                 }
                 self.shared.check_start(&identity)?;
                 let registered = self.shared.book.start_of(identity.broker);
                 let superseded = self.shared.accept(identity.broker, identity.incarnation, self.kind);
-                tracing::debug!(broker = %identity.broker, stream = self.kind.name(), "a stream from a broker");
+                tracing::debug!(broker = %identity.broker, stream = self.kind.name(), "accepted a stream from a broker");
                 self.from = Some(Sender { identity, book_version, registered, superseded });
                 self.answer = Some(pb::StreamAnswer { hello: Some(own.to_caller(Some(identity.broker))), error: None });
             }
@@ -218,7 +220,10 @@ impl Session {
                     {
                         return Err(Error::new(
                             ErrorCode::NotLeader,
-                            format!("another start of broker {} has registered since", from.identity.broker),
+                            format!(
+                                "another process of broker {} has registered since the stream was opened",
+                                from.identity.broker
+                            ),
                         ));
                     }
                     (from.book_version, from.registered) = (book_version, registered);
@@ -236,7 +241,7 @@ impl Session {
     fn refuse(&mut self, error: &Error) {
         if error.code != ErrorCode::ShuttingDown {
             self.shared.refused(
-                "a stream of another broker",
+                "a stream from another broker",
                 self.from.as_ref().map(|from| from.identity.broker),
                 error,
             );
@@ -247,7 +252,7 @@ impl Session {
 }
 
 fn invalid(what: &str) -> Error {
-    Error::new(ErrorCode::InvalidRequest, format!("a message between brokers {what}; this is a defect of its sender"))
+    Error::new(ErrorCode::InvalidRequest, format!("a message between brokers {what}; this is a bug in the sender"))
 }
 
 impl HttpBody for Session {

@@ -9,8 +9,8 @@
 //! The decoder limits the memory that a sender can make it use:
 //!
 //! - It reserves memory only for bytes that have arrived.
-//! - It accepts at most [`ITEMS_MAX`] messages, heartbeat rows and entries. Each of them takes far more memory than the
-//!   two bytes in which it can be encoded.
+//! - It accepts at most [`ITEMS_MAX`] messages, heartbeats and entries. Each of them takes far more memory than the two
+//!   bytes in which it can be encoded.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use flowstone_protocol::batch::verify_crc;
@@ -26,7 +26,7 @@ use super::chunks::Chunks;
 
 /// Size of the prefix of a gRPC message: a flag and the message's length.
 pub(crate) const PREFIX_BYTES: usize = 5;
-/// Maximum number of items in one `StreamMessage`. Items are messages, heartbeat rows and log entries.
+/// Maximum number of items in one `StreamMessage`. Items are Raft messages, heartbeats and log entries.
 pub(crate) const ITEMS_MAX: usize = 1 << 16;
 /// Maximum size of an entry's data that is copied into the encoded message. For small data, a reference would cost more
 /// and would keep the received frame in memory.
@@ -64,7 +64,7 @@ mod field {
         pub(in super::super) const ENDED: u32 = 19;
         pub(in super::super) const BEAT: u32 = 20;
         pub(in super::super) const BEAT_ANSWER: u32 = 21;
-        /// Only heartbeat rows have these two fields. Their other fields have the same numbers as in a message.
+        /// Only `HeartbeatRow` has these two fields. Its other fields have the same numbers as in `GroupMessage`.
         pub(in super::super) const ROW_COMMIT: u32 = 7;
         pub(in super::super) const ROW_LANE: u32 = 8;
     }
@@ -109,7 +109,7 @@ fn malformed<T>(what: &str) -> Result<T, Malformed> {
     Err(Malformed(what.to_owned()))
 }
 
-/// Returns the number of items in `message`, which [`ITEMS_MAX`] limits.
+/// Returns how much `message` counts against [`ITEMS_MAX`]: 1, plus 1 for each log entry or Raft group that it lists.
 pub(crate) fn items_of(message: &GroupMessage) -> usize {
     match &message.message.body {
         PeerBody::Append { entries, .. } => 1 + entries.len(),
@@ -387,7 +387,7 @@ pub(crate) fn decode(mut buf: impl Buf) -> Result<Received, Malformed> {
     Ok(received)
 }
 
-/// Fields with which both a message and a heartbeat row begin.
+/// Header of every encoded Raft message and heartbeat: partition, sender, receiver and term.
 #[derive(Default)]
 struct Address {
     topic_high: u64,
@@ -500,7 +500,7 @@ fn decode_message(wire: WireType, buf: &mut impl Buf, items: &mut usize) -> Resu
     })?;
     match body {
         Some(body) => address.message(body),
-        None => malformed("a message says nothing that this version knows"),
+        None => malformed("a message has a type that this version does not know"),
     }
 }
 
@@ -606,7 +606,7 @@ fn decode_entry(wire: WireType, buf: &mut impl Buf) -> Result<LogEntry, Malforme
     let body = match control_type {
         // The batch is checked before it counts towards a majority, because the checksum of TCP misses one of some 65
         // 000 damaged packets.
-        0 if verify_crc(&data).is_err() => return malformed("a batch was damaged on its way"),
+        0 if verify_crc(&data).is_err() => return malformed("a batch was damaged in transit"),
         0 => EntryBody::Batch(data),
         id => match i16::try_from(id).ok().and_then(ControlType::from_id) {
             Some(ctype) => EntryBody::Control { ctype, payload: data },
@@ -628,7 +628,7 @@ fn nested<B: Buf>(
         let (tag, wire) = decode_key(buf)?;
         field(tag, wire, buf)?;
     }
-    if buf.remaining() == end { Ok(()) } else { malformed("a part is longer than the message that it is in") }
+    if buf.remaining() == end { Ok(()) } else { malformed("a nested field is longer than its enclosing message") }
 }
 
 /// Decodes a nested message of a generated type. The type must not have repeated fields, so that its size in memory is
@@ -646,7 +646,7 @@ fn nothing(wire: WireType, buf: &mut impl Buf, body: PeerBody) -> Result<PeerBod
 /// Returns the length of a length-delimited field. Returns an error if `buf` does not contain all of its bytes.
 fn length(wire: WireType, buf: &mut impl Buf) -> Result<usize, Malformed> {
     if wire != WireType::LengthDelimited {
-        return malformed("a field is not of the type that it should be");
+        return malformed("a field has the wrong wire type");
     }
     match usize::try_from(decode_varint(buf)?) {
         Ok(bytes) if bytes <= buf.remaining() => Ok(bytes),
@@ -656,14 +656,14 @@ fn length(wire: WireType, buf: &mut impl Buf) -> Result<usize, Malformed> {
 
 fn varint(wire: WireType, buf: &mut impl Buf) -> Result<u64, Malformed> {
     if wire != WireType::Varint {
-        return malformed("a field is not of the type that it should be");
+        return malformed("a field has the wrong wire type");
     }
     Ok(decode_varint(buf)?)
 }
 
 fn fixed64(wire: WireType, buf: &mut impl Buf) -> Result<u64, Malformed> {
     if wire != WireType::SixtyFourBit {
-        return malformed("a field is not of the type that it should be");
+        return malformed("a field has the wrong wire type");
     }
     if buf.remaining() < 8 {
         return malformed("a field is longer than its message");
@@ -679,7 +679,7 @@ fn set(field: &mut u64, value: Result<u64, Malformed>) -> Result<(), Malformed> 
 fn count(items: &mut usize) -> Result<(), Malformed> {
     *items += 1;
     if *items > ITEMS_MAX {
-        return Err(Malformed(format!("more than {ITEMS_MAX} parts in one message")));
+        return Err(Malformed(format!("more than {ITEMS_MAX} items in one message")));
     }
     Ok(())
 }

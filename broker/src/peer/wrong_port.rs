@@ -42,7 +42,7 @@ impl<S> OnlyOn<S> {
                  listener (listen.peer{at}); correct cluster.seeds and advertise.peer"
             ),
             Port::Peer => format!(
-                "this is the peer listener of a broker (listen.peer), for other brokers alone; connect to its client \
+                "this is the peer listener of a broker (listen.peer), for other brokers only; connect to its client \
                  listener (listen.client{at})"
             ),
         };

@@ -34,7 +34,7 @@ pub enum StartError {
         reason: String,
     },
     /// The broker cannot join the cluster as it is configured. The text says what to do.
-    #[error("cannot be part of the cluster: {0}")]
+    #[error("cannot join the cluster: {0}")]
     Cluster(String),
     /// The log of the metadata cannot be opened or led, or the controller refuses this broker.
     #[error("cannot open the cluster metadata: {0}")]

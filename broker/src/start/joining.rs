@@ -32,7 +32,7 @@ pub(super) struct Joining {
     pub(super) config: Config,
     pub(super) me: ThisBroker,
     pub(super) client_address: String,
-    /// Addresses that Kafka clients are told.
+    /// Addresses that are advertised to Kafka clients.
     pub(super) kafka_listeners: Vec<Listener>,
     pub(super) readiness: Readiness,
     pub(super) joined: Arc<JoinedCluster>,

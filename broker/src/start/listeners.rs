@@ -1,4 +1,4 @@
-//! Opens the sockets of a broker, and determines the addresses that it tells others.
+//! Opens the sockets of a broker, and determines the addresses that it advertises.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -66,8 +66,7 @@ async fn bind(listener: &'static str, address: &str) -> Result<TcpListener, Star
     })
 }
 
-/// Returns the address that is told to others: `advertise` if it is set, otherwise `listen` with the port that was
-/// bound.
+/// Returns the advertised address: `advertise` if it is set, otherwise `listen` with the port that was bound.
 pub(super) fn advertised(advertise: &str, listen: &str, bound: SocketAddr) -> String {
     if !advertise.is_empty() {
         return advertise.to_owned();
@@ -79,7 +78,7 @@ pub(super) fn advertised(advertise: &str, listen: &str, bound: SocketAddr) -> St
     }
 }
 
-/// Returns the addresses that clients of Kafka's protocol are told, for the listeners that were bound to `bound`.
+/// Returns the advertised addresses of the Kafka listeners that were bound to `bound`.
 pub(super) fn kafka_advertised(config: &KafkaConfig, bound: &[SocketAddr]) -> Vec<Listener> {
     let address = |KafkaAddress { name, address }: &KafkaAddress, bound: SocketAddr| {
         let told = config.advertise.iter().find(|told| told.name == *name);
@@ -103,8 +102,8 @@ pub(super) fn warn_of_open_listeners(listeners: &Listeners) {
         tracing::warn!(
             listener = open.join(", "),
             address = addresses.join(", "),
-            "there is no TLS and no login yet: whoever reaches these listeners may read, write and delete everything; \
-             keep them to a network that you trust"
+            "there is no TLS and no login yet: anyone who reaches these listeners may read, write and delete \
+             everything; keep them to a network that you trust"
         );
     }
 }

@@ -101,8 +101,8 @@ impl Joining {
                         // removed from its Raft group, or a recovery of the metadata lost the registration. Registering
                         // again returns the current assignment.
                         tracing::warn!(
-                            "the cluster's metadata has not reached this broker for a while: it registers again; if this goes on, \
-                             see `flowstone cluster health` at another broker"
+                            "this broker has received no cluster metadata for a while: registering again; if this \
+                             continues, run `flowstone cluster health` against another broker"
                         );
                         // The pause doubles, because each registration makes this broker count as alive for a while.
                         // That would be wrong if other brokers never reach it.
@@ -126,12 +126,13 @@ impl Joining {
                     // copy from which that replica could get its data.
                     return Err(StartError::Metadata(Error::new(
                         ErrorCode::Internal,
-                        "the metadata is led here by a replica that it does not name; start the broker again, and report \
-                         this if it stays so",
+                        "this broker leads the metadata with a replica that the metadata does not list; restart the \
+                         broker, and report this if it happens again",
                     )));
                 }
                 tracing::warn!(
-                    "this broker's copy of the metadata was replaced while it was away: it is copied anew; nothing is to be done"
+                    "this broker's metadata replica was replaced while the broker was down: copying the metadata \
+                     again; no action is needed"
                 );
                 drop((keeper, control, opened));
                 joined.stop_metadata();
@@ -219,8 +220,10 @@ impl Joining {
             if response.metadata_replica_id != opened.replica_id.get() {
                 break;
             }
-            self.readiness
-                .hold("metadata", format!("its replica here is lost, another one is asked for: {}", lost.reason));
+            self.readiness.hold(
+                "metadata",
+                format!("this broker's metadata replica is lost; requesting a new one: {}", lost.reason),
+            );
             let request = BrokerHeartbeatRequest { lost: vec![lost], ..BrokerHeartbeatRequest::default() };
             match heartbeat::tell(control, &self.joined, &request).await {
                 // The metadata was recovered with data loss and no longer contains this broker's registration.
@@ -237,7 +240,7 @@ impl Joining {
                 Err(error) if error.code == ErrorCode::InvalidRequest => {
                     response = self.register(Some(control)).await?;
                 }
-                Err(error) => tracing::debug!(%error, "the loss of the metadata's replica was not taken"),
+                Err(error) => tracing::debug!(%error, "cannot report the lost metadata replica to the controller"),
             }
             tokio::time::sleep(TELL_EVERY).await;
         }
@@ -266,7 +269,8 @@ impl Joining {
                     return Err(StartError::Metadata(Error::new(
                         ErrorCode::Quarantined,
                         format!(
-                            "{message}; or start with an empty data directory: the cluster gives this broker its replicas anew"
+                            "{message}; or start with an empty data directory: the cluster then copies this broker's \
+                             replicas to it again"
                         ),
                     )));
                 }
@@ -275,7 +279,7 @@ impl Joining {
             tokio::select! {
                 changed = changes.changed() => {
                     if changed.is_err() {
-                        return Err(StartError::System("the metadata has stopped".to_owned()));
+                        return Err(StartError::System("the metadata replica has stopped".to_owned()));
                     }
                     heard = Instant::now();
                 }
@@ -299,7 +303,7 @@ impl Joining {
     ) -> Result<(), StartError> {
         let MetadataRecovery { survives_as, done } = recovery;
         let from = opened.replica_id;
-        tracing::error!(%from, to = %survives_as, "the metadata goes on with what this broker has of it");
+        tracing::error!(%from, to = %survives_as, "recovering the metadata from this broker's replica alone");
         // The new id is persisted first, so that the next start continues an interrupted recovery.
         (identity.metadata_replica, identity.recovered_from) = (Some(survives_as), Some(from));
         self.save(data_dir, identity).await?;
@@ -311,7 +315,7 @@ impl Joining {
         control.set_metadata(survives_as, replica.clone());
         *opened = OpenMetadata { replica_id: survives_as, peers, replica, table: opened.table.clone() };
         if done.send(()).is_err() {
-            tracing::debug!("whoever asked for the metadata's recovery has given up waiting");
+            tracing::debug!("the caller no longer waits for the metadata recovery");
         }
         Ok(())
     }

@@ -223,7 +223,7 @@ async fn start(config: Config, listeners: Listeners, feature_level: i32) -> Resu
     let (broken, held) = (table.clone(), readiness.clone());
     life.background.push(tokio::spawn(async move {
         let error = broken.broken().await;
-        held.hold("metadata", format!("it is not followed any more: {error}"));
+        held.hold("metadata", format!("this broker has stopped applying the metadata log: {error}"));
     }));
     life.background.push(tokio::spawn(addresses::follow(
         table.clone(),
@@ -303,8 +303,8 @@ async fn start(config: Config, listeners: Listeners, feature_level: i32) -> Resu
     })
 }
 
-/// Begins to serve Kafka clients. Their connections wait until every broker of the cluster knows the data that these
-/// clients may store.
+/// Starts serving Kafka clients. Their connections wait until the cluster's feature level allows the data that they may
+/// store.
 fn serve_kafka(life: &mut Life, node: &Arc<Node>, listeners: Vec<(Arc<str>, TcpListener)>, space: &BufferSpace) {
     if listeners.is_empty() {
         return;

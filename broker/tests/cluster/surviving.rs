@@ -248,7 +248,7 @@ async fn restarted_broker_that_missed_nothing_is_in_sync() {
     }
 }
 
-/// Returns the broker by which broker 4's heartbeats reach this controller.
+/// Returns the broker that relays broker 4's heartbeats to this controller.
 fn way_round(controller: i32) -> i32 {
     if controller == 1 { 2 } else { 1 }
 }

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 /// Time between two requests for the topic's description.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 
-/// The number of records in a topic before a benchmark, and how to count the new ones.
+/// Counts the records that a benchmark stores, by comparing the topic's record count before and after.
 #[derive(Debug)]
 pub(crate) struct Arrivals {
     client: Client,

@@ -15,7 +15,9 @@ const STAMP_BYTES: usize = 8;
 
 pub(crate) async fn run(args: &BenchArgs, client: &Client, topic: &Topic, common: &Common) -> Outcome<Measured> {
     if (args.size as usize) < STAMP_BYTES {
-        return Err(Failure::usage(format!("e2e stamps every value: --size must be {STAMP_BYTES} at least")));
+        return Err(Failure::usage(format!(
+            "`bench e2e` writes a timestamp into every value: --size must be at least {STAMP_BYTES}"
+        )));
     }
     let producer = client
         .producer()

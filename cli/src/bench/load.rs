@@ -1,8 +1,8 @@
-//! Values of a benchmark's records, which need little time to produce, and the times at which to send the records.
+//! Generates record values and send times for benchmarks, at little processor cost.
 
 use std::time::{Duration, Instant};
 
-/// Number of offsets in the source text at which values begin. There are enough that successive values differ.
+/// Number of positions in the sample text at which a value may start, so that successive values differ.
 const STARTS: usize = 1 << 10;
 
 /// Produces record values of one size. Their text compresses about as well as real text.

@@ -106,7 +106,6 @@ impl BenchArgs {
     }
 }
 
-/// The topic that a benchmark uses.
 #[derive(Clone, Debug)]
 struct Topic {
     name: String,

@@ -13,7 +13,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// At full speed, the latency of only one record in this many is measured. It counts for all of these records.
+/// Without `--rate`, one record in this many is timed. Its latency is recorded for all of them.
 const SAMPLE: u64 = 64;
 
 /// Number of records if `--records` is not given.
@@ -82,7 +82,7 @@ struct One {
     close_timeout: Duration,
 }
 
-/// A record whose latency is measured, and the number of records for which this latency counts.
+/// A sampled record whose latency is measured, and the number of records that the sample represents.
 struct Timed {
     ack: Ack,
     sent: Instant,

@@ -14,7 +14,7 @@ impl Latencies {
         Latencies(Histogram::new_with_bounds(1, 3_600_000_000, 3).expect("the bounds are valid"))
     }
 
-    /// Adds the latency `took`. It counts for this number of records.
+    /// Records the latency `took` for `records` records.
     pub(crate) fn record(&mut self, took: Duration, records: u64) {
         let micros = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
         self.0.saturating_record_n(micros, records);
@@ -47,7 +47,7 @@ pub(crate) struct Report {
     partitions: i32,
     /// Number of records that were written or read.
     records: u64,
-    /// Total size of the values of these records, in bytes.
+    /// Total size of the record values that were written or read, in bytes.
     bytes: u64,
     seconds: f64,
     records_per_second: f64,

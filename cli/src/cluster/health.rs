@@ -32,7 +32,7 @@ pub(crate) struct HealthArgs {
     #[arg(long)]
     watch: bool,
 
-    /// Wait until the cluster is healthy, for 5 minutes or as long as you say: 30s, 10m, 1h
+    /// Wait until the cluster is healthy, for 5 minutes or the given time: 30s, 10m, 1h
     #[arg(long, value_name = "SPAN", num_args = 0..=1, default_missing_value = "5m", value_parser = moment::parse_span,
           conflicts_with = "watch")]
     wait: Option<Duration>,
@@ -150,8 +150,8 @@ impl Row for Alike<'_> {
     const HEADINGS: &'static [&'static str] = PartitionHealth::HEADINGS;
     const NARROW: usize = PartitionHealth::NARROW;
 
-    /// Returns the cells of the row. For several partitions, they show the number of partitions and what these have in
-    /// common.
+    /// Returns the table cells for this group of partitions. A group of several shows their count and the values they
+    /// share.
     fn cells(&self) -> Vec<String> {
         let [first, others @ ..] = &self.0[..] else { return Vec::new() };
         let mut cells = first.cells();
@@ -313,8 +313,7 @@ async fn watch(admin: &Admin, format: Format) -> Outcome {
     last.as_ref().map_or_else(|| Err(Failure::failed("interrupted before the first answer")), verdict)
 }
 
-/// Returns whether the cluster's health has changed in something that matters. Free disk space and heartbeats do not
-/// count, because they change all the time.
+/// Returns whether two health reports differ, ignoring free disk space and heartbeat ages, which change all the time.
 fn changed(last: &ClusterHealth, now: &ClusterHealth) -> bool {
     let steady = |health: &ClusterHealth| {
         let brokers = health.brokers.iter().map(|broker| {

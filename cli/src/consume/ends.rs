@@ -65,7 +65,7 @@ pub(super) struct Ends {
     places: Vec<(String, i32)>,
     known: Option<HashMap<String, HashMap<i32, i64>>>,
     looked_up: Instant,
-    /// The request in progress for ends that are not known yet.
+    /// Running lookup of the partitions' end offsets, while the offsets at which to stop are unknown.
     asking: Option<JoinHandle<flowstone_client::Result<Vec<OffsetInfo>>>>,
 }
 
@@ -100,7 +100,7 @@ impl Ends {
         }
     }
 
-    /// Handles the answer to a request of [`ask`](Self::ask).
+    /// Computes the offsets at which reading stops from the offsets that the brokers returned.
     fn found(&mut self, found: Vec<OffsetInfo>) {
         let readable =
             |info: &OffsetInfo| if self.committed { info.offset.min(info.last_stable_offset) } else { info.offset };
@@ -113,7 +113,7 @@ impl Ends {
         }
     }
 
-    /// Returns whether the caller must compare its positions with the ends to notice that all wanted records were read.
+    /// Returns whether reading stops at an offset, which the caller must compare with the consumer's positions.
     pub(super) fn are_watched(&self) -> bool {
         self.goal != Goal::Never && !self.places.is_empty()
     }

@@ -34,7 +34,9 @@ pub(super) async fn run(
     common: &Common,
 ) -> Outcome {
     if !args.partitions.is_empty() {
-        return Err(Failure::usage("-g shares the partitions out among the group's members; leave -p out"));
+        return Err(Failure::usage(
+            "-p cannot be used with -g, because the group assigns the partitions; leave -p out",
+        ));
     }
     // From here on, a signal makes the command commit the printed records and leave the group.
     let mut signals = StopSignals::new()?;
@@ -109,7 +111,7 @@ fn stopped(args: &ConsumeArgs) -> Outcome {
     }
 }
 
-/// Returns the names of these partitions, and only the number of the rest if there are many.
+/// Formats partitions for a message: the first few by name, the rest as a count.
 fn named(positions: &[&Position]) -> String {
     let names: Vec<_> =
         positions.iter().take(NAMED_MAX).map(|position| format!("{}/{}", position.topic, position.partition)).collect();
@@ -137,19 +139,20 @@ struct Reading {
     waiting_since: Option<Instant>,
     /// Whether the command has printed what it is waiting for.
     is_told: bool,
-    /// Time and result of the last request for what the group has not read yet.
+    /// When the group's progress was last checked, and the end offsets that it had not reached then.
     asked: Option<(Instant, Vec<Position>)>,
     admin: Admin,
-    /// Committed offsets of the partitions in `asked`. Partitions without a committed offset are left out.
+    /// The group's committed offsets in the partitions that it has not finished. Omits partitions without one.
     committed: Vec<i64>,
-    /// Positions that the last successful call of `commit_start` committed.
+    /// Start positions from `--from` that this member has already committed.
     committed_starts: Vec<Position>,
-    /// Time when `asked` or `committed` last changed.
+    /// When any member of the group last made progress.
     progress_at: Instant,
 }
 
 impl Reading {
-    /// Prints records until the group has read all wanted records.
+    /// Prints records until the limit of `-n` is reached, or the whole group has reached the offsets of `-e` or
+    /// `--until`.
     async fn print_all(&mut self) -> Outcome {
         let mut commit_at = tokio::time::Instant::now() + COMMIT_EVERY;
         while self.printing.left != Some(0) {
@@ -292,7 +295,7 @@ impl Reading {
         }
     }
 
-    /// Fails if the ends are known, but no member of the group has come closer to them for too long.
+    /// Fails if reading has end offsets, but no member of the group has advanced towards them for too long.
     async fn check_progress(&mut self) -> Outcome {
         let silence = self.waiting_since.map_or(Duration::ZERO, |since| since.elapsed());
         let silence = silence.min(self.progress_at.elapsed());
@@ -359,7 +362,8 @@ impl Reading {
         let closed = self.group.close(timeout).await;
         done?;
         printed?;
-        committed.map_err(|error| Failure::from(error).context("what was printed last is not committed"))?;
+        committed
+            .map_err(|error| Failure::from(error).context("cannot commit the offsets of the last printed records"))?;
         closed?;
         Ok(())
     }

@@ -53,7 +53,7 @@ pub(crate) struct BundleArgs {
     config: Option<PathBuf>,
 }
 
-/// Something that a maintainer would need but that could not be collected.
+/// An item that is missing from the debug archive, with the reason.
 #[derive(Debug, Serialize)]
 struct LeftOut {
     what: String,
@@ -142,8 +142,7 @@ pub(crate) async fn run(args: BundleArgs, common: &Common) -> Outcome {
     of_brokers(&mut contents, &facts);
     let admin = connect::quiet_lazy(common, common.timeout.min(ANSWER_MAX))?.admin();
     if facts.is_reached() {
-        waiting::during("waiting for what the cluster says of topics and groups", of_cluster(&mut contents, &admin))
-            .await;
+        waiting::during("waiting for the descriptions of topics and groups", of_cluster(&mut contents, &admin)).await;
     } else {
         contents.leave_out("everything about the cluster", "no broker answers");
     }
@@ -176,7 +175,7 @@ pub(crate) async fn run(args: BundleArgs, common: &Common) -> Outcome {
     if facts.is_reached() {
         return Ok(());
     }
-    let message = "no broker answers: the file holds what this machine knows, and why none does";
+    let message = "no broker answers: the file contains only local information and the connection errors";
     Err(Failure::new(Exit::Unreachable, message))
 }
 
@@ -299,7 +298,7 @@ async fn of_cluster(contents: &mut Contents, admin: &Admin) {
     describe(contents, "groups.json", groups, group).await;
 }
 
-/// Describes all items of one kind in a file of the archive, as far as the cluster answers.
+/// Writes the descriptions of topics or of consumer groups to one file of the archive, as far as the cluster answers.
 async fn describe<T: Serialize, F: Future<Output = (String, flowstone_client::Result<T>)>>(
     contents: &mut Contents,
     file: &str,

@@ -21,7 +21,7 @@ const ADMIN_ANSWER_BYTES_MAX: u64 = 64 << 20;
 /// Age from which an open transaction is reported. It blocks readers of committed records.
 pub(super) const HANGING: Duration = Duration::from_secs(15 * 60);
 
-/// All facts that the checks need.
+/// Everything that `flowstone doctor` has collected about the cluster, as input for its checks.
 #[derive(Debug)]
 pub(crate) struct Facts {
     /// Where the addresses in `servers` came from, such as `--server`.
@@ -59,7 +59,7 @@ pub(crate) struct Heard {
     pub(crate) detail: String,
 }
 
-/// An address, and the answer that came from there.
+/// A probed address, with the broker's response or the reason why there was none.
 #[derive(Clone, Debug)]
 pub(crate) struct Asked {
     pub(crate) address: String,
@@ -110,7 +110,7 @@ pub(crate) enum Silence {
     Refused(String),
 }
 
-/// A broker of the cluster, with its answers.
+/// A broker of the cluster, with the results of probing its client and admin listeners.
 #[derive(Clone, Debug)]
 pub(crate) struct Broker {
     pub(crate) id: i32,
@@ -249,8 +249,7 @@ fn place(addresses: impl Iterator<Item = IpAddr>) -> Locality {
     }
 }
 
-/// Asks one broker at its address and at its admin listener. `known` is the answer from its address, if that was
-/// already asked.
+/// Probes a broker's client and admin listeners. `known` is an earlier result for the client address, which is reused.
 async fn look_at(
     admin: &Admin,
     id: i32,

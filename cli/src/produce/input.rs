@@ -19,8 +19,7 @@ pub(super) struct Input {
     /// Name of the input, for messages.
     name: String,
     reader: Box<dyn Read + Send>,
-    /// A second reader of the same bytes. `None` if the input is not a regular file: only a regular file has its whole
-    /// content from the start.
+    /// Second reader of the same file, for detecting its line ends in advance. `None` for pipes and terminals.
     again: Option<Again>,
     is_terminal: bool,
 }

@@ -16,12 +16,13 @@ pub(crate) fn settle(common: Common) -> Outcome<Common> {
     )
 }
 
-/// As [`settle`], but prints nothing to stderr.
+/// Resolves the cluster's addresses and the timeout from flags, environment and profile, without printing to stderr.
 pub(crate) fn settle_quietly(common: Common) -> Option<Common> {
     settle_with(common, |_| Profiles::open().map(Some)).ok()
 }
 
-/// Sets the addresses and the timeout. `open` reads the profiles; its argument is whether the user named a profile.
+/// Resolves the cluster's addresses and the timeout. `open` loads the profiles; its argument is whether the user named
+/// one.
 fn settle_with(mut common: Common, open: impl FnOnce(bool) -> Outcome<Option<Profiles>>) -> Outcome<Common> {
     // A profile with an empty name counts as not set.
     let named = common.profile.clone().filter(|name| !name.is_empty());

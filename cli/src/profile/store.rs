@@ -16,7 +16,6 @@ use toml_edit::{DocumentMut, Item, Table, TableLike, value};
 const CURRENT: &str = "current";
 const PROFILES: &str = "profiles";
 
-/// Settings of one profile.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Profile {
     /// Value for `--server`, if the profile sets it.
@@ -50,8 +49,8 @@ impl Profiles {
         }
     }
 
-    /// As [`open`](Self::open), for a command that did not name a profile. The command continues if the file cannot be
-    /// read, for example in a service without a home directory.
+    /// Reads the profiles for a command that did not name one. Returns `None` if the file cannot be read, for example
+    /// in a service without a home directory.
     pub(super) fn open_if_readable() -> Outcome<Option<Self>> {
         let Some(path) = path(std::env::var_os("XDG_CONFIG_HOME"), std::env::home_dir()) else { return Ok(None) };
         match std::fs::read(&path) {
@@ -67,7 +66,10 @@ impl Profiles {
     /// Parses the content of the file of profiles.
     pub(super) fn parse(path: PathBuf, bytes: Vec<u8>) -> Outcome<Self> {
         let broken = |problem: &str| {
-            Failure::usage(format!("{}: {problem}; mend the file, or name the cluster by --server", path.display()))
+            Failure::usage(format!(
+                "{}: {problem}; correct the file, or name the cluster with --server",
+                path.display()
+            ))
         };
         if bytes.starts_with(&[0xff, 0xfe]) || bytes.starts_with(&[0xfe, 0xff]) {
             return Err(broken("the text is UTF-16; save it as UTF-8"));
@@ -114,6 +116,8 @@ impl Profiles {
         self.document.get(CURRENT)?.as_str()
     }
 
+    /// Returns the profile with this name.
+    ///
     /// # Errors
     /// Fails if there is no profile with this name.
     pub(super) fn get(&self, name: &str) -> Outcome<Profile> {

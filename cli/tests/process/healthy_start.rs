@@ -5,7 +5,7 @@ use crate::dev_cluster::DevCluster;
 use rustix::process::Signal;
 
 /// Parts of warnings that a slow test machine may cause.
-const OF_THE_MACHINE: [&str; 2] = ["stood still", "a flush takes too long"];
+const OF_THE_MACHINE: [&str; 2] = ["was paused for a while", "a flush takes too long"];
 /// Maximum number of messages that one broker logs from its start to its end.
 const LINES_MAX: usize = 6;
 

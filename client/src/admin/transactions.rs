@@ -56,7 +56,7 @@ pub struct TransactionSummary {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct TransactionDescription {
-    /// The fields that [`Admin::list_transactions`] returns too.
+    /// Id, producer and state of the transaction, as [`Admin::list_transactions`] returns them.
     #[serde(flatten)]
     pub summary: TransactionSummary,
     /// Id of the broker that coordinates the transactional id.

@@ -259,7 +259,7 @@ impl<'a> IntoIterator for &'a RecordBatch {
     }
 }
 
-/// Which records of a partition the reader wants.
+/// Range of offsets to keep when a fetch response is decoded, and the limit for decompression.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct WantedOffsets {
     /// First wanted offset. A fetched batch may start before it.

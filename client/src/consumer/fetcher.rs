@@ -24,7 +24,7 @@ pub(crate) struct BrokerStream {
     backoff: Backoff,
     /// Largest number of bytes that the broker may have in flight to this consumer.
     window_bytes: usize,
-    /// Bytes returned to the program for which the broker has not received new credit yet.
+    /// Bytes delivered to the application that have not been returned to the broker as flow-control credit yet.
     owed_bytes: usize,
     /// Error of the last stream, or of the last attempt to connect; `None` while the stream works.
     trouble: Option<Error>,
@@ -107,8 +107,8 @@ impl BrokerStream {
         }
     }
 
-    /// Gives the broker new credit for bytes that the program received. Credit is sent in larger steps, to save
-    /// messages.
+    /// Allows the broker to send `bytes` more, because the application has consumed that many. Grants are batched to
+    /// save messages.
     pub(crate) fn taken(&mut self, bytes: usize) {
         self.owed_bytes += bytes;
         if self.owed_bytes >= self.window_bytes / 4 {

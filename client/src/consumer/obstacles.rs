@@ -19,7 +19,8 @@ const LOOKS: BackoffPolicy = BackoffPolicy { first: Duration::from_secs(1), most
 /// Maximum number of partitions in one check for open transactions.
 const LOOK_PARTITIONS_MAX: usize = 100;
 
-/// Index and session number of a partition, and the partition's offsets as its leader reports them.
+/// Result of a check for open transactions: the partition's index, the serial number of its fetch position, and its
+/// offsets at the leader.
 type Looked = (usize, u32, OffsetInfo);
 
 /// Finds open transactions that started after the consumer had read everything. The broker does not announce such
@@ -85,7 +86,7 @@ impl Consumer {
         }
     }
 
-    /// Records the first reason why a partition cannot be read, or that there is none.
+    /// Updates the reported reason why the consumer is waiting, from the first partition that cannot be read.
     pub(super) fn note_wait(&mut self) {
         let obstacle = self.partitions.iter().find_map(|partition| self.obstacle(partition));
         match obstacle {

@@ -44,11 +44,12 @@ pub(super) const LEADERLESS_WAIT: Duration = Duration::from_millis(200);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Fetching {
-    /// The partition must be requested from its leader, or from a replica in the consumer's rack.
+    /// The partition is on no fetch stream. It must be added to that of its leader, or of a replica in the consumer's
+    /// rack.
     Unset,
-    /// The partition is requested on the stream from the broker with this id.
+    /// The partition is being fetched from the broker with this id.
     Set(i32),
-    /// The partition must be requested again at this time.
+    /// Fetching the partition is retried at this time.
     Waiting(Instant),
     /// The partition has no leader. This is checked again at this time, or when the metadata names a leader.
     Leaderless(Instant),

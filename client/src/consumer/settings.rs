@@ -103,7 +103,7 @@ impl std::str::FromStr for Isolation {
             "read_committed" => Ok(Self::ReadCommitted),
             other => Err(Error::new(
                 ErrorCode::InvalidRequest,
-                format!("{other:?} is no isolation level: use read_committed or read_uncommitted"),
+                format!("{other:?} is not an isolation level: use read_committed or read_uncommitted"),
             )),
         }
     }

@@ -46,7 +46,7 @@ impl Assignor {
 
 /// Settings of a consumer group's member; made by [`Client::group`](crate::Client::group).
 #[derive(Clone, Debug)]
-#[must_use = "nobody joins before join()"]
+#[must_use = "the consumer does not join its group before join()"]
 pub struct GroupBuilder {
     cluster: Arc<Cluster>,
     group: String,

@@ -77,7 +77,8 @@ impl Reply {
         Arc::new(Self { sender, parts, failure: OnceLock::new() })
     }
 
-    /// Handles the end of one of the commits for which the caller waits. The last of them sends the result.
+    /// Records the result of one of the offset commits that the caller awaits. Replies to the caller after the last
+    /// one.
     fn settle(self: Arc<Self>, failures: &Failures) {
         if let Some((_, failure)) = failures.iter().find(|(part, _)| self.parts.contains(part)) {
             self.failure.get_or_init(|| failure.clone());
@@ -94,7 +95,8 @@ impl Commit {
         matches!(self.attempt, Attempt::Waiting)
     }
 
-    /// Reports the result to the callers. Returns an error of a partition for which no caller waits.
+    /// Sends the commit's result to the callers that await it. If a partition failed that no caller awaits, returns its
+    /// error.
     fn settle(self) -> Option<Error> {
         let Self { failures, replies, .. } = self;
         let is_asked_for = |part: &Part| replies.iter().any(|reply| reply.parts.contains(part));
@@ -131,7 +133,8 @@ impl Ended {
         &self.commit.offsets
     }
 
-    /// Reports the result to the callers. Returns an error of a partition for which no caller waits.
+    /// Sends the commit's result to the callers that await it. If a partition failed that no caller awaits, returns its
+    /// error.
     pub(super) fn settle(mut self) -> Option<Error> {
         self.commit.failures.extend(self.refused);
         self.commit.settle()
@@ -174,8 +177,8 @@ impl Commits {
         }
     }
 
-    /// Queues the commits again that were refused because of a member epoch other than `epoch`. Returns the errors for
-    /// which no caller waits.
+    /// Requeues the commits that were refused for a stale member epoch, now that `epoch` is current. Returns commit
+    /// errors that no caller awaits.
     pub(super) fn epoch_began(&mut self, epoch: i32) -> Vec<Error> {
         let mut unasked = Vec::new();
         let mut at = 0;
@@ -243,7 +246,8 @@ impl Commits {
         Some((Answer::Ended(Ended { commit, refused }), unasked))
     }
 
-    /// Fails the commits of the partitions that this member lost. Returns the errors for which no caller waits.
+    /// Fails the commits of the partitions that this member lost. Returns the errors that no caller awaits, such as
+    /// those of automatic commits.
     pub(super) fn lose(&mut self, lost: &Failures) -> Vec<Error> {
         for commit in &mut self.queue {
             for (part, error) in lost {
@@ -258,7 +262,7 @@ impl Commits {
         over.into_iter().filter_map(Commit::settle).collect()
     }
 
-    /// Fails all commits with this error. Returns the errors for which no caller waits.
+    /// Fails all commits with this error. Returns the errors that no caller awaits, such as those of automatic commits.
     pub(super) fn fail(&mut self, error: &Error) -> Vec<Error> {
         let failed = std::mem::take(&mut self.queue).into_iter().filter_map(|mut commit| {
             let offsets = std::mem::take(&mut commit.offsets);

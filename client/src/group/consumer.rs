@@ -49,10 +49,11 @@ pub struct GroupConsumer {
     current: Option<Current>,
 }
 
-/// Positions that the program commits explicitly or with a seek.
+/// Offsets to commit that the application has named explicitly or set by a seek.
 #[derive(Debug, Default)]
 struct Placed {
-    /// The positions by partition, with the topic's name and the serial number of the ownership period.
+    /// Positions by partition, each with the topic's name and the number that identifies the partition's assignment to
+    /// this member.
     owned: BTreeMap<Part, (String, u64, LogPosition)>,
     /// Positions after the last known end of the log. The partitions' leaders must confirm that the log reaches them.
     unseen: Vec<Position>,
@@ -62,7 +63,7 @@ struct Placed {
 }
 
 impl Placed {
-    /// Returns the positions to which the program moved with a seek, if they are after all fetched records.
+    /// Returns the seek targets that lie beyond all fetched records, and so must be validated before a commit.
     fn unseen(state: &MemberState) -> Self {
         let owned = state.unseen();
         let position = |((_, partition), (topic, _, place)): (&Part, &(String, u64, LogPosition))| {
@@ -71,7 +72,7 @@ impl Placed {
         Self { unseen: owned.iter().map(position).collect(), owned, is_seek: true }
     }
 
-    /// Commits the positions. The leaders must first confirm the positions after the last known end of the log.
+    /// Commits the positions. Those beyond the known end of a log are first validated with the partition's leader.
     async fn commit(self, shared: &Arc<SharedMember>, coordinator: &Coordinator) -> Result<()> {
         let Self { mut owned, unseen, is_seek } = self;
         if owned.is_empty() {
@@ -109,7 +110,8 @@ struct Current {
     batch: RecordBatch,
     /// Index of the next record to return.
     next: usize,
-    /// Serial number of the partition's ownership period when the batch arrived.
+    /// Identifies the assignment under which the batch was fetched. It changes each time the partition is assigned to
+    /// this member.
     serial: u64,
     /// Leader epoch of the batch's records.
     epoch: i32,
@@ -247,8 +249,7 @@ impl GroupConsumer {
         }
     }
 
-    /// Marks positions as processed that moved although no record was returned. This happens at control records and
-    /// aborted transactions.
+    /// Marks skipped control records and aborted records as processed, so that the next commit moves past them.
     fn passed_over(&mut self) {
         let moved = self.consumer.take_passed_over();
         if !moved.is_empty() {
@@ -343,7 +344,7 @@ impl GroupConsumer {
         async move { placed?.commit(&shared, &coordinator).await }
     }
 
-    /// Converts positions given by the program into [`Placed`] positions, which can be committed.
+    /// Prepares the application's positions for a commit. Fails if this member does not own one of the partitions.
     fn places(&self, positions: &[Position]) -> Result<Placed> {
         let mut placed = Placed::default();
         for position in positions {

@@ -25,7 +25,7 @@ pub enum GroupEvent {
 /// Partitions that are moving from this member to others. The move waits until this value is dropped, but no longer
 /// than the rebalance timeout. After that the group continues without this member.
 #[derive(Debug)]
-#[must_use = "dropping it gives the partitions up"]
+#[must_use = "dropping it releases the partitions"]
 pub struct Revocation {
     partitions: Vec<(String, i32)>,
     /// Releases the partitions when this value is dropped.

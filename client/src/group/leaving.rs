@@ -43,7 +43,10 @@ impl Drop for LeaveWhenDropped {
                 told
             });
             if !matches!(told, Ok(Ok(Ok(())))) {
-                tracing::debug!(?told, "the group was not told that this member left; its session times out");
+                tracing::debug!(
+                    ?told,
+                    "cannot notify the coordinator that this member left; its session will time out"
+                );
                 let mut vain = locked(&VAIN);
                 *vain = vain.add(began, Instant::now());
             }
@@ -55,21 +58,21 @@ impl Drop for LeaveWhenDropped {
     }
 }
 
-/// How long members of this program waited for coordinators that did not answer. Members leave one after the other and
-/// share one time limit. So a dead cluster delays the end of the program by this limit only once. A member that leaves
-/// later, or after members that got an answer, may wait for the whole limit.
+/// Time that exiting group members have spent waiting for unresponsive coordinators. Members that leave in direct
+/// succession share one timeout, so a dead cluster delays the program's exit only once. A member that leaves later, or
+/// after members that got a response, has the full timeout.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Vain {
     spent: Duration,
-    /// Time when the last of these members gave up.
+    /// When a member last gave up waiting for its coordinator.
     at: Option<Instant>,
 }
 
-/// Longest time between two members that leave one after the other and share the time limit.
+/// Members that leave their groups within this time of each other share one timeout.
 const TOGETHER: Duration = Duration::from_millis(100);
 
 impl Vain {
-    /// Returns how long a member that leaves now may wait.
+    /// Returns how long a member that leaves its group now may wait for the coordinator.
     fn left(self, now: Instant) -> Duration {
         match self.at {
             Some(at) if now < at + TOGETHER => LEAVE_MAX.saturating_sub(self.spent),
@@ -77,13 +80,13 @@ impl Vain {
         }
     }
 
-    /// Adds the wait of a member that got no answer.
+    /// Adds the time that a leaving member waited for its coordinator without a response.
     fn add(self, from: Instant, to: Instant) -> Self {
         Self { spent: LEAVE_MAX - self.left(from) + (to - from), at: Some(to) }
     }
 }
 
-/// The lock is held only to access the value.
+/// Time that members of this process have waited for unresponsive coordinators while leaving. Locked only briefly.
 static VAIN: Mutex<Vain> = Mutex::new(Vain { spent: Duration::ZERO, at: None });
 
 #[cfg(test)]

@@ -11,7 +11,8 @@ use crate::coordinator::Coordinator;
 pub(crate) struct Member {
     shared: Arc<SharedMember>,
     coordinator: Arc<Coordinator>,
-    /// Serial number of the ownership period in which the member received the batch.
+    /// Identifies the assignment under which the batch was fetched. It changes each time the partition is assigned to
+    /// this member.
     serial: u64,
 }
 
@@ -30,18 +31,18 @@ impl Member {
         self.coordinator.clone()
     }
 
-    /// Waits for pending commits: see [`SharedMember::commits_answered`].
+    /// Waits until the coordinator has answered all of this member's offset commits for the partition.
     pub(crate) async fn commits_answered(&self, part: &Part) {
         self.shared.commits_answered(part).await;
     }
 
-    /// Returns the serial number of the ownership period in which the member received the batch.
+    /// Returns the number that identifies the partition assignment under which the batch was fetched.
     pub(crate) fn serial(&self) -> u64 {
         self.serial
     }
 
-    /// Returns the member's id and epoch if it still owns all these partitions. Returns `None` if it lost a partition
-    /// after the ownership period with the given serial number, even if it owns the partition again.
+    /// Returns the member's id and epoch if it has owned all these partitions without interruption since the
+    /// assignments with the given numbers. Otherwise returns `None`, even if it owns a partition again.
     pub(crate) fn owner<'a>(&self, parts: impl IntoIterator<Item = (&'a Part, u64)>) -> Option<(String, i32)> {
         let state = self.shared.state();
         let owned = parts.into_iter().all(|(part, serial)| state.owns(part, serial));

@@ -58,7 +58,7 @@ enum Phase {
     Assigned,
 }
 
-/// State of a group membership; see the module's documentation.
+/// Client-side state machine of a group member: its epoch, its partitions and its heartbeat timers.
 #[derive(Debug)]
 pub(crate) struct Membership {
     /// The join request. Its epoch and owned partitions are filled in each time it is sent.
@@ -67,7 +67,7 @@ pub(crate) struct Membership {
     /// The member epoch that the coordinator assigned; 0 until the first is assigned.
     epoch: i32,
     /// Epoch of a static member whose session timed out; 0 otherwise. The member rejoins with this epoch. If it joined
-    /// as a new member, it would take its place back from a successor.
+    /// as a new member, it would fence a newer consumer with the same instance id.
     epoch_before: i32,
     /// Partitions that the coordinator assigned to the member.
     assigned: BTreeSet<Part>,

@@ -48,12 +48,12 @@ const LOOKUP_MAX: usize = 1000;
 /// Result of a lookup of start positions. Partitions that were not found are looked up again.
 struct Looked {
     wanted: Vec<StartLookup>,
-    /// Number of consecutive lookups that failed for some of these partitions.
+    /// Number of consecutive failed attempts to look up the start positions.
     failures: u32,
     found: Vec<Start>,
     /// The reason why some partitions were not found.
     error: Option<Error>,
-    /// Reports the wait for these partitions.
+    /// Reports to the application if the lookup of start positions takes long.
     waiting: Waiting,
 }
 
@@ -375,7 +375,7 @@ impl Session {
             };
             let rest: Vec<StartLookup> = rest.into_values().filter(|wanted| state.is_beginning(wanted)).collect();
             if let Some(error) = &error {
-                tracing::debug!(%error, "start positions could not be looked up; they are looked up again");
+                tracing::debug!(%error, "cannot look up start positions; retrying");
                 if !rest.is_empty() {
                     state.delayed(error, Instant::now());
                 }

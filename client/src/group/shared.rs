@@ -32,14 +32,14 @@ pub(crate) enum Change {
     End,
 }
 
-/// Where the position came from at which reading of a partition starts.
+/// Origin of a partition's start offset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Beginning {
     /// The group had committed the position.
     Committed,
     /// The partition's leader returned the position.
     Found,
-    /// The program's settings name the position. The log may be shorter.
+    /// The consumer's settings name the offset. It may be beyond the end of the log.
     Asked,
 }
 
@@ -47,13 +47,13 @@ pub(crate) enum Beginning {
 #[derive(Debug)]
 pub(crate) struct Held {
     pub(crate) topic: Arc<str>,
-    /// Serial number of this ownership period. Records returned in earlier periods cannot be committed.
+    /// Number that changes each time the partition is assigned to this member. Records returned under an earlier
+    /// assignment cannot be committed.
     pub(crate) serial: u64,
     /// Position up to which the program has processed all records.
     pub(crate) processed: LogPosition,
-    /// Offset that need not be committed: the last offset sent to the coordinator, answered or not, or a start position
-    /// that was committed or configured. -1 if there is no such offset. Also -1 after a seek, so that the new position
-    /// is always committed.
+    /// Last offset sent in a commit, or the committed or configured start offset; used to skip redundant commits. -1 if
+    /// there is none, and after a seek, so that the new position is always committed.
     committed: i64,
     /// Last offset that the coordinator confirmed, or a start position that was committed or configured; -1 if there is
     /// none.
@@ -67,7 +67,8 @@ pub(crate) struct Held {
     /// Whether the partition is being revoked. Its records are then no longer returned. The partition is released once
     /// its returned records are processed and the program holds no revocation for it.
     pub(crate) revoking: bool,
-    /// Number of revocations of this partition that the program holds.
+    /// Number of `Revocation` values for this partition that the application has not dropped yet. Each delays the
+    /// release.
     guards: usize,
     /// Whether the partition's offsets are committed only with transactions.
     in_transactions: bool,
@@ -122,7 +123,7 @@ pub(crate) enum Notice {
 #[derive(Debug)]
 pub(crate) struct Guard {
     shared: Arc<SharedMember>,
-    /// The partitions with the serial numbers of their ownership periods.
+    /// Revoked partitions, each with the number that identifies its assignment to this member.
     parts: Vec<(Part, u64)>,
 }
 
@@ -146,12 +147,12 @@ pub(crate) struct MemberState {
     pub(crate) held: HashMap<Part, Held>,
     /// Partition of the records that the program is processing, if there are any.
     processing: Option<Part>,
-    /// Partitions of `held` that are released when their commits are answered.
+    /// Revoked partitions that are released as soon as their offset commits are answered.
     leaving: BTreeSet<Part>,
     /// Owned partitions whose start position is not known yet, with the serial number of the lookup for each.
     beginning: HashMap<Part, u64>,
     last_serial: u64,
-    /// Error of the last failed lookup for partitions in `beginning`, and the time of the first failure.
+    /// Last error of looking up the start positions of new partitions, and the time of the first failure.
     delay: Option<(Error, Instant)>,
     /// Whether offsets are committed automatically.
     pub(crate) auto_commit: bool,
@@ -174,13 +175,13 @@ pub(crate) struct MemberState {
     told: Vec<Told>,
 }
 
-/// The shared state of a group member, with its notifications; see the module's documentation.
+/// State that a group consumer shares with its background task, and the signals with which they wake each other.
 pub(crate) struct SharedMember {
     /// The lock is held only briefly, never across an await.
     state: Mutex<MemberState>,
     /// Notifies the session task about new work.
     pub(crate) work: Notify,
-    /// Notified after each change of the state. The change may be the end of a commit.
+    /// Notified after each change of the state, to wake tasks that wait for a commit to finish.
     answered: Notify,
 }
 
@@ -281,7 +282,8 @@ impl SharedMember {
         drop(events);
     }
 
-    /// Carries out the steps that the membership returned.
+    /// Carries out the actions of the membership state machine: sends requests, and starts, revokes or drops
+    /// partitions.
     pub(crate) fn perform(self: &Arc<Self>, steps: Vec<Step>, now: Instant) {
         self.update(|state| state.perform(steps, now));
     }
@@ -317,7 +319,7 @@ impl SharedMember {
         })
     }
 
-    /// Handles the drop of a [`Guard`].
+    /// Continues the release of revoked partitions after the application has dropped their `Revocation`.
     fn unguard(self: &Arc<Self>, parts: &[(Part, u64)], now: Instant) {
         self.update(|state| {
             let mut free = Vec::new();
@@ -475,7 +477,7 @@ impl MemberState {
         self.membership.is_settled(self.held.len()) && self.changes.is_empty()
     }
 
-    /// Releases the given partitions that are being revoked, are processed and have no guard. Commits their positions
+    /// Releases the revoked partitions among `parts` that the application has finished with. Commits their positions
     /// first.
     fn release(&mut self, parts: &[Part], now: Instant) {
         let mut done = Vec::new();
@@ -578,7 +580,7 @@ impl MemberState {
     }
 
     /// Returns seek positions that the partitions' leaders must confirm before they are committed. The result is by
-    /// partition, with the topic's name and the serial number of the ownership period.
+    /// partition, with the topic's name and the number that identifies the partition's assignment.
     pub(crate) fn unseen(&self) -> BTreeMap<Part, (String, u64, LogPosition)> {
         let unseen = self.held.iter().filter(|(_, held)| !held.in_transactions && held.is_unseen(held.returned));
         unseen.map(|(part, held)| (part.clone(), (held.topic.to_string(), held.serial, held.returned))).collect()
@@ -620,7 +622,7 @@ impl MemberState {
             // The assignment with the current epoch has already arrived, or follows on this stream.
             Answer::Stale => self.resend_stale_commits(),
             Answer::Later(error) => {
-                tracing::warn!(group = self.membership.group(), %error, "a commit was refused for now; it is sent again");
+                tracing::warn!(group = self.membership.group(), %error, "offset commit failed; retrying");
             }
             Answer::Ended(mut ended) => {
                 for (part, error) in &mut ended.refused {
@@ -682,8 +684,8 @@ impl MemberState {
         revoking
     }
 
-    /// Records that a batch or record is being returned. `next` is the position after it. `serial` is the partition's
-    /// serial number when the first record of the batch was returned. Returns `None` if the partition was revoked.
+    /// Records that records up to position `next` are being returned to the application. `serial` identifies the
+    /// partition's assignment when the batch's first record was returned. Returns `None` if the partition was revoked.
     pub(crate) fn begin_processing(&mut self, part: &Part, next: LogPosition, serial: Option<u64>) -> Option<u64> {
         if self.changes.contains_key(part) {
             return None;
@@ -713,8 +715,8 @@ impl MemberState {
         }
     }
 
-    /// Marks a position as processed that moved although no record was returned. Does nothing while the program is
-    /// still processing earlier records of the partition.
+    /// Advances the processed position past control or aborted records. Does nothing while the program is still
+    /// processing earlier records of the partition.
     pub(crate) fn passed_over(&mut self, part: &Part, place: LogPosition) {
         if self.processing.as_ref() == Some(part) || self.changes.contains_key(part) {
             return;
@@ -748,8 +750,8 @@ impl MemberState {
         }
     }
 
-    /// Returns the serial number of the partition's current ownership period; `None` if the consumer has not applied
-    /// the assignment yet.
+    /// Returns the number that identifies the partition's current assignment to this member; `None` if the consumer has
+    /// not applied the assignment yet.
     pub(crate) fn serial(&self, part: &Part) -> Option<u64> {
         if self.changes.contains_key(part) {
             return None;
@@ -757,7 +759,7 @@ impl MemberState {
         self.held.get(part).map(|held| held.serial)
     }
 
-    /// Returns whether the member still owns this partition in the ownership period with this serial number.
+    /// Returns whether the member has owned this partition without interruption since the assignment numbered `serial`.
     pub(crate) fn owns(&self, part: &Part, serial: u64) -> bool {
         self.held.get(part).is_some_and(|held| held.serial == serial)
     }

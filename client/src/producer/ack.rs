@@ -36,7 +36,7 @@ impl std::fmt::Debug for SendNow {
     }
 }
 
-/// The delivery of one batch. Its outcome is set once, for all records of the batch.
+/// Pending result of one batch, shared by the acknowledgement futures of all its records. It is set once.
 #[derive(Debug)]
 pub(crate) struct Delivery {
     topic: Arc<str>,
@@ -57,7 +57,7 @@ impl Delivery {
         Arc::new(Self { topic, partition, outcome, waiting, wanted, send_now })
     }
 
-    /// Creates the delivery for one half of this batch, after it was split.
+    /// Creates the pending result for one half of this batch, after the batch was split.
     pub(crate) fn part(&self) -> Arc<Self> {
         let part = Self::new(self.topic.clone(), self.partition, self.send_now.clone());
         part.want();

@@ -30,11 +30,10 @@ use crate::producer::ack::{Delivery, Outcome, SendNow};
 use crate::record::Record;
 use crate::retry::BackoffPolicy;
 
-/// Step in which a batch reserves buffer space. Larger than most records, so that the shared counter is not changed for
-/// every record.
+/// Buffer space that a batch of a busy partition reserves at a time. It is larger than most records, so that the shared
+/// counter is not changed for every record.
 const ROOM_STEP_BYTES: usize = 16 << 10;
 
-/// Settings for building batches.
 #[derive(Clone, Debug)]
 pub(crate) struct BatchSettings {
     pub(crate) batch_bytes: usize,
@@ -46,8 +45,8 @@ pub(crate) struct BatchSettings {
     pub(crate) idempotent: bool,
     /// Whether the broker answers requests; false with `acks=none`.
     pub(crate) answered: bool,
-    /// Whether the batches are part of a transaction. All batches of a transaction use one identity and one sequence.
-    /// So a permanent failure fails the transaction, and the sequence restarts only with
+    /// Whether the batches are part of a transaction. All batches of a transaction use one producer id and epoch, and
+    /// one sequence. So a permanent failure fails the transaction, and the sequence restarts only with
     /// [`PartitionBatches::begin_transaction`].
     pub(crate) transactional: bool,
 }
@@ -66,13 +65,16 @@ impl Identity {
     /// `INTERNAL` if the epoch is not a 16-bit number.
     pub(crate) fn from_pb(producer_id: i64, epoch: i32) -> Result<Self, Error> {
         let epoch = i16::try_from(epoch).map_err(|_| {
-            Error::new(ErrorCode::Internal, "the broker gave a producer epoch that is no 16-bit number; report this")
+            Error::new(
+                ErrorCode::Internal,
+                "the broker returned a producer epoch that does not fit 16 bits; report this",
+            )
         })?;
         Ok(Self { producer_id: ProducerId::new(producer_id), epoch: ProducerEpoch::new(epoch) })
     }
 }
 
-/// Data of a batch that does not depend on how far its delivery is.
+/// Bookkeeping that a batch keeps from its first record until it is acknowledged or fails.
 #[derive(Debug)]
 pub(crate) struct Batch {
     number: u64,
@@ -164,7 +166,7 @@ pub(crate) struct Added {
     pub(crate) sealed: bool,
 }
 
-/// Batches with an outcome, to be reported after the lock is released.
+/// Batches that were acknowledged or have failed. Their futures are completed after the partition's lock is released.
 pub(crate) type Ended = Vec<(Batch, Outcome)>;
 
 #[derive(Debug)]
@@ -184,11 +186,11 @@ pub(crate) struct PartitionBatches {
     closed: Option<Error>,
     /// Whether a request failed and all requests in flight must be answered before anything is sent.
     draining: bool,
-    /// Whether the sequence has a gap, so that no new batch may be sent with this identity.
+    /// Whether the sequence numbers have a gap, so that the producer epoch must be bumped before a new batch is sent.
     renew: bool,
     /// Whether the current producer id cannot be used any more.
     id_spent: bool,
-    /// Whether the broker may know the identity, because a batch with this identity is stored or may be.
+    /// Whether the broker may know this producer id and epoch, because one of their batches is or may be stored.
     known: bool,
     identity: Option<Identity>,
     next_sequence: Sequence,
@@ -322,7 +324,7 @@ impl PartitionBatches {
         self.open.is_none() && self.ready.is_empty() && self.sent.is_empty() && self.building.is_none()
     }
 
-    /// Returns the deliveries of all batches that have no outcome yet.
+    /// Returns the pending results of all batches that are neither acknowledged nor failed.
     pub(crate) fn deliveries(&self) -> impl Iterator<Item = &Arc<Delivery>> {
         let sent = self.sent.iter().map(|sent| &sent.batch.delivery);
         let waiting = self.ready.iter().chain(&self.open).map(|unbuilt| &unbuilt.batch.delivery);
@@ -471,7 +473,7 @@ impl PartitionBatches {
                 self.draining = true;
                 // This error is expected after a batch that failed permanently.
                 if !self.renew {
-                    tracing::warn!(topic = %self.topic, partition = self.partition, %error, "sequence begins anew");
+                    tracing::warn!(topic = %self.topic, partition = self.partition, %error, "restarting the producer's sequence numbers");
                     self.renew = true;
                     self.failed(error, now, chance);
                 }
@@ -578,7 +580,8 @@ impl PartitionBatches {
         true
     }
 
-    /// Starts the next transaction with this identity. The previous transaction and all its batches must have ended.
+    /// Starts the next transaction with this producer id and epoch. The previous transaction and all its batches must
+    /// have ended.
     pub(crate) fn begin_transaction(&mut self, identity: Identity) {
         self.closed = None;
         self.draining = false;
@@ -587,7 +590,7 @@ impl PartitionBatches {
         self.set_identity(identity);
     }
 
-    /// Starts a new sequence with this identity, and gives the remaining batches new sequence numbers.
+    /// Starts a new sequence with this producer id and epoch, and gives the remaining batches new sequence numbers.
     pub(crate) fn set_identity(&mut self, identity: Identity) {
         self.identity = Some(identity);
         self.renew = false;
@@ -653,16 +656,16 @@ impl PartitionBatches {
         self.last_error.as_ref()
     }
 
-    /// Sets the error that the message of a timeout names as the cause.
+    /// Stores the error that a later delivery timeout reports as its cause.
     pub(crate) fn set_trouble(&mut self, error: Error) {
         self.last_error = Some(error);
     }
 }
 
-/// Returns the same batch with a different identity and sequence number.
+/// Returns the same batch with a different producer id, epoch and base sequence.
 fn under(bytes: &Bytes, identity: Identity, base_sequence: Sequence) -> Bytes {
     rewrite::with_producer(bytes, identity.producer_id, identity.epoch, base_sequence)
-        .unwrap_or_else(|error| unreachable!("a batch that we built is whole: {error}"))
+        .unwrap_or_else(|error| unreachable!("a batch built by this producer is valid: {error}"))
 }
 
 /// Splits the records of a batch into two batches. Returns `None` if the batch cannot be read, which does not happen

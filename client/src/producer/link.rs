@@ -20,7 +20,7 @@ use crate::wire::Outgoing;
 /// Field number of `ProduceRequest.batch`. It is the last field of the message.
 const BATCH_TAG: u32 = 5;
 
-/// The batches of one partition, and the link to its leader.
+/// The batches of one partition, and the produce stream to its leader.
 pub(crate) struct PartitionQueue {
     pub(super) topic: Arc<str>,
     pub(super) topic_id: Bytes,
@@ -52,12 +52,12 @@ pub(crate) struct Link {
 #[derive(Debug, Default)]
 struct LinkState {
     outbound: Option<mpsc::UnboundedSender<Outbound>>,
-    /// Id of the last request that was sent on this link.
+    /// Id of the last produce request that was sent to this broker.
     last_request: u64,
     /// Requests that have not been answered yet, by request id, with the partition of each.
     pending: HashMap<u64, Arc<PartitionQueue>>,
-    /// Value of `last_request` at the last call of [`Link::unheard`]. A request up to this id that is still pending at
-    /// the next call has been unanswered for the whole time between the calls.
+    /// Id of the last request at the previous check for stalled requests. A request up to this id that is still pending
+    /// has been unanswered for a whole check interval.
     looked_at: u64,
 }
 
@@ -98,7 +98,7 @@ impl Drop for Unanswered {
     fn drop(&mut self) {
         if self.batch.is_some() {
             self.end(Outcome::Failed(Error::unreachable(
-                "the connection broke before the record left; with acks=none it is not sent again",
+                "the connection broke before the record was sent; with acks=none it is not sent again",
             )));
         }
     }
@@ -140,7 +140,7 @@ impl Link {
         locked(&self.state).pending.remove(&request_id)
     }
 
-    /// Returns the partitions with requests that were already unanswered at the last call.
+    /// Returns the partitions with a request that has been unanswered since the previous call of this function.
     pub(super) fn unheard(&self) -> Vec<Arc<PartitionQueue>> {
         let mut state = locked(&self.state);
         let before = state.looked_at;
@@ -183,7 +183,7 @@ impl Link {
     }
 }
 
-/// The messages of a link, as the stream from which gRPC takes them when the connection has space.
+/// Queue of produce requests to one broker. gRPC takes from it when the connection has space.
 pub(super) struct OutboundStream(pub(super) mpsc::UnboundedReceiver<Outbound>);
 
 impl Stream for OutboundStream {

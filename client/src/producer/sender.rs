@@ -31,7 +31,6 @@ use crate::retry::{Backoff, BackoffPolicy};
 use crate::waiting::{WaitFor, Waiting};
 use crate::wire;
 
-/// Settings of a producer, except those for building batches.
 #[derive(Clone, Debug)]
 pub(crate) struct SenderSettings {
     pub(crate) acks: pb::Acks,
@@ -63,33 +62,33 @@ pub(crate) struct ProducerCore {
     /// Abort reason of the current transaction, set when one of its records has failed. The lock is held only to access
     /// it.
     spoiled: Mutex<Option<Error>>,
-    /// Whether `spoiled` is set, readable without the lock.
+    /// Whether the current transaction must abort. Readable without a lock.
     is_spoiled: AtomicBool,
     runtime: tokio::runtime::Handle,
     topics: RwLock<HashMap<Arc<str>, Arc<ProducerTopic>>>,
     /// All partitions of all known topics.
     queues: RwLock<Vec<Arc<PartitionQueue>>>,
     links: Mutex<HashMap<i32, Arc<Link>>>,
-    /// Number of produce requests, from which request ids are derived. All links share one counter, so that a late
-    /// answer of an old leader cannot match a request to the new leader.
+    /// Number of produce requests, from which request ids are derived. The streams to all brokers share one counter, so
+    /// that a late answer of an old leader cannot match a request to the new leader.
     requests: AtomicU64,
     /// Free buffer space, in bytes.
     room: Semaphore,
     timers: Timers,
     closing: AtomicBool,
-    /// Copy of `stop`, readable without the lock.
+    /// Whether the producer has stopped. Readable without a lock.
     stopped: AtomicBool,
     stop: watch::Sender<bool>,
-    /// Time until which brokers may receive the batches that are left on their streams after `stop`. If `None`, they
-    /// have [`LEAVE_MAX`] from then on. The lock is held only to access the value.
+    /// Deadline for sending the remaining batches after the producer has stopped. `None` means [`LEAVE_MAX`] after the
+    /// stop. The lock is held only to access the value.
     leave_by: Mutex<Option<tokio::time::Instant>>,
-    /// Number of running link tasks.
+    /// Number of running tasks that serve a produce stream, one per broker.
     links_running: watch::Sender<usize>,
     /// Number of batches that were started and have no outcome yet.
     outstanding: AtomicUsize,
     /// The first failure that no flush has returned yet.
     failure: Mutex<Option<Error>>,
-    /// The reason why batches cannot be sent or are not answered, for reports. The lock is held only to access it.
+    /// Reports to the application why batches cannot be sent or are not answered. The lock is held only to access it.
     waiting: Mutex<Waiting>,
     pub(crate) counters: Counters,
     report_unanswered: ReportUnanswered,
@@ -114,7 +113,7 @@ struct ProducerTopic {
 }
 
 impl ProducerCore {
-    /// Creates the state of a producer and starts its driver task.
+    /// Creates the state of a producer, and starts the task that handles its timers and metadata changes.
     pub(crate) fn start(
         cluster: Arc<Cluster>,
         batching: BatchSettings,
@@ -294,7 +293,7 @@ impl ProducerCore {
         self.queues.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Sends all lingering batches, and returns the deliveries of all batches that have no outcome yet.
+    /// Sends all lingering batches, and returns the pending results of all unfinished batches.
     pub(crate) fn send_everything(&self) -> Vec<Arc<crate::producer::ack::Delivery>> {
         let mut deliveries = Vec::new();
         for queue in self.all_queues() {
@@ -323,8 +322,7 @@ impl ProducerCore {
         Ok(())
     }
 
-    /// Applies a topic's metadata: creates queues for new partitions, and connects partitions to the links of changed
-    /// leaders.
+    /// Applies a topic's metadata: creates queues for new partitions, and routes partitions to their new leaders.
     fn set_topic(&self, info: Arc<TopicInfo>) {
         let (moved, queues) = {
             let mut topics = self.topics.write().unwrap_or_else(PoisonError::into_inner);
@@ -369,7 +367,7 @@ impl ProducerCore {
         })
     }
 
-    /// Connects a partition to the link of its leader. Batches in flight to another broker are sent again.
+    /// Routes a partition's batches to `leader`. Batches in flight to another broker are sent again.
     fn set_leader(&self, queue: &Arc<PartitionQueue>, leader: Option<i32>) {
         let link = leader.map(|broker| self.link(broker));
         {
@@ -487,7 +485,7 @@ impl ProducerCore {
         }
     }
 
-    /// Applies a change that may give batches of a partition an outcome, and reports these batches. Returns whether
+    /// Runs `end` on a partition's batches, and completes the futures of the batches that it finishes. Returns whether
     /// there were any.
     fn end_batches(&self, queue: &PartitionQueue, end: impl FnOnce(&mut PartitionBatches) -> Ended) -> bool {
         let ended = {
@@ -630,7 +628,7 @@ impl ProducerCore {
         locked(&self.failure).take()
     }
 
-    /// As [`Self::begin_close`], with a time limit for brokers to receive the batches in flight.
+    /// Refuses new records, and sets the deadline for sending the batches in flight.
     pub(crate) fn begin_close_by(&self, until: tokio::time::Instant) {
         *locked(&self.leave_by) = Some(until);
         self.begin_close();
@@ -730,7 +728,7 @@ impl ProducerCore {
         }
     }
 
-    /// Returns the description of a wait for an answer from this link's broker.
+    /// Returns the wait reason to report while this broker does not respond.
     fn answer_of(&self, link: &Link) -> WaitFor {
         let address = self.cluster.snapshot().address(link.broker).map(ToString::to_string);
         WaitFor::Broker { address: address.unwrap_or_else(|| format!("an unknown address (broker {})", link.broker)) }

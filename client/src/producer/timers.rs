@@ -13,7 +13,7 @@ use crate::producer::link::PartitionQueue;
 #[derive(Debug, Default)]
 pub(super) struct Timers {
     state: Mutex<TimerState>,
-    /// Notified if a time was added that is earlier than the time for which the driver waits.
+    /// Wakes the producer's timer task when a deadline is added that is earlier than the one it sleeps until.
     pub(super) changed: Notify,
 }
 
@@ -22,9 +22,9 @@ struct TimerState {
     /// Open batches with their due times, earliest first. All batches have the same linger, so this is also their order
     /// of creation.
     lingering: VecDeque<(Instant, u64, Arc<PartitionQueue>)>,
-    /// Times at which the waits after refused requests end, with the partition of each. There are few of them.
+    /// Ends of the retry backoffs, each with its partition. There are few of them.
     alarms: Vec<(Instant, Arc<PartitionQueue>)>,
-    /// Time until which the driver waits. `None` if it waits only for `changed`, or is not waiting.
+    /// Deadline until which the timer task sleeps. `None` if it sleeps without a deadline, or is running.
     armed: Option<Instant>,
 }
 
@@ -43,7 +43,7 @@ impl Timers {
         self.arm(&mut state, at);
     }
 
-    /// Wakes the driver if it has no timer, because the age of a new batch must be checked.
+    /// Wakes the timer task if it sleeps without a deadline, so that it watches the delivery timeout of a new batch.
     pub(super) fn touch(&self) {
         let state = locked(&self.state);
         if state.armed.is_none() {
@@ -51,7 +51,7 @@ impl Timers {
         }
     }
 
-    /// Records that the driver is not waiting. Any time that is added from now on wakes it again.
+    /// Records that the timer task is running. Any deadline added from now on wakes it again.
     pub(super) fn disarm(&self) {
         locked(&self.state).armed = None;
     }
@@ -63,8 +63,7 @@ impl Timers {
         }
     }
 
-    /// Returns the partitions that are due now, and the time until which the driver may wait: `latest`, or the earliest
-    /// remaining time if that is before it.
+    /// Returns the partitions whose timers have expired, and the next deadline, which is `latest` at most.
     pub(super) fn take_due(
         &self,
         now: Instant,
@@ -90,7 +89,7 @@ impl Timers {
         (due, state.armed)
     }
 
-    /// Returns the lingering batch that is due first. Only the driver removes entries.
+    /// Returns the lingering batch that is due first. Only the timer task removes entries.
     fn first_lingering(&self) -> Option<(Instant, u64, Arc<PartitionQueue>)> {
         locked(&self.state).lingering.front().cloned()
     }

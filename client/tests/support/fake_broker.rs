@@ -101,7 +101,7 @@ struct Own {
     /// Whether to answer at once without storing anything. This measures only the client.
     discard: bool,
     fetched_bytes: u64,
-    /// Remaining credit of the consumer that was served last, in bytes.
+    /// Number of bytes that the broker may still send to the consumer that it served last.
     credit: i64,
     sessions: usize,
     produced: usize,
@@ -114,7 +114,8 @@ struct Own {
     hint: Option<i32>,
     /// Highest offset that this broker, as a follower, knows to be committed.
     committed: Option<i64>,
-    /// Whether a consumer with a higher high watermark gets a retriable error. Otherwise it has to wait.
+    /// Whether a consumer that has seen a higher high watermark than this follower gets a retriable error instead of
+    /// waiting.
     impatient: bool,
     /// High watermarks that were sent to consumers, in order.
     watermarks: Vec<i64>,
@@ -374,7 +375,7 @@ impl FakeBroker {
         self.own().fetched_bytes
     }
 
-    /// Returns the remaining credit of the consumer that was served last, in bytes. It may be negative.
+    /// Returns how many bytes the broker may still send to the consumer that it served last. It may be negative.
     pub fn credit(&self) -> i64 {
         self.own().credit
     }

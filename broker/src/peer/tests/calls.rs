@@ -87,7 +87,7 @@ async fn refusal_by_wrong_broker_at_old_address_is_retriable() {
     // has another id.
     let theirs = Node::start(PeerIdentity { cluster: Some(ClusterId::new(9)), ..identity(2) }, config()).await;
     let ours = Node::start(identity(3), config()).await;
-    for (stranger, says) in [(&theirs, "is that of broker 2 of cluster"), (&ours, "broker 3 has its address")] {
+    for (stranger, says) in [(&theirs, "now belongs to broker 2 (cluster"), (&ours, "now belongs to broker 3")] {
         node.network.book().set_address(id(2), &stranger.address.to_string());
         let error = node.network.client().register(id(2), pb::RegisterRequest::default(), LONG).await;
         let error = error.expect_err("a stranger");
@@ -248,6 +248,6 @@ async fn broker_at_client_port_gets_peer_address() {
     let incoming = tonic::transport::server::TcpIncoming::from(listener);
     let serving = tokio::spawn(Server::builder().serve_with_incoming(Routes::default().prepare(), incoming));
     let error = node.network.client().hello(&address, pb::HelloRequest::default(), LONG).await.expect_err("no broker");
-    assert!(error.message.contains("no peer listener"), "{error}");
+    assert!(error.message.contains("not a Flowstone peer listener"), "{error}");
     serving.abort();
 }

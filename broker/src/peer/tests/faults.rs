@@ -290,7 +290,7 @@ async fn call_after_wrong_broker_uses_new_connection() {
     let proxy = Proxy::to(third.address).await;
     first.knows_at(&second, &proxy.address.to_string());
     let client = first.network.client();
-    let reached_the_third = |error: &Error| error.message.contains("broker 3 has its address");
+    let reached_the_third = |error: &Error| error.message.contains("now belongs to broker 3");
     let report = client.report(id(2), pb::ReportRequest::default(), LONG).await.expect_err("broker 3 is there");
     assert!(reached_the_third(&report), "{report}");
     let pull = client.pull(id(2), pb::PullRequest::default(), LONG).await.expect_err("broker 3 is there");

@@ -84,22 +84,22 @@ async fn stream_with_invalid_start_is_refused_with_reason() {
         let error = call(victim.address, VOTES, body, false).await.expect("an error of ours");
         assert!(error.message.contains(part), "{error} rather than {part}");
     };
-    check(vec![], "nobody said who speaks").await;
-    check(vec![Bytes::from_static(&[0, 0])], "nobody said who speaks").await;
-    check(vec![framed(b"")], "before it was said who speaks").await;
+    check(vec![], "did not identify itself").await;
+    check(vec![Bytes::from_static(&[0, 0])], "did not identify itself").await;
+    check(vec![framed(b"")], "before the sender identified itself").await;
     check(vec![framed(&[0xff; 40])], "cannot be read").await;
     check(vec![Bytes::from_static(&[1, 0, 0, 0, 0])], "compressed").await;
     // The broker refuses this message because of its length, before any of its bytes have arrived.
-    check(vec![Bytes::from_static(&[0, 0xff, 0xff, 0xff, 0xff])], "larger than").await;
+    check(vec![Bytes::from_static(&[0, 0xff, 0xff, 0xff, 0xff])], "exceeds the limit").await;
     check(vec![hello(3)], "not registered").await;
-    check(vec![hello(1)], "from this very broker").await;
+    check(vec![hello(1)], "from this broker itself").await;
     let mut other = identity(2).to_caller(Some(id(5)));
-    check(vec![bytes(wire::encode_hello(other.clone()))], "looks for broker 5").await;
+    check(vec![bytes(wire::encode_hello(other.clone()))], "tried to connect to broker 5").await;
     other.protocol_version = 99;
     check(vec![bytes(wire::encode_hello(other))], "version 99").await;
-    check(vec![hello(2), hello(2)], "says again").await;
+    check(vec![hello(2), hello(2)], "a second time").await;
     let too_large = (victim.network.shared_for_tests().config.message_bytes_max as u32 + 1).to_be_bytes();
-    check(vec![hello(2), Bytes::from([&[0], &too_large[..]].concat())], "larger than").await;
+    check(vec![hello(2), Bytes::from([&[0], &too_large[..]].concat())], "exceeds the limit").await;
     assert!(victim.told.try_recv().is_err(), "nothing was delivered");
     // The broker still accepts a valid stream.
     let body = vec![hello(2), bytes(wire::encode(&[heartbeat(4)]))];
@@ -166,7 +166,7 @@ async fn invalid_http2_and_calls_are_refused() {
         }
         let path = format!("/flowstone.peer.v1.Peer/{path}");
         let error = call(victim.address, &path, vec![framed(b"")], true).await;
-        assert!(path.ends_with("Nothing") || error.expect("refused").message.contains("who it is"));
+        assert!(path.ends_with("Nothing") || error.expect("refused").message.contains("no broker identity"));
     }
     assert_still_serves(&mut victim).await;
 }

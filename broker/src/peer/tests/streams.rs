@@ -102,7 +102,7 @@ async fn copied_directory_is_refused_while_original_runs() {
     copy.send(two, vec![heartbeat(7)]);
     copy.until(|told| matches!(told, Told::Unreachable(broker) if *broker == id(2))).await;
     let refused = copy.network.client().report(id(2), pb::ReportRequest::default(), LONG).await;
-    assert!(refused.expect_err("the first one speaks").message.contains("runs already"));
+    assert!(refused.expect_err("the first one speaks").message.contains("is already running"));
     // The streams of the first process still work.
     one.send(two, vec![heartbeat(8)]);
     let heard = two.until(|told| matches!(told, Told::Delivered(_, messages) if group_of(&messages[0]) == 8)).await;

@@ -27,7 +27,8 @@ impl Admin {
         }
     }
 
-    /// As [`not_committed`](Self::not_committed), but fails with `UNKNOWN_TOPIC` if a topic was deleted.
+    /// Returns the positions that the group's committed offsets have not reached. Fails with `UNKNOWN_TOPIC` if a topic
+    /// was deleted.
     async fn not_committed_of_known(&self, group: &str, positions: Vec<Position>) -> Result<Vec<Position>> {
         if positions.is_empty() {
             return Ok(positions);

@@ -45,10 +45,10 @@ enum State {
 enum Event {
     Start(Place),
     Kill(Place),
-    /// The process with this incarnation asks all seeds that it must ask now.
+    /// The process with this incarnation sends its due `Hello` requests to the seed brokers.
     Ask(Place, u64),
     Question(Question),
-    /// The seed's answer arrives, or the question times out (`None`).
+    /// A seed broker's response arrives, or the request times out (`None`).
     Answer(Question, Option<Heard>),
     /// The bootstrap record of the process with this incarnation becomes durable.
     Noted(Place, u64),
@@ -62,7 +62,7 @@ struct Question {
     asked: Duration,
 }
 
-/// How often the runs reached the cases that matter. The test fails if one of them never occurred.
+/// Counts how often the simulation reached each rare scenario. The test fails if one of them never occurred.
 #[derive(Debug, Default)]
 struct Seen {
     /// The broker that bootstrapped the cluster was killed while only its own disk had the record.
