@@ -21,7 +21,7 @@ use crate::readiness::Readiness;
 const REQUEST_MAX: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Debug)]
-struct Served {
+struct HttpState {
     readiness: Readiness,
     metrics: Arc<Metrics>,
 }
@@ -38,13 +38,13 @@ pub(crate) async fn serve(
         .route("/livez", get(|| async { "ok\n" }))
         .route("/readyz", get(readyz))
         .route("/metrics", get(show_metrics))
-        .with_state(Served { readiness, metrics });
+        .with_state(HttpState { readiness, metrics });
     connections::serve(listener, limits, router, stop).await
 }
 
-async fn readyz(State(served): State<Served>) -> impl IntoResponse {
+async fn readyz(State(served): State<HttpState>) -> impl IntoResponse {
     let mut reasons = served.readiness.held();
-    let (recovering, lost) = served.readiness.sick();
+    let (recovering, lost) = served.readiness.unhealthy();
     reasons.extend(recovering);
     if reasons.is_empty() {
         // Replicas that only an operator can restore are listed, but the broker is still ready.
@@ -55,7 +55,7 @@ async fn readyz(State(served): State<Served>) -> impl IntoResponse {
     (StatusCode::SERVICE_UNAVAILABLE, format!("not ready\n{}\n", reasons.join("\n")))
 }
 
-async fn show_metrics(State(served): State<Served>) -> impl IntoResponse {
+async fn show_metrics(State(served): State<HttpState>) -> impl IntoResponse {
     // Runs on a blocking thread, because encoding the metrics of thousands of partitions takes a while.
     let text = tokio::time::timeout(REQUEST_MAX, tokio::task::spawn_blocking(move || served.metrics.encode())).await;
     match text {

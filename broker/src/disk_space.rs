@@ -18,11 +18,11 @@ const INTERVAL: Duration = Duration::from_millis(500);
 /// Free disk space of the data directory's file system, as last measured.
 #[derive(Clone, Debug)]
 pub(crate) struct DiskSpace {
-    state: Arc<RoomState>,
+    state: Arc<DiskUsage>,
 }
 
 #[derive(Debug)]
-struct RoomState {
+struct DiskUsage {
     free_bytes_min: u64,
     free_bytes: AtomicU64,
     total_bytes: AtomicU64,
@@ -31,7 +31,7 @@ struct RoomState {
 
 impl DiskSpace {
     pub(crate) fn new(free_bytes_min: u64) -> Self {
-        let state = RoomState {
+        let state = DiskUsage {
             free_bytes_min,
             free_bytes: AtomicU64::new(u64::MAX),
             total_bytes: AtomicU64::new(0),
@@ -117,13 +117,13 @@ mod tests {
 
     #[test]
     fn producing_stops_below_minimum_and_resumes() {
-        let room = DiskSpace::new(100);
-        assert!(room.check().is_ok());
-        room.observe(99);
-        let error = room.check().expect_err("full");
+        let disk_space = DiskSpace::new(100);
+        assert!(disk_space.check().is_ok());
+        disk_space.observe(99);
+        let error = disk_space.check().expect_err("full");
         assert_eq!(error.code, ErrorCode::DiskFull);
         assert!(error.message.contains("99 bytes left"), "{}", error.message);
-        room.observe(100);
-        assert!(room.check().is_ok());
+        disk_space.observe(100);
+        assert!(disk_space.check().is_ok());
     }
 }

@@ -9,7 +9,7 @@ use parking_lot::RwLock;
 use crate::partitions::open::{LocalReplicas, Slot};
 
 /// Maximum number of partitions that a readiness probe lists by name. Further ones are only counted.
-const SICK_NAMED_MAX: usize = 10;
+const UNHEALTHY_NAMED_MAX: usize = 10;
 
 /// Reasons why the broker is not ready to serve clients.
 #[derive(Clone, Debug)]
@@ -45,7 +45,7 @@ impl Readiness {
     /// Returns descriptions of unhealthy replicas in two lists. The first list makes the broker unready: it has
     /// replicas that are being recovered, and failed replicas that the broker cannot work without. The second list has
     /// the other failed replicas.
-    pub(crate) fn sick(&self) -> (Vec<String>, Vec<String>) {
+    pub(crate) fn unhealthy(&self) -> (Vec<String>, Vec<String>) {
         let (mut recovering, mut lost) = (Vec::new(), Vec::new());
         for (tp, slot) in self.replicas.all() {
             match slot {
@@ -87,15 +87,15 @@ impl Readiness {
     }
 }
 
-/// Returns the first [`SICK_NAMED_MAX`] descriptions in alphabetical order, and the number of the others.
-fn named(mut sick: Vec<String>) -> Vec<String> {
-    sick.sort();
-    let more = sick.len().saturating_sub(SICK_NAMED_MAX);
-    sick.truncate(SICK_NAMED_MAX);
+/// Returns the first [`UNHEALTHY_NAMED_MAX`] descriptions in alphabetical order, and the number of the others.
+fn named(mut unhealthy: Vec<String>) -> Vec<String> {
+    unhealthy.sort();
+    let more = unhealthy.len().saturating_sub(UNHEALTHY_NAMED_MAX);
+    unhealthy.truncate(UNHEALTHY_NAMED_MAX);
     if more > 0 {
-        sick.push(format!("and {more} more"));
+        unhealthy.push(format!("and {more} more"));
     }
-    sick
+    unhealthy
 }
 
 #[cfg(test)]
@@ -110,10 +110,10 @@ mod tests {
         let readiness = Readiness::new(replicas.clone());
         let broken = || Slot::Failed(Box::new(Error::new(ErrorCode::StorageFailed, "no such disk; mend it")));
         replicas.set(TopicPartition { topic: TopicId::new(7), partition: PartitionId::new(0) }, broken());
-        let (recovering, lost) = readiness.sick();
+        let (recovering, lost) = readiness.unhealthy();
         assert_eq!((recovering.len(), lost.len()), (0, 1), "one partition is not all of a broker");
         replicas.set(METADATA_PARTITION, broken());
-        let (recovering, _) = readiness.sick();
+        let (recovering, _) = readiness.unhealthy();
         assert!(recovering.iter().any(|reason| reason.contains("no such disk")), "{recovering:?}");
     }
 }

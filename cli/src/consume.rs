@@ -254,7 +254,7 @@ async fn shorter_than(client: &Client, offset: i64, places: &[(String, i32)]) ->
 /// Otherwise there may simply be no new records.
 async fn print_all(mut reader: Reader, mut ends: Ends, printing: &mut Printing, common: &Common) -> Outcome {
     let mut waiting_since = None;
-    let mut is_told = false;
+    let mut is_wait_reported = false;
     while printing.left != Some(0) {
         let batch = match reader.next_batch().now_or_never() {
             Some(batch) => batch,
@@ -277,9 +277,9 @@ async fn print_all(mut reader: Reader, mut ends: Ends, printing: &mut Printing, 
                         ),
                     ));
                 }
-                if known.is_none() && silence >= PATIENCE && !is_told {
+                if known.is_none() && silence >= PATIENCE && !is_wait_reported {
                     remark(format_args!("waiting for {}", ends.waited_for(printing.left)));
-                    is_told = true;
+                    is_wait_reported = true;
                 }
                 let look = if ends.are_watched() { LOOK_EVERY } else { PATIENCE.min(common.timeout) };
                 match tokio::time::timeout(look, reader.next_batch()).await {

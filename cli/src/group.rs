@@ -283,7 +283,7 @@ impl Shown for Described {
 
 /// Lag of a consumer group in one partition.
 #[derive(Clone, Debug, PartialEq, Serialize)]
-struct Behind {
+struct LagRow {
     topic: String,
     partition: i32,
     committed: Option<i64>,
@@ -294,14 +294,14 @@ struct Behind {
     subscribed: Option<bool>,
 }
 
-impl Behind {
+impl LagRow {
     fn new(lag: PartitionLag) -> Self {
         let PartitionLag { topic, partition, committed, end, lag, subscribed, .. } = lag;
-        Behind { topic, partition, committed, end, lag, subscribed: (!subscribed).then_some(false) }
+        LagRow { topic, partition, committed, end, lag, subscribed: (!subscribed).then_some(false) }
     }
 }
 
-impl Row for Behind {
+impl Row for LagRow {
     const HEADINGS: &'static [&'static str] = &["TOPIC", "PARTITION", "COMMITTED", "END", "LAG"];
     const NARROW: usize = 5;
 
@@ -322,14 +322,14 @@ impl Row for Behind {
 
 /// New position of a consumer group in one partition.
 #[derive(Debug, Serialize)]
-struct Sought {
+struct NewPosition {
     topic: String,
     partition: i32,
     from: Option<i64>,
     to: i64,
 }
 
-impl Row for Sought {
+impl Row for NewPosition {
     const HEADINGS: &'static [&'static str] = &["TOPIC", "PARTITION", "FROM", "TO"];
     const NARROW: usize = 4;
 
@@ -347,8 +347,8 @@ impl Row for Sought {
     }
 }
 
-fn behind(lag: Vec<PartitionLag>) -> List<Behind> {
-    List(lag.into_iter().map(Behind::new).collect())
+fn behind(lag: Vec<PartitionLag>) -> List<LagRow> {
+    List(lag.into_iter().map(LagRow::new).collect())
 }
 
 /// Returns the topics for which the group has committed offsets although no member reads them now.
@@ -478,7 +478,7 @@ async fn seek(admin: &Admin, args: &SeekArgs, topics: &[String], format: Format)
         From::Time(ms) => OffsetSpec::Timestamp(ms),
     };
     let queries: Vec<_> = places.iter().map(|(topic, partition)| (topic.as_str(), *partition, spec)).collect();
-    let mut sought = Vec::new();
+    let mut new_positions = Vec::new();
     for info in admin.list_offsets_linearizable(&queries).await? {
         let to = match args.to {
             From::Offset(offset) if (info.log_start..=info.high_watermark).contains(&offset) => offset,
@@ -491,23 +491,25 @@ async fn seek(admin: &Admin, args: &SeekArgs, topics: &[String], format: Format)
             _ => info.offset,
         };
         let known = committed.iter().find(|offset| offset.topic == info.topic && offset.partition == info.partition);
-        sought.push(Sought {
+        new_positions.push(NewPosition {
             from: known.map(|offset| offset.offset),
             topic: info.topic,
             partition: info.partition,
             to,
         });
     }
-    let positions: Vec<_> =
-        sought.iter().map(|sought| Position::new(&sought.topic, sought.partition, sought.to)).collect();
+    let positions: Vec<_> = new_positions
+        .iter()
+        .map(|new_positions| Position::new(&new_positions.topic, new_positions.partition, new_positions.to))
+        .collect();
     // Do a dry run first, so that a group with members is refused before the user is asked.
     admin.reset_offsets(&args.group, &positions, true).await?;
     if !args.dry_run {
-        let question = format!("Change the position of group {} in {} partitions?", args.group, sought.len());
+        let question = format!("Change the position of group {} in {} partitions?", args.group, new_positions.len());
         confirm(&question, args.yes)?;
         admin.reset_offsets(&args.group, &positions, false).await?;
     }
-    output::print(format, &List(sought))?;
+    output::print(format, &List(new_positions))?;
     let verb = if args.dry_run { "would go" } else { "goes" };
     say(format_args!("group {} {verb} on as listed", args.group));
     Ok(())

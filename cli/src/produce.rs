@@ -30,7 +30,7 @@ use std::time::{Duration, Instant};
 const LOOK_INTERVAL: Duration = Duration::from_millis(5);
 /// How long the command waits until the commit markers have reached all partitions. This takes long only if a partition
 /// has no leader. The transaction is committed in any case.
-const TOLD_WITHIN: Duration = Duration::from_secs(5);
+const MARKERS_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time without input after which the command prints what it is waiting for.
 const PATIENCE: Duration = Duration::from_secs(1);
 /// Time limit for reading the topic's configuration. The request goes to all leaders of the topic.
@@ -217,7 +217,7 @@ pub(crate) async fn run(args: ProduceArgs, common: &Common) -> Outcome {
             _ => return Err(Failure::from(error).context("the transaction was not committed")),
         }
     }
-    until_told(&client, id).await;
+    wait_for_markers(&client, id).await;
     sent.say_stored(&args.topic, is_file, began.elapsed());
     sent.outcome(end)
 }
@@ -239,7 +239,7 @@ async fn set_up(args: &ProduceArgs, common: &Common, idempotent: bool) -> Outcom
     let opened = Input::open(args.file.clone());
     let input = waiting_for(|| "waiting for a program that writes to the named pipe".to_owned(), opened).await?;
     let client = connect(common).await?;
-    check_place(&client, args).await?;
+    check_destination(&client, args).await?;
     let message_bytes_max = message_bytes_max(&client, &args.topic).await.unwrap_or(0);
     let producer = client
         .producer()
@@ -247,7 +247,7 @@ async fn set_up(args: &ProduceArgs, common: &Common, idempotent: bool) -> Outcom
         .idempotent(idempotent)
         .compression(args.compression)
         .delivery_timeout(common.timeout);
-    let producer = with_room_for(producer, message_bytes_max);
+    let producer = with_size_limits(producer, message_bytes_max);
     let producer = match &args.transactional_id {
         None => AnyProducer::Plain(producer.build().await?),
         Some(id) => {
@@ -266,14 +266,14 @@ async fn message_bytes_max(client: &Client, topic: &str) -> Option<usize> {
 
 /// Sets the producer's limits so high that only the topic refuses large records. A record may be far below the topic's
 /// limit after compression.
-fn with_room_for(producer: ProducerBuilder, message_bytes_max: usize) -> ProducerBuilder {
+fn with_size_limits(producer: ProducerBuilder, message_bytes_max: usize) -> ProducerBuilder {
     // The buffer has space for two of the largest records, so that one can be sent while the next is read.
     let buffer_bytes = BUFFER_BYTES.max(message_bytes_max.saturating_mul(2)).min(u32::MAX as usize);
     producer.record_bytes_max(RECORD_BYTES_MAX).buffer_bytes(buffer_bytes)
 }
 
 /// Waits until the transaction's markers have reached all partitions, so that the next command can read its records.
-async fn until_told(client: &Client, id: &str) {
+async fn wait_for_markers(client: &Client, id: &str) {
     let told = async {
         while let Ok(described) = client.admin().describe_transaction(id).await
             && described.summary.state == TransactionState::PrepareCommit
@@ -281,7 +281,7 @@ async fn until_told(client: &Client, id: &str) {
             tokio::time::sleep(LOOK_INTERVAL).await;
         }
     };
-    let _ = tokio::time::timeout(TOLD_WITHIN, told).await;
+    let _ = tokio::time::timeout(MARKERS_TIMEOUT, told).await;
 }
 
 /// What records are sent through: a producer, or an open transaction.
@@ -331,8 +331,8 @@ async fn produce(
             }
             () = tokio::time::sleep(LOOK_INTERVAL), if !sent.pending.is_empty() => {
                 sent.look();
-                if sent.hopeless {
-                    break End::Hopeless;
+                if sent.has_fatal_error {
+                    break End::Fatal;
                 }
                 continue;
             }
@@ -356,8 +356,8 @@ async fn produce(
         }
         sent.look();
         progress.show(|| format!("{} records acknowledged", sent.acknowledged));
-        if sent.hopeless {
-            break End::Hopeless;
+        if sent.has_fatal_error {
+            break End::Fatal;
         }
     };
     if matches!(end, End::Interrupted) {
@@ -416,7 +416,7 @@ fn check(args: &ProduceArgs, common: &Common) -> Outcome<bool> {
 }
 
 /// Checks that the topic and the partition exist, before any input is read.
-async fn check_place(client: &Client, args: &ProduceArgs) -> Outcome {
+async fn check_destination(client: &Client, args: &ProduceArgs) -> Outcome {
     let partitions = client.partition_count(&args.topic).await?;
     match args.partition {
         Some(partition) if partition >= partitions => Err(Failure::new(
@@ -470,7 +470,7 @@ async fn feed(sink: &Sink<'_>, args: &ProduceArgs, chunk: &Chunk, sent: &mut Sen
             Ok(ack) => sent.pending.push_back(Pending { ack, line: sent.line, bytes }),
             Err(error) => sent.failed(sent.line, &error),
         }
-        if sent.hopeless {
+        if sent.has_fatal_error {
             return Ok(());
         }
     }

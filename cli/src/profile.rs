@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn spans_are_read_back() {
+    fn formatted_duration_is_parsed_unchanged() {
         for ms in [1, 999, 1_000, 61_500, 3_600_000] {
             let span = Duration::from_millis(ms);
             assert_eq!(moment::parse_span(&span_text(span)), Ok(span));

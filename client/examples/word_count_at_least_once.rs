@@ -9,7 +9,7 @@ use flowstone_client::{Client, Record};
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let place = words::Place::from_args()?;
+    let place = words::WorkerArgs::from_args()?;
     let client = Client::builder(&place.servers).client_id(&place.worker).connect().await?;
     let mut group = client
         .group("word-count")

@@ -10,7 +10,7 @@ use flowstone_client::{Client, ErrorCode, Record};
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let place = words::Place::from_args()?;
+    let place = words::WorkerArgs::from_args()?;
     let client = Client::connect(&place.servers).await?;
     let mut group =
         client.group("word-count").topics([&place.lines]).session_timeout(words::SESSION_TIMEOUT).join().await?;

@@ -10,7 +10,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
 use crate::address::ServerAddress;
-use crate::connection::{ConnectionSettings, ControlConnections, Coordinating};
+use crate::connection::{ConnectionSettings, ControlConnections, CoordinatorConnection};
 use crate::error::{Error, ErrorCode, Result};
 use crate::locked;
 use crate::metadata::{Snapshot, TopicInfo};
@@ -38,7 +38,7 @@ pub(crate) struct Cluster {
     /// Whether to retry if every server refuses the first connection.
     waits_for_broker: bool,
     watched: watch::Sender<Watched>,
-    doubts: Arc<Doubts>,
+    stale_topics: Arc<StaleTopics>,
     waits: Arc<Waits>,
     /// Random position at which this client starts in a list of equivalent brokers, so that not all clients ask the
     /// same broker.
@@ -47,7 +47,7 @@ pub(crate) struct Cluster {
 
 /// Topics whose cached metadata may be stale.
 #[derive(Debug, Default)]
-struct Doubts {
+struct StaleTopics {
     /// Topics to ask brokers about. The lock is held only to access the set.
     topics: Mutex<HashSet<Arc<str>>>,
     raised: Notify,
@@ -59,12 +59,12 @@ struct Doubts {
 }
 
 /// Time between two rounds of requests about topics with stale metadata.
-const DOUBTS_EVERY: Duration = Duration::from_millis(100);
+const REFRESH_INTERVAL: Duration = Duration::from_millis(100);
 const DOUBT_ANSWER_MAX: Duration = Duration::from_millis(500);
 /// Maximum number of brokers asked about stale topics in one round.
-const DOUBT_BROKERS_MAX: usize = 3;
+const REFRESH_BROKERS_MAX: usize = 3;
 /// Maximum number of topics in one request about stale topics. Brokers accept more than this by default.
-const DOUBT_TOPICS_MAX: usize = 500;
+const REFRESH_TOPICS_MAX: usize = 500;
 
 impl Cluster {
     /// Creates the shared state and starts its background tasks.
@@ -81,13 +81,13 @@ impl Cluster {
             request_timeout,
             waits_for_broker,
             watched: watch::Sender::default(),
-            doubts: Arc::default(),
+            stale_topics: Arc::default(),
             waits,
             spread: rand::random_range(0..1 << 16),
         });
         let watched = cluster.watched.subscribe();
-        tokio::spawn(watch_metadata(Arc::downgrade(&cluster), cluster.doubts.clone(), watched.clone()));
-        tokio::spawn(settle_doubts(Arc::downgrade(&cluster), cluster.doubts.clone(), watched));
+        tokio::spawn(watch_metadata(Arc::downgrade(&cluster), cluster.stale_topics.clone(), watched.clone()));
+        tokio::spawn(refresh_stale_topics(Arc::downgrade(&cluster), cluster.stale_topics.clone(), watched));
         cluster
     }
 
@@ -211,10 +211,10 @@ impl Cluster {
     pub(crate) fn refused(&self, topic: &str, partition: i32, error: &Error) {
         // All batches in flight fail with the same leader hint, so most hints are known already. A known hint does not
         // copy the snapshot.
-        let hint = self.snapshot().heeds_hint(topic, partition, error);
+        let hint = self.snapshot().usable_hint(topic, partition, error);
         let heeded = hint.is_some();
         if let Some(hint) = hint {
-            self.change(|snapshot| snapshot.heed_hint(topic, hint));
+            self.change(|snapshot| snapshot.apply_hint(topic, hint));
         }
         let elsewhere = matches!(
             error.code(),
@@ -226,17 +226,17 @@ impl Cluster {
                 | ErrorCode::UnknownPartition
         );
         if !heeded && elsewhere {
-            self.doubt(topic);
+            self.mark_stale(topic);
         }
     }
 
     /// Marks a topic's cached metadata as possibly stale, so that it is soon requested from several brokers. Cheap to
     /// call repeatedly.
-    pub(crate) fn doubt(&self, topic: &str) {
-        let mut topics = locked(&self.doubts.topics);
-        if topics.len() < DOUBT_TOPICS_MAX && !topics.contains(topic) {
+    pub(crate) fn mark_stale(&self, topic: &str) {
+        let mut topics = locked(&self.stale_topics.topics);
+        if topics.len() < REFRESH_TOPICS_MAX && !topics.contains(topic) {
             topics.insert(Arc::from(topic));
-            self.doubts.raised.notify_one();
+            self.stale_topics.raised.notify_one();
         }
     }
 
@@ -365,13 +365,13 @@ impl Cluster {
     pub(crate) async fn call_coordinating<T, F: Future<Output = Answered<T>>>(
         &self,
         first: Option<&ServerAddress>,
-        attempt: impl Fn(Coordinating) -> F,
+        attempt: impl Fn(CoordinatorConnection) -> F,
     ) -> Result<T> {
         self.call(first, |address| Ok(attempt(self.connections.coordinating(address)?)), &mut false).await
     }
 
     /// Returns the shared connection to the broker that coordinates a group or a transactional id.
-    pub(crate) fn coordinating(&self, address: &ServerAddress) -> Result<Coordinating> {
+    pub(crate) fn coordinating(&self, address: &ServerAddress) -> Result<CoordinatorConnection> {
         self.connections.coordinating(address)
     }
 
@@ -442,19 +442,19 @@ impl MetadataChanges {
 
 /// Keeps the metadata cache up to date until the cluster is dropped. The task holds a weak reference, because a strong
 /// one would keep the cluster alive. `alive` signals that the cluster was dropped.
-async fn watch_metadata(cluster: Weak<Cluster>, doubts: Arc<Doubts>, mut alive: watch::Receiver<Watched>) {
+async fn watch_metadata(cluster: Weak<Cluster>, stale_topics: Arc<StaleTopics>, mut alive: watch::Receiver<Watched>) {
     let mut backoff = Backoff::new(BackoffPolicy::CONNECT);
     loop {
         let Some(strong) = cluster.upgrade() else { return };
         let Some(address) = strong.candidates(None).into_iter().next() else { return };
         let client = strong.connections.log(&address);
         drop(strong);
-        *locked(&doubts.watching) = Some(address.clone());
+        *locked(&stale_topics.watching) = Some(address.clone());
         let mut heard = false;
         let failure = match client {
             Ok(client) => tokio::select! {
                 failure = follow(&cluster, &address, client, &mut heard) => failure,
-                () = doubts.watch_elsewhere.notified() => Error::unreachable("the broker that sends the metadata does not answer"),
+                () = stale_topics.watch_elsewhere.notified() => Error::unreachable("the broker that sends the metadata does not answer"),
                 () = ended(&mut alive) => return,
             },
             Err(error) => error,
@@ -519,17 +519,21 @@ async fn follow(
 
 /// Refreshes topics whose metadata may be stale, until the cluster is dropped. Also asks the broker that streams
 /// metadata updates: its next update may be on its way, or it may hang.
-async fn settle_doubts(cluster: Weak<Cluster>, doubts: Arc<Doubts>, mut alive: watch::Receiver<Watched>) {
+async fn refresh_stale_topics(
+    cluster: Weak<Cluster>,
+    stale_topics: Arc<StaleTopics>,
+    mut alive: watch::Receiver<Watched>,
+) {
     loop {
         tokio::select! {
-            () = doubts.raised.notified() => {}
+            () = stale_topics.raised.notified() => {}
             () = ended(&mut alive) => return,
         }
         let Some(strong) = cluster.upgrade() else { return };
-        let topics: Vec<String> = locked(&doubts.topics).drain().map(|name| name.to_string()).collect();
-        let watching = locked(&doubts.watching).clone();
+        let topics: Vec<String> = locked(&stale_topics.topics).drain().map(|name| name.to_string()).collect();
+        let watching = locked(&stale_topics.watching).clone();
         let mut candidates = strong.candidates(watching.as_ref());
-        candidates.truncate(DOUBT_BROKERS_MAX);
+        candidates.truncate(REFRESH_BROKERS_MAX);
         for address in candidates {
             let Ok(mut client) = strong.connections.log(&address) else { continue };
             let request = pb::MetadataRequest { topics: topics.clone(), include_internal: true };
@@ -537,7 +541,7 @@ async fn settle_doubts(cluster: Weak<Cluster>, doubts: Arc<Doubts>, mut alive: w
             let Ok(Ok(answer)) = answer else {
                 strong.connections.failed(&address);
                 if watching.as_ref() == Some(&address) {
-                    doubts.watch_elsewhere.notify_one();
+                    stale_topics.watch_elsewhere.notify_one();
                 }
                 continue;
             };
@@ -554,7 +558,7 @@ async fn settle_doubts(cluster: Weak<Cluster>, doubts: Arc<Doubts>, mut alive: w
         }
         drop(strong);
         tokio::select! {
-            () = tokio::time::sleep(DOUBTS_EVERY) => {}
+            () = tokio::time::sleep(REFRESH_INTERVAL) => {}
             () = ended(&mut alive) => return,
         }
     }

@@ -151,19 +151,22 @@ impl ControlConnections {
         Ok(AdminClient::new(self.channel(address)?).max_decoding_message_size(self.settings.message_bytes_max))
     }
 
-    pub(crate) fn coordinating(&self, address: &ServerAddress) -> Result<Coordinating> {
-        Ok(Coordinating { channel: self.channel(address)?, message_bytes_max: self.settings.message_bytes_max })
+    pub(crate) fn coordinating(&self, address: &ServerAddress) -> Result<CoordinatorConnection> {
+        Ok(CoordinatorConnection {
+            channel: self.channel(address)?,
+            message_bytes_max: self.settings.message_bytes_max,
+        })
     }
 }
 
 /// The shared connection to one broker, for requests about consumer groups and transactions.
 #[derive(Debug)]
-pub(crate) struct Coordinating {
+pub(crate) struct CoordinatorConnection {
     channel: Channel,
     message_bytes_max: usize,
 }
 
-impl Coordinating {
+impl CoordinatorConnection {
     pub(crate) fn coordinators(self) -> CoordinatorsClient<Channel> {
         CoordinatorsClient::new(self.channel).max_decoding_message_size(self.message_bytes_max)
     }

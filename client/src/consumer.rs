@@ -36,7 +36,7 @@ pub use settings::{ConsumerBuilder, Isolation, OnOutOfRange, StartAt, StopAt};
 
 use batch::{Aborted, WantedOffsets};
 use fetcher::{BrokerStream, FetchEvent};
-use obstacles::TransactionLook;
+use obstacles::TransactionCheck;
 use partition::{Fetching, LEADERLESS_WAIT, Partition};
 
 type Lookup = (usize, u32, Result<i64>);
@@ -88,7 +88,7 @@ pub struct Consumer {
     dirty: bool,
     /// Reports to the application why a partition cannot be read, if that lasts.
     waiting: Waiting,
-    transaction_look: TransactionLook,
+    transaction_look: TransactionCheck,
 }
 
 impl std::fmt::Debug for Consumer {
@@ -232,7 +232,7 @@ impl Consumer {
             errors: VecDeque::new(),
             lookups: FuturesUnordered::new(),
             wake_at: None,
-            transaction_look: TransactionLook::default(),
+            transaction_look: TransactionCheck::default(),
             dirty: true,
         }
     }
@@ -402,7 +402,7 @@ impl Consumer {
         // A program that has records to process is not waiting. The notes about waits are not updated meanwhile.
         self.waiting.set_aside(polled.is_ready());
         match polled.is_ready() {
-            true => self.transaction_look = TransactionLook::default(),
+            true => self.transaction_look = TransactionCheck::default(),
             false => self.look_for_transactions(context),
         }
         polled
@@ -442,7 +442,7 @@ impl Consumer {
                 return if ended { Poll::Ready(None) } else { Poll::Pending };
             };
             match event {
-                FetchEvent::Up | FetchEvent::Rested => self.dirty = true,
+                FetchEvent::Up | FetchEvent::BackoffElapsed => self.dirty = true,
                 FetchEvent::Down(error) => {
                     let broker = self.streams[at].broker;
                     tracing::debug!(broker, %error, "fetch stream ended");
@@ -453,7 +453,7 @@ impl Consumer {
                         let set = partition.state == Fetching::Set(broker);
                         if set || partition.state == Fetching::Unset && source == Some(broker) {
                             partition.avoid(broker);
-                            self.settings.cluster.doubt(&partition.topic);
+                            self.settings.cluster.mark_stale(&partition.topic);
                         }
                         if !set {
                             continue;
@@ -470,7 +470,7 @@ impl Consumer {
                 }
                 FetchEvent::Response(response) => {
                     self.streams[at].taken(response.batches.len());
-                    if let Some(fetched) = self.take_in(response) {
+                    if let Some(fetched) = self.handle_response(response) {
                         return Poll::Ready(Some(Ok(fetched)));
                     }
                 }
@@ -511,7 +511,7 @@ impl Consumer {
             }
             let Some(broker) = partition.source(&snapshot, &self.settings.rack, now) else {
                 // Wait for the metadata to name a leader.
-                self.settings.cluster.doubt(&partition.topic);
+                self.settings.cluster.mark_stale(&partition.topic);
                 let until = now + LEADERLESS_WAIT;
                 partition.state = Fetching::Leaderless(until);
                 earliest = Some(earliest.map_or(until, |known| known.min(until)));
@@ -609,7 +609,7 @@ impl Consumer {
     }
 
     /// Handles a fetch response. Returns the partition's index and the records to deliver, if there are any.
-    fn take_in(&mut self, response: pb::FetchResponse) -> Option<(usize, RecordBatch)> {
+    fn handle_response(&mut self, response: pb::FetchResponse) -> Option<(usize, RecordBatch)> {
         let index = response.fetch_id as usize;
         let partition = self.partitions.get_mut(index)?;
         if partition.session != response.session || !matches!(partition.state, Fetching::Set(_)) {

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use crate::address::ServerAddress;
 use crate::cluster::Cluster;
-use crate::connection::Coordinating;
+use crate::connection::CoordinatorConnection;
 use crate::error::{Error, ErrorCode, Result};
 use crate::locked;
 use crate::retry::{Backoff, BackoffPolicy};
@@ -77,7 +77,7 @@ impl Coordinator {
     /// Calls the coordinator until it returns a result or a final error, or the request timeout ends.
     pub(crate) async fn call<T, F: Future<Output = std::result::Result<tonic::Response<T>, tonic::Status>>>(
         &self,
-        attempt: impl Fn(Coordinating) -> F,
+        attempt: impl Fn(CoordinatorConnection) -> F,
     ) -> Result<T> {
         self.call_once(attempt, &mut false).await
     }
@@ -86,7 +86,7 @@ impl Coordinator {
     /// may have been carried out.
     pub(crate) async fn call_once<T, F: Future<Output = std::result::Result<tonic::Response<T>, tonic::Status>>>(
         &self,
-        attempt: impl Fn(Coordinating) -> F,
+        attempt: impl Fn(CoordinatorConnection) -> F,
         retried: &mut bool,
     ) -> Result<T> {
         let deadline = Instant::now() + self.cluster.request_timeout();
@@ -155,7 +155,7 @@ pub(crate) async fn ask_all_coordinators<
 >(
     cluster: &Arc<Cluster>,
     kind: CoordinatorKind,
-    attempt: impl Fn(Coordinating) -> F,
+    attempt: impl Fn(CoordinatorConnection) -> F,
 ) -> Result<Vec<T>> {
     let name = match kind {
         CoordinatorKind::Transaction => "__transaction_state",
@@ -188,7 +188,7 @@ pub(crate) async fn ask_all_coordinators<
             let Some(address) = cluster.snapshot().address(*broker).cloned() else {
                 let message = format!("the coordinator is broker {broker}, whose address is not known yet; try again");
                 failed = Some(Error::new(ErrorCode::NoLeader, message));
-                cluster.doubt(name);
+                cluster.mark_stale(name);
                 continue;
             };
             let until = deadline.min(Instant::now() + share);
@@ -205,7 +205,7 @@ pub(crate) async fn ask_all_coordinators<
             if !error.is_retriable() {
                 return Err(error);
             }
-            cluster.doubt(name);
+            cluster.mark_stale(name);
             waiting.failed(WaitFor::Broker { address: address.to_string() }, &error);
             failed = Some(error);
         }

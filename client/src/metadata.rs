@@ -63,7 +63,7 @@ impl TopicInfo {
     }
 
     /// Copies the leaders that have a later epoch in `other`.
-    fn heed_later_leaders(&mut self, other: &Self) {
+    fn apply_later_leaders(&mut self, other: &Self) {
         if self.id == other.id {
             for (number, epoch) in self.epochs.iter_mut().enumerate().take(other.epochs.len()) {
                 if other.epochs[number] > *epoch {
@@ -147,7 +147,7 @@ impl Snapshot {
     pub(crate) fn apply(&mut self, update: &pb::MetadataResponse, deleted: &[Bytes], whole: bool) {
         let same_cluster = self.cluster_id == update.cluster_id;
         if same_cluster && reach(update) < (self.metadata_recovery, self.metadata_offset) {
-            self.heed_leaders(update);
+            self.apply_leaders(update);
             return;
         }
         // A recovery of the metadata starts a new history. The old state is dropped, because the update contains
@@ -176,7 +176,7 @@ impl Snapshot {
         for topic in update.topics.iter().filter(|topic| topic.error.is_none()) {
             let mut info = TopicInfo::from_pb(topic);
             if let Some(known) = self.topics.get(&info.name).or_else(|| before.get(&info.name)) {
-                info.heed_later_leaders(known);
+                info.apply_later_leaders(known);
             }
             self.topics.insert(info.name.clone(), Arc::new(info));
         }
@@ -192,7 +192,7 @@ impl Snapshot {
             self.brokers.entry(id).or_insert(broker);
         }
         if reach(answer) < (self.metadata_recovery, self.metadata_offset) {
-            let mut news = self.heed_leaders(answer);
+            let mut news = self.apply_leaders(answer);
             // A missing topic is added even from an old answer. If the topic was deleted since, the next request for it
             // fails.
             for topic in answer.topics.iter().filter(|topic| topic.error.is_none()) {
@@ -214,7 +214,7 @@ impl Snapshot {
             let mut info = TopicInfo::from_pb(topic);
             match self.topics.get(&info.name) {
                 Some(known) => {
-                    info.heed_later_leaders(known);
+                    info.apply_later_leaders(known);
                     news |= info.leaders != known.leaders || info.id != known.id;
                 }
                 None => news = true,
@@ -246,7 +246,7 @@ impl Snapshot {
         };
         let mut info = TopicInfo::from_pb(&told);
         if let Some(known) = self.topics.get(&info.name) {
-            info.heed_later_leaders(known);
+            info.apply_later_leaders(known);
         }
         self.ahead.insert(info.name.clone(), self.metadata_offset.saturating_add(1));
         self.topics.insert(info.name.clone(), Arc::new(info));
@@ -254,12 +254,12 @@ impl Snapshot {
 
     /// Applies only the leaders with later epochs from an answer that is older than the snapshot. Returns whether any
     /// leader changed.
-    fn heed_leaders(&mut self, answer: &pb::MetadataResponse) -> bool {
+    fn apply_leaders(&mut self, answer: &pb::MetadataResponse) -> bool {
         let mut heeded = false;
         for topic in answer.topics.iter().filter(|topic| topic.error.is_none()) {
             let told = TopicInfo::from_pb(topic);
             if let Some(known) = self.topics.get_mut(&told.name).filter(|known| known.is_behind(&told)) {
-                Arc::make_mut(known).heed_later_leaders(&told);
+                Arc::make_mut(known).apply_later_leaders(&told);
                 heeded = true;
             }
         }
@@ -268,7 +268,7 @@ impl Snapshot {
 
     /// Returns the leader that an error names for a partition. Returns `None` if that leader is known already, or its
     /// address is not known.
-    pub(crate) fn heeds_hint(&self, topic: &str, partition: i32, error: &Error) -> Option<Hint> {
+    pub(crate) fn usable_hint(&self, topic: &str, partition: i32, error: &Error) -> Option<Hint> {
         let (broker, address) = error.leader_hint().filter(|(broker, _)| *broker >= 0)?;
         let leaders = &self.topics.get(topic)?.leaders;
         let number = usize::try_from(partition).ok().filter(|number| *number < leaders.len())?;
@@ -278,7 +278,7 @@ impl Snapshot {
 
     /// Sets a partition's leader to the broker in a hint. A hint has no epoch, so the next metadata update overrides
     /// it.
-    pub(crate) fn heed_hint(&mut self, topic: &str, hint: Hint) {
+    pub(crate) fn apply_hint(&mut self, topic: &str, hint: Hint) {
         let Hint { number, broker, address } = hint;
         let rack = self.brokers.get(&broker).map_or_else(|| Arc::from(""), |known| known.rack.clone());
         self.brokers.insert(broker, BrokerInfo { address, rack });
@@ -462,9 +462,9 @@ mod tests {
             Error::from(error.with_leader(BrokerId::new(broker), address))
         };
         let mut heed = |partition, error: Error| {
-            let hint = snapshot.heeds_hint("a", partition, &error);
+            let hint = snapshot.usable_hint("a", partition, &error);
             let heeds = hint.is_some();
-            hint.into_iter().for_each(|hint| snapshot.heed_hint("a", hint));
+            hint.into_iter().for_each(|hint| snapshot.apply_hint("a", hint));
             heeds
         };
         assert!(heed(1, hint(7, "h:1")));

@@ -345,7 +345,7 @@ impl Producer {
         match core.try_append(&record, &mut 0) {
             Attempt::Added(ack) => Ok(ack),
             Attempt::Refused(error) => Err(error),
-            Attempt::UnknownTopic | Attempt::NoRoom(_) => self.send_waiting(record).await,
+            Attempt::UnknownTopic | Attempt::BufferFull(_) => self.send_waiting(record).await,
         }
     }
 
@@ -357,9 +357,9 @@ impl Producer {
                 Attempt::Added(ack) => return Ok(ack),
                 Attempt::Refused(error) => return Err(error),
                 Attempt::UnknownTopic => core.load_topic(record.topic).await?,
-                Attempt::NoRoom(bytes) => {
-                    core.give_room(std::mem::take(&mut credit.bytes));
-                    let waited = core.wait_for_room(bytes).await;
+                Attempt::BufferFull(bytes) => {
+                    core.release_space(std::mem::take(&mut credit.bytes));
+                    let waited = core.wait_for_space(bytes).await;
                     credit.bytes = waited.map_err(|error| error.at_topic(record.topic))?;
                 }
             }
@@ -375,7 +375,7 @@ impl Producer {
         match self.handle.core.try_append(record, &mut 0) {
             Attempt::Added(ack) => Ok(Some(ack)),
             Attempt::Refused(error) => Err(error),
-            Attempt::UnknownTopic | Attempt::NoRoom(_) => Ok(None),
+            Attempt::UnknownTopic | Attempt::BufferFull(_) => Ok(None),
         }
     }
 
@@ -433,7 +433,7 @@ struct Credit<'a> {
 impl Drop for Credit<'_> {
     fn drop(&mut self) {
         if self.bytes > 0 {
-            self.core.give_room(self.bytes);
+            self.core.release_space(self.bytes);
         }
     }
 }

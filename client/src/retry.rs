@@ -57,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn waits_double_up_to_the_most() {
+    fn backoff_doubles_up_to_maximum() {
         let policy = BackoffPolicy { first: Duration::from_millis(10), most: Duration::from_millis(500) };
         let waits: Vec<u128> = (1..=8).map(|failures| policy.wait(failures, 0.0).as_millis()).collect();
         assert_eq!(waits, [10, 20, 40, 80, 160, 320, 500, 500]);

@@ -276,7 +276,7 @@ impl TransactionalProducer {
                 },
                 Err(BodyError(error)) => {
                     // If the transaction can only abort, its abort reason is the real cause of a refused record.
-                    let error = transaction.producer.producer.core().spoiled().unwrap_or(error);
+                    let error = transaction.producer.producer.core().abort_reason().unwrap_or(error);
                     let owned = transaction.is_owned();
                     transaction.abort().await?;
                     (aborted_by(error), owned)
@@ -494,7 +494,7 @@ impl Transaction<'_> {
     async fn prepare(&self) -> Result<()> {
         let core = self.producer.producer.core();
         let flushed = self.producer.producer.flush().await;
-        if let Some(error) = core.spoiled() {
+        if let Some(error) = core.abort_reason() {
             return Err(error);
         }
         flushed?;

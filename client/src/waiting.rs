@@ -20,7 +20,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(200);
 /// Minimum interval between two identical "waiting for" reports.
 const REPEAT_EVERY: Duration = Duration::from_secs(60);
 /// Maximum number of reports remembered to suppress repeats. At this limit, new waits are not reported.
-const SENTENCES_MAX: usize = 256;
+const REPORTS_MAX: usize = 256;
 
 /// Something that a client has been waiting for, for at least one second. Its [`Display`](fmt::Display) text is a
 /// sentence for people, without a full stop:
@@ -200,7 +200,7 @@ impl Waits {
 
     /// Returns whether waits are reported to the program or logged. If not, requests that only explain a wait can be
     /// skipped.
-    pub(crate) fn are_heard(&self) -> bool {
+    pub(crate) fn are_reported(&self) -> bool {
         self.on_wait.is_some() || tracing::enabled!(tracing::Level::INFO)
     }
 
@@ -251,7 +251,7 @@ impl Noted {
         due.sort_by_key(|wait| std::cmp::Reverse(wait.elapsed));
         due.retain(|wait| {
             let sentence = wait.to_string();
-            let is_new = self.said.len() < SENTENCES_MAX && !self.said.contains_key(&sentence);
+            let is_new = self.said.len() < REPORTS_MAX && !self.said.contains_key(&sentence);
             if is_new {
                 self.said.insert(sentence, now);
             }

@@ -19,9 +19,9 @@ const NEVER: Duration = Duration::from_secs(3600);
 
 /// The waits that a client has reported.
 #[derive(Clone, Default)]
-struct Told(Arc<Mutex<Vec<(WaitFor, String)>>>);
+struct ReportedWaits(Arc<Mutex<Vec<(WaitFor, String)>>>);
 
-impl Told {
+impl ReportedWaits {
     fn by(&self, builder: ClientBuilder) -> ClientBuilder {
         let told = self.0.clone();
         builder.on_wait(move |wait| {
@@ -78,7 +78,7 @@ async fn connect_goes_on_to_a_server_that_answers() {
 
 #[tokio::test]
 async fn connect_waits_for_a_broker_that_is_being_started_if_told_to() {
-    let ((socket, address), told) = (refusing_address(), Told::default());
+    let ((socket, address), told) = (refusing_address(), ReportedWaits::default());
     let builder = told.by(Client::builder(address.to_string())).request_timeout(NEVER).wait_for_broker(true);
     let connecting = tokio::spawn(builder.connect());
     let sentence = told.hears("waiting for a broker").await;
@@ -95,7 +95,7 @@ async fn lazy_client_waits_for_a_broker_unless_told_not_to() {
     let client = builder.clone().wait_for_broker(false).connect_lazy().unwrap();
     assert!(within("a refusal", client.admin().list_topics()).await.unwrap_err().is_unreachable());
 
-    let told = Told::default();
+    let told = ReportedWaits::default();
     let client = told.by(builder).connect_lazy().unwrap();
     let counting = tokio::spawn(async move { client.partition_count("t").await });
     told.hears("refused").await;
@@ -106,7 +106,7 @@ async fn lazy_client_waits_for_a_broker_unless_told_not_to() {
 
 #[tokio::test]
 async fn silent_broker_is_named_after_a_second() {
-    let (cluster, told) = (FakeCluster::start(&[""], &[("t", 1)]).await, Told::default());
+    let (cluster, told) = (FakeCluster::start(&[""], &[("t", 1)]).await, ReportedWaits::default());
     let address = cluster.proxy(1).address.to_string();
     let client = told.by(Client::builder(address.clone())).request_timeout(NEVER).connect().await.unwrap();
     cluster.proxy(1).go_silent();
@@ -118,7 +118,7 @@ async fn silent_broker_is_named_after_a_second() {
 
 #[tokio::test]
 async fn consumer_names_the_partition_that_has_no_leader() {
-    let (cluster, told) = (FakeCluster::start(&["", ""], &[("t", 2)]).await, Told::default());
+    let (cluster, told) = (FakeCluster::start(&["", ""], &[("t", 2)]).await, ReportedWaits::default());
     let address = cluster.proxy(1).address.to_string();
     let client = told.by(Client::builder(address)).connect().await.unwrap();
     let mut consumer = client.consumer().partition_at("t", 1, StartAt::Offset(0)).build().await.unwrap();
@@ -134,7 +134,7 @@ async fn consumer_names_the_partition_that_has_no_leader() {
 }
 
 /// Starts a broker with an empty topic, and a client that reports its waits.
-async fn with_topic(told: &Told) -> (TestBroker, Client) {
+async fn with_topic(told: &ReportedWaits) -> (TestBroker, Client) {
     let broker = TestBroker::start().await.unwrap();
     let client = told.by(Client::builder(broker.address())).connect().await.unwrap();
     client.admin().create_topic(NewTopic::new("t")).await.unwrap();
@@ -151,7 +151,7 @@ const OPEN: &str = "waiting for an open transaction to end: it holds up partitio
 
 #[tokio::test]
 async fn consumer_names_the_open_transaction_that_it_meets() {
-    let told = Told::default();
+    let told = ReportedWaits::default();
     let (_broker, client) = with_topic(&told).await;
     let mut producer = client.producer().transactional_id("id").build().await.unwrap();
     let transaction = producer.begin().await.unwrap();
@@ -164,7 +164,7 @@ async fn consumer_names_the_open_transaction_that_it_meets() {
 
 #[tokio::test]
 async fn consumer_at_the_end_names_a_transaction_that_begins_later() {
-    let told = Told::default();
+    let told = ReportedWaits::default();
     let (_broker, client) = with_topic(&told).await;
     let reading = read(&client).await;
     let mut producer = client.producer().transactional_id("id").build().await.unwrap();
@@ -176,8 +176,8 @@ async fn consumer_at_the_end_names_a_transaction_that_begins_later() {
 }
 
 #[tokio::test]
-async fn producer_names_what_keeps_its_records() {
-    let (cluster, told) = (FakeCluster::start(&["", ""], &[("t", 1)]).await, Told::default());
+async fn producer_reports_why_its_records_wait() {
+    let (cluster, told) = (FakeCluster::start(&["", ""], &[("t", 1)]).await, ReportedWaits::default());
     let address = cluster.proxy(2).address.to_string();
     let client = told.by(Client::builder(address)).connect().await.unwrap();
     let producer = client.producer().buffer_bytes(1024).build().await.unwrap();

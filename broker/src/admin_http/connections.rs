@@ -41,7 +41,7 @@ pub(super) async fn serve(
     router: Router,
     mut stop: watch::Receiver<bool>,
 ) -> io::Result<()> {
-    let places = Arc::new(Places::new(CONNECTIONS_MAX));
+    let open_connections = Arc::new(OpenConnections::new(CONNECTIONS_MAX));
     let mut connections = JoinSet::new();
     loop {
         let accepted = tokio::select! {
@@ -52,8 +52,8 @@ pub(super) async fn serve(
         };
         match accepted {
             Ok((socket, address)) => {
-                let place = places.take(address.ip());
-                connections.spawn(answer(socket, place, router.clone(), limits.handshake_timeout, stop.clone()));
+                let permit = open_connections.take(address.ip());
+                connections.spawn(answer(socket, permit, router.clone(), limits.handshake_timeout, stop.clone()));
             }
             // The client closed the connection before the broker accepted it.
             Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
@@ -72,14 +72,14 @@ pub(super) async fn serve(
 /// [`CONNECTION_AGE_MAX`].
 async fn answer(
     socket: TcpStream,
-    mut place: Place,
+    mut permit: ConnectionPermit,
     router: Router,
     head_timeout: Duration,
     mut stop: watch::Receiver<bool>,
 ) {
-    let has_asked = AtomicBool::new(false);
+    let has_request = AtomicBool::new(false);
     let service = service_fn(|request| {
-        has_asked.store(true, Ordering::Relaxed);
+        has_request.store(true, Ordering::Relaxed);
         let mut router = router.clone();
         async move { router.call(request).await }
     });
@@ -92,9 +92,9 @@ async fn answer(
     tokio::select! {
         // The broker need not react if a connection ends with an error.
         _ = &mut connection => {}
-        _ = &mut place.taken => {}
+        _ = &mut permit.evicted => {}
         () = stopped => {
-            if has_asked.load(Ordering::Relaxed) {
+            if has_request.load(Ordering::Relaxed) {
                 let _ = connection.await;
             }
         }
@@ -103,16 +103,16 @@ async fn answer(
 
 /// All open connections of the listener.
 #[derive(Debug)]
-struct Places {
+struct OpenConnections {
     most: usize,
     /// Open connections. Locked only briefly; no `await` while it is held.
-    state: Mutex<PlacesState>,
+    state: Mutex<ConnectionList>,
 }
 
 #[derive(Debug, Default)]
-struct PlacesState {
+struct ConnectionList {
     /// Open connections, oldest first.
-    open: Vec<Open>,
+    open: Vec<OpenConnection>,
     /// Number of connections so far. Each connection gets the next number.
     count: u64,
     /// When the last warning about an evicted connection was logged.
@@ -120,34 +120,34 @@ struct PlacesState {
 }
 
 #[derive(Debug)]
-struct Open {
+struct OpenConnection {
     number: u64,
     address: IpAddr,
     /// Dropped to evict this connection, which then closes.
-    _taken: oneshot::Sender<()>,
+    _evict: oneshot::Sender<()>,
 }
 
 /// Counts one connection against the listener's limit until it is dropped.
 #[derive(Debug)]
-struct Place {
-    places: Arc<Places>,
+struct ConnectionPermit {
+    open_connections: Arc<OpenConnections>,
     number: u64,
     /// Completes when this connection is evicted for a new one.
-    taken: oneshot::Receiver<()>,
+    evicted: oneshot::Receiver<()>,
 }
 
-impl Places {
+impl OpenConnections {
     fn new(most: usize) -> Self {
         Self { most, state: Mutex::default() }
     }
 
     /// Adds a connection from `address`. At the limit, this closes the oldest connection of the address that has the
     /// most open connections.
-    fn take(self: &Arc<Self>, address: IpAddr) -> Place {
+    fn take(self: &Arc<Self>, address: IpAddr) -> ConnectionPermit {
         let mut state = self.state.lock();
         let state = &mut *state;
         while state.open.len() >= self.most.max(1) {
-            let oldest = oldest_of_most(&state.open);
+            let oldest = eviction_candidate(&state.open);
             let gone = state.open.remove(oldest);
             if state.logged.is_none_or(|logged| logged.elapsed() >= LOG_EVERY) {
                 state.logged = Some(Instant::now());
@@ -158,22 +158,22 @@ impl Places {
                 );
             }
         }
-        let (sender, taken) = oneshot::channel();
+        let (sender, evicted) = oneshot::channel();
         state.count += 1;
         let number = state.count;
-        state.open.push(Open { number, address, _taken: sender });
-        Place { places: Arc::clone(self), number, taken }
+        state.open.push(OpenConnection { number, address, _evict: sender });
+        ConnectionPermit { open_connections: Arc::clone(self), number, evicted }
     }
 }
 
-impl Drop for Place {
+impl Drop for ConnectionPermit {
     fn drop(&mut self) {
-        self.places.state.lock().open.retain(|open| open.number != self.number);
+        self.open_connections.state.lock().open.retain(|open| open.number != self.number);
     }
 }
 
 /// Returns the index of the oldest connection of the address that has the most open connections.
-fn oldest_of_most(open: &[Open]) -> usize {
+fn eviction_candidate(open: &[OpenConnection]) -> usize {
     let mut by_address: HashMap<IpAddr, usize> = HashMap::new();
     for open in open {
         *by_address.entry(open.address).or_default() += 1;
@@ -191,19 +191,21 @@ mod tests {
     }
 
     #[test]
-    fn new_connection_takes_the_oldest_place_of_the_greediest_address() {
-        let places = Arc::new(Places::new(4));
-        let mut scraper = places.take(address(1));
-        let mut greedy: Vec<Place> = (0..3).map(|_| places.take(address(2))).collect();
-        let is_taken = |places: &mut [Place]| {
-            places
+    fn new_connection_evicts_oldest_of_address_with_most_connections() {
+        let open_connections = Arc::new(OpenConnections::new(4));
+        let mut scraper = open_connections.take(address(1));
+        let mut greedy: Vec<ConnectionPermit> = (0..3).map(|_| open_connections.take(address(2))).collect();
+        let is_taken = |open_connections: &mut [ConnectionPermit]| {
+            open_connections
                 .iter_mut()
-                .map(|place| place.taken.try_recv().is_err_and(|error| error == oneshot::error::TryRecvError::Closed))
+                .map(|permit| {
+                    permit.evicted.try_recv().is_err_and(|error| error == oneshot::error::TryRecvError::Closed)
+                })
                 .collect::<Vec<_>>()
         };
-        let mut probe = places.take(address(3));
+        let mut probe = open_connections.take(address(3));
         assert_eq!(is_taken(&mut greedy), [true, false, false]);
-        greedy.push(places.take(address(2)));
+        greedy.push(open_connections.take(address(2)));
         assert_eq!(is_taken(&mut greedy), [true, true, false, false]);
         assert_eq!(
             (is_taken(std::slice::from_mut(&mut scraper)), is_taken(std::slice::from_mut(&mut probe))),
@@ -212,12 +214,12 @@ mod tests {
     }
 
     #[test]
-    fn dropped_place_is_free_again() {
-        let places = Arc::new(Places::new(2));
-        let mut first = places.take(address(1));
-        drop(places.take(address(1)));
-        let _second = places.take(address(1));
-        assert_eq!(first.taken.try_recv(), Err(oneshot::error::TryRecvError::Empty));
-        assert_eq!(places.state.lock().open.len(), 2);
+    fn closed_connection_frees_its_permit() {
+        let open_connections = Arc::new(OpenConnections::new(2));
+        let mut first = open_connections.take(address(1));
+        drop(open_connections.take(address(1)));
+        let _second = open_connections.take(address(1));
+        assert_eq!(first.evicted.try_recv(), Err(oneshot::error::TryRecvError::Empty));
+        assert_eq!(open_connections.state.lock().open.len(), 2);
     }
 }

@@ -10,12 +10,12 @@ use flowstone_coordination::metadata::table::MetadataTable;
 use flowstone_protocol::peer::{HelloResponse, KnownBroker};
 use flowstone_protocol::{BrokerId, Error, Offset};
 
-use super::bootstrap::{Founder, Heard};
+use super::bootstrap::{Founder, SeedResponse};
 use super::identity_file::IdentityFile;
 use crate::peer::{PeerBook, PeerEntry, PeerIdentity, PeerNetwork};
 
 /// Interval at which the seed brokers are asked for the addresses of other brokers.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Adds an initial voter to the address book. This broker then accepts connections from the voter's data directory even
 /// before the voter is registered.
@@ -25,13 +25,13 @@ pub(crate) fn enter(book: &PeerBook, founder: &Founder) {
 }
 
 /// Result of probing an address with a `Hello` request.
-enum Found {
+enum Probe {
     /// No broker answered.
-    Nobody,
+    NoAnswer,
     /// The broker at the address has no cluster, or belongs to a different one.
-    Stranger,
+    OtherCluster,
     /// The broker at the address belongs to this cluster. The list has all brokers that it knows.
-    Member(Box<Heard>, Vec<KnownBroker>),
+    Member(Box<SeedResponse>, Vec<KnownBroker>),
 }
 
 /// Asks the seeds for the addresses of the cluster's brokers again and again, until aborted. This is for a broker that
@@ -47,47 +47,47 @@ pub(crate) async fn look_around<H, A>(
     A: Future<Output = Result<HelloResponse, Error>>,
 {
     loop {
-        let mut told = HashMap::new();
-        let mut told_by_others = HashMap::new();
+        let mut confirmed = HashMap::new();
+        let mut unconfirmed = HashMap::new();
         let ask = async |address: &String| {
             let answer = hello(address.clone()).await.ok();
-            let Some((heard, response)) = answer.and_then(|answer| Some((Heard::from_message(&answer)?, answer)))
+            let Some((heard, response)) =
+                answer.and_then(|answer| Some((SeedResponse::from_message(&answer)?, answer)))
             else {
-                return Found::Nobody;
+                return Probe::NoAnswer;
             };
             // Answers of brokers without this cluster are not used.
             let is_member = heard.founding.as_ref().map(|founding| founding.cluster) == me.cluster;
-            if is_member { Found::Member(Box::new(heard), response.brokers) } else { Found::Stranger }
+            if is_member { Probe::Member(Box::new(heard), response.brokers) } else { Probe::OtherCluster }
         };
         for seed in seeds.iter().filter(|seed| **seed != own_address) {
-            let Found::Member(heard, brokers) = ask(seed).await else { continue };
-            told_by_others
-                .extend(brokers.into_iter().map(|known| (BrokerId::new(known.broker_id), known.peer_address)));
-            told.insert(heard.broker, (heard.peer_address, heard.directory));
+            let Probe::Member(heard, brokers) = ask(seed).await else { continue };
+            unconfirmed.extend(brokers.into_iter().map(|known| (BrokerId::new(known.broker_id), known.peer_address)));
+            confirmed.insert(heard.broker, (heard.peer_address, heard.directory));
         }
         // A broker's own answer takes precedence over what other brokers say about it:
         //
         // - If all brokers returned at new addresses, they still know only each other's old ones.
         // - Only the broker itself reports its data directory. This broker refuses connections from directories that it
         //   does not know, and the leader of the metadata may have joined after everything that was applied here.
-        told_by_others
-            .retain(|broker, address| !told.contains_key(broker) && *broker != me.broker && !address.is_empty());
-        for (broker, address) in &told_by_others {
+        unconfirmed
+            .retain(|broker, address| !confirmed.contains_key(broker) && *broker != me.broker && !address.is_empty());
+        for (broker, address) in &unconfirmed {
             match ask(address).await {
-                Found::Member(heard, _) if heard.broker == *broker => {
-                    told.insert(heard.broker, (heard.peer_address, heard.directory));
+                Probe::Member(heard, _) if heard.broker == *broker => {
+                    confirmed.insert(heard.broker, (heard.peer_address, heard.directory));
                 }
                 // A different broker uses this address now.
-                Found::Member(..) | Found::Stranger => {}
-                Found::Nobody => book.set_address(*broker, address),
+                Probe::Member(..) | Probe::OtherCluster => {}
+                Probe::NoAnswer => book.set_address(*broker, address),
             }
         }
-        for (broker, (address, directory)) in &told {
+        for (broker, (address, directory)) in &confirmed {
             if *broker != me.broker && !address.is_empty() {
                 book.introduce(*broker, address, *directory);
             }
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -105,7 +105,7 @@ pub(crate) async fn follow(
     let mut seen: Option<(i64, Offset)> = None;
     // Brokers as the metadata last described them. Only differences are copied, because a broker may have announced a
     // newer address itself.
-    let mut said: HashMap<BrokerId, (PeerEntry, u64)> = HashMap::new();
+    let mut applied: HashMap<BrokerId, (PeerEntry, u64)> = HashMap::new();
     loop {
         changes.borrow_and_update();
         let changed = table.with(|table| {
@@ -123,7 +123,7 @@ pub(crate) async fn follow(
             Some((at, entries))
         });
         if let Some((at, entries)) = changed {
-            for (broker, news) in entries.iter().filter(|(broker, news)| said.get(broker) != Some(news)) {
+            for (broker, news) in entries.iter().filter(|(broker, news)| applied.get(broker) != Some(news)) {
                 let (entry, incarnation) = news;
                 book.set(*broker, entry.clone());
                 book.set_start(*broker, *incarnation, &entry.address);
@@ -138,12 +138,12 @@ pub(crate) async fn follow(
                     network.forget(broker);
                 }
             }
-            said = entries;
+            applied = entries;
             seen = Some(at);
             // The list is persisted so that after a start the brokers find each other before they can read the
             // metadata.
             let brokers = table.with(registered);
-            if let Err(error) = kept.change(move |belonging| belonging.brokers = brokers).await {
+            if let Err(error) = kept.change(move |cluster_identity| cluster_identity.brokers = brokers).await {
                 tracing::warn!(error, "cannot store the list of brokers: check that the data directory is writable");
             }
         }

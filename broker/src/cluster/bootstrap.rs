@@ -36,7 +36,7 @@ const VOTERS_OF_MANY: usize = 5;
 /// Interval at which each seed is asked. A seed that has answered is asked again, because its answer may change.
 const ASK_EVERY: Duration = Duration::from_millis(200);
 /// Maximum age of an answer on which a bootstrap may be based. All seeds must be running at the same time.
-const FRESH: Duration = Duration::from_secs(10);
+const ANSWER_AGE_MAX: Duration = Duration::from_secs(10);
 
 /// An initial voter of the metadata.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -118,7 +118,7 @@ pub(crate) struct ThisBroker {
 
 /// A seed broker's response to `Hello`: its identity, its seed list and its cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Heard {
+pub(crate) struct SeedResponse {
     pub(crate) broker: BrokerId,
     pub(crate) directory: DirectoryId,
     pub(crate) incarnation: u64,
@@ -132,7 +132,7 @@ pub(crate) struct Heard {
     pub(crate) cluster_feature_level: i32,
 }
 
-impl Heard {
+impl SeedResponse {
     /// Converts from protobuf. Returns `None` if required fields are missing.
     pub(crate) fn from_message(message: &peer::HelloResponse) -> Option<Self> {
         let answerer = message.answerer.as_ref()?;
@@ -156,8 +156,8 @@ impl Heard {
 /// What a broker that looks for its cluster must do next.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Decision {
-    /// Bootstrap the cluster by calling [`Form::found`].
-    Found,
+    /// Bootstrap the cluster by calling [`Discovery::found`].
+    Bootstrap,
     /// Join the existing cluster. This data directory is one of its initial voters.
     Follow(Founding),
     /// Join the existing cluster by registering with it.
@@ -173,38 +173,38 @@ struct Seed {
     address: String,
     asked: Option<Instant>,
     /// When the request was sent whose result is in `state`.
-    said_at: Option<Instant>,
+    requested_at: Option<Instant>,
     state: SeedState,
 }
 
 impl Seed {
-    fn is_news(&self, at: Instant) -> bool {
-        self.said_at.is_none_or(|said| said <= at)
+    fn is_latest(&self, at: Instant) -> bool {
+        self.requested_at.is_none_or(|response| response <= at)
     }
 }
 
 #[derive(Clone, Debug)]
 enum SeedState {
-    NotHeard,
-    Heard { said: Heard, at: Instant },
+    Pending,
+    Answered { response: SeedResponse, at: Instant },
     Failed { reason: String },
 }
 
 /// State machine of a starting broker. Decides from the seed brokers' responses whether to join or bootstrap a cluster.
 #[derive(Clone, Debug)]
-pub(crate) struct Form {
+pub(crate) struct Discovery {
     me: ThisBroker,
     seeds: Vec<Seed>,
 }
 
-impl Form {
+impl Discovery {
     /// Creates the state machine. `seeds` are the addresses in their configured order, without duplicates.
     pub(crate) fn new(me: ThisBroker, seeds: &[String]) -> Self {
         let seeds = seeds.iter().map(|address| Seed {
             address: address.clone(),
             asked: None,
-            said_at: None,
-            state: SeedState::NotHeard,
+            requested_at: None,
+            state: SeedState::Pending,
         });
         Self { me, seeds: seeds.collect() }
     }
@@ -229,56 +229,56 @@ impl Form {
 
     /// Stores a seed broker's response to the request that was sent at `at`. Ignores it if the seed has already
     /// answered a later request.
-    pub(crate) fn heard(&mut self, number: usize, said: Heard, at: Instant) {
-        if let Some(seed) = self.seeds.get_mut(number).filter(|seed| seed.is_news(at)) {
-            (seed.state, seed.said_at) = (SeedState::Heard { said, at }, Some(at));
+    pub(crate) fn heard(&mut self, number: usize, response: SeedResponse, at: Instant) {
+        if let Some(seed) = self.seeds.get_mut(number).filter(|seed| seed.is_latest(at)) {
+            (seed.state, seed.requested_at) = (SeedState::Answered { response, at }, Some(at));
         }
     }
 
     /// Records that a seed did not answer the request that was sent at `at`, or that its name could not be resolved.
     /// This discards the seed's earlier answer, unless that contained a bootstrap record, which never changes.
     pub(crate) fn failed(&mut self, number: usize, at: Instant, reason: String) {
-        if let Some(seed) = self.seeds.get_mut(number).filter(|seed| seed.is_news(at)) {
-            let is_member = matches!(&seed.state, SeedState::Heard { said, .. } if said.founding.is_some());
+        if let Some(seed) = self.seeds.get_mut(number).filter(|seed| seed.is_latest(at)) {
+            let is_member = matches!(&seed.state, SeedState::Answered { response, .. } if response.founding.is_some());
             if !is_member {
-                (seed.state, seed.said_at) = (SeedState::Failed { reason }, Some(at));
+                (seed.state, seed.requested_at) = (SeedState::Failed { reason }, Some(at));
             }
         }
     }
 
-    fn answers(&self) -> impl Iterator<Item = (&str, &Heard, Instant)> {
+    fn answers(&self) -> impl Iterator<Item = (&str, &SeedResponse, Instant)> {
         self.seeds.iter().filter_map(|seed| match &seed.state {
-            SeedState::Heard { said, at } => Some((seed.address.as_str(), said, *at)),
-            SeedState::NotHeard | SeedState::Failed { .. } => None,
+            SeedState::Answered { response, at } => Some((seed.address.as_str(), response, *at)),
+            SeedState::Pending | SeedState::Failed { .. } => None,
         })
     }
 
     /// Returns whether the response came from this process, which may be in its own seed list.
-    fn is_me(&self, said: &Heard) -> bool {
-        said.directory == self.me.directory && said.incarnation == self.me.incarnation
+    fn is_me(&self, response: &SeedResponse) -> bool {
+        response.directory == self.me.directory && response.incarnation == self.me.incarnation
     }
 
     /// Returns what this broker must do next, given the answers so far.
     pub(crate) fn decide(&self, now: Instant) -> Decision {
         if self.seeds.is_empty() {
-            return Decision::Found;
+            return Decision::Bootstrap;
         }
         if let Some(refusal) = self.contradiction() {
             return Decision::Refuse(refusal);
         }
         // A data directory that has already joined a cluster ignores all other clusters.
         let is_mine = |founding: &&Founding| self.me.cluster.is_none_or(|mine| founding.cluster == mine);
-        if let Some(founding) = self.answers().filter_map(|(_, said, _)| said.founding.as_ref()).find(is_mine) {
+        if let Some(founding) = self.answers().filter_map(|(_, response, _)| response.founding.as_ref()).find(is_mine) {
             return match founding.founder(self.me.broker, self.me.directory) {
                 Some(_) => Decision::Follow(founding.clone()),
                 None => Decision::Join(founding.clone()),
             };
         }
-        match self.lacking(now) {
+        match self.unmet_conditions(now) {
             Some(reason) => Decision::Wait(reason),
             // All seeds answered, have no cluster, and have the same list.
             None => match self.answers().next() {
-                Some((_, first, _)) if self.is_me(first) => Decision::Found,
+                Some((_, first, _)) if self.is_me(first) => Decision::Bootstrap,
                 Some((address, first, _)) => Decision::Wait(format!(
                     "waiting for broker {} at {address}, the first of `cluster.seeds`, to bootstrap the cluster",
                     first.broker
@@ -290,27 +290,27 @@ impl Form {
 
     /// Returns an error if another broker uses this broker's identity: it runs on a copy of the data directory, or has
     /// the same broker id in the same cluster.
-    pub(crate) fn double(&self) -> Option<String> {
-        for (address, said, _) in self.answers().filter(|(_, said, _)| !self.is_me(said)) {
-            if said.directory == self.me.directory {
+    pub(crate) fn duplicate_identity(&self) -> Option<String> {
+        for (address, response, _) in self.answers().filter(|(_, response, _)| !self.is_me(response)) {
+            if response.directory == self.me.directory {
                 return Some(format!(
                     "the broker at {address} runs on a copy of this data directory (id {}); start this broker with an \
                      empty data directory: a copy would acknowledge records that it does not have",
-                    said.directory
+                    response.directory
                 ));
             }
             // A broker of a different cluster may have the same id, and may now use the address of an earlier broker of
             // this cluster. If that broker has no cluster yet, it learns from this one which cluster it would join, and
             // stops.
-            let is_stranger = self
+            let is_other_cluster = self
                 .me
                 .cluster
-                .is_some_and(|mine| said.founding.as_ref().is_none_or(|founding| founding.cluster != mine));
-            if said.broker == self.me.broker && !is_stranger {
+                .is_some_and(|mine| response.founding.as_ref().is_none_or(|founding| founding.cluster != mine));
+            if response.broker == self.me.broker && !is_other_cluster {
                 return Some(format!(
                     "two brokers have node.id {}: this one and the one at {address} (data directory {}, this one's is {}); \
                      give each broker a node.id of its own",
-                    self.me.broker, said.directory, self.me.directory
+                    self.me.broker, response.directory, self.me.directory
                 ));
             }
         }
@@ -319,26 +319,29 @@ impl Form {
 
     /// Returns an error if the answers contradict each other in a way that waiting cannot resolve.
     fn contradiction(&self) -> Option<String> {
-        if let Some(double) = self.double() {
-            return Some(double);
+        if let Some(duplicate_identity) = self.duplicate_identity() {
+            return Some(duplicate_identity);
         }
-        let others = || self.answers().filter(|(_, said, _)| !self.is_me(said));
-        let is_mine = |said: &Heard| match (&said.founding, self.me.cluster) {
+        let others = || self.answers().filter(|(_, response, _)| !self.is_me(response));
+        let is_mine = |response: &SeedResponse| match (&response.founding, self.me.cluster) {
             (Some(founding), Some(mine)) => founding.cluster == mine,
             (founding, _) => founding.is_some(),
         };
-        let is_newer = |said: &Heard| is_mine(said) && said.cluster_feature_level > self.me.feature_level;
-        if let Some((address, said, _)) = others().find(|(_, said, _)| is_newer(said)) {
-            return Some(too_old(address, said.cluster_feature_level, self.me.feature_level));
+        let is_newer =
+            |response: &SeedResponse| is_mine(response) && response.cluster_feature_level > self.me.feature_level;
+        if let Some((address, response, _)) = others().find(|(_, response, _)| is_newer(response)) {
+            return Some(too_old(address, response.cluster_feature_level, self.me.feature_level));
         }
-        let clusters: BTreeSet<ClusterId> =
-            others().filter_map(|(_, said, _)| said.founding.as_ref()).map(|founding| founding.cluster).collect();
+        let clusters: BTreeSet<ClusterId> = others()
+            .filter_map(|(_, response, _)| response.founding.as_ref())
+            .map(|founding| founding.cluster)
+            .collect();
         match self.me.cluster {
             // A single wrong seed must not prevent a start, so this is an error only if more than half of the seeds
             // disagree.
             Some(mine) => {
                 let elsewhere: Vec<_> = others()
-                    .filter_map(|(address, said, _)| Some((address, said.founding.as_ref()?.cluster)))
+                    .filter_map(|(address, response, _)| Some((address, response.founding.as_ref()?.cluster)))
                     .filter(|(_, cluster)| *cluster != mine)
                     .collect();
                 if 2 * elsewhere.len() <= self.seeds.len() {
@@ -353,8 +356,8 @@ impl Form {
             }
             None if clusters.len() > 1 => {
                 let of_each: Vec<String> = others()
-                    .filter_map(|(address, said, _)| {
-                        Some(format!("{address} is in {}", said.founding.as_ref()?.cluster))
+                    .filter_map(|(address, response, _)| {
+                        Some(format!("{address} is in {}", response.founding.as_ref()?.cluster))
                     })
                     .collect();
                 Some(format!(
@@ -363,22 +366,22 @@ impl Form {
                 ))
             }
             None => {
-                let mut seen: Vec<(&str, &Heard)> = Vec::new();
-                for (address, said, _) in self.answers() {
-                    if let Some((other, _)) = seen.iter().find(|(_, earlier)| earlier.directory == said.directory) {
+                let mut seen: Vec<(&str, &SeedResponse)> = Vec::new();
+                for (address, response, _) in self.answers() {
+                    if let Some((other, _)) = seen.iter().find(|(_, earlier)| earlier.directory == response.directory) {
                         return Some(format!(
                             "cluster.seeds names broker {} twice, as {other} and {address}; name every broker once",
-                            said.broker
+                            response.broker
                         ));
                     }
-                    if let Some((other, _)) = seen.iter().find(|(_, earlier)| earlier.broker == said.broker) {
+                    if let Some((other, _)) = seen.iter().find(|(_, earlier)| earlier.broker == response.broker) {
                         return Some(format!(
                             "two brokers have node.id {}: those at {other} and {address}; give each broker a node.id of \
                              its own",
-                            said.broker
+                            response.broker
                         ));
                     }
-                    seen.push((address, said));
+                    seen.push((address, response));
                 }
                 None
             }
@@ -386,35 +389,35 @@ impl Form {
     }
 
     /// Returns which conditions for a bootstrap are not met yet. `None` if all are met.
-    fn lacking(&self, now: Instant) -> Option<String> {
+    fn unmet_conditions(&self, now: Instant) -> Option<String> {
         let mine: Vec<&str> = self.seeds.iter().map(|seed| seed.address.as_str()).collect();
-        let mut lacking = Vec::new();
+        let mut unmet_conditions = Vec::new();
         for seed in &self.seeds {
             match &seed.state {
-                SeedState::NotHeard => lacking.push(format!("{} has not answered yet", seed.address)),
-                SeedState::Failed { reason } => lacking.push(format!("{}: {reason}", seed.address)),
-                SeedState::Heard { said, .. } if said.seeds != mine => lacking.push(format!(
+                SeedState::Pending => unmet_conditions.push(format!("{} has not answered yet", seed.address)),
+                SeedState::Failed { reason } => unmet_conditions.push(format!("{}: {reason}", seed.address)),
+                SeedState::Answered { response, .. } if response.seeds != mine => unmet_conditions.push(format!(
                     "broker {} at {} has a different seed list ([{}], this broker has [{}]): set the same list, in the \
                      same order, on all brokers",
-                    said.broker,
+                    response.broker,
                     seed.address,
-                    said.seeds.join(", "),
+                    response.seeds.join(", "),
                     mine.join(", ")
                 )),
-                SeedState::Heard { at, .. } if now.saturating_duration_since(*at) > FRESH => {
-                    lacking.push(format!("{} has stopped answering", seed.address));
+                SeedState::Answered { at, .. } if now.saturating_duration_since(*at) > ANSWER_AGE_MAX => {
+                    unmet_conditions.push(format!("{} has stopped answering", seed.address));
                 }
-                SeedState::Heard { .. } => {}
+                SeedState::Answered { .. } => {}
             }
         }
-        if lacking.is_empty() {
+        if unmet_conditions.is_empty() {
             return None;
         }
-        Some(format!("a new cluster is formed once all cluster.seeds answer; {}", lacking.join("; ")))
+        Some(format!("a new cluster is formed once all cluster.seeds answer; {}", unmet_conditions.join("; ")))
     }
 
     /// Creates the bootstrap record of a new cluster. `draw` returns random replica ids. Call this only after
-    /// [`Decision::Found`].
+    /// [`Decision::Bootstrap`].
     pub(crate) fn found(&self, cluster: ClusterId, mut draw: impl FnMut() -> u64) -> Founding {
         let mut replica = || loop {
             match draw() {
@@ -431,14 +434,14 @@ impl Form {
             };
             return Founding { cluster, voters: vec![me], feature_level: self.me.feature_level };
         }
-        let feature_level = self.answers().map(|(_, said, _)| said.feature_level).min();
+        let feature_level = self.answers().map(|(_, response, _)| response.feature_level).min();
         let feature_level = feature_level.unwrap_or(self.me.feature_level);
         let voters = if self.seeds.len() >= VOTERS_OF_MANY { VOTERS_OF_MANY } else { VOTERS };
-        let voters = self.answers().take(voters).map(|(_, said, _)| Founder {
-            broker: said.broker,
-            directory: said.directory,
+        let voters = self.answers().take(voters).map(|(_, response, _)| Founder {
+            broker: response.broker,
+            directory: response.directory,
             replica: replica(),
-            peer_address: said.peer_address.clone(),
+            peer_address: response.peer_address.clone(),
         });
         Founding { cluster, voters: voters.collect(), feature_level }
     }
@@ -478,9 +481,9 @@ pub(super) mod tests {
     }
 
     /// Returns the answer of the broker with this number.
-    fn says(number: i32, seeds: &[i32]) -> Heard {
+    fn says(number: i32, seeds: &[i32]) -> SeedResponse {
         let me = me(number);
-        Heard {
+        SeedResponse {
             broker: me.broker,
             directory: me.directory,
             incarnation: me.incarnation,
@@ -492,8 +495,8 @@ pub(super) mod tests {
         }
     }
 
-    fn member(number: i32, seeds: &[i32], founding: &Founding) -> Heard {
-        Heard { founding: Some(founding.clone()), ..says(number, seeds) }
+    fn member(number: i32, seeds: &[i32], founding: &Founding) -> SeedResponse {
+        SeedResponse { founding: Some(founding.clone()), ..says(number, seeds) }
     }
 
     pub(in crate::cluster) fn founding(cluster: u128, voters: &[i32]) -> Founding {
@@ -510,13 +513,13 @@ pub(super) mod tests {
     enum Did {
         Nothing,
         Failed(&'static str),
-        Said(Heard),
+        Said(SeedResponse),
     }
     use Did::{Failed, Nothing, Said};
 
     #[derive(Debug)]
     enum Wants {
-        Found(&'static [i32]),
+        Bootstrap(&'static [i32]),
         Follow(u128),
         Join(u128),
         Wait(&'static [&'static str]),
@@ -525,26 +528,26 @@ pub(super) mod tests {
 
     fn check_of(what: &str, me: ThisBroker, seeds: &[i32], did: Vec<Did>, wants: Wants) {
         let now = Instant::now();
-        let mut form = Form::new(me, &list(seeds));
-        assert_eq!(form.ask(now).len(), seeds.len(), "{what}: all are asked");
+        let mut discovery = Discovery::new(me, &list(seeds));
+        assert_eq!(discovery.ask(now).len(), seeds.len(), "{what}: all are asked");
         assert_eq!(did.len(), seeds.len(), "{what}: a row's seeds");
         for (number, did) in did.into_iter().enumerate() {
             match did {
                 Nothing => {}
-                Failed(reason) => form.failed(number, now, reason.to_owned()),
-                Said(said) => form.heard(number, said, now),
+                Failed(reason) => discovery.failed(number, now, reason.to_owned()),
+                Said(response) => discovery.heard(number, response, now),
             }
         }
-        let decided = form.decide(now);
+        let decided = discovery.decide(now);
         let has = |text: &str, parts: &[&str]| {
             for part in parts {
                 assert!(text.contains(part), "{what}: wanted `{part}` in: {text}");
             }
         };
         match (&decided, &wants) {
-            (Decision::Found, Wants::Found(voters)) => {
+            (Decision::Bootstrap, Wants::Bootstrap(voters)) => {
                 let mut next = 0;
-                let founding = form.found(ClusterId::new(9), || {
+                let founding = discovery.found(ClusterId::new(9), || {
                     next += 1;
                     next - 1
                 });
@@ -577,30 +580,36 @@ pub(super) mod tests {
 
     #[test]
     fn first_seed_bootstraps_and_others_wait() {
-        check("alone without seeds", 1, &[], vec![], Wants::Found(&[1]));
-        check("alone with its own seed", 1, &[1], empty(&[1]), Wants::Found(&[1]));
-        check("the first", 1, ALL, empty(ALL), Wants::Found(ALL));
+        check("alone without seeds", 1, &[], vec![], Wants::Bootstrap(&[1]));
+        check("alone with its own seed", 1, &[1], empty(&[1]), Wants::Bootstrap(&[1]));
+        check("the first", 1, ALL, empty(ALL), Wants::Bootstrap(ALL));
         check("not the first", 2, ALL, empty(ALL), Wants::Wait(&["broker 1", "to bootstrap"]));
-        check("the first by place, not by id", 3, &[3, 1, 2], empty(&[3, 1, 2]), Wants::Found(&[3, 1, 2]));
-        check("two", 1, &[1, 2], empty(&[1, 2]), Wants::Found(&[1, 2]));
-        check("four: three vote", 1, &[1, 2, 3, 4], empty(&[1, 2, 3, 4]), Wants::Found(&[1, 2, 3]));
-        check("six: five vote", 1, &[1, 2, 3, 4, 5, 6], empty(&[1, 2, 3, 4, 5, 6]), Wants::Found(&[1, 2, 3, 4, 5]));
+        check("the first by place, not by id", 3, &[3, 1, 2], empty(&[3, 1, 2]), Wants::Bootstrap(&[3, 1, 2]));
+        check("two", 1, &[1, 2], empty(&[1, 2]), Wants::Bootstrap(&[1, 2]));
+        check("four: three vote", 1, &[1, 2, 3, 4], empty(&[1, 2, 3, 4]), Wants::Bootstrap(&[1, 2, 3]));
+        check("six: five vote", 1, &[1, 2, 3, 4, 5, 6], empty(&[1, 2, 3, 4, 5, 6]), Wants::Bootstrap(&[1, 2, 3, 4, 5]));
         check("one that is no seed", 4, ALL, empty(ALL), Wants::Wait(&["broker 1"]));
     }
 
     #[test]
     fn silent_or_differently_configured_seed_blocks_bootstrap() {
-        let said = |number| Said(says(number, ALL));
+        let response = |number| Said(says(number, ALL));
         check("nobody yet", 1, ALL, vec![Nothing, Nothing, Nothing], Wants::Wait(&["host-2:7071 has not answered"]));
-        check("one is silent", 1, ALL, vec![said(1), said(2), Nothing], Wants::Wait(&["host-3:7071 has not answered"]));
-        let refused = vec![said(1), Failed("connection refused"), said(3)];
+        check(
+            "one is silent",
+            1,
+            ALL,
+            vec![response(1), response(2), Nothing],
+            Wants::Wait(&["host-3:7071 has not answered"]),
+        );
+        let refused = vec![response(1), Failed("connection refused"), response(3)];
         check("one cannot be reached", 1, ALL, refused, Wants::Wait(&["host-2:7071: connection refused"]));
         let other_order = Said(says(3, &[3, 1, 2]));
         check(
             "another order",
             1,
             ALL,
-            vec![said(1), said(2), other_order],
+            vec![response(1), response(2), other_order],
             Wants::Wait(&["broker 3", "a different seed list", "host-3:7071, host-1:7071", "same list"]),
         );
         let fewer = Said(says(2, &[1, 2]));
@@ -608,20 +617,20 @@ pub(super) mod tests {
             "a shorter list",
             1,
             ALL,
-            vec![said(1), fewer, said(3)],
+            vec![response(1), fewer, response(3)],
             Wants::Wait(&["broker 2", "a different seed list"]),
         );
         let none = Said(says(2, &[]));
-        check("an empty list", 1, ALL, vec![said(1), none, said(3)], Wants::Wait(&["other seeds ([]"]));
+        check("an empty list", 1, ALL, vec![response(1), none, response(3)], Wants::Wait(&["other seeds ([]"]));
     }
 
     #[test]
     fn broker_joins_cluster_that_a_seed_reports() {
         let cluster = founding(7, ALL);
         let of = |number| Said(member(number, ALL, &cluster));
-        let said = |number| Said(says(number, ALL));
-        check("a voter that was not told yet", 2, ALL, vec![of(1), said(2), Nothing], Wants::Follow(7));
-        check("told by a voter that is not the first", 3, ALL, vec![Nothing, of(2), said(3)], Wants::Follow(7));
+        let response = |number| Said(says(number, ALL));
+        check("a voter that was not told yet", 2, ALL, vec![of(1), response(2), Nothing], Wants::Follow(7));
+        check("told by a voter that is not the first", 3, ALL, vec![Nothing, of(2), response(3)], Wants::Follow(7));
         check("a fourth broker", 4, ALL, vec![Nothing, of(2), Nothing], Wants::Join(7));
         check(
             "a fourth broker with a list of its own",
@@ -631,7 +640,7 @@ pub(super) mod tests {
             Wants::Join(7),
         );
         let alone = founding(7, &[1]);
-        let grown = vec![Said(member(1, &[1], &alone)), said(2), said(3)];
+        let grown = vec![Said(member(1, &[1], &alone)), response(2), response(3)];
         check("a cluster of one that grows", 2, ALL, grown, Wants::Join(7));
     }
 
@@ -640,7 +649,7 @@ pub(super) mod tests {
         let cluster = founding(7, ALL);
         let of = |number| Said(member(number, ALL, &cluster));
         let wiped = ThisBroker { directory: DirectoryId::new(555), incarnation: 5, ..me(1) };
-        let itself = || Said(Heard { directory: wiped.directory, incarnation: 5, ..says(1, ALL) });
+        let itself = || Said(SeedResponse { directory: wiped.directory, incarnation: 5, ..says(1, ALL) });
         check_of("the others tell", wiped.clone(), ALL, vec![itself(), of(2), of(3)], Wants::Join(7));
         check_of("one tells", wiped.clone(), ALL, vec![itself(), Nothing, of(3)], Wants::Join(7));
         check_of(
@@ -657,39 +666,45 @@ pub(super) mod tests {
     #[test]
     fn permanent_conflict_is_refused() {
         let (seven, eight) = (founding(7, &[1]), founding(8, &[2]));
-        let said = |number| Said(says(number, ALL));
+        let response = |number| Said(says(number, ALL));
         check(
             "two clusters",
             3,
             ALL,
-            vec![Said(member(1, &[1], &seven)), Said(member(2, &[2], &eight)), said(3)],
+            vec![Said(member(1, &[1], &seven)), Said(member(2, &[2], &eight)), response(3)],
             Wants::Refuse(&["different clusters", "host-1:7071", "host-2:7071"]),
         );
-        let impostor = Heard { directory: DirectoryId::new(999), incarnation: 1, ..says(1, ALL) };
+        let impostor = SeedResponse { directory: DirectoryId::new(999), incarnation: 1, ..says(1, ALL) };
         check(
             "another has this broker's id",
             1,
             ALL,
-            vec![said(1), Said(impostor.clone()), said(3)],
+            vec![response(1), Said(impostor.clone()), response(3)],
             Wants::Refuse(&["two brokers have node.id 1", "host-2:7071"]),
         );
-        let twin = Heard { broker: BrokerId::new(2), ..says(3, ALL) };
+        let twin = SeedResponse { broker: BrokerId::new(2), ..says(3, ALL) };
         check(
             "two others have one id",
             1,
             ALL,
-            vec![said(1), said(2), Said(twin)],
+            vec![response(1), response(2), Said(twin)],
             Wants::Refuse(&["two brokers have node.id 2", "host-2:7071", "host-3:7071"]),
         );
         check(
             "one broker under two names",
             1,
             ALL,
-            vec![said(1), said(2), said(2)],
+            vec![response(1), response(2), response(2)],
             Wants::Refuse(&["broker 2 twice"]),
         );
-        let copy = Heard { broker: BrokerId::new(2), directory: me(1).directory, ..says(2, ALL) };
-        check("a copied directory", 1, ALL, vec![said(1), Said(copy), said(3)], Wants::Refuse(&["copy of this data"]));
+        let copy = SeedResponse { broker: BrokerId::new(2), directory: me(1).directory, ..says(2, ALL) };
+        check(
+            "a copied directory",
+            1,
+            ALL,
+            vec![response(1), Said(copy), response(3)],
+            Wants::Refuse(&["copy of this data"]),
+        );
     }
 
     #[test]
@@ -697,7 +712,11 @@ pub(super) mod tests {
         let mine = || ThisBroker { cluster: Some(ClusterId::new(7)), ..me(1) };
         let other = |founding: Option<Founding>| {
             let directory = DirectoryId::new(999);
-            vec![Said(says(1, ALL)), Said(Heard { directory, incarnation: 1, founding, ..says(1, ALL) }), Nothing]
+            vec![
+                Said(says(1, ALL)),
+                Said(SeedResponse { directory, incarnation: 1, founding, ..says(1, ALL) }),
+                Nothing,
+            ]
         };
         let waits = || Wants::Wait(&["has not answered"]);
         check_of("of another cluster", mine(), ALL, other(Some(founding(8, &[1]))), waits());
@@ -727,62 +746,66 @@ pub(super) mod tests {
     #[test]
     fn old_answers_expire_but_bootstrap_records_do_not() {
         let start = Instant::now();
-        let mut form = Form::new(me(1), &list(ALL));
-        form.ask(start);
+        let mut discovery = Discovery::new(me(1), &list(ALL));
+        discovery.ask(start);
         for number in 1..=3 {
-            form.heard(number as usize - 1, says(number, ALL), start);
+            discovery.heard(number as usize - 1, says(number, ALL), start);
         }
-        assert_eq!(form.decide(start), Decision::Found);
-        let late = start + FRESH + Duration::from_millis(1);
-        assert!(matches!(form.decide(late), Decision::Wait(reason) if reason.contains("has stopped answering")));
-        form.failed(1, start, "connection refused".to_owned());
-        assert!(matches!(form.decide(start), Decision::Wait(reason) if reason.contains("connection refused")));
-        form.heard(1, member(2, ALL, &founding(7, ALL)), start);
-        form.failed(1, start, "connection refused".to_owned());
-        assert!(matches!(form.decide(late), Decision::Follow(_)), "a bootstrap record never expires");
+        assert_eq!(discovery.decide(start), Decision::Bootstrap);
+        let late = start + ANSWER_AGE_MAX + Duration::from_millis(1);
+        assert!(matches!(discovery.decide(late), Decision::Wait(reason) if reason.contains("has stopped answering")));
+        discovery.failed(1, start, "connection refused".to_owned());
+        assert!(matches!(discovery.decide(start), Decision::Wait(reason) if reason.contains("connection refused")));
+        discovery.heard(1, member(2, ALL, &founding(7, ALL)), start);
+        discovery.failed(1, start, "connection refused".to_owned());
+        assert!(matches!(discovery.decide(late), Decision::Follow(_)), "a bootstrap record never expires");
     }
 
     #[test]
     fn answer_to_earlier_question_is_ignored() {
         let start = Instant::now();
         let later = start + ASK_EVERY;
-        let mut form = Form::new(me(1), &list(ALL));
+        let mut discovery = Discovery::new(me(1), &list(ALL));
         for number in 1..=3 {
-            form.heard(number as usize - 1, says(number, ALL), start);
+            discovery.heard(number as usize - 1, says(number, ALL), start);
         }
-        form.heard(1, says(2, &[2, 1, 3]), later);
-        assert!(matches!(form.decide(later), Decision::Wait(reason) if reason.contains("has a different seed list")));
-        form.heard(1, says(2, ALL), start);
-        assert!(matches!(form.decide(later), Decision::Wait(_)), "its later list counts");
-        form.failed(1, start, "connection refused".to_owned());
-        assert!(matches!(form.decide(later), Decision::Wait(reason) if reason.contains("has a different seed list")));
+        discovery.heard(1, says(2, &[2, 1, 3]), later);
+        assert!(
+            matches!(discovery.decide(later), Decision::Wait(reason) if reason.contains("has a different seed list"))
+        );
+        discovery.heard(1, says(2, ALL), start);
+        assert!(matches!(discovery.decide(later), Decision::Wait(_)), "its later list counts");
+        discovery.failed(1, start, "connection refused".to_owned());
+        assert!(
+            matches!(discovery.decide(later), Decision::Wait(reason) if reason.contains("has a different seed list"))
+        );
     }
 
     #[test]
     fn release_with_older_feature_level_is_refused() {
-        let newer = |founding: &Founding| Heard { cluster_feature_level: 2, ..member(2, ALL, founding) };
-        let row = |said: Heard| vec![Said(says(1, ALL)), Said(said), Nothing];
+        let newer = |founding: &Founding| SeedResponse { cluster_feature_level: 2, ..member(2, ALL, founding) };
+        let row = |response: SeedResponse| vec![Said(says(1, ALL)), Said(response), Nothing];
         let refused = || Wants::Refuse(&["feature level is 2", "start it with a newer release"]);
         check_of("an empty one", me(1), ALL, row(newer(&founding(7, ALL))), refused());
         let mine = |cluster: u128| ThisBroker { cluster: Some(ClusterId::new(cluster)), ..me(1) };
         check_of("a member", mine(7), ALL, row(newer(&founding(7, ALL))), refused());
         let upgraded = ThisBroker { feature_level: 2, ..mine(7) };
         check_of("a newer one", upgraded, ALL, row(newer(&founding(7, ALL))), Wants::Follow(7));
-        let mut form = Form::new(ThisBroker { feature_level: 3, ..me(1) }, &list(ALL));
+        let mut discovery = Discovery::new(ThisBroker { feature_level: 3, ..me(1) }, &list(ALL));
         for (number, feature_level) in [(1, 3), (2, 2), (3, 3)] {
-            form.heard(number as usize - 1, Heard { feature_level, ..says(number, ALL) }, Instant::now());
+            discovery.heard(number as usize - 1, SeedResponse { feature_level, ..says(number, ALL) }, Instant::now());
         }
-        assert_eq!(form.found(ClusterId::new(9), || 5).feature_level, 2, "the lowest level of all seeds");
+        assert_eq!(discovery.found(ClusterId::new(9), || 5).feature_level, 2, "the lowest level of all seeds");
     }
 
     #[test]
     fn seeds_are_asked_at_fixed_interval() {
         let start = Instant::now();
-        let mut form = Form::new(me(1), &list(ALL));
-        assert_eq!(form.ask_again_at(), None);
-        assert_eq!(form.ask(start).len(), 3);
-        assert!(form.ask(start).is_empty());
-        let again = form.ask_again_at().expect("asked");
-        assert_eq!(form.ask(again).len(), 3);
+        let mut discovery = Discovery::new(me(1), &list(ALL));
+        assert_eq!(discovery.ask_again_at(), None);
+        assert_eq!(discovery.ask(start).len(), 3);
+        assert!(discovery.ask(start).is_empty());
+        let again = discovery.ask_again_at().expect("asked");
+        assert_eq!(discovery.ask(again).len(), 3);
     }
 }

@@ -40,7 +40,7 @@ pub(crate) async fn register(
             "the controller has not registered itself yet; try again in a moment",
         ));
     }
-    let replaces = not_a_copy(&control, &from, &request).await?;
+    let replaces = check_not_a_copy(&control, &from, &request).await?;
     let registration = Registration {
         id: from.broker,
         directory: from.directory,
@@ -199,7 +199,7 @@ fn metadata_replicas(table: &MetadataTable) -> Vec<Founder> {
 ///
 /// Otherwise returns the incarnation of the registration that may be replaced. If another process registers before the
 /// command is committed, [`MetadataCommand::RegisterBroker`] does not replace that registration.
-async fn not_a_copy(
+async fn check_not_a_copy(
     control: &ControllerClient,
     from: &PeerIdentity,
     request: &RegisterRequest,

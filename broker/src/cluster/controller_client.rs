@@ -17,7 +17,7 @@ use parking_lot::{Mutex, RwLock};
 use tokio::sync::{mpsc, oneshot};
 
 use super::broker_calls::{Again, BrokerCall, MetadataEnd, MetadataPosition, Runs, send};
-use super::controller_state::{CUT_FOR, ControllerState};
+use super::controller_state::{ControllerState, UNREACHABLE_FOR};
 use crate::access::Caller;
 use crate::partitions::open::Replica;
 use crate::peer::{PeerBook, PeerClient, PeerNetwork};
@@ -111,7 +111,7 @@ impl ControllerClient {
 
     /// Returns another broker that may know the controller, a different one for each call. This broker may not know the
     /// controller itself: a replica that was removed from the metadata's Raft group receives no more updates.
-    fn anybody(&self) -> Option<BrokerId> {
+    fn next_candidate(&self) -> Option<BrokerId> {
         let known = self.book.all();
         if known.is_empty() {
             return None;
@@ -120,13 +120,13 @@ impl ControllerClient {
         Some(known[turn].0)
     }
 
-    /// Returns whether this broker failed to reach `broker` within the last [`CUT_FOR`].
-    pub(crate) fn cut_from(&self, broker: BrokerId, now: Instant) -> bool {
-        self.cut.lock().is_some_and(|(cut, at)| cut == broker && now.saturating_duration_since(at) < CUT_FOR)
+    /// Returns whether this broker failed to reach `broker` within the last [`UNREACHABLE_FOR`].
+    pub(crate) fn is_unreachable(&self, broker: BrokerId, now: Instant) -> bool {
+        self.cut.lock().is_some_and(|(cut, at)| cut == broker && now.saturating_duration_since(at) < UNREACHABLE_FOR)
     }
 
     /// Records that this broker cannot reach `broker`.
-    pub(crate) fn note_cut(&self, broker: BrokerId, now: Instant) {
+    pub(crate) fn mark_unreachable(&self, broker: BrokerId, now: Instant) {
         *self.cut.lock() = Some((broker, now));
     }
 
@@ -295,7 +295,7 @@ impl ControllerClient {
         let mut failed = None;
         loop {
             let known = self.controller().filter(|controller| failed.take() != Some(*controller));
-            let error = match hint.take().or(known).or_else(|| self.anybody()) {
+            let error = match hint.take().or(known).or_else(|| self.next_candidate()) {
                 Some(controller) => match call(controller).await {
                     Ok(answer) => {
                         self.note_answer();

@@ -13,11 +13,11 @@ use super::controller_client::ControllerClient;
 use super::recovery;
 
 /// Interval at which the controller checks for expired broker sessions, lost replicas and pending moves.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Does the controller's background work whenever this broker is the controller. Runs until aborted.
 pub(crate) async fn run(control: Arc<ControllerClient>, incarnation: u64) {
-    let mut ticks = tokio::time::interval(LOOK_EVERY);
+    let mut ticks = tokio::time::interval(CHECK_INTERVAL);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         let metadata = control.metadata();
@@ -25,17 +25,17 @@ pub(crate) async fn run(control: Arc<ControllerClient>, incarnation: u64) {
         if !seen.is_ready() {
             control.state.resign();
             // The next iteration calls `metadata()` again, because the replica may have been replaced by then.
-            drop(tokio::time::timeout(LOOK_EVERY, metadata.changed(&seen)).await);
+            drop(tokio::time::timeout(CHECK_INTERVAL, metadata.changed(&seen)).await);
             continue;
         }
-        look(&control, incarnation).await;
+        run_due_commands(&control, incarnation).await;
         let rested = Instant::now();
         ticks.tick().await;
         control.state.woke(rested, Instant::now());
     }
 }
 
-async fn look(control: &Arc<ControllerClient>, incarnation: u64) {
+async fn run_due_commands(control: &Arc<ControllerClient>, incarnation: u64) {
     if let Err(error) = recovery::adopt(control).await {
         tracing::debug!(%error, "cannot record the metadata's recovery; trying again");
         return;

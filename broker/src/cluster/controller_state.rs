@@ -17,21 +17,21 @@ use parking_lot::Mutex;
 /// slows down clients.
 const MOVES_AT_ONCE: usize = 8;
 /// Time for which an unreachable broker is not called again.
-pub(crate) const CUT_FOR: Duration = Duration::from_secs(5);
+pub(crate) const UNREACHABLE_FOR: Duration = Duration::from_secs(5);
 /// Time for which a broker's heartbeats must arrive through another broker before that is reported as a problem. A
 /// shorter time may be due to a single late response.
-const DETOUR_MIN: Duration = CUT_FOR.saturating_add(Duration::from_secs(1));
+const DETOUR_MIN: Duration = UNREACHABLE_FOR.saturating_add(Duration::from_secs(1));
 
 /// In-memory state of the controller. It is dropped when another broker becomes the controller.
 #[derive(Debug)]
 pub(crate) struct ControllerState {
     session_timeout: Duration,
     /// The lock is never held across an `await`.
-    state: Mutex<State>,
+    state: Mutex<BrokerReports>,
 }
 
 #[derive(Debug, Default)]
-struct State {
+struct BrokerReports {
     /// Time of each broker's last heartbeat or registration. `None` while another broker is the controller.
     liveness: Option<Liveness>,
     lost: LostReplicas,
@@ -84,18 +84,18 @@ impl ControllerState {
         broker: BrokerId,
         incarnation: u64,
         now: Instant,
-        said: Option<&BrokerHeartbeatRequest>,
+        heartbeat: Option<&BrokerHeartbeatRequest>,
     ) {
         let mut state = self.state.lock();
         let session_timeout = self.session_timeout;
         let liveness = state.liveness.get_or_insert_with(|| Liveness::new(session_timeout, now));
-        liveness.heard(broker, incarnation, said.is_some_and(|said| said.stopping), now);
-        if let Some(said) = said {
+        liveness.heard(broker, incarnation, heartbeat.is_some_and(|heartbeat| heartbeat.stopping), now);
+        if let Some(heartbeat) = heartbeat {
             let disk = Disk {
-                free_bytes: said.disk_free_bytes,
-                total_bytes: said.disk_total_bytes,
-                is_full: said.disk_full,
-                is_slow: said.disk_slow,
+                free_bytes: heartbeat.disk_free_bytes,
+                total_bytes: heartbeat.disk_total_bytes,
+                is_full: heartbeat.disk_full,
+                is_slow: heartbeat.disk_slow,
             };
             state.disks.insert(broker, disk);
         }
@@ -179,7 +179,7 @@ impl ControllerState {
 
     /// Drops the in-memory state. Called while another broker is the controller.
     pub(super) fn resign(&self) {
-        *self.state.lock() = State::default();
+        *self.state.lock() = BrokerReports::default();
     }
 
     /// Returns the commands that the controller must submit now: for broker sessions, lost replicas and the requests of
@@ -187,7 +187,7 @@ impl ControllerState {
     pub(super) fn due(&self, table: &MetadataTable, now: Instant) -> Vec<MetadataCommand> {
         let mut state = self.state.lock();
         let session_timeout = self.session_timeout;
-        let State { liveness, lost, disks, detours } = &mut *state;
+        let BrokerReports { liveness, lost, disks, detours } = &mut *state;
         let liveness = liveness.get_or_insert_with(|| Liveness::new(session_timeout, now));
         liveness.keep(table);
         disks.retain(|broker, _| table.broker(*broker).is_some());
@@ -259,7 +259,7 @@ mod tests {
     fn full_and_slow_lists_omit_fenced_and_removed_brokers() {
         let (table, now) = (metadata(), Instant::now());
         let controller = ControllerState::new(Duration::from_secs(6));
-        let said = BrokerHeartbeatRequest {
+        let heartbeat = BrokerHeartbeatRequest {
             disk_full: true,
             disk_slow: true,
             disk_total_bytes: 7,
@@ -268,7 +268,7 @@ mod tests {
         // The fourth broker was decommissioned just before this call.
         let [first, second, third, fourth] = [1, 2, 3, 4].map(BrokerId::new);
         for broker in [first, second, third, fourth] {
-            controller.heard(broker, 1, now, Some(&said));
+            controller.heard(broker, 1, now, Some(&heartbeat));
             controller.came_by(broker, Some(first), now);
         }
         controller.due(&table, now);

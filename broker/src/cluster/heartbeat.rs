@@ -34,14 +34,14 @@ use crate::peer::is_unanswered;
 /// Interval between heartbeats if nothing has changed.
 const HEARTBEAT_EVERY: Duration = Duration::from_millis(500);
 /// Delay between a change and the heartbeat that reports it, so that one heartbeat reports several changes.
-const TELL_WITHIN: Duration = Duration::from_millis(20);
+const REPORT_DELAY: Duration = Duration::from_millis(20);
 /// Timeout of the call that announces this broker's address. It is announced again with a later heartbeat.
 const HELLO_MAX: Duration = Duration::from_secs(2);
 /// Minimum interval between log messages about an ended session.
 const LOG_EVERY: Duration = Duration::from_secs(10);
 /// Time after which a leadership is reported again if the metadata still lacks it. The controller may have lost the
 /// first report, or may not have known the replica then.
-const TELL_AGAIN_AFTER: Duration = Duration::from_secs(5);
+const REPORT_AGAIN_AFTER: Duration = Duration::from_secs(5);
 /// Maximum number of other brokers through which one heartbeat is tried, one after another.
 const DETOURS_MAX: usize = 2;
 /// Maximum number of leaderships reported in one heartbeat.
@@ -49,13 +49,13 @@ const ROWS_MAX: usize = 10_000;
 
 /// What this broker has reported to the controller.
 #[derive(Debug, Default)]
-struct Told {
+struct Reported {
     /// Last reported epoch of each partition, and when it was reported.
     leaders: HashMap<TopicPartition, (LeaderEpoch, Instant)>,
     /// Identifies the last forced recovery of the metadata log, as of the last accepted heartbeat; 0 if there was none.
     recovery: i64,
     /// When all local replicas were last checked without finding anything to report.
-    looked: Option<Instant>,
+    checked_at: Option<Instant>,
     /// When an error was last logged because the controller does not know this broker's session.
     unknown_since: Option<Instant>,
 }
@@ -84,12 +84,13 @@ impl Heartbeats {
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut changes = self.replicas.changes();
         let mut seen = *changes.borrow();
-        let mut told = Told { recovery: self.control.table.with(MetadataTable::recovery), ..Told::default() };
+        let mut reported =
+            Reported { recovery: self.control.table.with(MetadataTable::recovery), ..Reported::default() };
         loop {
             tokio::select! {
                 _ = ticks.tick() => {}
                 changed = changes.changed() => match changed {
-                    Ok(()) => tokio::time::sleep(TELL_WITHIN).await,
+                    Ok(()) => tokio::time::sleep(REPORT_DELAY).await,
                     Err(_) => return,
                 },
                 () = self.exchange.has_news() => {}
@@ -97,15 +98,15 @@ impl Heartbeats {
             }
             let count = *changes.borrow_and_update();
             if std::mem::replace(&mut seen, count) != count {
-                told.looked = None;
+                reported.checked_at = None;
             }
-            self.heartbeat(&mut told).await;
+            self.heartbeat(&mut reported).await;
         }
     }
 
     /// Sends one heartbeat with everything that must be reported. If the controller does not accept it, a later
     /// heartbeat reports the same again.
-    async fn heartbeat(&self, told: &mut Told) {
+    async fn heartbeat(&self, reported: &mut Reported) {
         if self.lacks_kafka_listeners() && !*self.stopping.borrow() {
             match self.register().await {
                 Ok(response) => self.take_metadata_replica(response.metadata_replica_id),
@@ -123,13 +124,13 @@ impl Heartbeats {
         let now = Instant::now();
         // Most replicas have not changed, so they are not all checked for each heartbeat. They are still checked now
         // and then, because the metadata may have lost an earlier report.
-        let is_quiet = told.looked.is_some_and(|at| now.saturating_duration_since(at) < TELL_AGAIN_AFTER);
+        let is_quiet = reported.checked_at.is_some_and(|at| now.saturating_duration_since(at) < REPORT_AGAIN_AFTER);
         let open = if is_quiet { Vec::new() } else { self.open() };
-        if told.leaders.len() > open.len() && !is_quiet {
+        if reported.leaders.len() > open.len() && !is_quiet {
             let there: HashSet<TopicPartition> = open.iter().map(|partition| partition.tp).collect();
-            told.leaders.retain(|tp, _| there.contains(tp));
+            reported.leaders.retain(|tp, _| there.contains(tp));
         }
-        let leads = self.leads(&open, &told.leaders, now);
+        let leads = self.leads(&open, &reported.leaders, now);
         let moves = self.exchange.take_progress().into_iter().map(|(tp, progress)| MoveProgress {
             topic_id: tp.topic.to_bytes().to_vec().into(),
             partition: tp.partition.get(),
@@ -143,49 +144,52 @@ impl Heartbeats {
             metadata_applied: self.control.table.with(|table| table.applied().get()),
             leaders: leads.iter().map(|(_, _, row)| row.clone()).collect(),
             moves: moves.collect(),
-            lost: open.iter().filter_map(|partition| lost(partition).or_else(|| has_nothing(partition))).collect(),
+            lost: open
+                .iter()
+                .filter_map(|partition| lost(partition).or_else(|| empty_replica_report(partition)))
+                .collect(),
             stopping: *self.stopping.borrow(),
             disk_free_bytes: self.room.free_bytes(),
             disk_total_bytes: self.room.total_bytes(),
-            metadata_recovery: told.recovery,
+            metadata_recovery: reported.recovery,
             disk_full: self.room.is_full()
                 || open.iter().any(|partition| partition.replica.status().health == Health::DiskFull),
             disk_slow: open.iter().any(|partition| partition.replica.is_disk_slow(now)),
         };
         if !is_quiet {
             let is_all = leads.is_empty() && request.lost.is_empty() && !request.disk_full && !request.disk_slow;
-            told.looked = is_all.then_some(now);
+            reported.checked_at = is_all.then_some(now);
         }
         match tell(&self.control, &self.joined, &request).await {
-            Ok(answer) if answer.register_again => self.register_again(told, answer.metadata_recovery).await,
+            Ok(answer) if answer.register_again => self.register_again(reported, answer.metadata_recovery).await,
             Ok(answer) => {
-                if std::mem::replace(&mut told.recovery, answer.metadata_recovery) != answer.metadata_recovery {
+                if std::mem::replace(&mut reported.recovery, answer.metadata_recovery) != answer.metadata_recovery {
                     // The recovered metadata may have lost what this broker reported before.
-                    told.leaders.clear();
-                    told.looked = None;
+                    reported.leaders.clear();
+                    reported.checked_at = None;
                 }
-                if told.unknown_since.take().is_some() {
+                if reported.unknown_since.take().is_some() {
                     self.session.regain();
                 }
                 self.exchange.set_full(answer.full_brokers.iter().copied().map(BrokerId::new).collect());
                 self.exchange.set_slow(answer.slow_brokers.iter().copied().map(BrokerId::new).collect());
                 for (tp, epoch, _) in leads {
-                    told.leaders.insert(tp, (epoch, now));
+                    reported.leaders.insert(tp, (epoch, now));
                 }
                 self.take_metadata_replica(answer.metadata_replica_id);
             }
             Err(error) if error.code == ErrorCode::InvalidRequest => {
                 // The broker was decommissioned, or another broker has taken its place.
-                if told.unknown_since.is_none_or(|logged| logged.elapsed() > LOG_EVERY) {
+                if reported.unknown_since.is_none_or(|logged| logged.elapsed() > LOG_EVERY) {
                     tracing::error!(%error, "this broker is not part of the cluster any more, and serves no clients");
-                    told.unknown_since = Some(Instant::now());
+                    reported.unknown_since = Some(Instant::now());
                     self.session.lose(&error);
                 }
             }
             Err(error) => {
                 tracing::debug!(%error, "heartbeat to the controller failed");
                 if self.control.controller().is_none() {
-                    self.say_where();
+                    self.announce_address();
                 }
             }
         }
@@ -199,7 +203,7 @@ impl Heartbeats {
     /// 2. The other broker returns. It knows only the old address, so its answers to this broker's vote requests are
     ///    lost.
     /// 3. If only these two brokers are left, no third one can announce the new address.
-    fn say_where(&self) {
+    fn announce_address(&self) {
         let request = HelloRequest {
             peer_address: self.registration.peer_address.clone(),
             feature_level: self.registration.feature_level,
@@ -243,13 +247,13 @@ impl Heartbeats {
     }
 
     /// Registers this broker again after a metadata recovery that lost its registration.
-    async fn register_again(&self, told: &mut Told, recovery: i64) {
+    async fn register_again(&self, reported: &mut Reported, recovery: i64) {
         tracing::warn!("the metadata was recovered without this broker's registration: registering again");
         match self.register().await {
             Ok(response) => {
-                told.recovery = recovery;
-                told.leaders.clear();
-                told.looked = None;
+                reported.recovery = recovery;
+                reported.leaders.clear();
+                reported.checked_at = None;
                 self.take_metadata_replica(response.metadata_replica_id);
             }
             Err(error) => tracing::warn!(%error, "registration refused; retrying"),
@@ -272,7 +276,7 @@ impl Heartbeats {
     fn leads(
         &self,
         open: &[Arc<OpenPartition>],
-        told: &HashMap<TopicPartition, (LeaderEpoch, Instant)>,
+        reported: &HashMap<TopicPartition, (LeaderEpoch, Instant)>,
         now: Instant,
     ) -> Vec<(TopicPartition, LeaderEpoch, LeaderRow)> {
         let led = open.iter().filter_map(|partition| {
@@ -285,7 +289,7 @@ impl Heartbeats {
         });
         let rows = led.into_iter().zip(known).filter_map(|((partition, epoch), known)| {
             let leads = Leader { broker: self.control.me, epoch };
-            if !is_news(leads, known, told.get(&partition.tp).copied(), now) {
+            if !must_report(leads, known, reported.get(&partition.tp).copied(), now) {
                 return None;
             }
             let row = LeaderRow {
@@ -301,11 +305,11 @@ impl Heartbeats {
 }
 
 /// Returns whether the leadership `leads` must be reported. `known` is the partition's leader according to the local
-/// metadata. `told` is the last reported epoch, and when it was reported.
-fn is_news(leads: Leader, known: Option<Leader>, told: Option<(LeaderEpoch, Instant)>, now: Instant) -> bool {
-    match told {
+/// metadata. `reported` is the last reported epoch, and when it was reported.
+fn must_report(leads: Leader, known: Option<Leader>, reported: Option<(LeaderEpoch, Instant)>, now: Instant) -> bool {
+    match reported {
         Some((epoch, at)) if epoch == leads.epoch => {
-            known != Some(leads) && now.saturating_duration_since(at) >= TELL_AGAIN_AFTER
+            known != Some(leads) && now.saturating_duration_since(at) >= REPORT_AGAIN_AFTER
         }
         _ => true,
     }
@@ -323,7 +327,7 @@ pub(crate) async fn tell(
                 return broker_sessions::heartbeat(joined, control.me, joined.identity().incarnation, request.clone())
                     .await;
             }
-            by_any_way(control, joined, to, request).await
+            send_direct_or_relayed(control, joined, to, request).await
         })
     };
     control.at_controller(Again::Harmless, call).await
@@ -331,7 +335,7 @@ pub(crate) async fn tell(
 
 /// Sends the heartbeat to the controller directly, or through another broker if the controller cannot be reached.
 /// Without the second way, a single broken connection would end the session of a broker that works.
-async fn by_any_way(
+async fn send_direct_or_relayed(
     control: &ControllerClient,
     joined: &JoinedCluster,
     to: BrokerId,
@@ -344,10 +348,10 @@ async fn by_any_way(
     });
     // Without a third broker, only the direct connection is left. It is then always tried, so that one late answer does
     // not stop the heartbeats.
-    if others.is_empty() || !control.cut_from(to, Instant::now()) {
+    if others.is_empty() || !control.is_unreachable(to, Instant::now()) {
         match control.peers.broker_heartbeat(to, request.clone(), deadline).await {
             Err(error) if is_unanswered(&error) => {
-                control.note_cut(to, Instant::now());
+                control.mark_unreachable(to, Instant::now());
             }
             answered => return answered,
         }
@@ -388,7 +392,7 @@ pub(crate) fn lost(partition: &OpenPartition) -> Option<LostReplica> {
 
 /// Returns the report for the controller if the replica is still being copied and the partition's flush mode allows
 /// data loss. Such a replica has no data with which the partition could be recovered.
-fn has_nothing(partition: &OpenPartition) -> Option<LostReplica> {
+fn empty_replica_report(partition: &OpenPartition) -> Option<LostReplica> {
     if partition.replica.status().role != Role::Pulling || partition.config().flush != FlushPolicy::Relaxed {
         return None;
     }
@@ -413,12 +417,15 @@ mod tests {
         let leader = |broker: i32, epoch: i32| Leader { broker: BrokerId::new(broker), epoch: LeaderEpoch::new(epoch) };
         let leads = leader(1, 7);
         assert_eq!(leads.broker, me);
-        let told = Some((LeaderEpoch::new(7), now));
-        assert!(is_news(leads, None, None, now));
-        assert!(is_news(leads, Some(leader(1, 6)), Some((LeaderEpoch::new(6), now)), now), "another epoch");
-        assert!(!is_news(leads, None, told, now), "the last report may not be applied yet");
-        assert!(!is_news(leads, Some(leads), told, now + 10 * TELL_AGAIN_AFTER));
-        assert!(is_news(leads, None, told, now + TELL_AGAIN_AFTER));
-        assert!(is_news(leads, Some(leader(2, 5)), told, now + TELL_AGAIN_AFTER), "clients would be sent to broker 2");
+        let reported = Some((LeaderEpoch::new(7), now));
+        assert!(must_report(leads, None, None, now));
+        assert!(must_report(leads, Some(leader(1, 6)), Some((LeaderEpoch::new(6), now)), now), "another epoch");
+        assert!(!must_report(leads, None, reported, now), "the last report may not be applied yet");
+        assert!(!must_report(leads, Some(leads), reported, now + 10 * REPORT_AGAIN_AFTER));
+        assert!(must_report(leads, None, reported, now + REPORT_AGAIN_AFTER));
+        assert!(
+            must_report(leads, Some(leader(2, 5)), reported, now + REPORT_AGAIN_AFTER),
+            "clients would be sent to broker 2"
+        );
     }
 }

@@ -39,8 +39,8 @@ pub(crate) struct IdentityFile {
 }
 
 impl IdentityFile {
-    pub(crate) fn new(data_dir: Arc<DataDir>, belonging: ClusterIdentity) -> Arc<Self> {
-        Arc::new(Self { data_dir, state: Mutex::new(belonging) })
+    pub(crate) fn new(data_dir: Arc<DataDir>, cluster_identity: ClusterIdentity) -> Arc<Self> {
+        Arc::new(Self { data_dir, state: Mutex::new(cluster_identity) })
     }
 
     /// Returns the result of `read`, called with the current cluster identity.
@@ -82,7 +82,7 @@ impl ClusterIdentity {
     /// Returns the identity of a single-broker cluster, or `None` if the data directory has no cluster id. Only the
     /// cluster id is persisted for such a cluster. The other fields are derived from the id of the data directory.
     pub(crate) fn alone(data_dir: &DataDir, broker: BrokerId, peer_address: &str, level: i32) -> Option<Self> {
-        let replica = founding_replica(data_dir);
+        let replica = single_broker_replica(data_dir);
         let me = Founder { broker, directory: data_dir.id(), replica, peer_address: peer_address.to_owned() };
         let founding = Founding { cluster: data_dir.cluster()?, voters: vec![me], feature_level: level };
         Some(Self {
@@ -151,7 +151,7 @@ impl ClusterIdentity {
 
 /// Returns the id of the metadata replica in a single-broker cluster. It is derived from the random id of the data
 /// directory, so a start that was interrupted continues with the same replica id.
-fn founding_replica(data_dir: &DataDir) -> ReplicaId {
+fn single_broker_replica(data_dir: &DataDir) -> ReplicaId {
     let id = data_dir.id().get();
     ReplicaId::new(((id >> 64) as u64 ^ id as u64).max(1))
 }

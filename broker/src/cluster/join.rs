@@ -1,4 +1,4 @@
-//! Polls the seed brokers until this broker can join or bootstrap a cluster. [`Form`] decides; this module has the
+//! Polls the seed brokers until this broker can join or bootstrap a cluster. [`Discovery`] decides; this module has the
 //! timers and calls.
 
 use std::collections::HashSet;
@@ -8,7 +8,7 @@ use flowstone_protocol::peer::HelloResponse;
 use flowstone_protocol::{ClusterId, Error};
 use tokio::task::JoinSet;
 
-use super::bootstrap::{Decision, Form, Founding, Heard, ThisBroker};
+use super::bootstrap::{Decision, Discovery, Founding, SeedResponse, ThisBroker};
 use crate::readiness::Readiness;
 
 /// Timeout of a call to a seed.
@@ -35,7 +35,7 @@ where
     H: Fn(String) -> A,
     A: Future<Output = Result<HelloResponse, Error>> + Send + 'static,
 {
-    let mut form = Form::new(me.clone(), seeds);
+    let mut discovery = Discovery::new(me.clone(), seeds);
     let mut asked = JoinSet::new();
     // Seeds whose answer is still outstanding. They are not asked again meanwhile, because more calls would make slow
     // machines slower.
@@ -43,11 +43,11 @@ where
     let began = Instant::now();
     let mut logged: Option<(Instant, String)> = None;
     loop {
-        for (number, address) in form.ask(Instant::now()) {
+        for (number, address) in discovery.ask(Instant::now()) {
             if address == me.peer_address {
                 // This broker answers itself, because in some networks a machine cannot reach itself at its public
                 // address.
-                form.heard(number, itself(me, seeds), Instant::now());
+                discovery.heard(number, itself(me, seeds), Instant::now());
                 continue;
             }
             if !waiting.insert(number) {
@@ -57,10 +57,10 @@ where
             let at = Instant::now();
             asked.spawn(async move { (number, at, answer_of(&address, answer).await) });
         }
-        match form.decide(Instant::now()) {
-            Decision::Found => {
+        match discovery.decide(Instant::now()) {
+            Decision::Bootstrap => {
                 let cluster = ClusterId::new(uuid::Uuid::new_v4().as_u128());
-                let founding = form.found(cluster, rand::random);
+                let founding = discovery.found(cluster, rand::random);
                 let brokers: Vec<i32> = founding.voters.iter().map(|voter| voter.broker.get()).collect();
                 tracing::info!(%cluster, voters = ?brokers, "a new cluster is formed: all cluster.seeds have answered");
                 return Ok(founding);
@@ -80,7 +80,7 @@ where
                 readiness.hold("cluster", reason);
             }
         }
-        let again = form.ask_again_at().unwrap_or_else(Instant::now);
+        let again = discovery.ask_again_at().unwrap_or_else(Instant::now);
         tokio::select! {
             Some(answered) = asked.join_next() => {
                 // `at` is the time of the question. So a slow answer does not count as recent, and does not replace the
@@ -88,11 +88,11 @@ where
                 let (number, at, answer) = answered.expect("the request to a seed does not panic");
                 waiting.remove(&number);
                 match answer {
-                    Ok(response) => match Heard::from_message(&response) {
-                        Some(heard) => form.heard(number, heard, at),
-                        None => form.failed(number, at, "sent an invalid answer; is it a Flowstone broker?".to_owned()),
+                    Ok(response) => match SeedResponse::from_message(&response) {
+                        Some(heard) => discovery.heard(number, heard, at),
+                        None => discovery.failed(number, at, "sent an invalid answer; is it a Flowstone broker?".to_owned()),
                     },
-                    Err(reason) => form.failed(number, at, reason),
+                    Err(reason) => discovery.failed(number, at, reason),
                 }
             }
             () = tokio::time::sleep_until(again.into()) => {}
@@ -141,38 +141,38 @@ where
     A: Future<Output = Result<HelloResponse, Error>>,
 {
     let (of_seeds, of_earlier) = tokio::join!(ask_once(me, seeds, &hello), ask_once(me, earlier, &hello));
-    if let Some(double) = of_earlier.double() {
-        return Err(double);
+    if let Some(duplicate_identity) = of_earlier.duplicate_identity() {
+        return Err(duplicate_identity);
     }
     match of_seeds.decide(Instant::now()) {
         Decision::Refuse(reason) => Err(reason),
-        Decision::Found | Decision::Follow(_) | Decision::Join(_) | Decision::Wait(_) => Ok(()),
+        Decision::Bootstrap | Decision::Follow(_) | Decision::Join(_) | Decision::Wait(_) => Ok(()),
     }
 }
 
-/// Asks the broker at each address once. The returned [`Form`] has their answers.
-async fn ask_once<H, A>(me: &ThisBroker, addresses: &[String], hello: &H) -> Form
+/// Asks the broker at each address once. The returned [`Discovery`] has their answers.
+async fn ask_once<H, A>(me: &ThisBroker, addresses: &[String], hello: &H) -> Discovery
 where
     H: Fn(String) -> A,
     A: Future<Output = Result<HelloResponse, Error>>,
 {
-    let mut form = Form::new(me.clone(), addresses);
+    let mut discovery = Discovery::new(me.clone(), addresses);
     let others = addresses.iter().enumerate().filter(|(_, address)| **address != me.peer_address);
     let asked = others.map(|(number, address)| {
         let answer = hello(address.clone());
         async move { (number, tokio::time::timeout(ANSWER_MAX, answer).await) }
     });
     for (number, answer) in futures::future::join_all(asked).await {
-        let heard = answer.ok().and_then(Result::ok).and_then(|response| Heard::from_message(&response));
+        let heard = answer.ok().and_then(Result::ok).and_then(|response| SeedResponse::from_message(&response));
         if let Some(heard) = heard {
-            form.heard(number, heard, Instant::now());
+            discovery.heard(number, heard, Instant::now());
         }
     }
-    form
+    discovery
 }
 
-fn itself(me: &ThisBroker, seeds: &[String]) -> Heard {
-    Heard {
+fn itself(me: &ThisBroker, seeds: &[String]) -> SeedResponse {
+    SeedResponse {
         broker: me.broker,
         directory: me.directory,
         incarnation: me.incarnation,

@@ -21,7 +21,7 @@ pub(crate) struct JoinedCluster {
     founding: RwLock<Option<Founding>>,
     /// Set just before the bootstrap record is written to disk. From then on, this broker must not answer that it has
     /// no cluster.
-    is_noting: AtomicBool,
+    is_persisting: AtomicBool,
     /// The controller client, while the local replica of the metadata is open.
     control: RwLock<Option<Arc<ControllerClient>>>,
     network: OnceLock<Weak<PeerNetwork>>,
@@ -34,7 +34,7 @@ impl JoinedCluster {
             seeds,
             book,
             founding: RwLock::new(None),
-            is_noting: AtomicBool::new(false),
+            is_persisting: AtomicBool::new(false),
             control: RwLock::new(None),
             network: OnceLock::new(),
         })
@@ -42,7 +42,7 @@ impl JoinedCluster {
 
     /// Records that this broker knows its cluster and is about to persist the bootstrap record.
     pub(crate) fn note_begins(&self) {
-        self.is_noting.store(true, Ordering::Release);
+        self.is_persisting.store(true, Ordering::Release);
     }
 
     /// Makes the bootstrap record available to other brokers. The record must already be durable on this broker.
@@ -97,7 +97,7 @@ impl JoinedCluster {
     /// `LEADER_NOT_READY` while the record is being written.
     pub(super) fn founding(&self) -> Result<Option<Founding>, Error> {
         let founding = self.founding.read().clone();
-        if founding.is_none() && self.is_noting.load(Ordering::Acquire) {
+        if founding.is_none() && self.is_persisting.load(Ordering::Acquire) {
             return Err(Error::new(
                 ErrorCode::LeaderNotReady,
                 format!(

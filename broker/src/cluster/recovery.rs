@@ -58,7 +58,7 @@ pub(crate) async fn asked_for(
     if survivor == control.me {
         return recover(control, request).await;
     }
-    not_while_led(control)?;
+    check_no_controller(control)?;
     send(&control.peers, survivor, &RecoverMetadata(request), FORWARD_MAX).await
 }
 
@@ -81,8 +81,8 @@ async fn run(control: &ControllerClient, validate_only: bool) -> Result<pb::Reco
     let _turn = control.recovering.lock().await;
     let status = control.metadata().status();
     // If the replica already leads under its new id, only the record of the recovery is missing.
-    if unnamed(control).is_none() || !status.is_ready() {
-        not_while_led(control)?;
+    if unrecorded_survivor(control).is_none() || !status.is_ready() {
+        check_no_controller(control)?;
         if let Health::Lost { message, .. } | Health::Quarantined { message } = &status.health {
             let text = format!("the metadata on broker {} is lost too ({message}); name another broker", control.me);
             return Err(refused(text));
@@ -94,7 +94,7 @@ async fn run(control: &ControllerClient, validate_only: bool) -> Result<pb::Reco
             );
             return Err(refused(text));
         }
-        others_have_no_majority(control).await?;
+        check_no_majority(control).await?;
         if !validate_only {
             let survives_as = ReplicaId::new(rand::random::<u64>().max(1));
             let (done, opened) = oneshot::channel();
@@ -113,7 +113,7 @@ async fn run(control: &ControllerClient, validate_only: bool) -> Result<pb::Reco
         }
     }
     if !validate_only {
-        adopt_in_turn(control).await?;
+        commit_recovery_locked(control).await?;
     }
     Ok(pb::RecoverPartitionResponse {
         end_offset: status.end_offset.get(),
@@ -127,7 +127,7 @@ async fn run(control: &ControllerClient, validate_only: bool) -> Result<pb::Reco
 }
 
 /// Returns an error if this broker knows a controller. The metadata then has a majority and needs no recovery.
-fn not_while_led(control: &ControllerClient) -> Result<(), Error> {
+fn check_no_controller(control: &ControllerClient) -> Result<(), Error> {
     match control.controller() {
         Some(controller) => Err(refused(format!(
             "broker {controller} leads the metadata: it has a majority, so there is nothing to recover; see `flowstone \
@@ -140,7 +140,7 @@ fn not_while_led(control: &ControllerClient) -> Result<(), Error> {
 /// Asks every known broker whether its replica can vote and whether it knows a controller. Returns an error if the
 /// metadata has a majority. A recovery would then create a second copy of the metadata, and both copies would elect a
 /// leader for every partition.
-async fn others_have_no_majority(control: &ControllerClient) -> Result<(), Error> {
+async fn check_no_majority(control: &ControllerClient) -> Result<(), Error> {
     let known =
         control.book.all().into_iter().filter(|(broker, entry)| *broker != control.me && !entry.address.is_empty());
     let asked = known.map(|(broker, entry)| async move {
@@ -189,7 +189,7 @@ fn majority(
 
 /// Returns the previous id of this broker's metadata replica while a forced recovery is unfinished: the replica runs
 /// under a new id, but the record of that change is not committed yet. Returns `None` otherwise.
-pub(crate) fn unnamed(control: &ControllerClient) -> Option<ReplicaId> {
+pub(crate) fn unrecorded_survivor(control: &ControllerClient) -> Option<ReplicaId> {
     let own = control.metadata_id();
     control.table.with(|table| {
         table.founding()?;
@@ -209,15 +209,15 @@ pub(crate) fn unnamed(control: &ControllerClient) -> Option<ReplicaId> {
 /// # Errors
 /// This broker no longer leads the metadata, or is stopping.
 pub(crate) async fn adopt(control: &ControllerClient) -> Result<(), Error> {
-    if !control.leads() || unnamed(control).is_none() {
+    if !control.leads() || unrecorded_survivor(control).is_none() {
         return Ok(());
     }
     let _turn = control.recovering.lock().await;
-    adopt_in_turn(control).await
+    commit_recovery_locked(control).await
 }
 
-async fn adopt_in_turn(control: &ControllerClient) -> Result<(), Error> {
-    let Some(survivor) = unnamed(control).filter(|_| control.leads()) else { return Ok(()) };
+async fn commit_recovery_locked(control: &ControllerClient) -> Result<(), Error> {
+    let Some(survivor) = unrecorded_survivor(control).filter(|_| control.leads()) else { return Ok(()) };
     let (own, view) = (control.metadata_id(), group(&control.metadata()).await?);
     if view.membership.voters != [own] {
         return Ok(());

@@ -12,9 +12,9 @@ pub(crate) const ANSWER_MAX: Duration = Duration::from_secs(5);
 /// Interval between two attempts to register.
 const REGISTER_EVERY: Duration = Duration::from_millis(100);
 /// Time after which a missing registration is logged. Brokers that start together usually need less.
-const SAY_WHY_AFTER: Duration = Duration::from_secs(3);
+const LOG_AFTER: Duration = Duration::from_secs(3);
 /// Interval at which a missing registration is logged again.
-const SAY_WHY_EVERY: Duration = Duration::from_secs(30);
+const LOG_EVERY: Duration = Duration::from_secs(30);
 
 /// Registers this broker with the controller. Tries the brokers that `contacts` returns, one of which is the
 /// controller, until the registration is accepted.
@@ -36,7 +36,7 @@ where
 {
     let mut refused_since: Option<Instant> = None;
     let mut hint = None;
-    let (began, mut said_why) = (Instant::now(), None::<Instant>);
+    let (began, mut logged_at) = (Instant::now(), None::<Instant>);
     loop {
         let (mut why, mut was_refused) = (None, false);
         for broker in hint.take().into_iter().chain(contacts()) {
@@ -69,14 +69,14 @@ where
             refused_since = None;
         }
         let why = why.map_or_else(|| "no other broker is known yet".to_owned(), |error| error.message);
-        let is_due = said_why.map_or(began.elapsed() > SAY_WHY_AFTER, |said| said.elapsed() > SAY_WHY_EVERY);
+        let is_due = logged_at.map_or(began.elapsed() > LOG_AFTER, |said| said.elapsed() > LOG_EVERY);
         if is_due {
             // The first message is not a warning, because the other brokers may be starting too.
-            match said_why {
+            match logged_at {
                 None => tracing::info!(%why, "waiting to register with the controller"),
                 Some(_) => tracing::warn!(%why, "still not registered with the controller; retrying"),
             }
-            said_why = Some(Instant::now());
+            logged_at = Some(Instant::now());
         }
         readiness.hold("registration", format!("this broker is not registered with the controller yet: {why}"));
         tokio::time::sleep(REGISTER_EVERY).await;

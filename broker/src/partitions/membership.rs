@@ -50,11 +50,11 @@ pub(crate) struct MembershipDriver {
     replicas: LocalReplicas,
     exchange: Arc<MembershipExchange>,
     /// Whether leadership returns to the preferred leaders automatically.
-    gives_back: bool,
+    restores_preferred: bool,
     /// Time since which the preferred leader of each partition has been in sync again.
     in_sync_since: HashMap<TopicPartition, Instant>,
     /// Partitions whose Raft group did not match the metadata at the last check of all groups.
-    odd: HashSet<TopicPartition>,
+    mismatched: HashSet<TopicPartition>,
     /// Idle (quiesced) Raft groups whose members matched the metadata at offset `settled_by`, each with the time when
     /// it became idle. The periodic check skips them.
     settled: HashMap<TopicPartition, u64>,
@@ -63,7 +63,7 @@ pub(crate) struct MembershipDriver {
     /// Raft groups that are being changed, with the task that does it.
     stepping: HashMap<TopicPartition, task::Id>,
     /// Transfers of leadership to preferred leaders that are in progress.
-    giving_back: JoinSet<()>,
+    transfers: JoinSet<()>,
 }
 
 impl MembershipDriver {
@@ -71,20 +71,20 @@ impl MembershipDriver {
         control: Arc<ControllerClient>,
         replicas: LocalReplicas,
         exchange: Arc<MembershipExchange>,
-        gives_back: bool,
+        restores_preferred: bool,
     ) -> Self {
         Self {
             control,
             replicas,
             exchange,
-            gives_back,
+            restores_preferred,
             in_sync_since: HashMap::new(),
-            odd: HashSet::new(),
+            mismatched: HashSet::new(),
             settled: HashMap::new(),
             settled_by: Offset::ZERO,
             steps: JoinSet::new(),
             stepping: HashMap::new(),
-            giving_back: JoinSet::new(),
+            transfers: JoinSet::new(),
         }
     }
 
@@ -120,7 +120,7 @@ impl MembershipDriver {
         }
         let goals: Vec<(Replica, GroupGoal)> = self.control.table.with(|table| {
             let changing = table.changing().map(|(tp, _)| tp);
-            let mut tps: HashSet<TopicPartition> = changing.chain(self.odd.iter().copied()).collect();
+            let mut tps: HashSet<TopicPartition> = changing.chain(self.mismatched.iter().copied()).collect();
             if self.control.leads() {
                 tps.insert(METADATA_PARTITION);
             }
@@ -155,15 +155,15 @@ impl MembershipDriver {
                 let status = partition.replica.status();
                 // This must be read before the group's status. Anything that happens after this line may be missing in
                 // the status.
-                let rests = partition.replica.rests_since().filter(|_| status.health == Health::Ok);
-                let is_settled = rests.is_some() && self.settled.get(&tp).copied() == rests;
-                (status.is_ready() && !is_settled).then(|| (tp, partition.replica.clone(), rests))
+                let quiesced_at = partition.replica.rests_since().filter(|_| status.health == Health::Ok);
+                let is_settled = quiesced_at.is_some() && self.settled.get(&tp).copied() == quiesced_at;
+                (status.is_ready() && !is_settled).then(|| (tp, partition.replica.clone(), quiesced_at))
             }
             _ => None,
         });
         let open: Vec<(TopicPartition, Replica, Option<u64>)> = open.collect();
-        let resting: HashMap<TopicPartition, u64> =
-            open.iter().filter_map(|(tp, _, rests)| Some((*tp, (*rests)?))).collect();
+        let quiesced: HashMap<TopicPartition, u64> =
+            open.iter().filter_map(|(tp, _, quiesced_at)| Some((*tp, (*quiesced_at)?))).collect();
         let open: Vec<(TopicPartition, Replica)> = open.into_iter().map(|(tp, replica, _)| (tp, replica)).collect();
         let goals: Vec<(Replica, GroupGoal)> = self.control.table.with(|table| {
             let goal = |(tp, replica): (TopicPartition, Replica)| {
@@ -184,7 +184,7 @@ impl MembershipDriver {
             .await;
         let lacking = views.iter().filter(|(_, goal, view)| goal.in_sync(view) < goal.replicas().len()).count();
         self.exchange.under_replicated.store(lacking, Ordering::Relaxed);
-        self.odd = views
+        self.mismatched = views
             .iter()
             .filter(|(_, goal, view)| goal.next(view) != PlanStep::Nothing || goal.awaits_voter(view))
             .map(|(replica, _, _)| replica.tp())
@@ -193,15 +193,15 @@ impl MembershipDriver {
             let as_wanted = goal.in_sync(view) == goal.replicas().len()
                 && goal.next(view) == PlanStep::Nothing
                 && goal.goes_back_to(view, &unfit).is_none();
-            match resting.get(&replica.tp()).filter(|_| as_wanted && unfit.is_empty()) {
+            match quiesced.get(&replica.tp()).filter(|_| as_wanted && unfit.is_empty()) {
                 Some(since) => self.settled.insert(replica.tp(), *since),
                 None => self.settled.remove(&replica.tp()),
             };
         }
-        while self.giving_back.try_join_next().is_some() {}
+        while self.transfers.try_join_next().is_some() {}
         self.leave_full_disk(&views, &full);
-        if self.gives_back {
-            self.give_back(&views, &unfit);
+        if self.restores_preferred {
+            self.restore_preferred_leaders(&views, &unfit);
         }
     }
 
@@ -215,9 +215,9 @@ impl MembershipDriver {
         };
         let due = views.iter().filter(|(replica, goal, _)| !goal.is_changing() && is_full(replica));
         let due = due.filter_map(|(replica, goal, view)| Some((replica, goal.with_room(view, full)?)));
-        for (replica, to) in due.take(TRANSFERS_MAX.saturating_sub(self.giving_back.len())) {
+        for (replica, to) in due.take(TRANSFERS_MAX.saturating_sub(self.transfers.len())) {
             let replica = Replica::clone(replica);
-            self.giving_back.spawn(async move {
+            self.transfers.spawn(async move {
                 match transfer(&replica, Some(to)).await {
                     Ok(()) => {
                         tracing::info!(tp = %replica.tp(), "the disk is full: transferred leadership to a broker with disk space")
@@ -229,7 +229,7 @@ impl MembershipDriver {
     }
 
     /// Transfers leadership back to preferred leaders that have been in sync for long enough.
-    fn give_back(&mut self, views: &[(Replica, GroupGoal, GroupStatus)], unfit: &HashSet<BrokerId>) {
+    fn restore_preferred_leaders(&mut self, views: &[(Replica, GroupGoal, GroupStatus)], unfit: &HashSet<BrokerId>) {
         let now = Instant::now();
         let mut due = Vec::new();
         let mut waiting = HashMap::new();
@@ -242,11 +242,11 @@ impl MembershipDriver {
             }
         }
         self.in_sync_since = waiting;
-        let room = TRANSFERS_MAX.saturating_sub(self.giving_back.len());
-        for (replica, broker, preferred) in due.into_iter().take(room) {
+        let free_transfers = TRANSFERS_MAX.saturating_sub(self.transfers.len());
+        for (replica, broker, preferred) in due.into_iter().take(free_transfers) {
             self.in_sync_since.remove(&replica.tp());
             let replica = Replica::clone(replica);
-            self.giving_back.spawn(async move {
+            self.transfers.spawn(async move {
                 match transfer(&replica, Some(preferred)).await {
                     Ok(()) => tracing::debug!(tp = %replica.tp(), %broker, "transferred leadership to the preferred leader"),
                     Err(error) => tracing::debug!(tp = %replica.tp(), %broker, %error, "cannot transfer leadership to the preferred leader"),

@@ -51,8 +51,8 @@ impl Succession {
     ) -> (TopicPartition, Slot) {
         // The id is persisted first. If the broker crashes after that, its next start opens the new replica.
         let recovered_from = if let Start::Recovered { from } = start { Some(from) } else { None };
-        let note = move |belonging: &mut ClusterIdentity| {
-            (belonging.metadata_replica, belonging.recovered_from) = (Some(next), recovered_from);
+        let note = move |cluster_identity: &mut ClusterIdentity| {
+            (cluster_identity.metadata_replica, cluster_identity.recovered_from) = (Some(next), recovered_from);
         };
         // This is retried until it succeeds, because a broker that does not follow the metadata can do nothing else.
         while let Err(error) = self.kept.change(note).await {

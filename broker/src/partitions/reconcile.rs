@@ -26,7 +26,7 @@ use super::calls::{close, open_handle, settled};
 use super::metadata_replica::{Succession, metadata_places};
 use super::open::{LocalReplicas, OpenPartition, Slot};
 use super::replica_settings::{apply_settings, flush_mode, log_config, retention};
-use super::unassigned_files::{goes_on_with, remove_strangers, set_aside};
+use super::unassigned_files::{may_use_files, remove_unassigned, set_aside};
 use crate::cluster::controller_client::MetadataRecovery;
 use crate::telemetry::names;
 
@@ -65,12 +65,12 @@ pub(crate) struct Reconciler {
     /// manage that replica.
     succession: Option<Succession>,
     /// Whether the controller assigned another metadata replica while one was being opened.
-    succeeds_again: bool,
+    replacement_pending: bool,
     recoveries: Option<mpsc::Receiver<MetadataRecovery>>,
 }
 
 /// Waits until the controller assigns a different metadata replica to this broker. Never returns if there is no sender.
-async fn wanted_again(wanted: &mut Option<watch::Receiver<ReplicaId>>) {
+async fn metadata_replica_changed(wanted: &mut Option<watch::Receiver<ReplicaId>>) {
     if let Some(wanted) = wanted
         && wanted.changed().await.is_ok()
     {
@@ -80,7 +80,7 @@ async fn wanted_again(wanted: &mut Option<watch::Receiver<ReplicaId>>) {
 }
 
 /// Returns the next request to recover the metadata from this broker. Never returns if there is no sender.
-async fn asked_for(recoveries: &mut Option<mpsc::Receiver<MetadataRecovery>>) -> MetadataRecovery {
+async fn next_recovery(recoveries: &mut Option<mpsc::Receiver<MetadataRecovery>>) -> MetadataRecovery {
     if let Some(recoveries) = recoveries
         && let Some(recovery) = recoveries.recv().await
     {
@@ -91,7 +91,7 @@ async fn asked_for(recoveries: &mut Option<mpsc::Receiver<MetadataRecovery>>) ->
 
 /// Replicas of one topic that the metadata assigns to this broker.
 #[derive(Debug)]
-struct WantedTopic {
+struct AssignedTopic {
     topic: Arc<Topic>,
     /// Values for settings that the topic does not set itself.
     inherited: Arc<TopicOverrides>,
@@ -107,7 +107,7 @@ impl Reconciler {
     ) -> Self {
         let directory = data_dir.id();
         let mut watch = JoinSet::new();
-        watch.spawn(tell_changes(shards.changes(), replicas.clone()));
+        watch.spawn(forward_changes(shards.changes(), replicas.clone()));
         Self {
             shards: Arc::downgrade(shards),
             data_dir,
@@ -123,7 +123,7 @@ impl Reconciler {
             clearing: HashMap::new(),
             _watch: watch,
             succession: None,
-            succeeds_again: false,
+            replacement_pending: false,
             recoveries: None,
         }
     }
@@ -134,7 +134,7 @@ impl Reconciler {
     /// [`START_OPENINGS_MAX`] at the latest, so that one faulty folder does not make all other partitions unavailable.
     pub(crate) async fn catch_up(&mut self) {
         let kept = self.succession.as_ref().map(|succession| Arc::clone(&succession.kept));
-        remove_strangers(&self.table, &self.data_dir, kept).await;
+        remove_unassigned(&self.table, &self.data_dir, kept).await;
         self.pass();
         let openings = async {
             while let Some(opened) = self.openings.join_next_with_id().await {
@@ -156,7 +156,7 @@ impl Reconciler {
         let mut recoveries = self.recoveries.take();
         // Handles changes from before this task subscribed to them.
         self.pass();
-        self.succeed();
+        self.replace_metadata_replica();
         loop {
             tokio::select! {
                 changed = changes.changed() => match changed {
@@ -165,22 +165,22 @@ impl Reconciler {
                 },
                 Some(opened) = self.openings.join_next_with_id() => self.on_opened(opened),
                 Some(cleared) = self.clearings.join_next_with_id() => self.on_cleared(cleared),
-                () = wanted_again(&mut wanted) => self.succeed(),
-                recovery = asked_for(&mut recoveries) => self.recover(recovery),
+                () = metadata_replica_changed(&mut wanted) => self.replace_metadata_replica(),
+                recovery = next_recovery(&mut recoveries) => self.recover(recovery),
             }
         }
     }
 
     /// Applies all changes of the metadata since the last call to this broker's replicas.
     fn pass(&mut self) {
-        let Differences { applied, recovery, wanted, gone, ends } = self.compare();
+        let Differences { applied, recovery, wanted, gone, removal } = self.compare();
         let Some(shards) = self.shards.upgrade() else { return };
         shards.set_feature_level(self.table.with(MetadataTable::feature_level).unsigned_abs());
         for wanted in &wanted {
             names::learn(wanted.topic.id, &wanted.topic.name);
         }
         for tp in gone {
-            self.remove(&shards, tp, ends);
+            self.remove(&shards, tp, removal);
         }
         for wanted in wanted {
             self.reconcile_topic(&shards, &wanted);
@@ -204,7 +204,7 @@ impl Reconciler {
 
     /// Returns the replica of `tp` that the metadata assigns to this broker, with its topic. Returns `None` if there is
     /// none.
-    fn wanted_of(&self, tp: TopicPartition) -> Option<WantedTopic> {
+    fn wanted_of(&self, tp: TopicPartition) -> Option<AssignedTopic> {
         let mut wanted = self.table.with(|table| table.topic(tp.topic).map(|topic| self.wanted(table, topic)))?;
         wanted.replicas.retain(|wanted| wanted.tp == tp);
         (!wanted.replicas.is_empty()).then_some(wanted)
@@ -227,8 +227,8 @@ impl Reconciler {
         if tp == METADATA_PARTITION {
             // The controller may have assigned another metadata replica meanwhile. `recover` clears this flag, because
             // an assignment from before a recovery must not replace the recovered replica.
-            if std::mem::take(&mut self.succeeds_again) {
-                self.succeed();
+            if std::mem::take(&mut self.replacement_pending) {
+                self.replace_metadata_replica();
             }
             return;
         }
@@ -240,7 +240,7 @@ impl Reconciler {
         match self.wanted_of(tp) {
             Some(wanted) => self.reconcile_topic(&shards, &wanted),
             // The topic or this replica was removed from the metadata while the replica was being opened.
-            None => self.remove(&shards, tp, Ends::Deleted),
+            None => self.remove(&shards, tp, Removal::Deleted),
         }
     }
 
@@ -268,7 +268,7 @@ impl Reconciler {
         let peers: Peers = Arc::from([(recovery.survives_as, succession.control.me)]);
         let (succession, shards) = (succession.clone(), self.shards.clone());
         // Any other replacement is aborted, because it would close the recovered replica.
-        self.succeeds_again = false;
+        self.replacement_pending = false;
         if let Some(earlier) = self.opening.remove(&METADATA_PARTITION) {
             earlier.abort();
         }
@@ -287,11 +287,11 @@ impl Reconciler {
 
     /// Replaces this broker's replica of the metadata if the controller has assigned a different one. The controller
     /// does so after the old replica was lost or removed from its Raft group.
-    fn succeed(&mut self) {
+    fn replace_metadata_replica(&mut self) {
         let Some(succession) = &self.succession else { return };
         if self.opening.contains_key(&METADATA_PARTITION) {
             // Checked again when the running task ends. Two tasks at once would close each other's replica.
-            self.succeeds_again = true;
+            self.replacement_pending = true;
             return;
         }
         let next = *succession.wanted.borrow();
@@ -308,17 +308,17 @@ impl Reconciler {
     }
 
     /// Returns which replicas of `topic` the metadata assigns to this broker.
-    fn wanted(&self, table: &MetadataTable, topic: &Arc<Topic>) -> WantedTopic {
+    fn wanted(&self, table: &MetadataTable, topic: &Arc<Topic>) -> AssignedTopic {
         let replicas = topic.entries();
         let replicas = replicas.filter_map(|(tp, entry)| WantedReplica::in_directory(tp, entry, self.directory));
-        WantedTopic { topic: Arc::clone(topic), inherited: table.inherited(topic), replicas: replicas.collect() }
+        AssignedTopic { topic: Arc::clone(topic), inherited: table.inherited(topic), replicas: replicas.collect() }
     }
 
     /// Compares the metadata with the replicas on this broker. Returns the assignments of all topics that have changed,
     /// and the replicas that are no longer assigned to this broker.
     fn compare(&self) -> Differences {
         self.table.with(|table| {
-            self.tell_metadata_peers(table);
+            self.update_metadata_peers(table);
             let recovery = table.recovery();
             // After a recovery of the metadata, `done` is an offset in a discarded history.
             let done = self.done.filter(|_| self.recovery == recovery);
@@ -329,14 +329,20 @@ impl Reconciler {
             };
             // This broker's replica of the metadata is not managed here, because it was opened before any metadata
             // existed.
-            let changed: Vec<WantedTopic> = changed
+            let changed: Vec<AssignedTopic> = changed
                 .into_iter()
                 .filter(|topic| topic.id != METADATA_TOPIC_ID)
                 .map(|topic| self.wanted(table, topic))
                 .collect();
             if self.done.is_some() && done.is_none() {
                 let gone = self.unknown_to(table);
-                return Differences { applied: table.applied(), recovery, wanted: changed, gone, ends: Ends::Unknown };
+                return Differences {
+                    applied: table.applied(),
+                    recovery,
+                    wanted: changed,
+                    gone,
+                    removal: Removal::Unknown,
+                };
             }
             let deleted: Option<HashSet<TopicId>> =
                 table.deleted_since(since).map(|topics| topics.into_iter().collect());
@@ -356,7 +362,7 @@ impl Reconciler {
             } else {
                 here().filter(|tp| is_deleted(tp.topic) || has_no_place(*tp)).collect()
             };
-            Differences { applied: table.applied(), recovery, wanted: changed, gone, ends: Ends::Deleted }
+            Differences { applied: table.applied(), recovery, wanted: changed, gone, removal: Removal::Deleted }
         })
     }
 
@@ -367,7 +373,7 @@ impl Reconciler {
             let Some(entry) = table.partition(tp) else { return false };
             let Some(place) = entry.places().find(|place| place.directory == self.directory) else { return false };
             match slot {
-                Slot::Open(open) => goes_on_with(entry, place.replica, open.replica_id),
+                Slot::Open(open) => may_use_files(entry, place.replica, open.replica_id),
                 Slot::Opening | Slot::Failed(_) | Slot::Refused(_) => true,
             }
         };
@@ -376,7 +382,7 @@ impl Reconciler {
     }
 
     /// Updates the peers of this broker's metadata replica, which depend on the registered brokers.
-    fn tell_metadata_peers(&self, table: &MetadataTable) {
+    fn update_metadata_peers(&self, table: &MetadataTable) {
         let Some(Slot::Open(metadata)) = self.replicas.get(METADATA_PARTITION) else { return };
         let peers: Peers = metadata_places(table).map(|place| (place.replica, place.broker)).collect();
         if !peers.is_empty() {
@@ -384,7 +390,7 @@ impl Reconciler {
         }
     }
 
-    fn reconcile_topic(&mut self, shards: &Arc<Shards<PartitionMachine>>, wanted: &WantedTopic) {
+    fn reconcile_topic(&mut self, shards: &Arc<Shards<PartitionMachine>>, wanted: &AssignedTopic) {
         let topic = &wanted.topic;
         // All replicas of the topic share one copy of the settings.
         let config = TopicConfig::resolve(&wanted.inherited, &topic.overrides).map(Arc::new);
@@ -482,7 +488,7 @@ impl Reconciler {
         self.opening.insert(tp, opening);
     }
 
-    fn remove(&mut self, shards: &Arc<Shards<PartitionMachine>>, tp: TopicPartition, ends: Ends) {
+    fn remove(&mut self, shards: &Arc<Shards<PartitionMachine>>, tp: TopicPartition, removal: Removal) {
         let Some(slot) = self.replicas.remove(tp) else { return };
         // A task that has not begun yet never opens the replica. A task that has begun is handled below.
         let opening = self.opening.remove(&tp);
@@ -499,13 +505,13 @@ impl Reconciler {
             while opening.as_ref().is_some_and(|opening| !opening.is_finished()) {
                 task::yield_now().await;
             }
-            close(&shards, tp, ends == Ends::Deleted).await;
-            if ends == Ends::Deleted && is_open {
+            close(&shards, tp, removal == Removal::Deleted).await;
+            if removal == Removal::Deleted && is_open {
                 return;
             }
-            let clearing = task::spawn_blocking(move || match ends {
-                Ends::Deleted => data_dir.remove_replica(tp).map_err(|error| error.to_string()),
-                Ends::Unknown => set_aside(&data_dir, tp).map_err(|error| error.to_string()),
+            let clearing = task::spawn_blocking(move || match removal {
+                Removal::Deleted => data_dir.remove_replica(tp).map_err(|error| error.to_string()),
+                Removal::Unknown => set_aside(&data_dir, tp).map_err(|error| error.to_string()),
             });
             if let Ok(Err(error)) = clearing.await {
                 tracing::warn!(%tp, error, "cannot remove the folder of a removed replica; the next start tries again");
@@ -520,16 +526,16 @@ impl Reconciler {
 struct Differences {
     applied: Offset,
     recovery: i64,
-    wanted: Vec<WantedTopic>,
+    wanted: Vec<AssignedTopic>,
     /// Replicas on this broker that are no longer assigned to it.
     gone: Vec<TopicPartition>,
     /// What happens to the files of the replicas in `gone`.
-    ends: Ends,
+    removal: Removal,
 }
 
 /// What happens to the files of a replica that is no longer assigned to this broker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Ends {
+enum Removal {
     /// The files are deleted, because the topic was deleted or the replica was moved to another broker.
     Deleted,
     /// The files are moved to the folder `set-aside`. The metadata does not contain the replica, but may have lost it
@@ -539,7 +545,7 @@ enum Ends {
 
 /// Notifies watchers of `replicas` whenever the leadership or health of a replica changes. Runs until aborted. This is
 /// the only source for such changes, because the metadata does not contain them.
-async fn tell_changes(mut changes: watch::Receiver<u64>, replicas: LocalReplicas) {
+async fn forward_changes(mut changes: watch::Receiver<u64>, replicas: LocalReplicas) {
     while changes.changed().await.is_ok() {
         replicas.touch();
     }

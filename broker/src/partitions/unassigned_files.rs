@@ -22,12 +22,12 @@ pub(crate) const SET_ASIDE: &str = "set-aside";
 /// The folders are set aside instead if the metadata was recovered with possible data loss since the last comparison.
 /// The recovered metadata may have lost the topic or the assignment. In this case a folder is also set aside if it
 /// belongs to a different replica than the one assigned here.
-pub(super) async fn remove_strangers(
+pub(super) async fn remove_unassigned(
     table: &Published<MetadataTable>,
     data_dir: &Arc<DataDir>,
     kept: Option<Arc<IdentityFile>>,
 ) {
-    let settled = kept.as_ref().map_or(0, |kept| kept.get(|belonging| belonging.settled_recovery));
+    let settled = kept.as_ref().map_or(0, |kept| kept.get(|cluster_identity| cluster_identity.settled_recovery));
     let (recovery, known) = table.with(|table| {
         let here = table.entries().filter_map(|(_, tp, entry)| {
             let place = entry.places().find(|place| place.directory == data_dir.id())?;
@@ -41,7 +41,7 @@ pub(super) async fn remove_strangers(
         let mut is_done = true;
         for tp in data_dir.replicas()?.into_iter().filter(|tp| *tp != METADATA_PARTITION) {
             let is_known = known.get(&tp).is_some_and(|(replica, entry)| {
-                is_sure || held(&data_dir, tp).is_none_or(|held| goes_on_with(entry, *replica, held))
+                is_sure || held(&data_dir, tp).is_none_or(|held| may_use_files(entry, *replica, held))
             });
             if is_known {
                 continue;
@@ -58,7 +58,8 @@ pub(super) async fn remove_strangers(
     });
     match (removed.await, kept) {
         (Ok(Ok(true)), Some(kept)) if !is_sure => {
-            if let Err(error) = kept.change(move |belonging| belonging.settled_recovery = recovery).await {
+            if let Err(error) = kept.change(move |cluster_identity| cluster_identity.settled_recovery = recovery).await
+            {
                 tracing::warn!(error, "cannot record that the replicas here were compared with the recovered metadata");
             }
         }
@@ -102,7 +103,7 @@ fn held(data_dir: &DataDir, tp: TopicPartition) -> Option<ReplicaId> {
 
 /// Returns whether the assigned replica `wanted` may use the files of replica `held`: both are the same, or `wanted`
 /// was recovered from `held`.
-pub(super) fn goes_on_with(entry: &PartitionEntry, wanted: ReplicaId, held: ReplicaId) -> bool {
+pub(super) fn may_use_files(entry: &PartitionEntry, wanted: ReplicaId, held: ReplicaId) -> bool {
     let from = entry.recovered().filter(|recovered| recovered.replica == wanted).map(|recovered| recovered.from);
     held == wanted || from == Some(held)
 }

@@ -34,7 +34,7 @@ struct Inner {
     /// Address and data directory of each broker. Locked for single reads and changes only, never while waiting.
     entries: Mutex<HashMap<BrokerId, PeerEntry>>,
     /// Registered process of each broker. Locked for single reads and changes only, never while waiting.
-    starts: Mutex<HashMap<BrokerId, Start>>,
+    processes: Mutex<HashMap<BrokerId, RegisteredProcess>>,
     /// Number of changes so far. Readers compare it to find out whether anything has changed.
     version: AtomicU64,
     changed: watch::Sender<u64>,
@@ -42,7 +42,7 @@ struct Inner {
 
 /// Incarnation and address of a broker's registered process.
 #[derive(Debug, PartialEq, Eq)]
-struct Start {
+struct RegisteredProcess {
     incarnation: u64,
     address: String,
 }
@@ -51,7 +51,7 @@ impl Default for PeerBook {
     fn default() -> Self {
         let inner = Inner {
             entries: Mutex::new(HashMap::new()),
-            starts: Mutex::default(),
+            processes: Mutex::default(),
             version: AtomicU64::new(0),
             changed: watch::Sender::new(0),
         };
@@ -95,11 +95,11 @@ impl PeerBook {
     /// Stores the process with which a broker is registered, and the broker's address. If a different process of the
     /// broker has open streams, they end.
     pub fn set_start(&self, broker: BrokerId, incarnation: u64, address: &str) {
-        let start = Start { incarnation, address: address.to_owned() };
+        let start = RegisteredProcess { incarnation, address: address.to_owned() };
         self.change(|_| {
-            let mut starts = self.inner.starts.lock();
-            let is_new = starts.get(&broker) != Some(&start);
-            starts.insert(broker, start);
+            let mut processes = self.inner.processes.lock();
+            let is_new = processes.get(&broker) != Some(&start);
+            processes.insert(broker, start);
             is_new
         });
     }
@@ -113,23 +113,23 @@ impl PeerBook {
     /// 2. A copy of its data directory starts elsewhere and sends its own address.
     /// 3. The broker returns. Without this function, other brokers would still use the address of the copy.
     pub(crate) fn heard(&self, broker: BrokerId, incarnation: u64) {
-        let starts = self.inner.starts.lock();
-        let registered = starts.get(&broker).filter(|start| start.incarnation == incarnation);
+        let processes = self.inner.processes.lock();
+        let registered = processes.get(&broker).filter(|start| start.incarnation == incarnation);
         let address = registered.map(|start| start.address.clone());
-        drop(starts);
+        drop(processes);
         if let Some(address) = address {
             self.set_address(broker, &address);
         }
     }
 
     /// Returns the incarnation with which a broker is registered. Returns `None` if it is unknown.
-    pub fn start_of(&self, broker: BrokerId) -> Option<u64> {
-        self.inner.starts.lock().get(&broker).map(|start| start.incarnation)
+    pub fn incarnation_of(&self, broker: BrokerId) -> Option<u64> {
+        self.inner.processes.lock().get(&broker).map(|start| start.incarnation)
     }
 
     /// Removes a broker. Its streams end, and no new connection to it is opened.
     pub fn remove(&self, broker: BrokerId) {
-        self.inner.starts.lock().remove(&broker);
+        self.inner.processes.lock().remove(&broker);
         self.change(|entries| entries.remove(&broker).is_some());
     }
 

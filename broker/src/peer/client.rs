@@ -14,13 +14,13 @@ use tonic::{Code, Request, Response, Status};
 use super::channels::Lane;
 use super::config::RESPONSE_BYTES_MAX;
 use super::identity::PeerIdentity;
-use super::shared::Shared;
+use super::shared::NetworkState;
 
 /// HTTP/2 window for the response of one call. It is large enough for one log range of a snapshot transfer.
 const STREAM_WINDOW_BYTES: u32 = 4 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
 /// Time limit for finding out which broker listens at an address.
-const STRANGER_MAX: Duration = Duration::from_secs(1);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Client for calls to other brokers. It sends this broker's identity with each call, and is cheap to clone.
 ///
@@ -28,7 +28,7 @@ const STRANGER_MAX: Duration = Duration::from_secs(1);
 /// called broker cannot be reached or does not answer in time.
 #[derive(Clone, Debug)]
 pub struct PeerClient {
-    shared: Arc<Shared>,
+    shared: Arc<NetworkState>,
 }
 
 macro_rules! call {
@@ -52,7 +52,7 @@ macro_rules! call {
 }
 
 impl PeerClient {
-    pub(crate) fn new(shared: Arc<Shared>) -> Self {
+    pub(crate) fn new(shared: Arc<NetworkState>) -> Self {
         Self { shared }
     }
 
@@ -160,10 +160,10 @@ impl PeerClient {
             return answer;
         }
         self.shared.channels.open.lock().remove(&(to, lane));
-        match self.stranger(to, address).await {
-            Some(stranger) => {
+        match self.other_broker(to, address).await {
+            Some(other_broker) => {
                 let text = format!(
-                    "broker {to} {UNREACHED}: {stranger}; start it if it is down, or correct its advertise.peer"
+                    "broker {to} {UNREACHED}: {other_broker}; start it if it is down, or correct its advertise.peer"
                 );
                 Err(Error::new(ErrorCode::NoLeader, text))
             }
@@ -174,9 +174,9 @@ impl PeerClient {
     /// Returns true if the broker with this data directory has certainly left `address`: nothing listens there, or a
     /// broker with another directory answers. Returns false if nothing answers in time.
     pub(crate) async fn has_left(&self, address: &str, directory: DirectoryId) -> bool {
-        match timeout(STRANGER_MAX, TcpStream::connect(address)).await {
+        match timeout(PROBE_TIMEOUT, TcpStream::connect(address)).await {
             Ok(Ok(_)) => {
-                let answer = self.hello(address, pb::HelloRequest::default(), STRANGER_MAX).await.ok();
+                let answer = self.hello(address, pb::HelloRequest::default(), PROBE_TIMEOUT).await.ok();
                 let there = answer.and_then(|answer| PeerIdentity::from_caller(answer.answerer.as_ref()).ok());
                 there.is_some_and(|there| there.directory != directory)
             }
@@ -187,8 +187,8 @@ impl PeerClient {
 
     /// Returns a description of the broker that now uses the `address` of broker `to`. Returns `None` if `to` still
     /// uses it, or if nothing answers.
-    pub(crate) async fn stranger(&self, to: BrokerId, address: &str) -> Option<String> {
-        let answer = self.hello(address, pb::HelloRequest::default(), STRANGER_MAX).await.ok()?;
+    pub(crate) async fn other_broker(&self, to: BrokerId, address: &str) -> Option<String> {
+        let answer = self.hello(address, pb::HelloRequest::default(), PROBE_TIMEOUT).await.ok()?;
         let there = PeerIdentity::from_caller(answer.answerer.as_ref()).ok()?;
         // A broker without a cluster cannot tell whether the other one belongs to the same cluster.
         let own = self.shared.identity().cluster?;
@@ -206,7 +206,7 @@ fn grpc(channel: Channel) -> GrpcClient<Channel> {
 }
 
 /// Returns a gRPC channel to `address`. It connects with the first call, and connects again after the connection broke.
-fn connect(shared: &Shared, address: &str) -> Result<Channel, Error> {
+fn connect(shared: &NetworkState, address: &str) -> Result<Channel, Error> {
     let endpoint = Endpoint::from_shared(format!("http://{address}")).map_err(|error| {
         Error::new(
             ErrorCode::InvalidConfig,

@@ -12,7 +12,7 @@ use tokio::sync::Notify;
 use super::config::QueueLimits;
 use super::counters::Counters;
 use super::queue::Queue;
-use super::reach::Reach;
+use super::reach::Reachability;
 use super::stream_kind::StreamKind;
 
 /// Outgoing stream of votes or of appends to another broker. It exists even while no connection is open.
@@ -27,11 +27,16 @@ pub(crate) struct Link {
     /// Notified when the other broker has left the cluster.
     pub(super) over: Notify,
     /// Decides when to log that the broker is unreachable. Shared by its vote and append streams; locked only briefly.
-    pub(super) reach: Arc<Mutex<Reach>>,
+    pub(super) reach: Arc<Mutex<Reachability>>,
 }
 
 impl Link {
-    pub(crate) fn new(to: BrokerId, kind: StreamKind, reach: &Arc<Mutex<Reach>>, limits: QueueLimits) -> Arc<Self> {
+    pub(crate) fn new(
+        to: BrokerId,
+        kind: StreamKind,
+        reach: &Arc<Mutex<Reachability>>,
+        limits: QueueLimits,
+    ) -> Arc<Self> {
         let queue = Queue::new(limits);
         Arc::new(Self {
             to,

@@ -19,9 +19,9 @@ use super::config::PeerConfig;
 use super::counters::{Counters, PeerFigures};
 use super::identity::PeerIdentity;
 use super::link::Link;
-use super::pull::{self, Asked};
-use super::pull_limits::{Pulling, Serving};
-use super::shared::{Peer, Shared};
+use super::pull::{self, PendingReply};
+use super::pull_limits::{ReceiveLimits, ServeLimits};
+use super::shared::{NetworkState, Peer};
 use super::stream_kind::StreamKind;
 use super::{sending, server};
 
@@ -29,16 +29,16 @@ use super::{sending, server};
 /// stops when this is dropped.
 #[derive(Debug)]
 pub struct PeerNetwork {
-    shared: Arc<Shared>,
+    shared: Arc<NetworkState>,
 }
 
 impl PeerNetwork {
     /// Starts the network. Its tasks run on `runtime`. A connection to another broker is opened when there is something
     /// to send.
     pub fn start(config: PeerConfig, identity: PeerIdentity, book: PeerBook, runtime: Handle) -> Arc<Self> {
-        let shared = Shared {
-            pulling: Pulling::new(&config),
-            serving: Serving::new(&config),
+        let shared = NetworkState {
+            receive_limits: ReceiveLimits::new(&config),
+            serve_limits: ServeLimits::new(&config),
             channels: Channels::default(),
             config,
             identity: RwLock::new(identity),
@@ -153,7 +153,7 @@ impl PeerNetwork {
     }
 
     #[cfg(test)]
-    pub(super) fn shared_for_tests(&self) -> &Shared {
+    pub(super) fn shared_for_tests(&self) -> &NetworkState {
         &self.shared
     }
 
@@ -186,13 +186,13 @@ impl PeerTransport for PeerNetwork {
     }
 
     fn pull(&self, from: BrokerId, request: PullRequest, reply: Reply<Result<PullAnswer, Error>>) {
-        let asked = Asked::new(reply);
+        let asked = PendingReply::new(reply);
         self.shared.runtime.spawn(pull::run(Arc::clone(&self.shared), from, request, asked));
     }
 }
 
 /// Returns the vote and append streams to a broker. Creates them on first use.
-fn peer(shared: &Arc<Shared>, broker: BrokerId) -> Arc<Peer> {
+fn peer(shared: &Arc<NetworkState>, broker: BrokerId) -> Arc<Peer> {
     if let Some(peer) = shared.peers.read().get(&broker) {
         return Arc::clone(peer);
     }

@@ -15,7 +15,7 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::client::PeerClient;
-use super::shared::Shared;
+use super::shared::NetworkState;
 
 /// Maximum size of one response, unless it has a single batch that is larger.
 const PULL_BYTES_MAX: u32 = 16 << 20;
@@ -24,38 +24,38 @@ const CHECKPOINT_BYTES_GUESS: u32 = 64 << 10;
 /// Maximum time for which another broker's snapshot transfer request is queued before it is refused.
 const TURN_MAX: Duration = Duration::from_secs(5);
 /// Copies one range of a log from broker `from`. Passes the result to `asked`, also after an error.
-pub(crate) async fn run(shared: Arc<Shared>, from: BrokerId, request: PullRequest, asked: Asked) {
+pub(crate) async fn run(shared: Arc<NetworkState>, from: BrokerId, request: PullRequest, asked: PendingReply) {
     let answer = pull(&shared, from, request).await;
     asked.answer(answer);
 }
 
-async fn pull(shared: &Arc<Shared>, from: BrokerId, request: PullRequest) -> Result<PullAnswer, Error> {
-    let pulling = &shared.pulling;
-    let Ok(_place) = pulling.places.try_acquire() else {
+async fn pull(shared: &Arc<NetworkState>, from: BrokerId, request: PullRequest) -> Result<PullAnswer, Error> {
+    let receive_limits = &shared.receive_limits;
+    let Ok(_admitted) = receive_limits.admitted.try_acquire() else {
         return Err(Error::new(
             ErrorCode::Overloaded,
             "too many snapshot transfer requests are queued on this broker; try again later",
         ));
     };
     // This cannot fail, because the semaphore is never closed.
-    let _turn = pulling.turns.acquire().await.ok();
+    let _turn = receive_limits.turns.acquire().await.ok();
     let wanted = match request.what {
         PullWhat::Checkpoint => CHECKPOINT_BYTES_GUESS,
         PullWhat::Batches { max_bytes, .. } | PullWhat::Offsets { max_bytes, .. } => max_bytes.min(PULL_BYTES_MAX),
     };
-    sleep_until(pulling.rate.take(wanted as usize, Instant::now())).await;
+    sleep_until(receive_limits.rate.take(wanted as usize, Instant::now())).await;
     let client = PeerClient::new(Arc::clone(shared));
-    let response = client.pull(from, to_pb(request), pulling.timeout).await;
+    let response = client.pull(from, to_pb(request), receive_limits.timeout).await;
     let bytes = response.as_ref().map_or(0, |response| response.batches.len() + response.checkpoint.len());
-    pulling.rate.correct(wanted as usize, bytes);
+    receive_limits.rate.correct(wanted as usize, bytes);
     shared.counters.pulled(bytes);
     from_pb(from, request, response?)
 }
 
 /// Answers the request of another broker for a range of a log. The caller has already been checked.
-pub(crate) async fn serve(shared: &Shared, request: &pb::PullRequest) -> Result<pb::PullResponse, Error> {
+pub(crate) async fn serve(shared: &NetworkState, request: &pb::PullRequest) -> Result<pb::PullResponse, Error> {
     let request = request_of(request)?;
-    let Ok(Ok(_turn)) = timeout(TURN_MAX, shared.serving.turns.acquire()).await else {
+    let Ok(Ok(_turn)) = timeout(TURN_MAX, shared.serve_limits.turns.acquire()).await else {
         return Err(Error::new(
             ErrorCode::Overloaded,
             "this broker is serving too many snapshot transfers; try another broker, or try again later",
@@ -98,11 +98,11 @@ pub(crate) async fn serve(shared: &Shared, request: &pb::PullRequest) -> Result<
 
 /// Reply to a local replica's snapshot transfer request. Sends an error if it is dropped unanswered, so the replica
 /// gets a result even if the task never completes.
-pub(crate) struct Asked {
+pub(crate) struct PendingReply {
     reply: Option<Reply<Result<PullAnswer, Error>>>,
 }
 
-impl Asked {
+impl PendingReply {
     pub(crate) fn new(reply: Reply<Result<PullAnswer, Error>>) -> Self {
         Self { reply: Some(reply) }
     }
@@ -114,7 +114,7 @@ impl Asked {
     }
 }
 
-impl Drop for Asked {
+impl Drop for PendingReply {
     fn drop(&mut self) {
         if let Some(reply) = self.reply.take() {
             reply.send(Err(Error::new(

@@ -13,19 +13,19 @@ const BURST: Duration = Duration::from_millis(100);
 
 /// Limits of the snapshot transfers that this broker receives.
 #[derive(Debug)]
-pub(crate) struct Pulling {
+pub(crate) struct ReceiveLimits {
     pub(super) turns: Semaphore,
     /// Limits the total number of running and queued snapshot transfer requests.
-    pub(super) places: Semaphore,
+    pub(super) admitted: Semaphore,
     pub(super) rate: Rate,
     pub(super) timeout: Duration,
 }
 
-impl Pulling {
+impl ReceiveLimits {
     pub(crate) fn new(config: &PeerConfig) -> Self {
         Self {
             turns: Semaphore::new(config.pulls_asked_max),
-            places: Semaphore::new(config.pulls_asked_max + config.pulls_waiting_max),
+            admitted: Semaphore::new(config.pulls_asked_max + config.pulls_waiting_max),
             rate: Rate::new(config.limits.pull_bytes_per_second),
             timeout: config.pull_timeout,
         }
@@ -34,11 +34,11 @@ impl Pulling {
 
 /// Limits of the snapshot transfers that this broker serves to others.
 #[derive(Debug)]
-pub(crate) struct Serving {
+pub(crate) struct ServeLimits {
     pub(super) turns: Semaphore,
 }
 
-impl Serving {
+impl ServeLimits {
     pub(crate) fn new(config: &PeerConfig) -> Self {
         Self { turns: Semaphore::new(config.limits.pulls_served) }
     }

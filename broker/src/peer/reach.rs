@@ -6,22 +6,22 @@ use std::time::{Duration, Instant};
 use super::stream_kind::StreamKind;
 
 /// Duration after which an interruption is logged. Starting brokers connect sooner.
-const TELL_AFTER: Duration = Duration::from_secs(5);
+const LOG_AFTER: Duration = Duration::from_secs(5);
 /// Interval at which a lasting interruption is logged again.
-const TELL_AGAIN_AFTER: Duration = Duration::from_mins(5);
+const LOG_AGAIN_AFTER: Duration = Duration::from_mins(5);
 
 /// Maximum gap between two refusals of other brokers that count as one lasting problem.
 const REFUSED_AGAIN_WITHIN: Duration = Duration::from_secs(15);
 
 /// Tracks for how long another broker has been unreachable, to limit warnings about it.
 #[derive(Debug, Default)]
-pub(crate) struct Reach {
+pub(crate) struct Reachability {
     /// When each stream first failed. `None` for a stream that works.
     broken: [Option<Instant>; 2],
-    told: Option<Instant>,
+    reported_at: Option<Instant>,
 }
 
-impl Reach {
+impl Reachability {
     fn broken(&mut self, kind: StreamKind) -> &mut Option<Instant> {
         &mut self.broken[usize::from(kind == StreamKind::Appends)]
     }
@@ -31,11 +31,12 @@ impl Reach {
     pub(crate) fn fails(&mut self, kind: StreamKind, now: Instant) -> Option<Duration> {
         let since = *self.broken(kind).get_or_insert(now);
         let lasts = now.saturating_duration_since(since);
-        let is_due = self.told.is_none_or(|told| now.saturating_duration_since(told) >= TELL_AGAIN_AFTER);
-        if lasts < TELL_AFTER || !is_due {
+        let is_due =
+            self.reported_at.is_none_or(|reported_at| now.saturating_duration_since(reported_at) >= LOG_AGAIN_AFTER);
+        if lasts < LOG_AFTER || !is_due {
             return None;
         }
-        self.told = Some(now);
+        self.reported_at = Some(now);
         Some(lasts)
     }
 
@@ -45,7 +46,7 @@ impl Reach {
         // The other stream is opened only when there is something to send, which may take hours. So its interruption
         // counts as over too.
         self.broken = [None; 2];
-        self.told.take().is_some()
+        self.reported_at.take().is_some()
     }
 }
 
@@ -54,7 +55,7 @@ impl Reach {
 pub(crate) struct Refusals {
     /// Times of the first and the last refusal in the current series.
     run: Option<(Instant, Instant)>,
-    told: Option<Instant>,
+    reported_at: Option<Instant>,
 }
 
 impl Refusals {
@@ -63,11 +64,12 @@ impl Refusals {
         let goes_on = |(_, last): &(Instant, Instant)| now.saturating_duration_since(*last) <= REFUSED_AGAIN_WITHIN;
         let first = self.run.filter(goes_on).map_or(now, |(first, _)| first);
         self.run = Some((first, now));
-        let is_due = self.told.is_none_or(|told| now.saturating_duration_since(told) >= TELL_AGAIN_AFTER);
-        if now.saturating_duration_since(first) < TELL_AFTER || !is_due {
+        let is_due =
+            self.reported_at.is_none_or(|reported_at| now.saturating_duration_since(reported_at) >= LOG_AGAIN_AFTER);
+        if now.saturating_duration_since(first) < LOG_AFTER || !is_due {
             return false;
         }
-        self.told = Some(now);
+        self.reported_at = Some(now);
         true
     }
 }
@@ -90,13 +92,13 @@ mod tests {
         let start = Instant::now();
         let at = |seconds: u64| start + Duration::from_secs(seconds);
         let (votes, appends) = (StreamKind::Votes, StreamKind::Appends);
-        let mut reach = Reach::default();
+        let mut reach = Reachability::default();
         assert_eq!(reach.fails(votes, at(0)), None);
         assert_eq!(reach.fails(appends, at(4)), None);
         assert!(!reach.opens(), "nothing was told");
         assert_eq!(reach.fails(appends, at(5)), None, "the broker has just been reached");
         assert_eq!(reach.fails(votes, at(6)), None);
-        assert_eq!(reach.fails(votes, at(11)), Some(TELL_AFTER));
+        assert_eq!(reach.fails(votes, at(11)), Some(LOG_AFTER));
         assert_eq!(reach.fails(appends, at(12)), None, "once for both");
         assert_eq!(reach.fails(votes, at(312)), Some(Duration::from_secs(306)));
         assert!(reach.opens());
@@ -106,11 +108,11 @@ mod tests {
     #[test]
     fn first_failure_after_hours_without_messages_is_not_logged() {
         let start = Instant::now();
-        let mut reach = Reach::default();
+        let mut reach = Reachability::default();
         assert_eq!(reach.fails(StreamKind::Appends, start), None);
         assert!(!reach.opens());
         let later = start + Duration::from_hours(3);
         assert_eq!(reach.fails(StreamKind::Appends, later), None);
-        assert_eq!(reach.fails(StreamKind::Appends, later + TELL_AFTER), Some(TELL_AFTER));
+        assert_eq!(reach.fails(StreamKind::Appends, later + LOG_AFTER), Some(LOG_AFTER));
     }
 }

@@ -35,7 +35,7 @@ use super::chunks::Chunks;
 use super::client::PeerClient;
 use super::identity::check_answerer;
 use super::link::Link;
-use super::shared::Shared;
+use super::shared::NetworkState;
 use super::stream_kind::StreamKind;
 use super::wire::{self, PREFIX_BYTES};
 
@@ -52,10 +52,10 @@ const ANSWER_BYTES_MAX: usize = 16 << 10;
 /// HTTP/2 window for answers to a stream.
 const ANSWER_WINDOW_BYTES: u32 = 64 << 10;
 /// Minimum interval between two `unreachable` events while messages are dropped because of a full queue.
-const TELL_EVERY: Duration = Duration::from_millis(100);
+const REPORT_EVERY: Duration = Duration::from_millis(100);
 /// Pause between connection attempts while a different broker uses the address. It ends early if the right broker
 /// connects or its address changes.
-const STRANGER_PAUSE: Duration = Duration::from_secs(5);
+const WRONG_BROKER_PAUSE: Duration = Duration::from_secs(5);
 
 const _: () = assert!(MESSAGE_ITEMS_MAX < wire::ITEMS_MAX);
 /// Capacity that a stream's buffer of outgoing Raft messages keeps after a burst.
@@ -76,7 +76,7 @@ enum End {
 
 /// Runs a stream to another broker until the network stops or that broker leaves the cluster. Opens the stream when
 /// there is something to send.
-pub(crate) async fn run(link: Arc<Link>, shared: Arc<Shared>) {
+pub(crate) async fn run(link: Arc<Link>, shared: Arc<NetworkState>) {
     let mut stop = shared.stop.subscribe();
     let mut book = shared.book.watch();
     let mut backoff = shared.config.backoff_min;
@@ -99,9 +99,9 @@ pub(crate) async fn run(link: Arc<Link>, shared: Arc<Shared>) {
         let mut pause = backoff.mul_f64(rand::rng().random_range(0.5..1.0));
         backoff = (backoff * 2).min(shared.config.backoff_max);
         if let End::Refused(Error { code: ErrorCode::PermissionDenied, .. }) = end
-            && link.is_strangers(&shared).await
+            && link.is_address_reused(&shared).await
         {
-            pause = STRANGER_PAUSE;
+            pause = WRONG_BROKER_PAUSE;
         }
         tokio::select! {
             () = sleep(pause) => {}
@@ -115,7 +115,7 @@ pub(crate) async fn run(link: Arc<Link>, shared: Arc<Shared>) {
 
 impl Link {
     /// Runs one stream, from connecting until it ends. Returns why it ended.
-    async fn session(&self, shared: &Shared, backoff: &mut Duration) -> End {
+    async fn session(&self, shared: &NetworkState, backoff: &mut Duration) -> End {
         let mut stream = match self.open(shared).await {
             Ok(stream) => stream,
             Err(end) => return end,
@@ -129,14 +129,14 @@ impl Link {
         shared.counters.connected();
         let end = stream.pump(self, shared).await;
         self.connected.store(false, Ordering::Relaxed);
-        self.tell_end(shared, &end);
+        self.report_end(shared, &end);
         end
     }
 
     /// Returns whether a different broker uses the address that this broker knows for `self.to`.
-    async fn is_strangers(&self, shared: &Arc<Shared>) -> bool {
+    async fn is_address_reused(&self, shared: &Arc<NetworkState>) -> bool {
         let Some(entry) = shared.book.get(self.to).filter(|entry| !entry.address.is_empty()) else { return false };
-        PeerClient::new(Arc::clone(shared)).stranger(self.to, &entry.address).await.is_some()
+        PeerClient::new(Arc::clone(shared)).other_broker(self.to, &entry.address).await.is_some()
     }
 
     fn log_open(&self, address: &str) {
@@ -165,7 +165,7 @@ impl Link {
 
     /// Reports that the process of the other broker has ended. Only the stream for votes does so, so that it is
     /// reported once.
-    fn tell_end(&self, shared: &Shared, end: &End) {
+    fn report_end(&self, shared: &NetworkState, end: &End) {
         let is_gone = match end {
             End::Gone(_) => true,
             End::Refused(error) => error.code == ErrorCode::ShuttingDown,
@@ -176,7 +176,7 @@ impl Link {
         }
     }
 
-    async fn open(&self, shared: &Shared) -> Result<Stream, End> {
+    async fn open(&self, shared: &NetworkState) -> Result<Stream, End> {
         let address = match shared.book.get(self.to) {
             Some(entry) if !entry.address.is_empty() => entry.address,
             _ => return Err(End::Broken("its peer address is not known".to_owned())),
@@ -221,8 +221,8 @@ impl Link {
             keepalive,
             address,
             group: Vec::new(),
-            untold: false,
-            told: None,
+            has_unreported_drops: false,
+            reported_at: None,
         })
     }
 }
@@ -244,14 +244,14 @@ struct Stream {
     /// Messages that are encoded into one stream message. Reused for the next one.
     group: Vec<GroupMessage>,
     /// Whether messages were dropped that have not been reported to Raft yet.
-    untold: bool,
+    has_unreported_drops: bool,
     /// When dropped messages were last reported.
-    told: Option<Instant>,
+    reported_at: Option<Instant>,
 }
 
 impl Stream {
     /// Waits until the other broker has accepted the stream, and checks its identity.
-    async fn until_accepted(&mut self, shared: &Shared) -> Result<(), End> {
+    async fn until_accepted(&mut self, shared: &NetworkState) -> Result<(), End> {
         let accepted = poll_fn(|cx| {
             if let Poll::Ready(answer) = self.answers.poll(cx) {
                 return Poll::Ready(answer);
@@ -271,7 +271,7 @@ impl Stream {
     }
 
     /// Sends queued messages until the stream ends. Returns why it ended.
-    async fn pump(&mut self, link: &Link, shared: &Shared) -> End {
+    async fn pump(&mut self, link: &Link, shared: &NetworkState) -> End {
         let mut book = shared.book.watch();
         loop {
             tokio::select! {
@@ -287,7 +287,7 @@ impl Stream {
         }
     }
 
-    fn poll(&mut self, link: &Link, shared: &Shared, cx: &mut Context<'_>) -> Poll<End> {
+    fn poll(&mut self, link: &Link, shared: &NetworkState, cx: &mut Context<'_>) -> Poll<End> {
         if let Err(end) = self.send(link, shared, cx) {
             return Poll::Ready(end);
         }
@@ -307,10 +307,10 @@ impl Stream {
     }
 
     /// Passes queued messages to HTTP/2 until its buffer is full.
-    fn send(&mut self, link: &Link, shared: &Shared, cx: &mut Context<'_>) -> Result<(), End> {
+    fn send(&mut self, link: &Link, shared: &NetworkState, cx: &mut Context<'_>) -> Result<(), End> {
         while link.queue.poll_work(cx).is_ready() {
-            self.untold |= link.queue.take_overflow();
-            self.tell_overflow(shared);
+            self.has_unreported_drops |= link.queue.take_overflow();
+            self.report_overflow(shared);
             if link.queue.is_empty() {
                 continue;
             }
@@ -339,16 +339,17 @@ impl Stream {
         Ok(())
     }
 
-    /// Reports dropped messages to the shards: the first ones at once, further ones every [`TELL_EVERY`].
-    fn tell_overflow(&mut self, shared: &Shared) {
-        if self.untold && self.told.is_none_or(|told| told.elapsed() >= TELL_EVERY) {
-            self.untold = false;
-            self.told = Some(Instant::now());
+    /// Reports dropped messages to the shards: the first ones at once, further ones every [`REPORT_EVERY`].
+    fn report_overflow(&mut self, shared: &NetworkState) {
+        if self.has_unreported_drops && self.reported_at.is_none_or(|reported_at| reported_at.elapsed() >= REPORT_EVERY)
+        {
+            self.has_unreported_drops = false;
+            self.reported_at = Some(Instant::now());
             shared.unreachable(self.to);
         }
     }
 
-    fn poll_keepalive(&mut self, shared: &Shared, cx: &mut Context<'_>) -> Poll<End> {
+    fn poll_keepalive(&mut self, shared: &NetworkState, cx: &mut Context<'_>) -> Poll<End> {
         let Some(ping) = &mut self.ping else { return Poll::Pending };
         if self.asked.is_some() {
             match ping.poll_pong(cx) {
@@ -358,7 +359,7 @@ impl Stream {
             }
         }
         while self.keepalive.poll_tick(cx).is_ready() {
-            self.tell_overflow(shared);
+            self.report_overflow(shared);
             let Some(ping) = &mut self.ping else { return Poll::Pending };
             match self.asked {
                 Some(asked) if asked.elapsed() >= shared.config.keepalive_timeout => {
@@ -380,7 +381,7 @@ impl Stream {
 }
 
 /// Returns whether the other broker accepts a message of this size. Larger messages should never have been created.
-fn fits(shared: &Shared, message: &GroupMessage) -> bool {
+fn fits(shared: &NetworkState, message: &GroupMessage) -> bool {
     let (bytes, items) = (wire::bytes_of(message), wire::items_of(message));
     if bytes <= shared.config.message_bytes_max && items <= wire::ITEMS_MAX {
         return true;

@@ -22,7 +22,7 @@ use super::calls::PeerCalls;
 use super::config::RESPONSE_BYTES_MAX;
 use super::identity::{PeerIdentity, Trust, check_caller};
 use super::sending::MESSAGE_BYTES_AIM;
-use super::shared::Shared;
+use super::shared::NetworkState;
 use super::stream_kind::StreamKind;
 use super::wrong_port::{OnlyOn, Port};
 use super::{pull, streams};
@@ -44,7 +44,7 @@ const CONNECTION_WINDOW_BYTES: u32 = 12 << 20;
 const _: () = assert!(FRAME_BYTES < 1 << 24 && FRAME_BYTES < STREAM_WINDOW_BYTES);
 
 pub(crate) async fn serve(
-    shared: Arc<Shared>,
+    shared: Arc<NetworkState>,
     listener: TcpListener,
     calls: Arc<dyn PeerCalls>,
     client_address: String,
@@ -86,7 +86,7 @@ pub(crate) async fn serve(
 /// decoder.
 #[derive(Clone)]
 struct Dispatch {
-    shared: Arc<Shared>,
+    shared: Arc<NetworkState>,
     drain: watch::Receiver<bool>,
     generated: PeerServer<PeerService>,
 }
@@ -118,7 +118,7 @@ impl Service<http::Request<Body>> for Dispatch {
 
 /// Implements the service `flowstone.peer.v1.Peer`: checks the caller of each call, and passes the call to the broker.
 struct PeerService {
-    shared: Arc<Shared>,
+    shared: Arc<NetworkState>,
     calls: Arc<dyn PeerCalls>,
 }
 
@@ -150,7 +150,7 @@ impl PeerService {
     }
 }
 
-macro_rules! handed_on {
+macro_rules! check_and_call {
     ($self:ident, $request:ident, $trust:expr, $call:ident) => {{
         let request = $request.into_inner();
         let caller = request.caller.clone();
@@ -180,11 +180,11 @@ impl Peer for PeerService {
     }
 
     async fn hello(&self, request: Request<pb::HelloRequest>) -> Result<Response<pb::HelloResponse>, Status> {
-        handed_on!(self, request, Trust::Anyone, hello)
+        check_and_call!(self, request, Trust::Anyone, hello)
     }
 
     async fn register(&self, request: Request<pb::RegisterRequest>) -> Result<Response<pb::RegisterResponse>, Status> {
-        handed_on!(self, request, Trust::SameCluster, register)
+        check_and_call!(self, request, Trust::SameCluster, register)
     }
 
     async fn broker_heartbeat(
@@ -193,33 +193,33 @@ impl Peer for PeerService {
     ) -> Result<Response<pb::BrokerHeartbeatResponse>, Status> {
         // Accepted from unregistered brokers too, because a broker that is no longer registered must be told so. The
         // handler checks which process of the broker sent the heartbeat.
-        handed_on!(self, request, Trust::SameCluster, broker_heartbeat)
+        check_and_call!(self, request, Trust::SameCluster, broker_heartbeat)
     }
 
     async fn forward(&self, request: Request<pb::ForwardRequest>) -> Result<Response<pb::ForwardResponse>, Status> {
-        handed_on!(self, request, Trust::Registered, forward)
+        check_and_call!(self, request, Trust::Registered, forward)
     }
 
     async fn report(&self, request: Request<pb::ReportRequest>) -> Result<Response<pb::ReportResponse>, Status> {
-        handed_on!(self, request, Trust::Registered, report)
+        check_and_call!(self, request, Trust::Registered, report)
     }
 
     async fn instruct(&self, request: Request<pb::InstructRequest>) -> Result<Response<pb::InstructResponse>, Status> {
-        handed_on!(self, request, Trust::Registered, instruct)
+        check_and_call!(self, request, Trust::Registered, instruct)
     }
 
     async fn add_to_transaction(
         &self,
         request: Request<pb::AddToTransactionRequest>,
     ) -> Result<Response<pb::AddToTransactionResponse>, Status> {
-        handed_on!(self, request, Trust::Registered, add_to_transaction)
+        check_and_call!(self, request, Trust::Registered, add_to_transaction)
     }
 
     async fn write_markers(
         &self,
         request: Request<pb::WriteMarkersRequest>,
     ) -> Result<Response<pb::WriteMarkersResponse>, Status> {
-        handed_on!(self, request, Trust::Registered, write_markers)
+        check_and_call!(self, request, Trust::Registered, write_markers)
     }
 
     async fn pull(&self, request: Request<pb::PullRequest>) -> Result<Response<pb::PullResponse>, Status> {

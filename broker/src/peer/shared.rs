@@ -18,12 +18,12 @@ use super::config::PeerConfig;
 use super::counters::Counters;
 use super::identity::PeerIdentity;
 use super::link::Link;
-use super::pull_limits::{Pulling, Serving};
+use super::pull_limits::{ReceiveLimits, ServeLimits};
 use super::reach::Refusals;
 use super::stream_kind::StreamKind;
 
 /// State of the peer network that all of its tasks use.
-pub(crate) struct Shared {
+pub(crate) struct NetworkState {
     pub(crate) config: PeerConfig,
     /// Identity of this broker. Like all locks here, this one is held for single reads and changes only, never while
     /// waiting.
@@ -35,8 +35,8 @@ pub(crate) struct Shared {
     pub(super) peers: RwLock<HashMap<BrokerId, Arc<Peer>>>,
     /// The newest stream of each kind from each broker. A newer stream replaces the older one, which then ends.
     pub(super) accepted: Mutex<HashMap<(BrokerId, StreamKind), Accepted>>,
-    pub(crate) pulling: Pulling,
-    pub(crate) serving: Serving,
+    pub(crate) receive_limits: ReceiveLimits,
+    pub(crate) serve_limits: ServeLimits,
     pub(crate) channels: Channels,
     /// True once the peer network has stopped.
     pub(crate) stop: watch::Sender<bool>,
@@ -44,9 +44,12 @@ pub(crate) struct Shared {
     pub(super) refusals: Mutex<Refusals>,
 }
 
-impl fmt::Debug for Shared {
+impl fmt::Debug for NetworkState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Shared").field("identity", &self.identity()).field("book", &self.book).finish_non_exhaustive()
+        f.debug_struct("NetworkState")
+            .field("identity", &self.identity())
+            .field("book", &self.book)
+            .finish_non_exhaustive()
     }
 }
 
@@ -66,7 +69,7 @@ pub(super) struct Accepted {
     until: oneshot::Sender<()>,
 }
 
-impl Shared {
+impl NetworkState {
     pub(crate) fn identity(&self) -> PeerIdentity {
         *self.identity.read()
     }
@@ -106,7 +109,7 @@ impl Shared {
 
     /// Returns an error if a different process is registered for the sender's broker and has open streams to this one.
     pub(crate) fn check_start(&self, from: &PeerIdentity) -> Result<(), Error> {
-        let Some(registered) = self.book.start_of(from.broker).filter(|start| *start != from.incarnation) else {
+        let Some(registered) = self.book.incarnation_of(from.broker).filter(|start| *start != from.incarnation) else {
             return Ok(());
         };
         let accepted = self.accepted.lock();

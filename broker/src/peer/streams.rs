@@ -19,7 +19,7 @@ use tonic::{Code, Status};
 
 use super::chunks::Chunks;
 use super::identity::{PeerIdentity, Trust, check_caller, check_directory};
-use super::shared::Shared;
+use super::shared::NetworkState;
 use super::stream_kind::StreamKind;
 use super::wire::{self, PREFIX_BYTES};
 use crate::net::receiving::Held;
@@ -31,7 +31,7 @@ const MESSAGES_PER_TURN: usize = 64;
 
 /// Answers one call of `Votes` or `Appends`, which is a stream of Raft messages.
 pub(crate) fn serve(
-    shared: Arc<Shared>,
+    shared: Arc<NetworkState>,
     kind: StreamKind,
     drain: watch::Receiver<bool>,
     request: http::Request<Body>,
@@ -63,7 +63,7 @@ pub(crate) fn serve(
 }
 
 struct Session {
-    shared: Arc<Shared>,
+    shared: Arc<NetworkState>,
     kind: StreamKind,
     messages: Body,
     /// Buffer space of the messages that are being received.
@@ -204,7 +204,7 @@ impl Session {
                     return Err(invalid("came from this broker itself"));
                 }
                 self.shared.check_start(&identity)?;
-                let registered = self.shared.book.start_of(identity.broker);
+                let registered = self.shared.book.incarnation_of(identity.broker);
                 let superseded = self.shared.accept(identity.broker, identity.incarnation, self.kind);
                 tracing::debug!(broker = %identity.broker, stream = self.kind.name(), "accepted a stream from a broker");
                 self.from = Some(Sender { identity, book_version, registered, superseded });
@@ -214,7 +214,7 @@ impl Session {
                 let book_version = self.shared.book.version();
                 if book_version != from.book_version {
                     check_directory(&self.shared.book, &from.identity)?;
-                    let registered = self.shared.book.start_of(from.identity.broker);
+                    let registered = self.shared.book.incarnation_of(from.identity.broker);
                     if registered != from.registered
                         && registered.is_some_and(|start| start != from.identity.incarnation)
                     {

@@ -108,7 +108,7 @@ fn impatient() -> PeerConfig {
 
 /// An event that the network reported to its broker.
 #[derive(Debug)]
-enum Told {
+enum NetworkEvent {
     Delivered(BrokerId, Vec<GroupMessage>),
     Unreachable(BrokerId),
     Gone(BrokerId),
@@ -116,7 +116,7 @@ enum Told {
 
 #[derive(Clone)]
 struct Events {
-    told: mpsc::UnboundedSender<Told>,
+    told: mpsc::UnboundedSender<NetworkEvent>,
     /// Answers requests of other brokers for a range of a log.
     range: Arc<dyn Fn(PullRequest) -> Result<PullAnswer, Error> + Send + Sync>,
 }
@@ -124,15 +124,15 @@ struct Events {
 impl PeerEvents for Events {
     fn deliver(&self, from: BrokerId, messages: Vec<GroupMessage>) {
         // An error means that the test no longer receives events.
-        drop(self.told.send(Told::Delivered(from, messages)));
+        drop(self.told.send(NetworkEvent::Delivered(from, messages)));
     }
 
     fn unreachable(&self, broker: BrokerId) {
-        drop(self.told.send(Told::Unreachable(broker)));
+        drop(self.told.send(NetworkEvent::Unreachable(broker)));
     }
 
     fn peer_gone(&self, broker: BrokerId) {
-        drop(self.told.send(Told::Gone(broker)));
+        drop(self.told.send(NetworkEvent::Gone(broker)));
     }
 
     fn serve_pull(&self, request: PullRequest, reply: Reply<Result<PullAnswer, Error>>) {
@@ -187,8 +187,8 @@ impl PeerCalls for Calls {
 struct Node {
     network: Arc<PeerNetwork>,
     address: SocketAddr,
-    told: mpsc::UnboundedReceiver<Told>,
-    serving: JoinHandle<Result<(), tonic::transport::Error>>,
+    told: mpsc::UnboundedReceiver<NetworkEvent>,
+    serve_limits: JoinHandle<Result<(), tonic::transport::Error>>,
     drain: watch::Sender<bool>,
     cut: watch::Sender<bool>,
 }
@@ -213,13 +213,13 @@ impl Node {
         network.attach(Events { told: sender, range: Arc::new(range) });
         let (drain, drains) = watch::channel(false);
         let (cut, cuts) = watch::channel(false);
-        let serving = {
+        let serve_limits = {
             let network = Arc::clone(&network);
             tokio::spawn(async move {
                 network.serve(listener, Arc::new(Calls(identity)), "client.test:7070".to_owned(), drains, cuts).await
             })
         };
-        Self { network, address, told, serving, drain, cut }
+        Self { network, address, told, serve_limits, drain, cut }
     }
 
     fn broker(&self) -> BrokerId {
@@ -241,12 +241,12 @@ impl Node {
         self.network.send(to.broker(), messages);
     }
 
-    async fn next(&mut self) -> Told {
+    async fn next(&mut self) -> NetworkEvent {
         timeout(LONG, self.told.recv()).await.expect("in time").expect("open")
     }
 
     /// Returns all events up to and including the first one for which `is_last` returns true.
-    async fn until(&mut self, mut is_last: impl FnMut(&Told) -> bool) -> Vec<Told> {
+    async fn until(&mut self, mut is_last: impl FnMut(&NetworkEvent) -> bool) -> Vec<NetworkEvent> {
         let mut all = Vec::new();
         loop {
             all.push(self.next().await);
@@ -260,7 +260,7 @@ impl Node {
     async fn delivered(&mut self, count: usize) -> HashMap<BrokerId, Vec<GroupMessage>> {
         let mut delivered: HashMap<BrokerId, Vec<GroupMessage>> = HashMap::new();
         while delivered.values().map(Vec::len).sum::<usize>() < count {
-            if let Told::Delivered(from, messages) = self.next().await {
+            if let NetworkEvent::Delivered(from, messages) = self.next().await {
                 delivered.entry(from).or_default().extend(messages);
             }
         }
@@ -273,7 +273,7 @@ impl Node {
         self.network.stop();
         self.cut.send_replace(true);
         self.drain.send_replace(true);
-        timeout(LONG, self.serving).await.expect("in time").expect("no panic").expect("no error");
+        timeout(LONG, self.serve_limits).await.expect("in time").expect("no panic").expect("no error");
         self.address
     }
 }
@@ -300,7 +300,7 @@ async fn until_connected(from: &Node, to: &mut Node) {
             every.tick().await;
             from.send(to, vec![heartbeat(999)]);
             while let Ok(told) = to.told.try_recv() {
-                if matches!(told, Told::Delivered(broker, _) if broker == from.broker()) {
+                if matches!(told, NetworkEvent::Delivered(broker, _) if broker == from.broker()) {
                     return;
                 }
             }

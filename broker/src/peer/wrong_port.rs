@@ -28,7 +28,7 @@ pub(crate) struct OnlyOn<S> {
     port: Port,
     inner: S,
     /// Error for refused calls. It names the right listener.
-    told: Arc<Error>,
+    refusal: Arc<Error>,
 }
 
 impl<S> OnlyOn<S> {
@@ -46,7 +46,7 @@ impl<S> OnlyOn<S> {
                  listener (listen.client{at})"
             ),
         };
-        Self { port, inner, told: Arc::new(Error::new(ErrorCode::Unsupported, message)) }
+        Self { port, inner, refusal: Arc::new(Error::new(ErrorCode::Unsupported, message)) }
     }
 }
 
@@ -68,7 +68,7 @@ where
         if is_peers == (self.port == Port::Peer) {
             Box::pin(self.inner.call(request))
         } else {
-            Box::pin(ready(Ok(self.told.to_status().into_http())))
+            Box::pin(ready(Ok(self.refusal.to_status().into_http())))
         }
     }
 }

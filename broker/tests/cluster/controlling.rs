@@ -15,7 +15,7 @@ fn peer_of(world: &World, id: i32) -> PeerClient<Channel> {
 }
 
 /// Sends a heartbeat of a broker to the controller, and returns the response.
-async fn beat(
+async fn send_heartbeat(
     controller: &mut PeerClient<Channel>,
     caller: &peer::Caller,
     metadata_replica_id: u64,
@@ -44,7 +44,8 @@ async fn isolated_controller_answers_heartbeat_with_retriable_error() {
     let (number, caller, replica) = until("the controller's answer", async || {
         let number = world.any().health().await.map_err(|error| error.to_string())?.controller_id;
         let caller = peer::Caller { to_broker_id: number, ..caller.clone() };
-        let answer = beat(&mut peer_of(&world, number), &caller, 0).await.map_err(|error| error.to_string())?;
+        let answer =
+            send_heartbeat(&mut peer_of(&world, number), &caller, 0).await.map_err(|error| error.to_string())?;
         Ok((number, caller, answer.metadata_replica_id))
     })
     .await;
@@ -54,7 +55,7 @@ async fn isolated_controller_answers_heartbeat_with_retriable_error() {
     // another metadata replica to broker 4.
     let others: BTreeMap<_, _> = world.running.extract_if(.., |id, _| *id != number).collect();
     drop(others);
-    let answered = beat(&mut controller, &caller, replica ^ 1).await;
+    let answered = send_heartbeat(&mut controller, &caller, replica ^ 1).await;
     let error = answered.expect_err("what it knows may be from before");
     assert!(error.is_retriable(), "{error}");
 }

@@ -125,7 +125,7 @@ async fn consume(id: String, rack: String, topic: Topic, seen: Shared) {
                 Told::Assignment(assignment) => {
                     let now: BTreeSet<i32> =
                         assignment.partitions.iter().flat_map(|topic| topic.partitions.iter().copied()).collect();
-                    take_in(&seen, &id, &owned, &now);
+                    apply_assignment(&seen, &id, &owned, &now);
                     (epoch, owned) = (assignment.member_epoch, now);
                     let report = pb::MemberHeartbeat {
                         owned: shown(&topic, &owned),
@@ -164,7 +164,7 @@ fn attempt(seen: &Shared, number: i32) -> i64 {
 
 /// Records a change of a member's partitions from `before` to `now`. Panics if another member still owns one of the new
 /// partitions.
-fn take_in(seen: &Shared, id: &str, before: &BTreeSet<i32>, now: &BTreeSet<i32>) {
+fn apply_assignment(seen: &Shared, id: &str, before: &BTreeSet<i32>, now: &BTreeSet<i32>) {
     let mut seen = seen.lock().expect("no panic");
     for number in before.difference(now) {
         seen.owners.remove(number);

@@ -249,7 +249,7 @@ async fn restarted_broker_that_missed_nothing_is_in_sync() {
 }
 
 /// Returns the broker that relays broker 4's heartbeats to this controller.
-fn way_round(controller: i32) -> i32 {
+fn relaying_broker(controller: i32) -> i32 {
     if controller == 1 { 2 } else { 1 }
 }
 
@@ -268,7 +268,7 @@ async fn forwarded_heartbeats_keep_broker_alive() {
         loop {
             // Another broker may have become the controller.
             let controller = first.cluster().await.expect("described").controller_id;
-            let by = way_round(controller);
+            let by = relaying_broker(controller);
             let mut client = PeerClient::connect(addresses[by as usize - 1].clone()).await.expect("it listens");
             let heartbeat = peer::BrokerHeartbeatRequest {
                 caller: Some(peer::Caller { to_broker_id: controller, ..caller.clone() }),
@@ -295,7 +295,7 @@ async fn forwarded_heartbeats_keep_broker_alive() {
     until("it is heard of by another one", async || {
         let health = world.any().health().await.map_err(|error| error.to_string())?;
         let fourth = health.brokers.iter().find(|broker| broker.broker_id == 4).ok_or("unknown")?;
-        let by = way_round(health.controller_id);
+        let by = relaying_broker(health.controller_id);
         let is_heard =
             fourth.state() == pb::BrokerState::Alive && fourth.detail.contains(&format!("by way of broker {by} alone"));
         if is_heard { Ok(()) } else { Err(format!("{fourth:?}")) }

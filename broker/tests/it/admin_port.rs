@@ -6,7 +6,7 @@ use tokio::net::TcpStream;
 use crate::world::*;
 
 /// Maximum number of connections that the admin HTTP server keeps open.
-const PLACES: usize = 128;
+const CONNECTIONS_MAX: usize = 128;
 
 /// Opens a connection and sends only the beginning of a request.
 async fn unfinished(world: &World) -> TcpStream {
@@ -21,10 +21,10 @@ async fn until_closed(socket: &mut TcpStream) {
 }
 
 #[tokio::test]
-async fn probe_gets_through_while_unfinished_requests_take_all_places() {
+async fn probe_succeeds_while_unfinished_requests_fill_connection_limit() {
     let world = World::with(&[("limits.handshake_timeout", "1h")]).await;
     let mut hogs = Vec::new();
-    for _ in 0..PLACES + 20 {
+    for _ in 0..CONNECTIONS_MAX + 20 {
         hogs.push(unfinished(&world).await);
     }
     for _ in 0..3 {

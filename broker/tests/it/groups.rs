@@ -117,7 +117,7 @@ impl Member {
     }
 
     /// Applies an assignment: gives up revoked partitions immediately, and reports the others as owned.
-    async fn take_in(&mut self, assignment: &pb::Assignment) {
+    async fn apply_assignment(&mut self, assignment: &pb::Assignment) {
         self.epoch = assignment.member_epoch;
         self.owned = flat(&assignment.partitions);
         self.report().await;
@@ -137,7 +137,7 @@ impl Member {
     async fn until_owned(&mut self, count: usize) {
         while self.owned.len() != count {
             match self.told().await {
-                Told::Assignment(assignment) => self.take_in(&assignment).await,
+                Told::Assignment(assignment) => self.apply_assignment(&assignment).await,
                 Told::Heartbeat(_) => {}
                 other => panic!("{other:?}"),
             }
@@ -156,7 +156,7 @@ impl Member {
                     let codes = committed.errors.iter().map(|error| error.error.as_ref().expect("an error").code());
                     return codes.collect();
                 }
-                Told::Assignment(assignment) => self.take_in(&assignment).await,
+                Told::Assignment(assignment) => self.apply_assignment(&assignment).await,
                 Told::Heartbeat(_) => {}
                 other => panic!("{other:?}"),
             }
@@ -663,7 +663,7 @@ async fn follow(mut member: Member, owned: Arc<Mutex<Owned>>) {
             told = member.answers.message() => {
                 let Ok(Some(pb::SessionResponse { response: Some(told) })) = told else { return };
                 if let Told::Assignment(assignment) = told {
-                    member.take_in(&assignment).await;
+                    member.apply_assignment(&assignment).await;
                     owned.lock().expect("no panic").insert(member.joined.member_id.clone(), member.owned.clone());
                 }
             }

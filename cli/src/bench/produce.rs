@@ -34,7 +34,7 @@ pub(crate) async fn run(args: &BenchArgs, client: &Client, topic: &Topic, common
         if let Some(bytes) = args.batch_bytes {
             producer = producer.batch_bytes(bytes as usize);
         }
-        ready.push(One {
+        ready.push(BenchProducer {
             producer: producer.build().await?,
             topic: topic.name.clone(),
             values: values.clone(),
@@ -71,7 +71,7 @@ pub(crate) async fn run(args: &BenchArgs, client: &Client, topic: &Topic, common
 }
 
 /// One producer of the benchmark, and how many records it sends.
-struct One {
+struct BenchProducer {
     producer: Producer,
     topic: String,
     values: Arc<Values>,
@@ -89,7 +89,7 @@ struct Timed {
     records: u64,
 }
 
-impl One {
+impl BenchProducer {
     async fn run(self) -> Outcome<(Latencies, ProducerStats)> {
         let mut latencies = Latencies::new();
         let mut timed: VecDeque<Timed> = VecDeque::new();

@@ -129,24 +129,24 @@ impl Row for PartitionHealth {
 /// Partitions that have the same problem for the same reason.
 #[derive(Debug, Serialize)]
 #[serde(transparent)]
-struct Alike<'a>(Vec<&'a PartitionHealth>);
+struct ProblemGroup<'a>(Vec<&'a PartitionHealth>);
 
-impl Alike<'_> {
+impl ProblemGroup<'_> {
     /// Groups partitions by problem and detail, in the order in which each group appears first.
-    fn of(partitions: &[PartitionHealth]) -> Vec<Alike<'_>> {
-        let mut groups: Vec<Alike<'_>> = Vec::new();
+    fn of(partitions: &[PartitionHealth]) -> Vec<ProblemGroup<'_>> {
+        let mut groups: Vec<ProblemGroup<'_>> = Vec::new();
         for partition in partitions {
             let is_alike = |of: &PartitionHealth| (of.problem, &of.detail) == (partition.problem, &partition.detail);
             match groups.iter_mut().find(|group| is_alike(group.0[0])) {
                 Some(group) => group.0.push(partition),
-                None => groups.push(Alike(vec![partition])),
+                None => groups.push(ProblemGroup(vec![partition])),
             }
         }
         groups
     }
 }
 
-impl Row for Alike<'_> {
+impl Row for ProblemGroup<'_> {
     const HEADINGS: &'static [&'static str] = PartitionHealth::HEADINGS;
     const NARROW: usize = PartitionHealth::NARROW;
 
@@ -205,7 +205,7 @@ impl Shown for ClusterHealth {
             text.push('\n');
             text.push_str(&match wide {
                 true => output::table_of(&self.partitions, wide),
-                false => output::table_of(&Alike::of(&self.partitions), wide),
+                false => output::table_of(&ProblemGroup::of(&self.partitions), wide),
             });
         }
         text

@@ -76,7 +76,7 @@ pub(super) async fn run(
         shorter,
         timeout: common.timeout,
         waiting_since: None,
-        is_told: false,
+        is_wait_reported: false,
         asked: None,
         admin: client.admin(),
         committed: Vec::new(),
@@ -138,7 +138,7 @@ struct Reading {
     /// Start of the wait for the next record; `None` while records arrive.
     waiting_since: Option<Instant>,
     /// Whether the command has printed what it is waiting for.
-    is_told: bool,
+    is_wait_reported: bool,
     /// When the group's progress was last checked, and the end offsets that it had not reached then.
     asked: Option<(Instant, Vec<Position>)>,
     admin: Admin,
@@ -156,7 +156,7 @@ impl Reading {
     async fn print_all(&mut self) -> Outcome {
         let mut commit_at = tokio::time::Instant::now() + COMMIT_EVERY;
         while self.printing.left != Some(0) {
-            self.let_go()?;
+            self.release_revoked()?;
             let batch = match self.group.next_batch().now_or_never() {
                 Some(batch) => batch,
                 None => {
@@ -165,7 +165,7 @@ impl Reading {
                     if self.is_done().await {
                         return Ok(());
                     }
-                    self.tell_why_silent()?;
+                    self.report_wait()?;
                     self.check_progress().await?;
                     match tokio::time::timeout(LOOK_EVERY, self.group.next_batch()).await {
                         Ok(batch) => batch,
@@ -227,7 +227,7 @@ impl Reading {
     }
 
     /// Releases revoked partitions, after committing their printed records.
-    fn let_go(&mut self) -> Outcome {
+    fn release_revoked(&mut self) -> Outcome {
         let mut going: Vec<Revocation> = Vec::new();
         while let Some(Some(event)) = self.events.next().now_or_never() {
             if let GroupEvent::Revoking(revocation) = event {
@@ -326,7 +326,7 @@ impl Reading {
 
     /// Prints what the command is waiting for, after a second without records. Fails if an open transaction blocks
     /// reading for longer than the timeout.
-    fn tell_why_silent(&mut self) -> Outcome {
+    fn report_wait(&mut self) -> Outcome {
         let silence = self.waiting_since.get_or_insert_with(Instant::now).elapsed();
         // Other errors, such as a partition without a leader, are temporary.
         if let Some((error, since)) = self.group.delayed_by()
@@ -336,10 +336,11 @@ impl Reading {
             return Err(Failure::new(Exit::Unreachable, format!("{}; --timeout waits longer", chain(&error))));
         }
         // The client itself reports why partitions cannot be read, or are not assigned to this member yet.
-        if silence < PATIENCE || self.is_told || !self.group.is_settled() || self.group.delayed_by().is_some() {
+        if silence < PATIENCE || self.is_wait_reported || !self.group.is_settled() || self.group.delayed_by().is_some()
+        {
             return Ok(());
         }
-        self.is_told = true;
+        self.is_wait_reported = true;
         match &self.asked {
             Some((_, unread)) if !unread.is_empty() => {
                 let places: Vec<_> = unread.iter().map(|end| format!("{}/{}", end.topic, end.partition)).collect();

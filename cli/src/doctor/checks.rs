@@ -1,6 +1,6 @@
 //! The checks of `flowstone doctor`: pure functions of the collected facts, one for each subject.
 
-use super::facts::{Asked, Broker, Facts, HANGING, Locality, Silence, Told};
+use super::facts::{Broker, BrokerInfo, Facts, HANGING, Locality, Probe, ProbeFailure};
 use super::{Finding, Verdict};
 use crate::{moment, output};
 use std::collections::BTreeMap;
@@ -14,7 +14,7 @@ const DISK_FREE_MIN: f64 = 0.1;
 const FILES_MAX: f64 = 0.8;
 /// A broker is reported as restarted if its uptime is below this, in milliseconds, while another broker has run for at
 /// least [`LONG`]. It may have crashed.
-const LATELY: i64 = 5 * 60 * 1_000;
+const RECENT_START_MS: i64 = 5 * 60 * 1_000;
 const LONG: i64 = 60 * 60 * 1_000;
 /// Maximum number of names that one finding lists.
 const NAMED_MAX: usize = 5;
@@ -93,12 +93,12 @@ fn servers(facts: &Facts, findings: &mut Findings) {
             Err(silence) => {
                 let from = format!("the addresses came from {}", facts.origin);
                 let remedy = match silence {
-                    Silence::NoName(_) => format!("correct the name; {from}"),
-                    Silence::NoBroker(_) => format!("{CLIENT_PORT}; {from}"),
-                    Silence::Unreachable(_) => format!("start the broker, or name another one; {from}"),
-                    Silence::Hangs => HANGS.to_owned(),
+                    ProbeFailure::NoName(_) => format!("correct the name; {from}"),
+                    ProbeFailure::NoBroker(_) => format!("{CLIENT_PORT}; {from}"),
+                    ProbeFailure::Unreachable(_) => format!("start the broker, or name another one; {from}"),
+                    ProbeFailure::Hangs => HANGS.to_owned(),
                     // The broker's answer already says what to do.
-                    Silence::Refused(_) => String::new(),
+                    ProbeFailure::Refused(_) => String::new(),
                 };
                 let what = unanswered(address, silence);
                 let result = if facts.is_reached() { Verdict::Warning } else { Verdict::Problem };
@@ -121,15 +121,15 @@ const CLIENT_PORT: &str = "name the port of `listen.client`, 7070 unless set";
 /// Advice for a broker that accepts connections but does not answer.
 const HANGS: &str = "look at its log, its disk and its load; restart it if nothing moves";
 
-fn unanswered(address: &str, silence: &Silence) -> String {
+fn unanswered(address: &str, silence: &ProbeFailure) -> String {
     match silence {
-        Silence::NoName(reason) => format!("{address}: this machine finds no such name ({reason})"),
+        ProbeFailure::NoName(reason) => format!("{address}: this machine finds no such name ({reason})"),
         // Show the client's message without its question, because the advice answers that.
-        Silence::Unreachable(reason) if reason.contains(address) => reason.replace("; is it running?", ""),
-        Silence::Unreachable(reason) => format!("nobody answers at {address}: {reason}"),
-        Silence::NoBroker(_) => format!("what listens at {address} is no broker's port for clients"),
-        Silence::Hangs => format!("{address} takes connections and does not answer"),
-        Silence::Refused(reason) => format!("{address} answers: {reason}"),
+        ProbeFailure::Unreachable(reason) if reason.contains(address) => reason.replace("; is it running?", ""),
+        ProbeFailure::Unreachable(reason) => format!("nobody answers at {address}: {reason}"),
+        ProbeFailure::NoBroker(_) => format!("what listens at {address} is no broker's port for clients"),
+        ProbeFailure::Hangs => format!("{address} takes connections and does not answer"),
+        ProbeFailure::Refused(reason) => format!("{address} answers: {reason}"),
     }
 }
 
@@ -141,9 +141,9 @@ fn addresses(facts: &Facts, findings: &mut Findings) {
     let is_remote_or_here =
         facts.servers.iter().any(|server| server.told.is_ok() && server.place != Locality::Loopback);
     for broker in &facts.brokers {
-        let Broker { id, asked: Asked { address, place, told }, .. } = broker;
+        let Broker { id, asked: Probe { address, place, told }, .. } = broker;
         let advertise = format!("set `advertise.client` of broker {id} to an address by which clients reach it");
-        let is_it = |told: &Told| told.id == *id && Some(told.cluster.as_str()) == facts.cluster();
+        let is_it = |told: &BrokerInfo| told.id == *id && Some(told.cluster.as_str()) == facts.cluster();
         let mut problem = |what: String, remedy: &str| findings.problem(CHECK, Some(*id), what, remedy);
         match told {
             Ok(told) if is_it(told) => {
@@ -165,16 +165,16 @@ fn addresses(facts: &Facts, findings: &mut Findings) {
             Ok(told) => {
                 problem(format!("broker {id} should be at {address}, where broker {} answers", told.id), &advertise);
             }
-            Err(silence @ Silence::NoName(_)) => problem(
+            Err(silence @ ProbeFailure::NoName(_)) => problem(
                 format!("broker {id} at {}", unanswered(address, silence)),
                 &format!("make the name known here (DNS, /etc/hosts), or {advertise}"),
             ),
             Err(silence) => {
                 let remedy = match (silence, facts.is_heard(*id)) {
                     // The broker's answer already says what to do.
-                    (Silence::Refused(_), _) => String::new(),
-                    (Silence::Hangs, _) => HANGS.to_owned(),
-                    (Silence::NoBroker(_), _) => advertise,
+                    (ProbeFailure::Refused(_), _) => String::new(),
+                    (ProbeFailure::Hangs, _) => HANGS.to_owned(),
+                    (ProbeFailure::NoBroker(_), _) => advertise,
                     (_, Some(true)) => {
                         format!("the controller hears it: open the way from here (firewall, port), or {advertise}")
                     }
@@ -190,7 +190,7 @@ fn addresses(facts: &Facts, findings: &mut Findings) {
 }
 
 /// Returns the brokers that answered at their advertised address.
-fn answering(facts: &Facts) -> impl Iterator<Item = (&Broker, &Told)> {
+fn answering(facts: &Facts) -> impl Iterator<Item = (&Broker, &BrokerInfo)> {
     let cluster = facts.cluster();
     facts.brokers.iter().filter_map(move |broker| {
         let told = broker.asked.told.as_ref().ok()?;
@@ -446,7 +446,7 @@ fn files(facts: &Facts, findings: &mut Findings) {
 fn restarts(facts: &Facts, findings: &mut Findings) {
     const CHECK: &str = "restarts";
     let longest = answering(facts).map(|(_, told)| told.uptime_ms).max().unwrap_or(0);
-    for (broker, told) in answering(facts).filter(|(_, told)| told.uptime_ms < LATELY && longest > LONG) {
+    for (broker, told) in answering(facts).filter(|(_, told)| told.uptime_ms < RECENT_START_MS && longest > LONG) {
         let what = format!("broker {} began {} ago", broker.id, moment::span(told.uptime_ms));
         findings.warning(CHECK, Some(broker.id), what, "if nobody restarted it, its log says why it ended");
     }
@@ -470,12 +470,12 @@ fn transactions(facts: &Facts, findings: &mut Findings) {
 
 #[cfg(test)]
 mod tests {
-    use super::super::facts::{Health, Heard};
+    use super::super::facts::{ControllerView, Health};
     use super::*;
     use crate::http::Answer;
 
-    fn told(id: i32) -> Told {
-        Told {
+    fn told(id: i32) -> BrokerInfo {
+        BrokerInfo {
             id,
             cluster: "c".to_owned(),
             feature_level: 1,
@@ -486,8 +486,8 @@ mod tests {
         }
     }
 
-    fn asked(id: i32) -> Asked {
-        Asked { address: format!("b{id}:7070"), place: Locality::Elsewhere, told: Ok(told(id)) }
+    fn asked(id: i32) -> Probe {
+        Probe { address: format!("b{id}:7070"), place: Locality::Elsewhere, told: Ok(told(id)) }
     }
 
     fn broker(id: i32) -> Broker {
@@ -503,8 +503,13 @@ mod tests {
 
     /// Returns the facts of a cluster with three healthy brokers.
     fn sound() -> Facts {
-        let heard =
-            |id| Heard { id, is_alive: true, disk_free: 80 << 30, disk_total: 100 << 30, detail: String::new() };
+        let heard = |id| ControllerView {
+            id,
+            is_alive: true,
+            disk_free: 80 << 30,
+            disk_total: 100 << 30,
+            detail: String::new(),
+        };
         Facts {
             origin: "--server".to_owned(),
             servers: vec![asked(1)],
@@ -550,10 +555,15 @@ mod tests {
     #[test]
     fn advertised_address_must_reach_its_broker_from_here() {
         use Verdict::{Problem, Warning};
-        let silent = |reason: Silence| move |facts: &mut Facts| facts.brokers[1].asked.told = Err(reason);
+        let silent = |reason: ProbeFailure| move |facts: &mut Facts| facts.brokers[1].asked.told = Err(reason);
         let name = "addresses";
-        check(silent(Silence::NoName("not known".to_owned())), Problem, name, &["broker 2", "no such name", "DNS"]);
-        let refused = || Silence::Unreachable("connection refused".to_owned());
+        check(
+            silent(ProbeFailure::NoName("not known".to_owned())),
+            Problem,
+            name,
+            &["broker 2", "no such name", "DNS"],
+        );
+        let refused = || ProbeFailure::Unreachable("connection refused".to_owned());
         check(silent(refused()), Problem, name, &["b2:7070: connection refused", "firewall"]);
         check(
             |facts| {
@@ -564,11 +574,11 @@ mod tests {
             name,
             &["start it"],
         );
-        check(silent(Silence::Hangs), Problem, name, &["b2:7070 takes connections and does not answer", "load"]);
-        let other = || Silence::NoBroker("broken pipe".to_owned());
+        check(silent(ProbeFailure::Hangs), Problem, name, &["b2:7070 takes connections and does not answer", "load"]);
+        let other = || ProbeFailure::NoBroker("broken pipe".to_owned());
         check(silent(other()), Problem, name, &["b2:7070 is no broker's port", "advertise.client"]);
         check(
-            silent(Silence::Refused("it is starting".to_owned())),
+            silent(ProbeFailure::Refused("it is starting".to_owned())),
             Problem,
             name,
             &["b2:7070 answers: it is starting"],
@@ -580,7 +590,7 @@ mod tests {
             &["broker 3 answers", "advertise.client"],
         );
         check(
-            |facts| facts.brokers[1].asked.told = Ok(Told { cluster: "d".to_owned(), ..told(2) }),
+            |facts| facts.brokers[1].asked.told = Ok(BrokerInfo { cluster: "d".to_owned(), ..told(2) }),
             Problem,
             name,
             &["another cluster", "(d)"],
@@ -621,11 +631,11 @@ mod tests {
 
     #[test]
     fn unreachable_or_foreign_server_address_is_reported() {
-        let refused = || Err(Silence::Unreachable("refused".to_owned()));
+        let refused = || Err(ProbeFailure::Unreachable("refused".to_owned()));
         check(|facts| facts.servers[0].told = refused(), Verdict::Problem, "server", &["b1:7070", "--server"]);
-        let second = |told| Asked { address: "x:1".to_owned(), place: Locality::Elsewhere, told };
+        let second = |told| Probe { address: "x:1".to_owned(), place: Locality::Elsewhere, told };
         check(|facts| facts.servers.push(second(refused())), Verdict::Warning, "server", &["x:1"]);
-        let other = Ok(Told { cluster: "d".to_owned(), ..told(1) });
+        let other = Ok(BrokerInfo { cluster: "d".to_owned(), ..told(1) });
         check(|facts| facts.servers.push(second(other)), Verdict::Problem, "server", &["another cluster"]);
     }
 
@@ -633,7 +643,7 @@ mod tests {
     fn clock_difference_beyond_limit_is_reported() {
         use Verdict::Warning;
         let set = |facts: &mut Facts, at: usize, ahead, exact| {
-            facts.brokers[at].asked.told = Ok(Told { clock_ahead: Some((ahead, exact)), ..told(at as i32 + 1) });
+            facts.brokers[at].asked.told = Ok(BrokerInfo { clock_ahead: Some((ahead, exact)), ..told(at as i32 + 1) });
         };
         check(|facts| set(facts, 1, -5_000, 1), Warning, "clocks", &["broker 2 is 5s behind", "NTP"]);
         check(|facts| set(facts, 1, 90_000, 1), Warning, "clocks", &["1m30s ahead of"]);
@@ -648,7 +658,7 @@ mod tests {
             facts.health = Err("no controller".to_owned());
             facts.hanging = Err("no coordinator".to_owned());
             for broker in &mut facts.brokers[1..] {
-                broker.asked.told = Err(Silence::Unreachable("refused".to_owned()));
+                broker.asked.told = Err(ProbeFailure::Unreachable("refused".to_owned()));
                 broker.metrics = Err("it does not answer".to_owned());
             }
         });
@@ -662,7 +672,7 @@ mod tests {
     #[test]
     fn broker_faults_are_reported_by_their_check() {
         use Verdict::{Problem, Unknown, Warning};
-        let heard = |change: fn(&mut Heard)| {
+        let heard = |change: fn(&mut ControllerView)| {
             move |facts: &mut Facts| change(&mut facts.health.as_mut().expect("health").brokers[0])
         };
         check(heard(|it| it.disk_free = 5 << 30), Warning, "disks", &["broker 1 has 5.0 GiB free of 100.0 GiB"]);
@@ -684,7 +694,7 @@ mod tests {
         );
         let starting = Answer { status: 503, body: "not ready\npartition t-0: it is being recovered\n".to_owned() };
         check(|facts| facts.brokers[0].ready = Ok(starting), Problem, "readiness", &["t-0: it is being recovered"]);
-        let young = |facts: &mut Facts| facts.brokers[0].asked.told = Ok(Told { uptime_ms: 12_000, ..told(1) });
+        let young = |facts: &mut Facts| facts.brokers[0].asked.told = Ok(BrokerInfo { uptime_ms: 12_000, ..told(1) });
         check(young, Warning, "restarts", &["broker 1 began 12s ago"]);
         check(|facts| facts.hanging = Ok(vec!["import".to_owned()]), Warning, "transactions", &["import", "txn abort"]);
         let leaderless = |facts: &mut Facts| facts.health.as_mut().expect("health").leaderless = 2;

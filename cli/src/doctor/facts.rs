@@ -27,7 +27,7 @@ pub(crate) struct Facts {
     /// Where the addresses in `servers` came from, such as `--server`.
     pub(crate) origin: String,
     /// Answers from the addresses that were given to the command.
-    pub(crate) servers: Vec<Asked>,
+    pub(crate) servers: Vec<Probe>,
     /// All brokers in the metadata of the brokers that answered, sorted by id.
     pub(crate) brokers: Vec<Broker>,
     /// The controller's view of the cluster, or the reason why it is missing.
@@ -44,12 +44,12 @@ pub(crate) struct Health {
     pub(crate) partitions: i32,
     pub(crate) leaderless: i32,
     pub(crate) under_replicated: i32,
-    pub(crate) brokers: Vec<Heard>,
+    pub(crate) brokers: Vec<ControllerView>,
 }
 
 /// What the controller knows about a broker.
 #[derive(Clone, Debug)]
-pub(crate) struct Heard {
+pub(crate) struct ControllerView {
     pub(crate) id: i32,
     pub(crate) is_alive: bool,
     pub(crate) disk_free: u64,
@@ -61,10 +61,10 @@ pub(crate) struct Heard {
 
 /// A probed address, with the broker's response or the reason why there was none.
 #[derive(Clone, Debug)]
-pub(crate) struct Asked {
+pub(crate) struct Probe {
     pub(crate) address: String,
     pub(crate) place: Locality,
-    pub(crate) told: Result<Told, Silence>,
+    pub(crate) told: Result<BrokerInfo, ProbeFailure>,
 }
 
 /// Where an address leads when it is used on this machine.
@@ -81,7 +81,7 @@ pub(crate) enum Locality {
 
 /// What a broker answered about itself.
 #[derive(Clone, Debug)]
-pub(crate) struct Told {
+pub(crate) struct BrokerInfo {
     pub(crate) id: i32,
     pub(crate) cluster: String,
     pub(crate) feature_level: i32,
@@ -97,7 +97,7 @@ pub(crate) struct Told {
 
 /// Why no broker answered at an address.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Silence {
+pub(crate) enum ProbeFailure {
     /// The host name cannot be resolved on this machine.
     NoName(String),
     /// The connection failed: nothing listens at the address, or a firewall blocks it.
@@ -116,7 +116,7 @@ pub(crate) struct Broker {
     pub(crate) id: i32,
     pub(crate) version: String,
     /// The broker's answer at its advertised address.
-    pub(crate) asked: Asked,
+    pub(crate) asked: Probe,
     /// The broker's answer to `/readyz`, or the reason why there is none.
     pub(crate) ready: Result<Answer, String>,
     /// The broker's answer to `/metrics`, or the reason why there is none.
@@ -151,7 +151,7 @@ impl Facts {
 
 impl From<flowstone_client::ClusterHealth> for Health {
     fn from(health: flowstone_client::ClusterHealth) -> Self {
-        let heard = |broker: flowstone_client::BrokerHealth| Heard {
+        let heard = |broker: flowstone_client::BrokerHealth| ControllerView {
             id: broker.id,
             is_alive: broker.state == BrokerState::Alive,
             disk_free: broker.disk_free_bytes,
@@ -184,7 +184,7 @@ pub(crate) async fn gather(common: &Common) -> Outcome<Facts> {
         }
         let brokers = known(&servers).into_iter().map(|(id, (address, version))| {
             let known = servers.iter().find(|server| server.address == address).cloned();
-            look_at(&admin, id, address, version, known, timeout)
+            probe_broker(&admin, id, address, version, known, timeout)
         });
         let health = async { admin.cluster_health().await.map(Health::from).map_err(|error| chain(&error)) };
         let hanging = async {
@@ -200,7 +200,7 @@ pub(crate) async fn gather(common: &Common) -> Outcome<Facts> {
 
 /// Returns the address and version of all brokers in the metadata that these answers contain. If answers differ, the
 /// first answer counts.
-fn known(servers: &[Asked]) -> BTreeMap<i32, (String, String)> {
+fn known(servers: &[Probe]) -> BTreeMap<i32, (String, String)> {
     let cluster = servers.iter().find_map(|server| Some(server.told.as_ref().ok()?.cluster.clone()));
     let mut known = BTreeMap::new();
     for told in servers.iter().filter_map(|server| server.told.as_ref().ok()) {
@@ -211,25 +211,25 @@ fn known(servers: &[Asked]) -> BTreeMap<i32, (String, String)> {
     known
 }
 
-async fn ask(admin: &Admin, address: String, timeout: Duration) -> Asked {
+async fn ask(admin: &Admin, address: String, timeout: Duration) -> Probe {
     let place = match resolve(&address, timeout).await {
         Ok(resolved) => place(resolved.iter().map(SocketAddr::ip)),
-        Err(reason) => return Asked { address, place: Locality::Elsewhere, told: Err(Silence::NoName(reason)) },
+        Err(reason) => return Probe { address, place: Locality::Elsewhere, told: Err(ProbeFailure::NoName(reason)) },
     };
     let began = Instant::now();
     let told = match admin.ask_broker(&address).await {
-        Ok(answer) => Ok(Told::new(answer, &address)),
-        Err(error) if !error.is_unreachable() => Err(Silence::Refused(chain(&error))),
+        Ok(answer) => Ok(BrokerInfo::new(answer, &address)),
+        Err(error) if !error.is_unreachable() => Err(ProbeFailure::Refused(chain(&error))),
         Err(error) => {
             let is_late = began.elapsed() >= timeout;
             match tokio::time::timeout(timeout, TcpStream::connect(&address)).await {
-                Ok(Ok(_)) if is_late => Err(Silence::Hangs),
-                Ok(Ok(_)) => Err(Silence::NoBroker(chain(&error))),
-                _ => Err(Silence::Unreachable(chain(&error))),
+                Ok(Ok(_)) if is_late => Err(ProbeFailure::Hangs),
+                Ok(Ok(_)) => Err(ProbeFailure::NoBroker(chain(&error))),
+                _ => Err(ProbeFailure::Unreachable(chain(&error))),
             }
         }
     };
-    Asked { address, place, told }
+    Probe { address, place, told }
 }
 
 async fn resolve(address: &str, timeout: Duration) -> Result<Vec<SocketAddr>, String> {
@@ -250,12 +250,12 @@ fn place(addresses: impl Iterator<Item = IpAddr>) -> Locality {
 }
 
 /// Probes a broker's client and admin listeners. `known` is an earlier result for the client address, which is reused.
-async fn look_at(
+async fn probe_broker(
     admin: &Admin,
     id: i32,
     address: String,
     version: String,
-    known: Option<Asked>,
+    known: Option<Probe>,
     timeout: Duration,
 ) -> Broker {
     let asked = match known {
@@ -280,11 +280,11 @@ async fn look_at(
     Broker { id, version, asked, ready, metrics }
 }
 
-impl Told {
-    fn new(answer: BrokerAnswer, address: &str) -> Told {
+impl BrokerInfo {
+    fn new(answer: BrokerAnswer, address: &str) -> BrokerInfo {
         let cluster = answer.cluster;
         let round_trip = i64::try_from(answer.round_trip.as_millis()).unwrap_or(i64::MAX);
-        Told {
+        BrokerInfo {
             id: cluster.answered_by,
             cluster: cluster.cluster_id,
             feature_level: cluster.feature_level,

@@ -20,7 +20,7 @@ pub(super) struct Input {
     name: String,
     reader: Box<dyn Read + Send>,
     /// Second reader of the same file, for detecting its line ends in advance. `None` for pipes and terminals.
-    again: Option<Again>,
+    again: Option<SecondReader>,
     is_terminal: bool,
 }
 
@@ -37,7 +37,7 @@ impl Input {
             let stdin = io::stdin();
             let is_terminal = stdin.is_terminal();
             let name = if is_terminal { "the terminal (Ctrl-D ends them)" } else { "stdin" }.to_owned();
-            return Ok(Input { name, again: Again::of(&stdin), is_terminal, reader: Box::new(stdin) });
+            return Ok(Input { name, again: SecondReader::of(&stdin), is_terminal, reader: Box::new(stdin) });
         };
         let name = path.display().to_string();
         let opened = tokio::task::spawn_blocking(move || File::open(path))
@@ -46,7 +46,7 @@ impl Input {
         let file = opened.map_err(|error| {
             Failure::failed(format!("cannot read {name}: {error}; check the path and its permissions"))
         })?;
-        Ok(Input { name, again: Again::of(&file), is_terminal: file.is_terminal(), reader: Box::new(file) })
+        Ok(Input { name, again: SecondReader::of(&file), is_terminal: file.is_terminal(), reader: Box::new(file) })
     }
 
     /// Starts to read on a separate thread, because a read from a terminal or a pipe may block forever and cannot be
@@ -100,21 +100,21 @@ pub(super) struct ReadAhead {
 }
 
 /// Reads a regular file from its current position on, without changing the position of the original descriptor.
-struct Again {
+struct SecondReader {
     file: File,
     at: u64,
 }
 
-impl Again {
+impl SecondReader {
     /// Creates the reader. Returns `None` if the descriptor does not refer to a regular file.
     fn of(descriptor: &impl AsFd) -> Option<Self> {
         let mut file = descriptor.as_fd().try_clone_to_owned().map(File::from).ok()?;
         let is_file = file.metadata().is_ok_and(|metadata| metadata.is_file());
-        is_file.then(|| file.stream_position().ok()).flatten().map(|at| Again { file, at })
+        is_file.then(|| file.stream_position().ok()).flatten().map(|at| SecondReader { file, at })
     }
 }
 
-impl Read for Again {
+impl Read for SecondReader {
     fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
         let count = self.file.read_at(out, self.at)?;
         self.at += count as u64;

@@ -18,7 +18,7 @@ pub(super) enum End {
     Interrupted,
     Unreadable(String),
     /// A record failed with an error that would affect every further record too.
-    Hopeless,
+    Fatal,
 }
 
 /// A record that was sent and is not acknowledged yet.
@@ -46,7 +46,7 @@ pub(super) struct Sent {
     /// Number of lines whose `\r` was removed only because the first line ends with `\r\n`.
     pub(super) carriage_returns_removed: u64,
     /// Whether a record failed for a reason that also applies to the next records.
-    pub(super) hopeless: bool,
+    pub(super) has_fatal_error: bool,
     /// Whether acknowledgements are printed. Becomes false when stdout is closed.
     printing: bool,
     printed: Vec<u8>,
@@ -72,7 +72,7 @@ impl Sent {
             failures: Vec::new(),
             carriage_returns: 0,
             carriage_returns_removed: 0,
-            hopeless: false,
+            has_fatal_error: false,
             printing,
             printed: Vec::new(),
         }
@@ -127,7 +127,7 @@ impl Sent {
     }
 
     pub(super) fn failed(&mut self, line: u64, error: &flowstone_client::Error) {
-        self.hopeless |= !is_of_one_record(error.code());
+        self.has_fatal_error |= !is_of_one_record(error.code());
         match self.failures.iter_mut().find(|failed| failed.code == error.code()) {
             Some(failed) => failed.records += 1,
             None => self.failures.push(Failed {
@@ -192,7 +192,7 @@ impl Sent {
                 exit = Exit::Failed;
                 said.push(error);
             }
-            End::Hopeless => said.push(format!("stopped at line {}", self.line)),
+            End::Fatal => said.push(format!("stopped at line {}", self.line)),
             End::Input => {}
         }
         if failed > 0 {

@@ -10,7 +10,7 @@ use flowstone_client::RecordBatch;
 pub(crate) const SESSION_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Command-line arguments of a worker.
-pub(crate) struct Place {
+pub(crate) struct WorkerArgs {
     /// `HOST:PORT` of a broker, or several addresses separated by commas.
     pub(crate) servers: String,
     /// Name of the topic with the lines of text.
@@ -21,7 +21,7 @@ pub(crate) struct Place {
     pub(crate) worker: String,
 }
 
-impl Place {
+impl WorkerArgs {
     /// Reads the command-line arguments: servers, topic of lines, topic of counts, name of the worker.
     pub(crate) fn from_args() -> Result<Self, &'static str> {
         let args: Vec<String> = std::env::args().skip(1).collect();

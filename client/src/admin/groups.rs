@@ -9,7 +9,7 @@ use flowstone_protocol::pb::CoordinatorKind;
 use serde::Serialize;
 
 use super::Admin;
-use crate::connection::Coordinating;
+use crate::connection::CoordinatorConnection;
 use crate::coordinator::{Coordinator, ask_all_coordinators};
 use crate::error::{Error, ErrorCode, Result};
 use crate::offsets::{Position, check_range, known_partition, query_offsets};
@@ -296,7 +296,7 @@ impl Admin {
     /// `UNKNOWN_GROUP`; `GROUP_NOT_EMPTY` if the group has members: stop them first.
     pub async fn delete_group(&self, group: &str) -> Result<()> {
         let mut retried = false;
-        let attempt = |coordinator: Coordinating| async move {
+        let attempt = |coordinator: CoordinatorConnection| async move {
             coordinator.groups().delete_group(pb::DeleteGroupRequest { group: group.to_owned() }).await
         };
         match self.coordinator_of(group).call_once(attempt, &mut retried).await {

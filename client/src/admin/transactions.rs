@@ -9,7 +9,7 @@ use serde::Serialize;
 
 use super::Admin;
 use super::groups::{MemberPartition, partitions};
-use crate::connection::Coordinating;
+use crate::connection::CoordinatorConnection;
 use crate::coordinator::{Coordinator, ask_all_coordinators};
 use crate::error::{ErrorCode, Result};
 
@@ -119,7 +119,7 @@ impl Admin {
     pub async fn abort_transaction(&self, transactional_id: &str) -> Result<()> {
         let request = pb::AbortTransactionRequest { transactional_id: transactional_id.to_owned() };
         let mut retried = false;
-        let attempt = |coordinator: Coordinating| {
+        let attempt = |coordinator: CoordinatorConnection| {
             let request = request.clone();
             async move { coordinator.transactions().abort_transaction(request).await }
         };

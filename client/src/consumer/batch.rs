@@ -54,7 +54,7 @@ pub struct RecordBatch {
     /// Memory of the records: slices of the message for uncompressed batches, decompressed bytes for compressed
     /// batches.
     chunks: Vec<Bytes>,
-    places: Vec<RecordPlace>,
+    places: Vec<RecordLocation>,
     /// The group member that received the batch; `None` if the batch was read without a consumer group.
     member: Option<Member>,
 }
@@ -62,7 +62,7 @@ pub struct RecordBatch {
 /// Location of a record: positions and lengths within one chunk, which is shorter than 2 GiB. A length of -1 means
 /// null.
 #[derive(Clone, Copy, Debug)]
-struct RecordPlace {
+struct RecordLocation {
     offset: i64,
     timestamp: i64,
     chunk: u32,
@@ -78,7 +78,7 @@ struct RecordPlace {
 #[derive(Clone, Copy)]
 pub struct RecordRef<'a> {
     batch: &'a RecordBatch,
-    place: &'a RecordPlace,
+    place: &'a RecordLocation,
 }
 
 impl RecordBatch {
@@ -232,7 +232,7 @@ impl std::fmt::Debug for RecordRef<'_> {
 #[derive(Clone, Debug)]
 pub struct Records<'a> {
     batch: &'a RecordBatch,
-    places: std::slice::Iter<'a, RecordPlace>,
+    places: std::slice::Iter<'a, RecordLocation>,
 }
 
 impl<'a> Iterator for Records<'a> {
@@ -398,7 +398,7 @@ fn add_records(into: &mut RecordBatch, bytes: Bytes, wanted: WantedOffsets) -> s
         }
         let (key_at, key_bytes) = span(layout.key);
         let (value_at, value_bytes) = span(layout.value);
-        into.places.push(RecordPlace {
+        into.places.push(RecordLocation {
             offset,
             timestamp: layout.timestamp.get(),
             chunk,

@@ -53,7 +53,7 @@ pub(crate) enum FetchEvent {
     /// The stream ended, and with it the requests for all its partitions. A new attempt is possible after a wait.
     Down(Error),
     /// The wait after a failure is over, so the stream can connect again.
-    Rested,
+    BackoffElapsed,
 }
 
 impl BrokerStream {
@@ -143,7 +143,7 @@ impl BrokerStream {
             }
             StreamState::Waiting(sleep) => sleep.as_mut().poll(context).map(|()| {
                 self.state = StreamState::Idle;
-                FetchEvent::Rested
+                FetchEvent::BackoffElapsed
             }),
         }
     }

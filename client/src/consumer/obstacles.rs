@@ -21,19 +21,23 @@ const LOOK_PARTITIONS_MAX: usize = 100;
 
 /// Result of a check for open transactions: the partition's index, the serial number of its fetch position, and its
 /// offsets at the leader.
-type Looked = (usize, u32, OffsetInfo);
+type CheckedPartition = (usize, u32, OffsetInfo);
 
 /// Finds open transactions that started after the consumer had read everything. The broker does not announce such
 /// transactions. So the consumer asks the leaders, at growing intervals, while no record arrives.
 #[derive(Default)]
-pub(super) struct TransactionLook {
+pub(super) struct TransactionCheck {
     looks: u32,
-    looking: Option<BoxFuture<'static, Vec<Looked>>>,
+    looking: Option<BoxFuture<'static, Vec<CheckedPartition>>>,
 }
 
-async fn look(cluster: Arc<Cluster>, after: Duration, asked: Vec<(usize, u32, Arc<str>, i32)>) -> Vec<Looked> {
+async fn look(
+    cluster: Arc<Cluster>,
+    after: Duration,
+    asked: Vec<(usize, u32, Arc<str>, i32)>,
+) -> Vec<CheckedPartition> {
     tokio::time::sleep(after).await;
-    if asked.is_empty() || !cluster.waits().are_heard() {
+    if asked.is_empty() || !cluster.waits().are_reported() {
         return Vec::new();
     }
     let queries: Vec<_> =

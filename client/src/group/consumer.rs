@@ -51,7 +51,7 @@ pub struct GroupConsumer {
 
 /// Offsets to commit that the application has named explicitly or set by a seek.
 #[derive(Debug, Default)]
-struct Placed {
+struct ExplicitPositions {
     /// Positions by partition, each with the topic's name and the number that identifies the partition's assignment to
     /// this member.
     owned: BTreeMap<Part, (String, u64, LogPosition)>,
@@ -62,7 +62,7 @@ struct Placed {
     is_seek: bool,
 }
 
-impl Placed {
+impl ExplicitPositions {
     /// Returns the seek targets that lie beyond all fetched records, and so must be validated before a commit.
     fn unseen(state: &MemberState) -> Self {
         let owned = state.unseen();
@@ -309,7 +309,7 @@ impl GroupConsumer {
     /// commits it.
     pub fn commit_async(&self) -> impl Future<Output = Result<()>> + Send + 'static + use<> {
         let (reply, answered) = oneshot::channel();
-        let mut unseen = Placed::default();
+        let mut unseen = ExplicitPositions::default();
         let mut forfeited = None;
         {
             let mut state = self.shared.state();
@@ -318,7 +318,7 @@ impl GroupConsumer {
             } else {
                 forfeited = state.take_forfeited();
                 state.commit_returned(reply);
-                unseen = Placed::unseen(&state);
+                unseen = ExplicitPositions::unseen(&state);
             }
         }
         self.shared.work.notify_one();
@@ -345,8 +345,8 @@ impl GroupConsumer {
     }
 
     /// Prepares the application's positions for a commit. Fails if this member does not own one of the partitions.
-    fn places(&self, positions: &[Position]) -> Result<Placed> {
-        let mut placed = Placed::default();
+    fn places(&self, positions: &[Position]) -> Result<ExplicitPositions> {
+        let mut placed = ExplicitPositions::default();
         for position in positions {
             let (topic, partition) = (&*position.topic, position.partition);
             let topic_id = self.consumer.topic_id(topic, partition);
@@ -527,7 +527,7 @@ impl GroupConsumer {
         self.finish_processing();
         let unseen = {
             let state = self.shared.state();
-            if state.auto_commit { Placed::unseen(&state) } else { Placed::default() }
+            if state.auto_commit { ExplicitPositions::unseen(&state) } else { ExplicitPositions::default() }
         };
         let leaving = async {
             // Check seek positions while the member can still commit.

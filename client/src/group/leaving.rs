@@ -31,7 +31,7 @@ impl Drop for LeaveWhenDropped {
     fn drop(&mut self) {
         let Some(session) = self.0.take().filter(|session| session.is_member()) else { return };
         let began = Instant::now();
-        let until = began + locked(&VAIN).left(began);
+        let until = began + locked(&LEAVE_WAIT).left(began);
         // Use a thread, because a runtime that is shutting down cannot start another runtime.
         let leaving = std::thread::Builder::new().name("flowstone-leave".to_owned()).spawn(move || {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
@@ -47,7 +47,7 @@ impl Drop for LeaveWhenDropped {
                     ?told,
                     "cannot notify the coordinator that this member left; its session will time out"
                 );
-                let mut vain = locked(&VAIN);
+                let mut vain = locked(&LEAVE_WAIT);
                 *vain = vain.add(began, Instant::now());
             }
             session.shared.ended(None);
@@ -62,7 +62,7 @@ impl Drop for LeaveWhenDropped {
 /// succession share one timeout, so a dead cluster delays the program's exit only once. A member that leaves later, or
 /// after members that got a response, has the full timeout.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Vain {
+struct LeaveWait {
     spent: Duration,
     /// When a member last gave up waiting for its coordinator.
     at: Option<Instant>,
@@ -71,7 +71,7 @@ struct Vain {
 /// Members that leave their groups within this time of each other share one timeout.
 const TOGETHER: Duration = Duration::from_millis(100);
 
-impl Vain {
+impl LeaveWait {
     /// Returns how long a member that leaves its group now may wait for the coordinator.
     fn left(self, now: Instant) -> Duration {
         match self.at {
@@ -87,7 +87,7 @@ impl Vain {
 }
 
 /// Time that members of this process have waited for unresponsive coordinators while leaving. Locked only briefly.
-static VAIN: Mutex<Vain> = Mutex::new(Vain { spent: Duration::ZERO, at: None });
+static LEAVE_WAIT: Mutex<LeaveWait> = Mutex::new(LeaveWait { spent: Duration::ZERO, at: None });
 
 #[cfg(test)]
 mod tests {
@@ -96,7 +96,7 @@ mod tests {
     #[test]
     fn members_without_answer_share_one_time_limit() {
         let (start, wait) = (Instant::now(), LEAVE_MAX * 3 / 4);
-        let first = Vain::default().add(start, start + wait);
+        let first = LeaveWait::default().add(start, start + wait);
         assert_eq!(first.left(start + wait), LEAVE_MAX - wait);
         let end = start + LEAVE_MAX;
         let second = first.add(start + wait, end);

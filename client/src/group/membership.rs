@@ -36,7 +36,7 @@ pub(crate) enum Step {
 
 /// State of the session after a message from the coordinator.
 #[derive(Debug)]
-pub(crate) enum Standing {
+pub(crate) enum SessionStatus {
     /// The session continues.
     Up,
     /// The stream cannot be used any more. Joining again may help.
@@ -164,7 +164,7 @@ impl Membership {
     }
 
     /// Handles a message from the coordinator. The caller handles answers to commits.
-    pub(crate) fn heard(&mut self, response: pb::SessionResponse, now: Instant) -> (Vec<Step>, Standing) {
+    pub(crate) fn heard(&mut self, response: pb::SessionResponse, now: Instant) -> (Vec<Step>, SessionStatus) {
         self.heard = now;
         match response.response {
             Some(Heard::Joined(joined)) => {
@@ -177,10 +177,10 @@ impl Membership {
                 self.session_timeout = span(joined.session_timeout_ms, 10);
                 self.heartbeat_interval = span(joined.heartbeat_interval_ms, 1).min(self.session_timeout / 2);
                 let behind = !std::mem::replace(&mut self.is_subscribed, true);
-                (if behind { vec![self.tell_subscription(now)] } else { Vec::new() }, Standing::Up)
+                (if behind { vec![self.tell_subscription(now)] } else { Vec::new() }, SessionStatus::Up)
             }
-            Some(Heard::Assignment(assignment)) => (self.assigned(assignment, now), Standing::Up),
-            Some(Heard::Heartbeat(_) | Heard::Committed(_)) | None => (Vec::new(), Standing::Up),
+            Some(Heard::Assignment(assignment)) => (self.assigned(assignment, now), SessionStatus::Up),
+            Some(Heard::Heartbeat(_) | Heard::Committed(_)) | None => (Vec::new(), SessionStatus::Up),
             Some(Heard::Ended(detail)) => self.ended(Error::from_detail(&detail)),
         }
     }
@@ -256,12 +256,12 @@ impl Membership {
         }))
     }
 
-    fn ended(&mut self, error: Error) -> (Vec<Step>, Standing) {
+    fn ended(&mut self, error: Error) -> (Vec<Step>, SessionStatus) {
         self.phase = Phase::Away;
         match error.code() {
-            ErrorCode::UnknownMember | ErrorCode::StaleMemberEpoch => (self.lose_all(), Standing::Again(error)),
-            _ if error.is_retriable() => (Vec::new(), Standing::Again(error)),
-            _ => (self.lose_all(), Standing::Over(error)),
+            ErrorCode::UnknownMember | ErrorCode::StaleMemberEpoch => (self.lose_all(), SessionStatus::Again(error)),
+            _ if error.is_retriable() => (Vec::new(), SessionStatus::Again(error)),
+            _ => (self.lose_all(), SessionStatus::Over(error)),
         }
     }
 
@@ -307,7 +307,7 @@ impl Membership {
 
     /// Returns when a silent stream counts as broken: after three heartbeat intervals without an answer, which is
     /// before the session timeout. The answer to a join request may take longer.
-    pub(crate) fn deaf_at(&self) -> Option<Instant> {
+    pub(crate) fn stream_deadline(&self) -> Option<Instant> {
         let patience = (self.heartbeat_interval * 3).min(self.session_timeout / 2).max(Duration::from_millis(100));
         match self.phase {
             Phase::Away => None,
@@ -466,14 +466,18 @@ mod tests {
             let steps = member.membership.tick(heard + Duration::from_secs(seconds));
             assert!(matches!(&steps[..], [Step::Send(_)]), "a heartbeat");
         }
-        assert_eq!(member.membership.deaf_at(), Some(heard + Duration::from_secs(3)), "whatever was said since");
+        assert_eq!(
+            member.membership.stream_deadline(),
+            Some(heard + Duration::from_secs(3)),
+            "whatever was said since"
+        );
         member.now = heard + Duration::from_secs(2);
         member.hear(Heard::Heartbeat(pb::HeartbeatTaken::default()));
-        assert_eq!(member.membership.deaf_at(), Some(heard + Duration::from_secs(5)));
+        assert_eq!(member.membership.stream_deadline(), Some(heard + Duration::from_secs(5)));
         member.membership.broken();
-        assert_eq!(member.membership.deaf_at(), None);
+        assert_eq!(member.membership.stream_deadline(), None);
         member.membership.connected(member.now);
-        assert_eq!(member.membership.deaf_at(), Some(member.now + JOIN_PATIENCE));
+        assert_eq!(member.membership.stream_deadline(), Some(member.now + JOIN_PATIENCE));
     }
 
     #[test]
@@ -511,7 +515,7 @@ mod tests {
             let response = pb::SessionResponse { response: Some(Heard::Ended(detail)) };
             let (steps, standing) = member.membership.heard(response, member.now);
             assert_eq!(!steps.is_empty(), lost, "{code}");
-            assert_eq!(matches!(standing, Standing::Again(_)), again, "{code}: {standing:?}");
+            assert_eq!(matches!(standing, SessionStatus::Again(_)), again, "{code}: {standing:?}");
             assert_eq!(member.membership.epoch() == 0, lost, "{code}");
         };
         check(ErrorCode::NotCoordinator, true, false);

@@ -18,8 +18,8 @@ use crate::consumer::{Isolation, StartAt};
 use crate::coordinator::Coordinator;
 use crate::error::{Error, ErrorCode, Result};
 use crate::group::life::Closing;
-use crate::group::membership::{Part, Standing, Step};
-use crate::group::shared::{Beginning, MemberState, SharedMember, StartLookup};
+use crate::group::membership::{Part, SessionStatus, Step};
+use crate::group::shared::{MemberState, SharedMember, StartLookup, StartOrigin};
 use crate::offsets::{LogPosition, OffsetSpec, list_offsets_for};
 use crate::retry::{Backoff, BackoffPolicy};
 use crate::waiting::{WaitFor, Waiting};
@@ -46,7 +46,7 @@ const LEAVE_MAX: Duration = Duration::from_secs(5);
 const LOOKUP_MAX: usize = 1000;
 
 /// Result of a lookup of start positions. Partitions that were not found are looked up again.
-struct Looked {
+struct LookupResult {
     wanted: Vec<StartLookup>,
     /// Number of consecutive failed attempts to look up the start positions.
     failures: u32,
@@ -57,14 +57,14 @@ struct Looked {
     waiting: Waiting,
 }
 
-type Lookups = FuturesUnordered<BoxFuture<'static, Looked>>;
+type Lookups = FuturesUnordered<BoxFuture<'static, LookupResult>>;
 
 /// Start position of a partition.
 struct Start {
     part: Part,
     topic: Arc<crate::metadata::TopicInfo>,
     place: LogPosition,
-    beginning: Beginning,
+    beginning: StartOrigin,
 }
 
 /// The reason why a session's stream ended.
@@ -77,7 +77,7 @@ enum Left {
 }
 
 /// Returns whether a closing member can stop without contacting its coordinator.
-fn may_go(state: &MemberState) -> bool {
+fn can_stop_offline(state: &MemberState) -> bool {
     match state.life.leaving() {
         Some(Closing::Dropped) => true,
         Some(Closing::Closed) => state.membership.epoch() == 0 && !state.is_committing_any(),
@@ -189,7 +189,7 @@ impl Session {
         loop {
             let next = {
                 let state = self.shared.state();
-                if may_go(&state) {
+                if can_stop_offline(&state) {
                     return;
                 }
                 state.membership.next_tick()
@@ -242,9 +242,9 @@ impl Session {
                 // member counts as dropped.
                 let leaves =
                     closing.is_some_and(|closing| !state.is_committing_any() || closing == Closing::Dropped && late);
-                let deaf_at = state.membership.deaf_at();
+                let stream_deadline = state.membership.stream_deadline();
                 let tick = state.membership.next_tick();
-                (deaf_at.map_or(tick, |deaf_at| tick.min(deaf_at)), leaves)
+                (stream_deadline.map_or(tick, |stream_deadline| tick.min(stream_deadline)), leaves)
             };
             match self.waits_for_partitions() {
                 Some(group) => waiting.note(WaitFor::Assignment { group }, None),
@@ -271,9 +271,9 @@ impl Session {
                     Ok(Some(response)) => {
                         backoff.succeeded();
                         match self.shared.heard(response, Instant::now()) {
-                            Standing::Up => {}
-                            Standing::Again(error) => return Left::Broken(error),
-                            Standing::Over(error) => return Left::Over(error),
+                            SessionStatus::Up => {}
+                            SessionStatus::Again(error) => return Left::Broken(error),
+                            SessionStatus::Over(error) => return Left::Over(error),
                         }
                     }
                     Ok(None) => return Left::Broken(Error::unreachable("the coordinator ended the session")),
@@ -282,7 +282,7 @@ impl Session {
                         let detail = pb::session_response::Response::Ended(error.to_detail());
                         let ended = pb::SessionResponse { response: Some(detail) };
                         return match self.shared.heard(ended, Instant::now()) {
-                            Standing::Over(error) => Left::Over(error),
+                            SessionStatus::Over(error) => Left::Over(error),
                             _ => Left::Broken(error),
                         };
                     }
@@ -290,8 +290,8 @@ impl Session {
                 () = self.shared.work.notified() => {}
                 Some(looked) = lookups.next(), if !lookups.is_empty() => self.looked_up(looked, lookups),
                 () = tokio::time::sleep_until(next.into()) => {
-                    let deaf_at = self.shared.state().membership.deaf_at();
-                    if deaf_at.is_some_and(|at| at <= Instant::now()) {
+                    let stream_deadline = self.shared.state().membership.stream_deadline();
+                    if stream_deadline.is_some_and(|at| at <= Instant::now()) {
                         return Left::Broken(Error::unreachable(format!("the coordinator at {address} stopped answering")));
                     }
                     self.tick();
@@ -345,7 +345,7 @@ impl Session {
         wanted: Vec<StartLookup>,
         failures: u32,
         waiting: Waiting,
-    ) -> impl Future<Output = Looked> + use<> {
+    ) -> impl Future<Output = LookupResult> + use<> {
         let (shared, coordinator) = (Arc::clone(&self.shared), Arc::clone(&self.coordinator));
         let start_at = (self.start_at, self.isolation);
         async move {
@@ -353,14 +353,14 @@ impl Session {
                 tokio::time::sleep(BackoffPolicy::REQUEST.wait(failures, rand::random::<f64>())).await;
             }
             let (found, error) = find_starts(&coordinator, &shared, start_at, &wanted).await;
-            Looked { wanted, failures, found, error, waiting }
+            LookupResult { wanted, failures, found, error, waiting }
         }
     }
 
     /// Passes start positions to the consumer, for partitions that the member still owns. Looks up missing positions
     /// again.
-    fn looked_up(&self, looked: Looked, lookups: &mut Lookups) {
-        let Looked { wanted, failures, found, error, mut waiting } = looked;
+    fn looked_up(&self, looked: LookupResult, lookups: &mut Lookups) {
+        let LookupResult { wanted, failures, found, error, mut waiting } = looked;
         let mut rest: HashMap<Part, StartLookup> =
             wanted.into_iter().map(|wanted| (wanted.0.clone(), wanted)).collect();
         let some = !found.is_empty();
@@ -467,7 +467,7 @@ async fn find_starts(
         };
         match committed.get(part) {
             Some(place) => {
-                starts.push(Start { part: part.clone(), topic, place: *place, beginning: Beginning::Committed });
+                starts.push(Start { part: part.clone(), topic, place: *place, beginning: StartOrigin::Committed });
             }
             None => unknown.push((part, topic)),
         }
@@ -479,7 +479,7 @@ async fn find_starts(
         StartAt::FromEnd(records) => OffsetSpec::FromEnd(records),
         StartAt::Offset(offset) => {
             let place = LogPosition { offset, epoch: -1 };
-            let beginning = Beginning::Asked;
+            let beginning = StartOrigin::Asked;
             let fixed = |(part, topic): (&Part, Arc<_>)| Start { part: part.clone(), topic, place, beginning };
             starts.extend(unknown.into_iter().map(fixed));
             return (starts, failure);
@@ -493,7 +493,7 @@ async fn find_starts(
         Ok(found) => {
             for ((part, topic), info) in unknown.iter().zip(found) {
                 let place = LogPosition { offset: info.offset, epoch: -1 };
-                let beginning = Beginning::Found;
+                let beginning = StartOrigin::Found;
                 starts.push(Start { part: (*part).clone(), topic: topic.clone(), place, beginning });
             }
         }

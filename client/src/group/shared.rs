@@ -19,7 +19,7 @@ use tokio::sync::{Notify, mpsc};
 use crate::error::{Error, ErrorCode};
 use crate::group::commits::{Answer, Commits, Offsets, ReplySender};
 use crate::group::life::{Closing, Life};
-use crate::group::membership::{Membership, Part, Standing, Step};
+use crate::group::membership::{Membership, Part, SessionStatus, Step};
 use crate::locked;
 use crate::offsets::LogPosition;
 
@@ -34,7 +34,7 @@ pub(crate) enum Change {
 
 /// Origin of a partition's start offset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Beginning {
+pub(crate) enum StartOrigin {
     /// The group had committed the position.
     Committed,
     /// The partition's leader returned the position.
@@ -45,7 +45,7 @@ pub(crate) enum Beginning {
 
 /// State of a partition that this member owns and whose position is known.
 #[derive(Debug)]
-pub(crate) struct Held {
+pub(crate) struct OwnedPartition {
     pub(crate) topic: Arc<str>,
     /// Number that changes each time the partition is assigned to this member. Records returned under an earlier
     /// assignment cannot be committed.
@@ -76,12 +76,12 @@ pub(crate) struct Held {
     is_owed: bool,
 }
 
-impl Held {
+impl OwnedPartition {
     /// Creates the state of a partition whose reading starts at `place`.
-    pub(crate) fn new(topic: Arc<str>, serial: u64, place: LogPosition, beginning: Beginning) -> Self {
+    pub(crate) fn new(topic: Arc<str>, serial: u64, place: LogPosition, beginning: StartOrigin) -> Self {
         // A configured start gives the same position again after a restart. It is not committed, because it may be
         // after the end of the log.
-        let known = if beginning == Beginning::Found { -1 } else { place.offset };
+        let known = if beginning == StartOrigin::Found { -1 } else { place.offset };
         Self {
             topic,
             serial,
@@ -135,7 +135,7 @@ impl Drop for Guard {
 
 /// An event to send to the program after the lock is released.
 #[derive(Debug)]
-enum Told {
+enum PendingEvent {
     Assigned(Vec<(String, i32)>),
     Revoking(Vec<(Part, u64)>, Vec<(String, i32)>),
     Lost(Vec<(String, i32)>),
@@ -144,7 +144,7 @@ enum Told {
 #[derive(Debug)]
 pub(crate) struct MemberState {
     pub(crate) membership: Membership,
-    pub(crate) held: HashMap<Part, Held>,
+    pub(crate) held: HashMap<Part, OwnedPartition>,
     /// Partition of the records that the program is processing, if there are any.
     processing: Option<Part>,
     /// Revoked partitions that are released as soon as their offset commits are answered.
@@ -172,7 +172,7 @@ pub(crate) struct MemberState {
     /// Waker of the task that polls the consumer.
     waker: Option<Waker>,
     events: Option<mpsc::Sender<Notice>>,
-    told: Vec<Told>,
+    told: Vec<PendingEvent>,
 }
 
 /// State that a group consumer shares with its background task, and the signals with which they wake each other.
@@ -251,11 +251,11 @@ impl SharedMember {
         result
     }
 
-    fn notice(self: &Arc<Self>, told: Told) -> Notice {
+    fn notice(self: &Arc<Self>, told: PendingEvent) -> Notice {
         match told {
-            Told::Assigned(partitions) => Notice::Assigned(partitions),
-            Told::Lost(partitions) => Notice::Lost(partitions),
-            Told::Revoking(parts, partitions) => {
+            PendingEvent::Assigned(partitions) => Notice::Assigned(partitions),
+            PendingEvent::Lost(partitions) => Notice::Lost(partitions),
+            PendingEvent::Revoking(parts, partitions) => {
                 Notice::Revoking(Guard { shared: Arc::clone(self), parts }, partitions)
             }
         }
@@ -289,7 +289,7 @@ impl SharedMember {
     }
 
     /// Handles a message from the coordinator.
-    pub(crate) fn heard(self: &Arc<Self>, response: pb::SessionResponse, now: Instant) -> Standing {
+    pub(crate) fn heard(self: &Arc<Self>, response: pb::SessionResponse, now: Instant) -> SessionStatus {
         use pb::session_response::Response;
         self.update(|state| {
             let (joined, assigned) = match &response.response {
@@ -385,7 +385,7 @@ impl MemberState {
                     self.stop(&part);
                     self.processing.take_if(|known| *known == part);
                     self.leaving.remove(&part);
-                    if let Some(held) = self.let_go(&part) {
+                    if let Some(held) = self.remove_partition(&part) {
                         lost.push((part.clone(), (held.topic.to_string(), part.1)));
                     }
                 }
@@ -398,7 +398,7 @@ impl MemberState {
                 |(part, (topic, partition)): &(Part, (String, i32))| (part.clone(), not_assigned(topic, *partition));
             let unasked = self.commits.lose(&lost.iter().map(failed).collect());
             self.note_failed_commits(unasked);
-            self.tell(Told::Lost(lost.into_iter().map(|(_, named)| named).collect()));
+            self.tell(PendingEvent::Lost(lost.into_iter().map(|(_, named)| named).collect()));
         }
         if self.events.is_some() {
             let (mut guarded, mut named) = (Vec::new(), Vec::new());
@@ -410,7 +410,7 @@ impl MemberState {
                 }
             }
             if !guarded.is_empty() {
-                self.tell(Told::Revoking(guarded, named));
+                self.tell(PendingEvent::Revoking(guarded, named));
             }
         }
         self.release(&revoking, now);
@@ -423,7 +423,7 @@ impl MemberState {
         self.changes.insert(part.clone(), Change::End);
     }
 
-    fn tell(&mut self, told: Told) {
+    fn tell(&mut self, told: PendingEvent) {
         if self.events.is_some() {
             self.told.push(told);
         }
@@ -432,7 +432,7 @@ impl MemberState {
     /// Starts reading partitions whose start position was found. Skips partitions that were revoked meanwhile.
     pub(crate) fn begin(
         &mut self,
-        starts: impl IntoIterator<Item = (StartLookup, Arc<crate::metadata::TopicInfo>, LogPosition, Beginning)>,
+        starts: impl IntoIterator<Item = (StartLookup, Arc<crate::metadata::TopicInfo>, LogPosition, StartOrigin)>,
     ) {
         let mut begun = Vec::new();
         for ((part, _, serial), topic, place, beginning) in starts {
@@ -441,14 +441,14 @@ impl MemberState {
             }
             self.beginning.remove(&part);
             begun.push((topic.name.to_string(), part.1));
-            self.held.insert(part.clone(), Held::new(topic.name.clone(), serial, place, beginning));
+            self.held.insert(part.clone(), OwnedPartition::new(topic.name.clone(), serial, place, beginning));
             self.changes.insert(part, Change::Begin { topic, place });
         }
         if self.beginning.is_empty() {
             self.delay = None;
         }
         if !begun.is_empty() {
-            self.tell(Told::Assigned(begun));
+            self.tell(PendingEvent::Assigned(begun));
         }
     }
 
@@ -496,7 +496,7 @@ impl MemberState {
     }
 
     /// Removes a partition from this member. Keeps an error if records of it were returned but not committed.
-    fn let_go(&mut self, part: &Part) -> Option<Held> {
+    fn remove_partition(&mut self, part: &Part) -> Option<OwnedPartition> {
         let held = self.held.remove(part)?;
         if held.is_owed && !held.in_transactions {
             self.forfeited.get_or_insert_with(|| not_assigned(&held.topic, part.1));
@@ -514,7 +514,7 @@ impl MemberState {
         let answered: Vec<Part> = self.leaving.iter().filter(|part| !self.commits.has(part)).cloned().collect();
         for part in answered {
             self.leaving.remove(&part);
-            self.let_go(&part);
+            self.remove_partition(&part);
             done.push(part);
         }
         if !done.is_empty()
@@ -531,7 +531,7 @@ impl MemberState {
             return;
         }
         let mut offsets = BTreeMap::new();
-        let mut news = |part: &Part, held: &Held| {
+        let mut news = |part: &Part, held: &OwnedPartition| {
             let is_news = held.processed.offset != held.committed && !held.is_unseen(held.processed);
             if !held.in_transactions && is_news {
                 offsets.insert(part.clone(), held.processed);
@@ -846,7 +846,7 @@ mod tests {
             let named =
                 pb::TopicMetadata { name: "t".to_owned(), topic_id: Bytes::from_static(T), ..Default::default() };
             let topic = Arc::new(crate::metadata::TopicInfo::from_pb(&named));
-            state.begin(wanted.into_iter().map(|wanted| (wanted, topic.clone(), place(0), Beginning::Committed)));
+            state.begin(wanted.into_iter().map(|wanted| (wanted, topic.clone(), place(0), StartOrigin::Committed)));
             state.take_changes();
         }
 

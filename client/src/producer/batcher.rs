@@ -32,7 +32,7 @@ use crate::retry::BackoffPolicy;
 
 /// Buffer space that a batch of a busy partition reserves at a time. It is larger than most records, so that the shared
 /// counter is not changed for every record.
-const ROOM_STEP_BYTES: usize = 16 << 10;
+const RESERVE_STEP_BYTES: usize = 16 << 10;
 
 #[derive(Clone, Debug)]
 pub(crate) struct BatchSettings {
@@ -81,7 +81,7 @@ pub(crate) struct Batch {
     pub(crate) delivery: Arc<Delivery>,
     created: Instant,
     /// Bytes reserved for the batch in the producer's buffer.
-    pub(crate) room: usize,
+    pub(crate) buffer_space: usize,
     pub(crate) records: i32,
 }
 
@@ -234,7 +234,7 @@ impl PartitionBatches {
         }
     }
 
-    /// Encodes a record into the open batch. Returns `None` if `take_room` refuses to reserve the needed bytes.
+    /// Encodes a record into the open batch. Returns `None` if `reserve_space` refuses to reserve the needed bytes.
     ///
     /// `credit` is buffer space that the caller has already reserved. The space used for the record is subtracted from
     /// it.
@@ -244,7 +244,7 @@ impl PartitionBatches {
         timestamp: i64,
         credit: &mut usize,
         now: impl FnOnce() -> Instant,
-        take_room: impl Fn(usize) -> bool,
+        reserve_space: impl Fn(usize) -> bool,
     ) -> Result<Option<Added>, Error> {
         let bytes = record.bytes_max();
         let mut sealed = false;
@@ -253,15 +253,16 @@ impl PartitionBatches {
             sealed = true;
         }
         let used = self.open.as_ref().map_or(HEADER_BYTES, |open| open.builder.estimated_bytes());
-        let room = self.open.as_ref().map_or(0, |open| open.batch.room);
-        let more = (used + bytes).saturating_sub(room);
+        let buffer_space = self.open.as_ref().map_or(0, |open| open.batch.buffer_space);
+        let more = (used + bytes).saturating_sub(buffer_space);
         let granted = if more == 0 {
             0
         } else if *credit >= more {
             std::mem::take(credit)
-        } else if more < ROOM_STEP_BYTES && self.last_bytes > ROOM_STEP_BYTES && take_room(ROOM_STEP_BYTES) {
-            ROOM_STEP_BYTES
-        } else if take_room(more) {
+        } else if more < RESERVE_STEP_BYTES && self.last_bytes > RESERVE_STEP_BYTES && reserve_space(RESERVE_STEP_BYTES)
+        {
+            RESERVE_STEP_BYTES
+        } else if reserve_space(more) {
             more
         } else {
             return Ok(None);
@@ -277,7 +278,7 @@ impl PartitionBatches {
             self.open = Some(Unbuilt { batch, builder });
         }
         let Some(open) = &mut self.open else { return Ok(None) };
-        open.batch.room += granted;
+        open.batch.buffer_space += granted;
         let headers = record.headers.iter().map(|(key, value)| (key.as_bytes().unwrap_or_default(), value.as_bytes()));
         let appended =
             open.builder.append(Timestamp::new(timestamp), record.key_bytes(), record.value_bytes(), headers);
@@ -299,7 +300,7 @@ impl PartitionBatches {
         let number = self.next_number;
         self.next_number += 1;
         let delivery = Delivery::new(self.topic.clone(), self.partition, self.send_now.clone());
-        Batch { number, delivery, created: now, room: 0, records: 0 }
+        Batch { number, delivery, created: now, buffer_space: 0, records: 0 }
     }
 
     fn seal_open(&mut self) {
@@ -530,8 +531,13 @@ impl PartitionBatches {
             self.next_number += 1;
             // The reserved space belongs to the whole batch and is released now, because the whole batch ends. The
             // halves are sent at once and need about as much memory as the whole batch did.
-            let batch =
-                Batch { number, delivery, created: sent.batch.created, room: 0, records: builder.record_count() };
+            let batch = Batch {
+                number,
+                delivery,
+                created: sent.batch.created,
+                buffer_space: 0,
+                records: builder.record_count(),
+            };
             let mut builder = builder;
             if let Some(identity) = self.identity.filter(|_| self.settings.transactional) {
                 // The whole batch is not stored, so the halves use its sequence numbers. Other batches keep their

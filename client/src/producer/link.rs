@@ -141,7 +141,7 @@ impl Link {
     }
 
     /// Returns the partitions with a request that has been unanswered since the previous call of this function.
-    pub(super) fn unheard(&self) -> Vec<Arc<PartitionQueue>> {
+    pub(super) fn stalled_partitions(&self) -> Vec<Arc<PartitionQueue>> {
         let mut state = locked(&self.state);
         let before = state.looked_at;
         state.looked_at = state.last_request;

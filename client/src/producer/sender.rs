@@ -47,7 +47,7 @@ pub(crate) enum Attempt {
     /// The topic's metadata is not loaded yet.
     UnknownTopic,
     /// The buffer is full. This many bytes must be free before the next attempt.
-    NoRoom(usize),
+    BufferFull(usize),
     Refused(Error),
 }
 
@@ -61,9 +61,9 @@ pub(crate) struct ProducerCore {
     identity: Mutex<Option<Identity>>,
     /// Abort reason of the current transaction, set when one of its records has failed. The lock is held only to access
     /// it.
-    spoiled: Mutex<Option<Error>>,
+    abort_reason: Mutex<Option<Error>>,
     /// Whether the current transaction must abort. Readable without a lock.
-    is_spoiled: AtomicBool,
+    must_abort: AtomicBool,
     runtime: tokio::runtime::Handle,
     topics: RwLock<HashMap<Arc<str>, Arc<ProducerTopic>>>,
     /// All partitions of all known topics.
@@ -73,7 +73,7 @@ pub(crate) struct ProducerCore {
     /// that a late answer of an old leader cannot match a request to the new leader.
     requests: AtomicU64,
     /// Free buffer space, in bytes.
-    room: Semaphore,
+    buffer_space: Semaphore,
     timers: Timers,
     closing: AtomicBool,
     /// Whether the producer has stopped. Readable without a lock.
@@ -125,14 +125,14 @@ impl ProducerCore {
             cluster,
             batching: Arc::new(batching),
             identity: Mutex::new(identity),
-            spoiled: Mutex::default(),
-            is_spoiled: AtomicBool::new(false),
+            abort_reason: Mutex::default(),
+            must_abort: AtomicBool::new(false),
             runtime: tokio::runtime::Handle::current(),
             topics: RwLock::default(),
             queues: RwLock::default(),
             links: Mutex::default(),
             requests: AtomicU64::new(0),
-            room: Semaphore::new(settings.buffer_bytes),
+            buffer_space: Semaphore::new(settings.buffer_bytes),
             settings,
             timers: Timers::default(),
             closing: AtomicBool::new(false),
@@ -165,7 +165,7 @@ impl ProducerCore {
         if self.closing.load(Ordering::Relaxed) {
             return Attempt::Refused(Error::closed("producer"));
         }
-        if let Some(error) = self.spoiled() {
+        if let Some(error) = self.abort_reason() {
             return Attempt::Refused(error);
         }
         let bytes = record.bytes_max();
@@ -192,12 +192,12 @@ impl ProducerCore {
             let error = Error::new(ErrorCode::UnknownPartition, message).at(record.topic, partition);
             return Attempt::Refused(error);
         };
-        let take_room = |bytes: usize| self.take_room(bytes);
-        let appended = locked(&queue.state).batches.append(record, timestamp, credit, Instant::now, take_room);
+        let reserve_space = |bytes: usize| self.reserve_space(bytes);
+        let appended = locked(&queue.state).batches.append(record, timestamp, credit, Instant::now, reserve_space);
         let Added { delivery, index, opened, sealed } = match appended {
             Ok(Some(added)) => added,
             // Assumes that the record needs a new batch with its header, so that the reserved space is always enough.
-            Ok(None) => return Attempt::NoRoom(bytes + flowstone_protocol::HEADER_BYTES),
+            Ok(None) => return Attempt::BufferFull(bytes + flowstone_protocol::HEADER_BYTES),
             Err(error) => return Attempt::Refused(error),
         };
         if opened.is_some() {
@@ -233,8 +233,8 @@ impl ProducerCore {
         }
     }
 
-    fn take_room(&self, bytes: usize) -> bool {
-        match u32::try_from(bytes).map(|bytes| self.room.try_acquire_many(bytes)) {
+    fn reserve_space(&self, bytes: usize) -> bool {
+        match u32::try_from(bytes).map(|bytes| self.buffer_space.try_acquire_many(bytes)) {
             Ok(Ok(permit)) => {
                 permit.forget();
                 true
@@ -244,8 +244,8 @@ impl ProducerCore {
     }
 
     /// Waits until this much buffer space is free, and reserves it. The caller returns unused space with
-    /// [`ProducerCore::give_room`].
-    pub(crate) async fn wait_for_room(&self, bytes: usize) -> Result<usize> {
+    /// [`ProducerCore::release_space`].
+    pub(crate) async fn wait_for_space(&self, bytes: usize) -> Result<usize> {
         if bytes > self.settings.buffer_bytes {
             let most = self.settings.buffer_bytes;
             let message = format!("the record takes up to {bytes} bytes, this producer's whole buffer has {most}");
@@ -258,7 +258,7 @@ impl ProducerCore {
         let mut waiting = self.cluster.waits().begin();
         waiting.note(WaitFor::BufferSpace { buffer_bytes: self.settings.buffer_bytes }, None);
         tokio::select! {
-            permit = self.room.acquire_many(wanted) => {
+            permit = self.buffer_space.acquire_many(wanted) => {
                 permit.map_err(|_| Error::closed("producer"))?.forget();
                 Ok(wanted as usize)
             }
@@ -266,8 +266,8 @@ impl ProducerCore {
         }
     }
 
-    pub(crate) fn give_room(&self, bytes: usize) {
-        self.room.add_permits(bytes);
+    pub(crate) fn release_space(&self, bytes: usize) {
+        self.buffer_space.add_permits(bytes);
     }
 
     /// Stops the producer's tasks. Records that are added from now on fail.
@@ -410,10 +410,10 @@ impl ProducerCore {
                 self.end_batches(queue, |batches| batches.fail_all(&Error::closed("producer")));
                 return;
             }
-            if self.is_spoiled.load(Ordering::SeqCst) {
+            if self.must_abort.load(Ordering::SeqCst) {
                 // Read the reason under the lock: the next transaction may have begun since, and has no abort reason.
                 self.end_batches(queue, |batches| {
-                    self.spoiled().map_or_else(Vec::new, |error| batches.fail_all(&error))
+                    self.abort_reason().map_or_else(Vec::new, |error| batches.fail_all(&error))
                 });
                 return;
             }
@@ -505,8 +505,8 @@ impl ProducerCore {
         for (_, outcome) in ended {
             let Outcome::Failed(error) = outcome else { continue };
             locked(&self.failure).get_or_insert_with(|| error.clone());
-            if self.batching.transactional && !self.is_spoiled.load(Ordering::SeqCst) {
-                self.spoil(error);
+            if self.batching.transactional && !self.must_abort.load(Ordering::SeqCst) {
+                self.require_abort(error);
             }
         }
     }
@@ -527,7 +527,7 @@ impl ProducerCore {
                 }
             }
             // Free the space first: the task that awaits the outcome may send another record at once.
-            self.give_room(batch.room);
+            self.release_space(batch.buffer_space);
             batch.delivery.resolve(outcome);
             // This code and `begin_close` each write one of two values and then read the other. So at least one of them
             // calls `stop`.
@@ -585,9 +585,9 @@ impl ProducerCore {
     }
 
     /// Marks the transaction as one that can only abort, and fails all its unacknowledged records.
-    fn spoil(&self, error: &Error) {
-        locked(&self.spoiled).get_or_insert_with(|| spoiled_by(error));
-        self.is_spoiled.store(true, Ordering::SeqCst);
+    fn require_abort(&self, error: &Error) {
+        locked(&self.abort_reason).get_or_insert_with(|| abort_reason_for(error));
+        self.must_abort.store(true, Ordering::SeqCst);
         // Use another task, because the caller may have more failures of this kind to report.
         if let Some(core) = self.this.upgrade() {
             self.runtime.spawn(async move {
@@ -599,8 +599,8 @@ impl ProducerCore {
     }
 
     /// Returns the abort reason of the current transaction; `None` if it can still commit.
-    pub(crate) fn spoiled(&self) -> Option<Error> {
-        self.is_spoiled.load(Ordering::SeqCst).then(|| locked(&self.spoiled).clone()).flatten()
+    pub(crate) fn abort_reason(&self) -> Option<Error> {
+        self.must_abort.load(Ordering::SeqCst).then(|| locked(&self.abort_reason).clone()).flatten()
     }
 
     /// Fails all unacknowledged records of the current transaction, because it is being aborted.
@@ -615,8 +615,8 @@ impl ProducerCore {
     pub(crate) fn begin_transaction(&self, identity: Identity) {
         // Clear the old abort reason first, so that no partition of the new transaction fails because of it.
         locked(&self.failure).take();
-        locked(&self.spoiled).take();
-        self.is_spoiled.store(false, Ordering::SeqCst);
+        locked(&self.abort_reason).take();
+        self.must_abort.store(false, Ordering::SeqCst);
         *locked(&self.identity) = Some(identity);
         for queue in self.all_queues() {
             locked(&queue.state).batches.begin_transaction(identity);
@@ -696,8 +696,10 @@ impl ProducerCore {
     fn sweep(&self, now: Instant) {
         let links: Vec<_> = locked(&self.links).values().cloned().collect();
         let mut obstacle = None;
-        for (link, queue) in links.iter().flat_map(|link| link.unheard().into_iter().map(move |queue| (link, queue))) {
-            self.cluster.doubt(&queue.topic);
+        for (link, queue) in
+            links.iter().flat_map(|link| link.stalled_partitions().into_iter().map(move |queue| (link, queue)))
+        {
+            self.cluster.mark_stale(&queue.topic);
             obstacle.get_or_insert_with(|| (self.answer_of(link), None));
         }
         for queue in self.all_queues() {
@@ -707,7 +709,7 @@ impl ProducerCore {
                 match &state.link {
                     _ if state.batches.is_idle() => {}
                     None => {
-                        self.cluster.doubt(&queue.topic);
+                        self.cluster.mark_stale(&queue.topic);
                         let leader = WaitFor::Leader { topic: queue.topic.to_string(), partition: queue.partition };
                         obstacle.get_or_insert_with(|| (leader, None));
                     }
@@ -752,7 +754,7 @@ impl ProducerCore {
 }
 
 /// Returns the abort reason for a transaction in which a record failed with this error.
-fn spoiled_by(error: &Error) -> Error {
+fn abort_reason_for(error: &Error) -> Error {
     let message = format!("a record of the transaction failed ({error}); abort it and begin again");
     let code = match error.code() {
         // A partition that reports the producer as fenced already has the marker that ends the transaction. The
@@ -854,7 +856,7 @@ async fn run_link(core: Arc<ProducerCore>, link: Arc<Link>) {
                     continue;
                 }
                 if !state.batches.is_idle() {
-                    core.cluster.doubt(&queue.topic);
+                    core.cluster.mark_stale(&queue.topic);
                 }
             }
             tokio::select! {
@@ -950,13 +952,13 @@ mod tests {
 
     #[test]
     fn abort_reason_is_fatal_only_if_next_transaction_would_fail_too() {
-        for (code, spoiled) in [
+        for (code, abort_reason) in [
             (ErrorCode::TimedOut, ErrorCode::TransactionAborted),
             (ErrorCode::ProducerFenced, ErrorCode::TransactionAborted),
             (ErrorCode::UnknownTransaction, ErrorCode::TransactionAborted),
             (ErrorCode::BatchTooLarge, ErrorCode::BatchTooLarge),
         ] {
-            assert_eq!(spoiled_by(&Error::new(code, "told so")).code(), spoiled);
+            assert_eq!(abort_reason_for(&Error::new(code, "told so")).code(), abort_reason);
         }
     }
 }

@@ -152,7 +152,7 @@ async fn settings_changed_during_opening_apply_after_it() {
     assert_ne!(before.overrides, after.overrides);
     // Opens the replica with the earlier settings. `pass` handles the changed settings before the replica is open.
     let config = TopicConfig::resolve(&TopicOverrides::new(), &before.overrides).expect("valid");
-    let WantedTopic { replicas, .. } = world.reconciler.table.with(|table| world.reconciler.wanted(table, &before));
+    let AssignedTopic { replicas, .. } = world.reconciler.table.with(|table| world.reconciler.wanted(table, &before));
     let tp = replicas[0].tp;
     let shards = Arc::clone(&world.shards);
     world.reconciler.open(&shards, &before, &replicas[0], config.into(), None);
@@ -183,7 +183,7 @@ async fn topic_deleted_after_opening_leaves_no_replica() {
 async fn aborted_opening_leaves_no_open_replica() {
     let mut world = World::new().await;
     let topic = world.create("orders").await;
-    let WantedTopic { replicas, .. } = world.reconciler.table.with(|table| world.reconciler.wanted(table, &topic));
+    let AssignedTopic { replicas, .. } = world.reconciler.table.with(|table| world.reconciler.wanted(table, &topic));
     let WantedReplica { tp, replica, peers, start } = replicas[0].clone();
     let dir = world.reconciler.data_dir.replica_dir(tp);
     let spec = |start: Start| ReplicaSpec {
@@ -215,7 +215,7 @@ async fn aborted_opening_leaves_no_open_replica() {
     world.replicas.set(tp, Slot::Opening);
     task::spawn_blocking(move || is_reached.recv()).await.expect("no panic").expect("it runs");
     let shards = Arc::clone(&world.shards);
-    world.reconciler.remove(&shards, tp, Ends::Deleted);
+    world.reconciler.remove(&shards, tp, Removal::Deleted);
     // Checks for a short while that removing the replica does not finish before the blocked step has ended. No event
     // shows this.
     let early = tokio::time::timeout(Duration::from_millis(200), world.reconciler.clearings.join_next()).await;

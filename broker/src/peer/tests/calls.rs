@@ -65,18 +65,18 @@ async fn failed_call_names_unreachable_broker() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn calls_check_cluster_and_registration_of_caller() {
     let first = Node::start(identity(1), config()).await;
-    let stranger = Node::start(PeerIdentity { cluster: None, ..identity(2) }, config()).await;
-    stranger.knows(&first);
-    let client = stranger.network.client();
+    let other_broker = Node::start(PeerIdentity { cluster: None, ..identity(2) }, config()).await;
+    other_broker.knows(&first);
+    let client = other_broker.network.client();
     let address = first.address.to_string();
     client.hello(&address, pb::HelloRequest::default(), LONG).await.expect("anyone may ask that");
     let register = client.register(id(1), pb::RegisterRequest::default(), LONG).await.expect_err("of no cluster");
     assert!(register.message.contains("cluster.seeds"), "{register}");
-    stranger.network.set_cluster(ClusterId::new(CLUSTER));
+    other_broker.network.set_cluster(ClusterId::new(CLUSTER));
     client.register(id(1), pb::RegisterRequest::default(), LONG).await.expect("of the same cluster");
     let report = client.report(id(1), pb::ReportRequest::default(), LONG).await.expect_err("not registered");
     assert!(report.is_retriable() && report.message.contains("not registered"), "{report}");
-    first.knows(&stranger);
+    first.knows(&other_broker);
     client.report(id(1), pb::ReportRequest::default(), LONG).await.expect("registered");
 }
 
@@ -87,8 +87,8 @@ async fn refusal_by_wrong_broker_at_old_address_is_retriable() {
     // has another id.
     let theirs = Node::start(PeerIdentity { cluster: Some(ClusterId::new(9)), ..identity(2) }, config()).await;
     let ours = Node::start(identity(3), config()).await;
-    for (stranger, says) in [(&theirs, "now belongs to broker 2 (cluster"), (&ours, "now belongs to broker 3")] {
-        node.network.book().set_address(id(2), &stranger.address.to_string());
+    for (other_broker, says) in [(&theirs, "now belongs to broker 2 (cluster"), (&ours, "now belongs to broker 3")] {
+        node.network.book().set_address(id(2), &other_broker.address.to_string());
         let error = node.network.client().register(id(2), pb::RegisterRequest::default(), LONG).await;
         let error = error.expect_err("a stranger");
         assert!(error.is_retriable() && error.code == ErrorCode::NoLeader, "{error:?}");
@@ -231,7 +231,7 @@ async fn broker_at_client_port_gets_peer_address() {
     let address = listener.local_addr().expect("bound").to_string();
     let incoming = tonic::transport::server::TcpIncoming::from(listener);
     let service = OnlyOn::new(Port::Client, "peer.test:7071", Nothing);
-    let serving = tokio::spawn(Server::builder().serve_with_incoming(service, incoming));
+    let serve_limits = tokio::spawn(Server::builder().serve_with_incoming(service, incoming));
 
     let mut node = Node::start(identity(1), config()).await;
     let error = node.network.client().hello(&address, pb::HelloRequest::default(), LONG).await.expect_err("wrong port");
@@ -239,15 +239,15 @@ async fn broker_at_client_port_gets_peer_address() {
     // A message stream that reaches the client port fails too.
     node.network.book().set_address(id(2), &address);
     node.network.send(id(2), vec![heartbeat(1)]);
-    node.until(|told| matches!(told, Told::Unreachable(_))).await;
-    serving.abort();
+    node.until(|told| matches!(told, NetworkEvent::Unreachable(_))).await;
+    serve_limits.abort();
 
     // A gRPC server without the service for brokers.
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let address = listener.local_addr().expect("bound").to_string();
     let incoming = tonic::transport::server::TcpIncoming::from(listener);
-    let serving = tokio::spawn(Server::builder().serve_with_incoming(Routes::default().prepare(), incoming));
+    let serve_limits = tokio::spawn(Server::builder().serve_with_incoming(Routes::default().prepare(), incoming));
     let error = node.network.client().hello(&address, pb::HelloRequest::default(), LONG).await.expect_err("no broker");
     assert!(error.message.contains("not a Flowstone peer listener"), "{error}");
-    serving.abort();
+    serve_limits.abort();
 }

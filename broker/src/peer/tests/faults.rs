@@ -87,8 +87,8 @@ impl Drop for Proxy {
     }
 }
 
-fn is_unreachable(told: &Told, broker: i32) -> bool {
-    matches!(told, Told::Unreachable(which) if *which == id(broker))
+fn is_unreachable(told: &NetworkEvent, broker: i32) -> bool {
+    matches!(told, NetworkEvent::Unreachable(which) if *which == id(broker))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -101,8 +101,8 @@ async fn ended_broker_is_reported_and_reached_after_restart() {
     first.send(&second, vec![append(1, &[10])]);
     second.delivered(1).await;
     let address = second.kill().await;
-    let told = first.until(|told| matches!(told, Told::Gone(broker) if *broker == id(2))).await;
-    assert!(!told.iter().any(|told| matches!(told, Told::Gone(broker) if *broker == id(3))));
+    let told = first.until(|told| matches!(told, NetworkEvent::Gone(broker) if *broker == id(2))).await;
+    assert!(!told.iter().any(|told| matches!(told, NetworkEvent::Gone(broker) if *broker == id(3))));
     // Messages to the other brokers still arrive.
     first.send(&third, vec![append(2, &[10])]);
     third.delivered(1).await;
@@ -131,7 +131,7 @@ async fn silent_connection_is_detected_and_replaced() {
         first.until(|told| is_unreachable(told, 2)).await;
         // Messages in the opposite direction use a different stream, which still works.
         second.send(&first, vec![append(77, &[10])]);
-        first.until(|told| matches!(told, Told::Delivered(_, messages) if group_of(&messages[0]) == 77)).await;
+        first.until(|told| matches!(told, NetworkEvent::Delivered(_, messages) if group_of(&messages[0]) == 77)).await;
 
         proxy.way.send_replace(Way::Pass);
         until_connected(&first, &mut second).await;
@@ -180,7 +180,7 @@ async fn slow_broker_does_not_delay_others() {
     let mut last = 0;
     second
         .until(|told| {
-            if let Told::Delivered(_, messages) = told {
+            if let NetworkEvent::Delivered(_, messages) = told {
                 for message in messages.iter().filter(|m| matches!(m.message.body, PeerBody::Append { .. })) {
                     let group = group_of(message);
                     assert!(group > last || group == sent + 1, "{group} after {last}: in order, whatever was dropped");
@@ -232,7 +232,7 @@ async fn only_registered_directory_may_send() {
     first.until(|told| is_unreachable(told, 2)).await;
     while let Ok(told) = second.told.try_recv() {
         assert!(
-            !matches!(&told, Told::Delivered(_, messages) if messages.iter().any(|message| group_of(message) == 2)),
+            !matches!(&told, NetworkEvent::Delivered(_, messages) if messages.iter().any(|message| group_of(message) == 2)),
             "{told:?} of a directory that is not registered any more"
         );
     }

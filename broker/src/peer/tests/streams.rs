@@ -52,7 +52,7 @@ async fn waiting_messages_are_sent_together() {
     let (one, two) = pair(&mut nodes);
     // There is no stream yet. Messages that are queued before it opens are sent together.
     one.send(two, (1..=1_000).map(heartbeat).collect());
-    let Told::Delivered(_, messages) = two.next().await else { panic!("something else came first") };
+    let NetworkEvent::Delivered(_, messages) = two.next().await else { panic!("something else came first") };
     assert_eq!(messages.len(), 1_000);
 }
 
@@ -88,7 +88,7 @@ async fn newer_stream_of_same_broker_ends_older_one() {
     let again = Node::start(PeerIdentity { incarnation: 2, ..identity(1) }, config()).await;
     again.knows(two);
     until_connected(&again, two).await;
-    one.until(|told| matches!(told, Told::Unreachable(broker) if *broker == id(2))).await;
+    one.until(|told| matches!(told, NetworkEvent::Unreachable(broker) if *broker == id(2))).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -100,18 +100,20 @@ async fn copied_directory_is_refused_while_original_runs() {
     let mut copy = Node::start(PeerIdentity { incarnation: 99, ..identity(1) }, config()).await;
     copy.knows(two);
     copy.send(two, vec![heartbeat(7)]);
-    copy.until(|told| matches!(told, Told::Unreachable(broker) if *broker == id(2))).await;
+    copy.until(|told| matches!(told, NetworkEvent::Unreachable(broker) if *broker == id(2))).await;
     let refused = copy.network.client().report(id(2), pb::ReportRequest::default(), LONG).await;
     assert!(refused.expect_err("the first one speaks").message.contains("is already running"));
     // The streams of the first process still work.
     one.send(two, vec![heartbeat(8)]);
-    let heard = two.until(|told| matches!(told, Told::Delivered(_, messages) if group_of(&messages[0]) == 8)).await;
-    let is_of_copy = |told: &Told| matches!(told, Told::Delivered(_, messages) if group_of(&messages[0]) == 7);
+    let heard =
+        two.until(|told| matches!(told, NetworkEvent::Delivered(_, messages) if group_of(&messages[0]) == 8)).await;
+    let is_of_copy =
+        |told: &NetworkEvent| matches!(told, NetworkEvent::Delivered(_, messages) if group_of(&messages[0]) == 7);
     assert!(!heard.iter().any(is_of_copy));
     // Registering a different process of the broker ends the streams of the earlier one.
     two.network.book().set_start(id(1), 99, &copy.address.to_string());
     one.send(two, vec![heartbeat(9)]);
-    one.until(|told| matches!(told, Told::Unreachable(broker) if *broker == id(2))).await;
+    one.until(|told| matches!(told, NetworkEvent::Unreachable(broker) if *broker == id(2))).await;
     until_connected(&copy, two).await;
 }
 
@@ -133,8 +135,8 @@ async fn draining_ends_streams_and_reports_broker_gone() {
     let (one, two) = pair(&mut nodes);
     until_connected(one, two).await;
     two.drain.send_replace(true);
-    one.until(|told| matches!(told, Told::Gone(broker) if *broker == id(2))).await;
-    timeout(LONG, &mut two.serving).await.expect("in time").expect("no panic").expect("no error");
+    one.until(|told| matches!(told, NetworkEvent::Gone(broker) if *broker == id(2))).await;
+    timeout(LONG, &mut two.serve_limits).await.expect("in time").expect("no panic").expect("no error");
 }
 
 fn pair(nodes: &mut [Node]) -> (&mut Node, &mut Node) {

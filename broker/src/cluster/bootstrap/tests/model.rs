@@ -1,4 +1,4 @@
-//! Model of brokers that form a cluster. All have the same seed list, and each has its own [`Form`]. The network
+//! Model of brokers that form a cluster. All have the same seed list, and each has its own [`Discovery`]. The network
 //! delays, repeats and loses messages. Brokers are killed and restart with their durable state, and one of them loses
 //! its disk. The brokers must always form a single cluster.
 
@@ -21,12 +21,12 @@ const fn ms(milliseconds: u64) -> Duration {
 }
 
 /// Index of a broker in the seed list.
-type Place = usize;
+type SeedIndex = usize;
 
 struct Broker {
     directory: DirectoryId,
     /// Bootstrap record in the data directory. It survives the process, but not the loss of the disk.
-    noted: Option<Founding>,
+    persisted: Option<Founding>,
     process: Option<Process>,
 }
 
@@ -36,41 +36,41 @@ struct Process {
 }
 
 enum State {
-    Looking(Form),
+    Looking(Discovery),
     /// The broker knows its cluster and is writing the bootstrap record to its disk.
-    Noting(Founding),
+    Persisting(Founding),
     Member,
 }
 
 enum Event {
-    Start(Place),
-    Kill(Place),
+    Start(SeedIndex),
+    Kill(SeedIndex),
     /// The process with this incarnation sends its due `Hello` requests to the seed brokers.
-    Ask(Place, u64),
+    Ask(SeedIndex, u64),
     Question(Question),
     /// A seed broker's response arrives, or the request times out (`None`).
-    Answer(Question, Option<Heard>),
+    Answer(Question, Option<SeedResponse>),
     /// The bootstrap record of the process with this incarnation becomes durable.
-    Noted(Place, u64),
+    Persisted(SeedIndex, u64),
 }
 
 #[derive(Clone, Copy)]
 struct Question {
-    from: Place,
+    from: SeedIndex,
     incarnation: u64,
-    to: Place,
+    to: SeedIndex,
     asked: Duration,
 }
 
 /// Counts how often the simulation reached each rare scenario. The test fails if one of them never occurred.
 #[derive(Debug, Default)]
-struct Seen {
+struct Coverage {
     /// The broker that bootstrapped the cluster was killed while only its own disk had the record.
-    founder_killed_alone: u32,
+    killed_with_only_record: u32,
     /// The broker that bootstrapped the cluster also lost its disk, and the cluster was bootstrapped again.
-    founded_again: u32,
+    bootstrapped_again: u32,
     /// The broker that bootstrapped the cluster lost its disk, and learned of the cluster from other brokers.
-    founder_told: u32,
+    rejoined_after_wipe: u32,
 }
 
 struct Model {
@@ -85,7 +85,7 @@ struct Model {
     next: u64,
     foundings: u32,
     /// The broker that lost its disk. Only one broker may lose it, because a majority of the voters must remain.
-    wiped: Option<Place>,
+    wiped: Option<SeedIndex>,
 }
 
 impl Model {
@@ -105,7 +105,7 @@ impl Model {
         };
         for place in 0..brokers {
             let directory = DirectoryId::new(model.draw().into());
-            model.brokers.push(Broker { directory, noted: None, process: None });
+            model.brokers.push(Broker { directory, persisted: None, process: None });
             model.within(ms(1_000), Event::Start(place));
         }
         for _ in 0..model.random.random_range(0..4) {
@@ -138,23 +138,23 @@ impl Model {
         (0..self.brokers.len()).map(|place| address(place as i32)).collect()
     }
 
-    fn me(&self, place: Place, incarnation: u64) -> ThisBroker {
+    fn me(&self, place: SeedIndex, incarnation: u64) -> ThisBroker {
         ThisBroker { directory: self.brokers[place].directory, incarnation, ..me(place as i32) }
     }
 
-    fn state(&mut self, place: Place, incarnation: u64) -> Option<&mut State> {
+    fn state(&mut self, place: SeedIndex, incarnation: u64) -> Option<&mut State> {
         let process = self.brokers[place].process.as_mut().filter(|process| process.incarnation == incarnation);
         process.map(|process| &mut process.state)
     }
 
     /// Runs until no events are left. A broker without a cluster keeps asking, so all brokers have a cluster by then.
-    fn run(mut self, seen: &mut Seen) {
+    fn run(mut self, seen: &mut Coverage) {
         while let Some(((now, _), event)) = self.events.pop_first() {
             assert!(now < END, "seed {}: no cluster, though all are up: {:?}", self.seed, self.waiting());
             self.now = now;
             self.step(event, seen);
         }
-        let founding = self.brokers[0].noted.as_ref().expect("all are members");
+        let founding = self.brokers[0].persisted.as_ref().expect("all are members");
         let left = founding
             .voters
             .iter()
@@ -168,13 +168,13 @@ impl Model {
 
     fn waiting(&self) -> Vec<Option<Decision>> {
         let decision = |broker: &Broker| match &broker.process {
-            Some(Process { state: State::Looking(form), .. }) => Some(form.decide(self.start + self.now)),
+            Some(Process { state: State::Looking(discovery), .. }) => Some(discovery.decide(self.start + self.now)),
             _ => None,
         };
         self.brokers.iter().map(decision).collect()
     }
 
-    fn step(&mut self, event: Event, seen: &mut Seen) {
+    fn step(&mut self, event: Event, seen: &mut Coverage) {
         match event {
             Event::Start(place) => self.start(place),
             Event::Kill(place) => self.kill(place, seen),
@@ -185,18 +185,18 @@ impl Model {
             }
             Event::Answer(question, said) => {
                 let at = self.start + question.asked;
-                let Some(State::Looking(form)) = self.state(question.from, question.incarnation) else { return };
+                let Some(State::Looking(discovery)) = self.state(question.from, question.incarnation) else { return };
                 match said {
-                    Some(said) => form.heard(question.to, said, at),
-                    None => form.failed(question.to, at, "nobody answers".to_owned()),
+                    Some(said) => discovery.heard(question.to, said, at),
+                    None => discovery.failed(question.to, at, "nobody answers".to_owned()),
                 }
                 self.decide(question.from, question.incarnation, seen);
             }
-            Event::Noted(place, incarnation) => {
+            Event::Persisted(place, incarnation) => {
                 let Some(state) = self.state(place, incarnation) else { return };
-                let State::Noting(founding) = std::mem::replace(state, State::Member) else { return };
+                let State::Persisting(founding) = std::mem::replace(state, State::Member) else { return };
                 self.note(place, founding);
-                let is_told = self.brokers.iter().filter(|broker| broker.noted.is_some()).count() > 1;
+                let is_told = self.brokers.iter().filter(|broker| broker.persisted.is_some()).count() > 1;
                 if !is_told && !self.is_calm() {
                     // The broker is killed before any other broker can have the record, or a little later, or not at
                     // all.
@@ -210,33 +210,34 @@ impl Model {
         }
     }
 
-    fn start(&mut self, place: Place) {
+    fn start(&mut self, place: SeedIndex) {
         if self.brokers[place].process.is_some() {
             return;
         }
         let incarnation = self.draw();
-        let state = match &self.brokers[place].noted {
+        let state = match &self.brokers[place].persisted {
             Some(_) => State::Member,
-            None => State::Looking(Form::new(self.me(place, incarnation), &self.list())),
+            None => State::Looking(Discovery::new(self.me(place, incarnation), &self.list())),
         };
         self.brokers[place].process = Some(Process { incarnation, state });
         self.at(self.now, Event::Ask(place, incarnation));
     }
 
-    fn kill(&mut self, place: Place, seen: &mut Seen) {
+    fn kill(&mut self, place: SeedIndex, seen: &mut Coverage) {
         let Some(process) = self.brokers[place].process.take() else { return };
-        if let State::Noting(founding) = process.state
+        if let State::Persisting(founding) = process.state
             && self.random.random_bool(0.5)
         {
             // The record became durable, but the process was killed before it noticed.
             self.note(place, founding);
         }
-        let knows: Vec<Place> = (0..self.brokers.len()).filter(|at| self.brokers[*at].noted.is_some()).collect();
-        seen.founder_killed_alone += u32::from(knows == [place]);
+        let knows: Vec<SeedIndex> =
+            (0..self.brokers.len()).filter(|at| self.brokers[*at].persisted.is_some()).collect();
+        seen.killed_with_only_record += u32::from(knows == [place]);
         if self.wiped.is_none() && self.random.random_bool(0.5) {
             self.wiped = Some(place);
             self.brokers[place].directory = DirectoryId::new(self.draw().into());
-            self.brokers[place].noted = None;
+            self.brokers[place].persisted = None;
             // The broker restarts with an empty disk only after all its earlier answers have arrived or timed out.
             let back = self.now + ANSWER_MAX + ms(self.random.random_range(0..500));
             self.at(back, Event::Start(place));
@@ -245,13 +246,13 @@ impl Model {
         }
     }
 
-    fn ask(&mut self, place: Place, incarnation: u64) {
+    fn ask(&mut self, place: SeedIndex, incarnation: u64) {
         let now = self.start + self.now;
         let itself = self.says(place, incarnation, None);
-        let Some(State::Looking(form)) = self.state(place, incarnation) else { return };
-        let asked = form.ask(now);
-        let again = form.ask_again_at().expect("asked");
-        form.heard(place, itself, now);
+        let Some(State::Looking(discovery)) = self.state(place, incarnation) else { return };
+        let asked = discovery.ask(now);
+        let again = discovery.ask_again_at().expect("asked");
+        discovery.heard(place, itself, now);
         for (to, _) in asked.into_iter().filter(|(to, _)| *to != place) {
             let question = Question { from: place, incarnation, to, asked: self.now };
             self.send(question, Event::Question(question));
@@ -279,61 +280,64 @@ impl Model {
         self.at(self.now + delay, event);
     }
 
-    fn says(&self, place: Place, incarnation: u64, founding: Option<Founding>) -> Heard {
+    fn says(&self, place: SeedIndex, incarnation: u64, founding: Option<Founding>) -> SeedResponse {
         let me = self.me(place, incarnation);
-        Heard { directory: me.directory, incarnation, seeds: self.list(), founding, ..says(place as i32, &[]) }
+        SeedResponse { directory: me.directory, incarnation, seeds: self.list(), founding, ..says(place as i32, &[]) }
     }
 
     /// Returns the answer of a broker. Returns `None` if the broker is down or is writing its bootstrap record. In the
     /// second case it must not answer that it has no cluster.
-    fn answer(&self, place: Place) -> Option<Heard> {
+    fn answer(&self, place: SeedIndex) -> Option<SeedResponse> {
         let broker = &self.brokers[place];
-        let process = broker.process.as_ref().filter(|process| !matches!(process.state, State::Noting(_)))?;
-        Some(self.says(place, process.incarnation, broker.noted.clone()))
+        let process = broker.process.as_ref().filter(|process| !matches!(process.state, State::Persisting(_)))?;
+        Some(self.says(place, process.incarnation, broker.persisted.clone()))
     }
 
-    fn decide(&mut self, place: Place, incarnation: u64, seen: &mut Seen) {
+    fn decide(&mut self, place: SeedIndex, incarnation: u64, seen: &mut Coverage) {
         let now = self.start + self.now;
-        let Some(State::Looking(form)) = self.state(place, incarnation) else { return };
-        let founding = match form.decide(now) {
+        let Some(State::Looking(discovery)) = self.state(place, incarnation) else { return };
+        let founding = match discovery.decide(now) {
             Decision::Wait(_) => return,
             Decision::Refuse(reason) => panic!("seed {}: broker {place} is refused: {reason}", self.seed),
             Decision::Follow(founding) | Decision::Join(founding) => {
-                seen.founder_told += u32::from(place == 0 && self.foundings > 0 && self.wiped == Some(0));
+                seen.rejoined_after_wipe += u32::from(place == 0 && self.foundings > 0 && self.wiped == Some(0));
                 founding
             }
-            Decision::Found => {
-                let form = form.clone();
+            Decision::Bootstrap => {
+                let discovery = discovery.clone();
                 self.foundings += 1;
-                seen.founded_again += u32::from(self.foundings > 1 && self.wiped == Some(0));
-                form.found(ClusterId::new(self.draw().into()), || self.draw())
+                seen.bootstrapped_again += u32::from(self.foundings > 1 && self.wiped == Some(0));
+                discovery.found(ClusterId::new(self.draw().into()), || self.draw())
             }
         };
-        *self.state(place, incarnation).expect("it looked") = State::Noting(founding);
+        *self.state(place, incarnation).expect("it looked") = State::Persisting(founding);
         // Some disks are slow, so writing the record can take seconds.
         let longest = if self.random.random_bool(0.2) { ms(5_000) } else { ms(20) };
-        self.within(longest, Event::Noted(place, incarnation));
+        self.within(longest, Event::Persisted(place, incarnation));
     }
 
     /// Stores the record in the broker's data directory. Fails if another directory has the record of a different
     /// cluster.
-    fn note(&mut self, place: Place, founding: Founding) {
+    fn note(&mut self, place: SeedIndex, founding: Founding) {
         for (other, broker) in self.brokers.iter().enumerate() {
-            if let Some(noted) = &broker.noted {
-                let is_one = noted.cluster == founding.cluster;
+            if let Some(persisted) = &broker.persisted {
+                let is_one = persisted.cluster == founding.cluster;
                 assert!(is_one, "seed {}: brokers {other} and {place} belong to two clusters", self.seed);
             }
         }
-        self.brokers[place].noted = Some(founding);
+        self.brokers[place].persisted = Some(founding);
     }
 }
 
 #[test]
 fn killed_and_wiped_brokers_form_one_cluster() {
-    let mut seen = Seen::default();
+    let mut seen = Coverage::default();
     for seed in 0..SEEDS {
         Model::new(seed).run(&mut seen);
     }
-    let Seen { founder_killed_alone, founded_again, founder_told } = seen;
-    assert!(founder_killed_alone > 0 && founded_again > 0 && founder_told > 0, "some cases never occurred: {seen:?}");
+    let Coverage { killed_with_only_record, bootstrapped_again, rejoined_after_wipe } = seen;
+    assert!(
+        killed_with_only_record > 0 && bootstrapped_again > 0 && rejoined_after_wipe > 0,
+        "some cases never occurred: {seen:?}"
+    );
 }
