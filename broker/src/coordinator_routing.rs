@@ -17,7 +17,7 @@ use crate::node::{Node, shutting_down};
 use crate::partitions::open::{OpenPartition, Slot};
 
 fn no_coordinator(kind: InternalTopic, tp: TopicPartition) -> Error {
-    let what = "nobody leads the coordinator's partition at the moment; try again in a moment";
+    let what = "the coordinator's partition has no leader; try again in a moment";
     Error::new(ErrorCode::NoLeader, what).with_topic(kind.name()).with_partition(tp.partition)
 }
 
@@ -88,7 +88,7 @@ pub(crate) fn elected_here(node: &Node, kind: InternalTopic) -> impl Iterator<It
 /// - the error with which the replica on this broker failed to open.
 pub(crate) fn coordinator(node: &Node, kind: InternalTopic, key: &str) -> Result<Arc<OpenPartition>, Error> {
     let Some(known) = known(node, kind) else {
-        let what = "nobody coordinates anything yet; look for the coordinator first (FindCoordinators)";
+        let what = "no coordinator yet: call `FindCoordinators` first";
         return Err(Error::new(ErrorCode::NotCoordinator, what));
     };
     let tp = partition_of(known, key);
@@ -110,7 +110,7 @@ pub(crate) fn coordinator(node: &Node, kind: InternalTopic, key: &str) -> Result
 /// `NO_LEADER` if no leader is known; `NOT_COORDINATOR` if the internal topic does not exist yet.
 pub(crate) fn coordinator_broker(node: &Node, kind: InternalTopic, key: &str) -> Result<BrokerId, Error> {
     let Some(known) = known(node, kind) else {
-        let what = "nobody coordinates anything yet; look for the coordinator first (FindCoordinators)";
+        let what = "no coordinator yet: call `FindCoordinators` first";
         return Err(Error::new(ErrorCode::NotCoordinator, what));
     };
     let tp = partition_of(known, key);
@@ -118,7 +118,7 @@ pub(crate) fn coordinator_broker(node: &Node, kind: InternalTopic, key: &str) ->
 }
 
 fn begins(kind: InternalTopic, tp: TopicPartition) -> Error {
-    let what = "this broker is about to be the coordinator; try again in a moment";
+    let what = "the coordinator on this broker is still loading; try again in a moment";
     Error::new(ErrorCode::LeaderNotReady, what).with_topic(kind.name()).with_partition(tp.partition)
 }
 
@@ -128,11 +128,11 @@ fn elsewhere(node: &Node, kind: InternalTopic, tp: TopicPartition) -> Error {
     let address = leader.and_then(|leader| Some((leader, node.client_address(leader)?)));
     match address {
         Some((leader, address)) => {
-            let what = format!("broker {} is not the coordinator, broker {leader} is; ask that one", node.id);
+            let what = format!("broker {} is not the coordinator; send the request to broker {leader}", node.id);
             in_partition(Error::new(ErrorCode::NotCoordinator, what).with_leader(leader, address))
         }
         None => {
-            let what = format!("broker {} is not the coordinator; look for it again (FindCoordinators)", node.id);
+            let what = format!("broker {} is not the coordinator; call `FindCoordinators` again", node.id);
             in_partition(Error::new(ErrorCode::NotCoordinator, what))
         }
     }
@@ -175,7 +175,8 @@ async fn settled(
     }
 }
 
-/// Like [`submit`], but returns a future that owns its data, for example to run it as a task.
+/// Submits a command to a coordinator, and returns a future for the committed result that borrows nothing, so that it
+/// can be spawned.
 pub(crate) fn submit_owned(
     node: Arc<Node>,
     kind: InternalTopic,

@@ -34,7 +34,7 @@ pub(crate) async fn ensured(node: &Arc<Node>, kind: InternalTopic) -> Result<Kno
     // If the topic is not available here in time, the client is told to try again. The topic exists nevertheless.
     drop(tokio::time::timeout(FIRST_USE_MAX, reached(node, id, partitions)).await);
     known(node, kind).ok_or_else(|| {
-        let what = "the cluster's own topic was made a moment ago and has not reached this broker; try again";
+        let what = "the internal topic was just created and is not known to this broker yet; try again";
         Error::new(ErrorCode::LeaderNotReady, what).with_topic(kind.name())
     })
 }
@@ -86,7 +86,7 @@ impl Runs<EnsureInternalTopic> for Node {
         EnsureInternalTopic(request): EnsureInternalTopic,
     ) -> Result<pb::CreateTopicResponse, Error> {
         let topic = InternalTopic::named(&request.name).ok_or_else(|| {
-            let what = "no topic of this name is the cluster's own; run one version of Flowstone on all brokers";
+            let what = "there is no internal topic with this name; run the same version of Flowstone on all brokers";
             Error::new(ErrorCode::Unsupported, what)
         })?;
         let command = MetadataCommand::EnsureInternalTopic { topic, topic_id: fresh_id(), seed: rand::random() };

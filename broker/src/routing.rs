@@ -74,7 +74,8 @@ impl Node {
         // `QUARANTINED` concerns only the replica on this broker. The client should continue with another broker's
         // replica.
         let error = if error.code == ErrorCode::Quarantined && self.is_elsewhere(partition.tp) {
-            let message = format!("this broker's replica cannot serve; ask the one that leads: {}", error.message);
+            let message =
+                format!("this broker's replica is unavailable; send the request to the leader: {}", error.message);
             Error::new(ErrorCode::NotLeader, message)
         } else {
             error
@@ -178,7 +179,7 @@ pub(crate) fn local_replica(node: &Node, tp: TopicPartition) -> Result<Arc<OpenP
     if !is_here {
         let error = Error::new(
             ErrorCode::NotLeader,
-            format!("broker {} has no replica of this partition; ask the broker that leads it", node.id),
+            format!("broker {} has no replica of this partition; send the request to its leader", node.id),
         );
         return Err(node.with_leader_hint(error.with_topic(name).with_partition(tp.partition), tp));
     }

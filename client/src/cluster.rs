@@ -454,7 +454,9 @@ async fn watch_metadata(cluster: Weak<Cluster>, stale_topics: Arc<StaleTopics>, 
         let failure = match client {
             Ok(client) => tokio::select! {
                 failure = follow(&cluster, &address, client, &mut heard) => failure,
-                () = stale_topics.watch_elsewhere.notified() => Error::unreachable("the broker that sends the metadata does not answer"),
+                () = stale_topics.watch_elsewhere.notified() => {
+                    Error::unreachable("the broker that sends the metadata does not answer")
+                }
                 () = ended(&mut alive) => return,
             },
             Err(error) => error,

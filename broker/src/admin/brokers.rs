@@ -159,8 +159,9 @@ impl Runs<calls::ReplaceBroker> for Node {
             return Err(Error::new(
                 ErrorCode::InvalidRequest,
                 format!(
-                    "{} partition(s) are given new replicas; {} have no majority without broker {} and are left as they are \
-                     ({}{}); bring it back, or go on with what is left of each, if anything is: flowstone partition recover {} {}",
+                    "{} partition(s) get new replicas; {} have no majority without broker {} and are left as they are \
+                     ({}{}); start that broker again, or recover each partition from a remaining replica: flowstone \
+                     partition recover {} {}",
                     planned.len(),
                     left.len(),
                     request.old_broker_id,

@@ -103,12 +103,12 @@ pub(super) struct Causes {
 }
 
 impl Causes {
-    /// Adds a cause that was found independently of a partition.
+    /// Records a problem of the cluster that is not tied to a partition.
     pub(super) fn holds(&mut self, cause: Cause) {
         self.found.entry(cause).or_default();
     }
 
-    /// Adds the causes, each with a description, for which one partition has no leader or lacks a replica.
+    /// Records why one partition has no leader or lacks a replica. Each cause comes with a description.
     pub(super) fn concern(&mut self, causes: impl IntoIterator<Item = (Cause, String)>, is_leaderless: bool) {
         // A map, because one cause may affect two replicas of the partition and must be counted only once.
         let mut causes: BTreeMap<Cause, String> = causes.into_iter().collect();

@@ -127,7 +127,7 @@ fn epoch_of(term: u64) -> LeaderEpoch {
     LeaderEpoch::from_term(Term::new(term)).unwrap_or(LeaderEpoch::NONE)
 }
 
-/// Returns the error for values that may be out of date.
+/// Returns the error that marks a partition's description as possibly out of date.
 fn stale(why: String) -> pb::ErrorDetail {
     Error::new(ErrorCode::NoLeader, format!("{why}, and may be old; ask again, or see flowstone cluster health"))
         .to_detail()

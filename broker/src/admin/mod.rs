@@ -23,5 +23,5 @@ use flowstone_protocol::{Error, ErrorCode};
 
 /// Returns the error for a reply of the controller that does not fit the command.
 pub(crate) fn odd_answer() -> Error {
-    Error::new(ErrorCode::Internal, "the controller answered something else; this is a defect, please report it")
+    Error::new(ErrorCode::Internal, "unexpected reply from the controller; report this bug")
 }

@@ -50,6 +50,6 @@ pub(super) async fn bytes_by_partition(node: &Node) -> HashMap<TopicPartition, u
 pub(super) fn not_a_replica(node: &Node, broker: BrokerId, entry: &PartitionEntry) -> Error {
     let holders: Vec<String> = entry.replicas().iter().map(|place| place.broker.to_string()).collect();
     let known = node.table.with(|table| table.broker(broker).is_some());
-    let what = if known { "has no replica of the partition" } else { "is none of the cluster" };
+    let what = if known { "has no replica of the partition" } else { "is not in the cluster" };
     Error::new(ErrorCode::InvalidRequest, format!("broker {broker} {what}; name one of {}", holders.join(", ")))
 }

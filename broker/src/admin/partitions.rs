@@ -139,8 +139,8 @@ pub(crate) async fn list_moves(
     Ok(pb::ListMovesResponse { moves: moves.collect() })
 }
 
-/// Returns whether the partition may have new replicas that do not replace others. The metadata counts such a change as
-/// complete as soon as it is decided, although the Raft group may not have completed it.
+/// Returns whether replicas may have been added to the partition without replacing others. The metadata shows such a
+/// change as complete at once, even if the new replicas are not voters yet.
 fn may_grow(entry: &PartitionEntry) -> bool {
     entry.replicas().iter().any(|place| !entry.is_founder(place.replica))
 }
@@ -316,7 +316,7 @@ impl Runs<calls::Rebalance> for Node {
                 match self.control.command(MetadataCommand::MovePartition(command)).await {
                     Ok(_) => begun.push(planned),
                     // The partition was deleted or is already being moved. The other moves are still useful.
-                    Err(error) => tracing::debug!(%tp, %error, "a planned move was not begun"),
+                    Err(error) => tracing::debug!(%tp, %error, "cannot start a planned move"),
                 }
             }
             plan.moves = begun;
@@ -334,7 +334,7 @@ impl Runs<calls::Rebalance> for Node {
                         match transfer(self, tp, Some(to)).await {
                             Ok(_) => drop(transferred.fetch_add(1, Ordering::Relaxed)),
                             Err(error) => {
-                                tracing::debug!(%tp, %error, "a leadership did not go to its preferred broker");
+                                tracing::debug!(%tp, %error, "cannot transfer leadership to the preferred leader");
                             }
                         }
                     }
@@ -375,9 +375,9 @@ fn better_than<'a>(
         ("learner" | "pulling", Some((broker, _, row))) if row.end_offset > survivor.end_offset => {
             Some(format!("broker {broker} has more, up to offset {}; name that one", row.end_offset))
         }
-        ("pulling", _) => Some(
-            "it is being copied, and what it copies from may come back; bring back a broker that had it".to_owned(),
-        ),
+        ("pulling", _) => {
+            Some("its replica is still being copied; start a broker that had a complete replica".to_owned())
+        }
         _ => None,
     }
 }
@@ -405,8 +405,8 @@ impl Runs<calls::RecoverPartition> for Node {
             return Err(in_partition(Error::new(
                 ErrorCode::InvalidRequest,
                 format!(
-                    "broker {leader} leads the partition with a majority of its voters, and recovering would throw away what it \
-                     has acknowledged; see what is wrong with the others: flowstone cluster health"
+                    "broker {leader} leads the partition with a majority of its voters, and recovering would discard \
+                     acknowledged records; check the other replicas with `flowstone cluster health`"
                 ),
             )));
         }
@@ -414,7 +414,9 @@ impl Runs<calls::RecoverPartition> for Node {
         let Some((_, _, row)) = row else {
             return Err(in_partition(Error::new(
                 ErrorCode::NoLeader,
-                format!("broker {from} does not tell how its replica is; see that it runs, and try again"),
+                format!(
+                    "broker {from} does not report the state of its replica; check that it is running, and try again"
+                ),
             )));
         };
         if let Some(better) = better_than(row, from, reports.replicas().filter(|(_, of, _)| *of == tp)) {

@@ -38,7 +38,7 @@ pub(crate) async fn create(
     caller.check(Operation::Create, Resource::Topic(&request.name))?;
     if looks_internal(&request.name) {
         let message = format!(
-            "`{0}`: names like `__word` are kept for the cluster's own topics; choose another name",
+            "`{0}`: names like `__word` are reserved for the cluster's own topics; choose another name",
             request.name
         );
         return Err(Error::new(ErrorCode::InternalTopic, message).with_topic(request.name));
@@ -51,7 +51,7 @@ pub(crate) async fn create(
     } else if TopicId::from_slice(&request.request_id).is_none() {
         return Err(Error::new(
             ErrorCode::InvalidRequest,
-            format!("request_id has {} bytes; give it 16, or leave it out", request.request_id.len()),
+            format!("`request_id` has {} bytes; send 16, or leave it out", request.request_id.len()),
         ));
     }
     let response = node.control.run(node, caller, calls::CreateTopic(request)).await?;

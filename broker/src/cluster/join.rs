@@ -90,7 +90,9 @@ where
                 match answer {
                     Ok(response) => match SeedResponse::from_message(&response) {
                         Some(heard) => discovery.heard(number, heard, at),
-                        None => discovery.failed(number, at, "sent an invalid answer; is it a Flowstone broker?".to_owned()),
+                        None => {
+                            discovery.failed(number, at, "sent an invalid answer; is it a Flowstone broker?".to_owned())
+                        }
                     },
                     Err(reason) => discovery.failed(number, at, reason),
                 }

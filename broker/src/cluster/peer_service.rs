@@ -38,7 +38,7 @@ impl PeerService {
         Arc::new(Self { joined: Arc::clone(joined), node: OnceLock::new() })
     }
 
-    /// Begins to answer the calls that need a [`Node`]. Before that, they return an error.
+    /// Starts answering the calls that need a fully started broker. Until then, they return an error.
     pub(crate) fn serve_all(&self, node: &Arc<Node>) {
         self.node.get_or_init(|| Arc::clone(node));
     }
@@ -110,7 +110,7 @@ fn voter(control: &ControllerClient) -> Option<ReplicaId> {
 }
 
 fn malformed() -> Error {
-    Error::new(ErrorCode::InvalidRequest, "topic_id needs 16 bytes; this is a defect of the broker that asked")
+    Error::new(ErrorCode::InvalidRequest, "`topic_id` needs 16 bytes; this is a bug in the calling broker")
 }
 
 #[tonic::async_trait]

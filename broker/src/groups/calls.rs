@@ -80,7 +80,7 @@ pub(crate) fn well_named(group: &str) -> Result<Arc<str>, Error> {
 fn read<R>(partition: &OpenPartition, read: impl FnOnce(&GroupTable) -> R) -> Result<R, Error> {
     match &partition.view {
         MachineView::Groups(view) => Ok(view.with(read)),
-        _ => Err(Error::new(ErrorCode::Internal, "the groups' topic has another machine; this is a defect")),
+        _ => Err(Error::new(ErrorCode::Internal, "`__consumer_offsets` has the wrong state machine; report this bug")),
     }
 }
 
@@ -101,5 +101,5 @@ async fn decided(node: &Node, partition: &OpenPartition, command: GroupCommand) 
 }
 
 fn odd_answer() -> Error {
-    Error::new(ErrorCode::Internal, "the coordinator answered something else; this is a defect, please report it")
+    Error::new(ErrorCode::Internal, "unexpected reply from the group coordinator; report this bug")
 }

@@ -23,7 +23,7 @@ use super::sessions::not_coordinator;
 use crate::coordinator_routing::submit_owned;
 use crate::node::Node;
 
-/// Waiting request to join, and waiting request for an assignment.
+/// Sends the response to a pending `JoinGroup` request.
 pub(super) type JoinSender = oneshot::Sender<Result<Joined, Refusal>>;
 pub(super) type SyncSender = oneshot::Sender<Result<Synced, Refusal>>;
 
@@ -34,7 +34,7 @@ pub(super) type Machine = ClassicGroup<JoinSender, SyncSender>;
 pub(crate) struct ClassicGroups {
     /// `None` when the leadership has ended. Locked only briefly; never held across an `await`.
     machines: Mutex<Option<HashMap<Arc<str>, Machine>>>,
-    /// Notified when there is a first group, whose times the driver then has to watch.
+    /// Notified when the first classic group appears, so that the background task starts checking its timeouts.
     pub(super) has_groups: Notify,
     rules: ClassicRules,
 }
@@ -149,7 +149,7 @@ impl LedGroups {
         Ok(result)
     }
 
-    /// Removes silent members, and ends rounds whose time is over.
+    /// Removes members whose session has expired, and ends rebalance phases that have timed out.
     pub(super) fn pass_classic_time(self: &Arc<Self>, node: &Arc<Node>, now: Instant) {
         let mut machines = self.classic.machines.lock();
         let Some(machines) = machines.as_mut() else { return };
@@ -162,7 +162,8 @@ impl LedGroups {
         });
     }
 
-    /// Answers requests and stores a generation. The machines must be locked, so that generations keep their order.
+    /// Sends the responses and stores the generation that a group's state machine returned. The state machines must be
+    /// locked, so that generations keep their order.
     fn carry_out(self: &Arc<Self>, node: &Arc<Node>, effects: Effects<JoinSender, SyncSender>) {
         let mut waiting = Vec::new();
         for (request, answer) in effects.joins {

@@ -14,9 +14,8 @@ use crate::node::Node;
 /// Members of a group by id.
 type Members = BTreeMap<Arc<str>, Arc<Member>>;
 
-/// Returns the members of a group with their topics and partitions. Members of classic groups have none in the stored
-/// state, so these are read from what they told each other. Members of groups with another purpose than reading topics
-/// stay as they are.
+/// Returns the members of a group with their topics and partitions. For classic groups, these are decoded from the
+/// members' opaque metadata and assignments. Members of groups that are not consumer groups are returned unchanged.
 pub(crate) fn readable_members(node: &Node, group: &Group) -> Members {
     match &group.classic {
         Some(generation) if generation.protocol_type == CONSUMER_PROTOCOL_TYPE => {

@@ -49,8 +49,8 @@ fn removal(group: &str, is_silent: bool) -> Error {
     let mut why = unknown_member(group);
     if !is_silent {
         why.message =
-            "this member did not give up in time what it was asked for, and was removed from its group: give up \
-                       everything and join anew under member epoch 0"
+            "this member did not release its revoked partitions in time, and was removed from its group: release all \
+             partitions and join again with member epoch 0"
                 .to_owned();
     }
     why
@@ -192,7 +192,9 @@ impl Driver {
             }
             let now = Instant::now();
             if now.saturating_duration_since(until.max(started)) > STOOD_STILL {
-                tracing::warn!("this process stood still; all members of groups are given a new session");
+                tracing::warn!(
+                    "this process was paused for a while: restarting the session timeouts of all group members"
+                );
                 for live in self.led.members.lock().values_mut() {
                     live.liveness.restart(now);
                 }
@@ -211,7 +213,7 @@ impl Driver {
         }
     }
 
-    /// Starts a new session timeout for every member, and schedules the computation of targets for every group.
+    /// Starts a new session timeout for every member, and schedules a new target assignment for every group.
     fn begin(&mut self) {
         let now = Instant::now();
         let mut members = self.led.members.lock();
@@ -231,8 +233,8 @@ impl Driver {
         self.led.classic.restore(&self.led.view, now);
     }
 
-    /// Handles changes of groups since the last call: notifies members' sessions, and schedules the computation of
-    /// targets for changed groups.
+    /// Handles changes of groups since the last call: notifies members' sessions, and schedules a new target assignment
+    /// for changed groups.
     fn look(&mut self) {
         let now = Instant::now();
         let mut members = self.led.members.lock();
@@ -293,8 +295,8 @@ impl Driver {
             self.led.remove_member(&name, &id, unknown_member(&name));
         }
         let removals = silent.iter().map(|(name, id, is_silent)| {
-            let why = if *is_silent { "silent" } else { "keeps what it was asked to give up" };
-            tracing::info!(group = &**name, member = &**id, why, "a member is removed from its group");
+            let why = if *is_silent { "silent" } else { "did not release revoked partitions" };
+            tracing::info!(group = &**name, member = &**id, why, "removing a member from its group");
             self.led.set_removal_reason(name, id, Some(removal(name, *is_silent)));
             self.submit(GroupCommand::Remove { group: Arc::clone(name), member: Arc::clone(id) })
         });
@@ -307,7 +309,7 @@ impl Driver {
                 }
                 Err(error) => {
                     self.led.set_removal_reason(name, id, None);
-                    tracing::debug!(%error, "a member could not be removed; it is tried again");
+                    tracing::debug!(%error, "cannot remove a group member; retrying");
                 }
             }
         }

@@ -35,7 +35,7 @@ use crate::partitions::open::{OpenPartition, Slot};
 /// Minimum pause between two computations of the lag. After a long computation the pause is longer, so that
 /// computations take at most a tenth of the time.
 const LOOK_EVERY: Duration = Duration::from_secs(5);
-/// Maximum number of [`Place`]s for which records are counted.
+/// Maximum number of (group, partition) pairs whose lag is computed.
 const PLACES_MAX: usize = 100_000;
 /// Maximum number of lag values in `/metrics`. There is one for each group and topic.
 const SERIES_MAX: usize = 10_000;
@@ -78,11 +78,11 @@ fn positions(node: &Node, group: &Group) -> BTreeMap<TopicPartition, Offset> {
     targets.chain(committed.map(|(tp, committed)| (*tp, committed.offset))).collect()
 }
 
-/// Returns the [`Place`]s of the groups `names`, sorted by group and partition. `read` returns the positions of a
-/// group. `before` are the places of the previous computation; their counts are kept if the group's position is the
-/// same.
+/// Returns one lag entry per partition of the groups `names`, sorted by group and partition. `read` returns the
+/// positions of a group. `before` are the entries of the previous computation; their counts are kept if the group's
+/// position is the same.
 ///
-/// Returns at most `places_max` places. If that is not enough, a group's topic is either included with all partitions
+/// Returns at most `places_max` entries. If that is not enough, a group's topic is either included with all partitions
 /// or left out.
 fn places(
     names: &[Arc<str>],
@@ -141,7 +141,7 @@ type Answered = (BrokerId, Vec<TopicPartition>, Result<pb::ListOffsetsResponse, 
 struct Follower {
     node: Arc<Node>,
     /// For each partition of `__consumer_offsets` that this broker leads: the offset up to which it was read, and the
-    /// places of its groups.
+    /// lag entries of its groups.
     led: BTreeMap<TopicPartition, (Offset, Vec<Place>)>,
     /// Last known end offset of each partition that another broker leads.
     ends: HashMap<TopicPartition, Offset>,
@@ -298,7 +298,7 @@ impl Follower {
                 }
             }
             Err(error) => {
-                tracing::debug!(%broker, %error, "a broker does not say where its partitions end; it is asked again");
+                tracing::debug!(%broker, %error, "cannot get end offsets from a broker; retrying");
                 let pause = if error.code == ErrorCode::Unsupported { AGAIN_UNSUPPORTED } else { AGAIN };
                 news.not_before = Instant::now() + pause;
                 self.drop_counts(broker, &tps);
@@ -320,8 +320,7 @@ impl Follower {
         }
     }
 
-    /// Counts the records of all places whose committed offset or partition end has changed. Returns whether there were
-    /// any.
+    /// Recomputes the lag wherever the committed offset or the partition's end has changed. Returns whether any had.
     async fn count(&mut self, replicas: &HashMap<TopicPartition, (Replica, Offset)>) -> bool {
         let mut is_new = false;
         let mut here = Vec::new();
@@ -352,9 +351,9 @@ impl Follower {
     }
 }
 
-/// A [`Place`] whose records must be counted.
+/// A group's position in a partition whose lag must be recomputed.
 struct Uncounted {
-    /// Index of the place in the list of all places, over all partitions of `__consumer_offsets`.
+    /// Index in the list of all lag entries, across all partitions of `__consumer_offsets`.
     at: usize,
     tp: TopicPartition,
     from: Offset,
@@ -362,8 +361,8 @@ struct Uncounted {
     end: Offset,
 }
 
-/// Counts the unread records of `place` with this broker's replica, which must be the leader. Returns the place's index
-/// with the count, or with `None` if the records cannot be counted.
+/// Counts a group's unread records in a partition that this broker leads. Returns the lag entry's index with the count,
+/// or with `None` if counting failed.
 async fn count_here(partition: Arc<OpenPartition>, place: Uncounted) -> (usize, Option<Counted>) {
     let (sender, receiver) = oneshot::channel();
     partition.replica.list_offset(OffsetQuery::RecordsFrom(place.from), Reply::from(sender));
@@ -371,8 +370,8 @@ async fn count_here(partition: Arc<OpenPartition>, place: Uncounted) -> (usize, 
     (place.at, found.and_then(|found| Some((place.end, found.records?))))
 }
 
-/// Has another broker count the unread records of `places`. Returns each place's index with the count, or with `None`
-/// if the records cannot be counted.
+/// Asks another broker to count groups' unread records. Returns each lag entry's index with the count, or with `None`
+/// if counting failed.
 async fn count_at(node: Arc<Node>, broker: BrokerId, places: Vec<Uncounted>) -> Vec<(usize, Option<Counted>)> {
     let mut counts: Vec<_> = places.iter().map(|place| (place.at, None)).collect();
     for (places, counts) in places.chunks(COUNTS_PER_CALL).zip(counts.chunks_mut(COUNTS_PER_CALL)) {
@@ -381,7 +380,7 @@ async fn count_at(node: Arc<Node>, broker: BrokerId, places: Vec<Uncounted>) -> 
         let answer = match send(&node.control.peers, broker, &ListOffsets(request), COUNT_MAX).await {
             Ok(answer) => answer,
             Err(error) => {
-                tracing::debug!(%broker, %error, "a broker does not count records; the lag there is not shown");
+                tracing::debug!(%broker, %error, "cannot get record counts from a broker; omitting their lag");
                 break;
             }
         };

@@ -84,7 +84,7 @@ impl LiveMembers {
         let live = members.entry((Arc::clone(group), Arc::clone(member))).or_insert_with(|| LiveMember::new(now));
         live.liveness.note_message(now);
         if let Some(earlier) = live.session.replace(Arc::clone(&session)) {
-            let why = "another stream goes on with this membership; only one may";
+            let why = "another stream has taken over this membership; a member may have only one stream";
             earlier.end(Error::new(ErrorCode::StaleMemberEpoch, why));
         }
         Ok(session)
@@ -103,7 +103,7 @@ impl LiveMembers {
 }
 
 pub(super) fn not_coordinator() -> Error {
-    let what = "this broker does not coordinate the group any more; look for the coordinator and go on there";
+    let what = "this broker does not coordinate the group any more; look up the coordinator again";
     Error::new(ErrorCode::NotCoordinator, what)
 }
 

@@ -44,7 +44,7 @@ use crate::routing::find;
 /// Maximum size of one session's responses that wait for credit, plus its reads in progress. This is enough to have the
 /// next response ready when the last one has been sent.
 const READY_BYTES_MAX: usize = 1 << 20;
-/// Maximum size of one session's waiting responses, including the results of parked reads.
+/// Maximum size of one fetch stream's queued responses, including those of reads that waited for new records.
 const ARRIVED_BYTES_MAX: usize = 4 << 20;
 /// Maximum number of requests that a session handles before it sends responses again.
 const REQUESTS_PER_TURN: usize = 64;
@@ -78,7 +78,7 @@ pub(crate) struct FetchSession {
     /// Errors of partitions that have no entries in `ready`. They can be sent at once. Some may be stale, because the
     /// client has removed or replaced the partition.
     errors: VecDeque<Ready>,
-    /// Maximum number of bytes that the running reads will return. Parked reads are not included.
+    /// Maximum number of bytes that the running reads will return. Reads that wait for new records are not included.
     reading_bytes: usize,
     /// Number of bytes that the client still accepts. One response may make it negative.
     credit: i64,
@@ -122,14 +122,14 @@ struct Position {
     session: u32,
     reader: PartitionReader,
     read: Option<ReadUnderWay>,
-    /// Number of this position's responses in `ready`.
+    /// Number of queued responses for this partition.
     in_line: usize,
 }
 
 #[derive(Clone, Copy)]
 struct ReadUnderWay {
     number: u64,
-    /// Number of bytes that `reading_bytes` includes for this read; 0 for a parked read.
+    /// Bytes of the stream's buffer space reserved for this read; 0 if it waits for new records.
     bytes: usize,
     since: Instant,
 }
@@ -297,7 +297,7 @@ impl FetchSession {
         Some(old)
     }
 
-    /// Adds a position to the queue `waiting` for its next read.
+    /// Queues a partition for its next read.
     fn wait(&mut self, fetch_id: u32, generation: Generation) {
         if self.waiting.len() > 2 * self.positions.len() + STALE_MAX {
             let positions = &self.positions;

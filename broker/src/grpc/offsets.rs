@@ -58,7 +58,8 @@ pub(super) async fn list_offsets(
         return Err(Error::new(
             ErrorCode::InvalidRequest,
             format!(
-                "{} queries in one call, and {queries_max} is the limit (limits.queries_per_request); split them",
+                "{} queries in one call exceed the limit of {queries_max} (`limits.queries_per_request`); split them \
+                 into several calls",
                 request.queries.len()
             ),
         ));

@@ -220,9 +220,9 @@ impl MembershipDriver {
             self.transfers.spawn(async move {
                 match transfer(&replica, Some(to)).await {
                     Ok(()) => {
-                        tracing::info!(tp = %replica.tp(), "the disk is full: transferred leadership to a broker with disk space")
+                        tracing::info!(tp = %replica.tp(), "the disk is full: leadership moved to another broker")
                     }
-                    Err(error) => tracing::debug!(tp = %replica.tp(), %error, "cannot transfer leadership away from the full disk"),
+                    Err(error) => tracing::debug!(tp = %replica.tp(), %error, "cannot move leadership off full disk"),
                 }
             });
         }
@@ -248,8 +248,8 @@ impl MembershipDriver {
             let replica = Replica::clone(replica);
             self.transfers.spawn(async move {
                 match transfer(&replica, Some(preferred)).await {
-                    Ok(()) => tracing::debug!(tp = %replica.tp(), %broker, "transferred leadership to the preferred leader"),
-                    Err(error) => tracing::debug!(tp = %replica.tp(), %broker, %error, "cannot transfer leadership to the preferred leader"),
+                    Ok(()) => tracing::debug!(tp = %replica.tp(), %broker, "restored the preferred leader"),
+                    Err(error) => tracing::debug!(tp = %replica.tp(), %broker, %error, "preferred election failed"),
                 }
             });
         }

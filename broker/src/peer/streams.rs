@@ -206,7 +206,7 @@ impl Session {
                 self.shared.check_start(&identity)?;
                 let registered = self.shared.book.incarnation_of(identity.broker);
                 let superseded = self.shared.accept(identity.broker, identity.incarnation, self.kind);
-                tracing::debug!(broker = %identity.broker, stream = self.kind.name(), "accepted a stream from a broker");
+                tracing::debug!(broker = %identity.broker, stream = self.kind.name(), "accepted a peer stream");
                 self.from = Some(Sender { identity, book_version, registered, superseded });
                 self.answer = Some(pb::StreamAnswer { hello: Some(own.to_caller(Some(identity.broker))), error: None });
             }

@@ -35,7 +35,7 @@ pub(crate) struct PartitionReader {
     /// Start of the next read. `last_epoch` is set only until the first successful read. After that, the client's last
     /// records come from this log.
     from: ReadFrom,
-    /// Marks the reader as alive. When it is dropped with the reader, the shard discards the reader's parked read.
+    /// Marks the reader as alive. When it is dropped with the reader, a read that waits for new records is cancelled.
     alive: Arc<()>,
     one_by_one: bool,
 }
@@ -129,8 +129,8 @@ fn corrupt(damage: &ReadError) -> Error {
     Error::new(
         ErrorCode::CorruptLog,
         format!(
-            "{damage}; restore that file from a backup or another replica, or read on behind it: other partitions, and \
-             offsets after the damage, are not touched by it"
+            "{damage}; restore that file from a backup or another replica, or continue reading after the damage: other \
+             partitions, and offsets after the damage, are not affected"
         ),
     )
 }

@@ -70,7 +70,7 @@ pub(crate) struct Writer<T> {
     preparing: Option<Preparing<T>>,
     /// Partitions that are being added to a transaction, each with the batches that wait for it, in order of arrival.
     adding: HashMap<TopicPartition, Vec<(Checked<T>, Permit)>>,
-    /// Total number of batches in `adding`.
+    /// Number of batches that wait for their partition to be added to a transaction.
     adding_count: usize,
     additions: FuturesUnordered<Pending<Added>>,
 }
@@ -139,7 +139,8 @@ impl<T: Send + 'static> Writer<T> {
         self.adding_count > 0
     }
 
-    /// Continues with the batches that wait. Wakes the task of `cx` when there is more to do.
+    /// Advances the batches that wait for validation, buffer space or their transaction's coordinator. Wakes the task
+    /// of `cx` when there is more to do.
     pub(crate) fn drive(&mut self, cx: &mut Context<'_>) {
         loop {
             while let Poll::Ready(Some((partition, added))) = self.additions.poll_next_unpin(cx) {
@@ -194,7 +195,10 @@ impl<T: Send + 'static> Writer<T> {
                     let _turn = Arc::clone(&node.checks).acquire_owned().await;
                     let checked = tokio::task::spawn_blocking(move || rules.check(batch)).await;
                     match checked.unwrap_or_else(|_| {
-                        Err(Error::new(ErrorCode::Internal, "the check of this batch was cut off; send it again"))
+                        Err(Error::new(
+                            ErrorCode::Internal,
+                            "the validation of this batch was interrupted; send it again",
+                        ))
                     }) {
                         Ok((batch, header)) => {
                             Ok(Checked { sender, transactional_id, version, received, acks, partition, batch, header })
@@ -329,8 +333,8 @@ fn check_transaction(transactional_id: &str, is_transactional: bool, acks: Acks)
         return Ok(());
     }
     if acks != Acks::Quorum {
-        let what = "a transactional batch is acknowledged by a majority, or it could be lost from what is committed; set \
-                    acks to quorum";
+        let what = "a transactional batch must be acknowledged by a majority, or a committed transaction could \
+                    lose it; set acks to quorum";
         return Err(Error::new(ErrorCode::InvalidRequest, what));
     }
     check_id(transactional_id)

@@ -25,11 +25,11 @@ use crate::coordinator_routing::{confirmed, coordinator, coordinator_broker, sub
 use crate::node::Node;
 use crate::partitions::open::OpenPartition;
 
-/// Maximum time for which [`add`] repeats an addition: about two elections of a coordinator.
+/// Time limit for retries of adding a partition to a transaction: about two elections of a coordinator.
 const ADD_MAX: Duration = Duration::from_secs(10);
-/// Maximum time for which an addition is repeated for a batch. Meanwhile, the batch uses buffer space of its shard, and
-/// its sender can repeat it later. The time is enough to end the previous transaction on a busy disk. This matters
-/// because a refused batch must be sent twice.
+/// Time limit for adding a partition to a transaction while a batch waits for it. Meanwhile, the batch uses buffer
+/// space of its shard, and its sender can repeat it later. The time is enough to end the previous transaction on a busy
+/// disk. This matters because a refused batch must be sent twice.
 const ADD_BATCH_MAX: Duration = Duration::from_secs(1);
 /// Maximum duration of a call to a transaction coordinator.
 const CALL_MAX: Duration = Duration::from_secs(5);
@@ -42,7 +42,7 @@ const RETRY_MAX: Duration = Duration::from_millis(200);
 const ENDING_RETRY: Duration = Duration::from_millis(1);
 const ENDING_SOON: Duration = Duration::from_millis(100);
 
-/// Additions, each with its index in the original request.
+/// Requests to add a partition to a transaction, each with its index in the original call.
 type Numbered = Vec<(usize, Addition)>;
 
 /// Adds a partition or a consumer group to the transaction of a producer id and epoch. Starts the transaction if it is
@@ -102,7 +102,7 @@ pub(crate) async fn add_for_batch(node: &Arc<Node>, addition: Addition) -> Added
         Ok(added) => added,
         // The coordinator may still add the partition. Adding it again then changes nothing.
         Err(_) => {
-            unwritten("the transaction before is still being ended, or its coordinator is slow; try again".to_owned())
+            unwritten("the previous transaction is still being ended, or its coordinator is slow; try again".to_owned())
         }
     }
 }
@@ -113,12 +113,12 @@ async fn ask(node: &Arc<Node>, broker: BrokerId, addition: Addition) -> Added {
         // On a separate task, because this caller may be cancelled while others wait for the same call.
         tokio::spawn(send(Arc::clone(node), broker));
     }
-    receiver
-        .await
-        .unwrap_or_else(|_| Err(Error::new(ErrorCode::ShuttingDown, "this broker is shutting down; ask another one")))
+    receiver.await.unwrap_or_else(|_| {
+        Err(Error::new(ErrorCode::ShuttingDown, "this broker is shutting down; try another broker"))
+    })
 }
 
-/// Sends the waiting additions to a broker, call by call, until none is left.
+/// Sends the queued requests to add partitions to transactions to their coordinator's broker, until the queue is empty.
 async fn send(node: Arc<Node>, broker: BrokerId) {
     while let Some(waiting) = node.transactions.additions.next(broker) {
         let (additions, senders): (Vec<_>, Vec<_>) = waiting.into_iter().unzip();
@@ -142,7 +142,7 @@ async fn add_there(node: &Node, broker: BrokerId, additions: Vec<Addition>) -> V
             let numbers = numbers.into_iter().map(TransactionNumber::new).chain(std::iter::repeat(None));
             results.iter().zip(numbers).map(|(detail, number)| result(detail).map(|()| number)).collect()
         }
-        Ok(_) => vec![Err(Error::new(ErrorCode::Internal, "the coordinator answered something else")); count],
+        Ok(_) => vec![Err(Error::new(ErrorCode::Internal, "unexpected reply from the transaction coordinator")); count],
         Err(error) => vec![Err(error); count],
     }
 }
@@ -175,7 +175,7 @@ fn from_message(addition: &TransactionAddition) -> Result<Addition, Error> {
     let odd = || {
         Error::new(
             ErrorCode::InvalidRequest,
-            "an addition to a transaction is malformed: a defect of the broker that asks",
+            "malformed request to add a partition to a transaction; this is a bug in the calling broker",
         )
     };
     let partition = match addition.partition {
@@ -234,7 +234,9 @@ async fn add_at(node: &Arc<Node>, partition: Arc<OpenPartition>, of: Numbered) -
     let command = PartitionCommand::Transactions(TransactionCommand::Add(additions));
     let results = match submit(node, InternalTopic::Transactions, &partition, command).await {
         Ok(PartitionReply::Transactions(TransactionReply::Added(results))) => results,
-        Ok(_) => vec![Err(Error::new(ErrorCode::Internal, "the coordinator answered something else")); of.len()],
+        Ok(_) => {
+            vec![Err(Error::new(ErrorCode::Internal, "unexpected reply from the transaction coordinator")); of.len()]
+        }
         Err(error) => vec![Err(error); of.len()],
     };
     // A refused addition writes nothing, so no majority has confirmed the refusal. Another broker may have become the

@@ -1,4 +1,4 @@
-//! Queues additions to transactions until the next call to their coordinator.
+//! Batches requests to add partitions to transactions, per coordinating broker.
 
 use std::collections::HashMap;
 
@@ -7,31 +7,31 @@ use flowstone_protocol::{BrokerId, Error, ErrorCode};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-/// Maximum number of additions in one call to a coordinator.
+/// Maximum number of partitions that one call to a coordinator adds to transactions.
 const CALL_ADDITIONS_MAX: usize = 1_000;
-/// Maximum number of additions that wait for the next call to one broker. Further ones fail with `OVERLOADED`.
+/// Maximum number of add-partition requests queued for one broker. Further ones fail with `OVERLOADED`.
 const WAITING_MAX: usize = 20_000;
 
 pub(super) type Waiting = (Addition, oneshot::Sender<Added>);
 
-/// Additions to transactions that wait for a call to their coordinator, by the coordinator's broker.
+/// Queued requests to add partitions to transactions, by coordinating broker.
 #[derive(Debug, Default)]
 pub(crate) struct WaitingAdditions {
     /// Locked only briefly; never held across an `await`.
     queues: Mutex<HashMap<BrokerId, Queue>>,
 }
 
-/// Additions to transactions that wait for the next call to one broker.
+/// Add-partition requests that wait for the next call to one broker.
 #[derive(Debug, Default)]
 struct Queue {
     waiting: Vec<Waiting>,
-    /// Whether a call to the broker is in progress. When it returns, the next call takes the waiting additions.
+    /// Whether a call to the broker is in progress. When it returns, the next call takes the queued requests.
     is_busy: bool,
 }
 
 impl WaitingAdditions {
-    /// Queues an addition for the next call to a broker. Returns the receiver for its result. Also returns whether the
-    /// caller must start sending, because no call to this broker is in progress.
+    /// Queues an add-partition request for the next call to a broker. Returns the receiver for its result. Also returns
+    /// whether the caller must start sending, because no call to this broker is in progress.
     ///
     /// # Errors
     /// `OVERLOADED` if the queue is full.
@@ -47,8 +47,8 @@ impl WaitingAdditions {
         Ok((receiver, !std::mem::replace(&mut queue.is_busy, true)))
     }
 
-    /// Removes and returns the additions for the next call to a broker. If there are none, returns `None`, and the
-    /// caller must stop sending.
+    /// Removes and returns the add-partition requests for the next call to a broker. If there are none, returns `None`,
+    /// and the caller must stop sending.
     pub(super) fn next(&self, broker: BrokerId) -> Option<Vec<Waiting>> {
         let mut queues = self.queues.lock();
         let queue = queues.get_mut(&broker)?;

@@ -234,7 +234,7 @@ pub(crate) async fn describe(node: &Node, caller: &Caller, id: &str) -> Result<D
     let Some((it, listed)) = found else {
         return Err(Error::new(
             ErrorCode::UnknownTransaction,
-            format!("no producer uses the transactional id `{id}`; list them to see which there are"),
+            format!("no producer uses the transactional id `{id}`; `flowstone txn list` shows all ids"),
         ));
     };
     let pending_markers = match it.stage.is_preparing() {
@@ -258,7 +258,7 @@ async fn decided(node: &Node, id: &str, command: TransactionCommand) -> Result<T
 }
 
 pub(super) fn odd_answer() -> Error {
-    Error::new(ErrorCode::Internal, "the coordinator answered something else; this is a defect of the broker")
+    Error::new(ErrorCode::Internal, "unexpected reply from the transaction coordinator; report this bug")
 }
 
 /// Start times of transactions, and the current time. Changes of the wall clock do not affect how long a transaction

@@ -34,7 +34,7 @@ const FORGET_EVERY: Duration = Duration::from_secs(60);
 /// Maximum number of transactions whose markers are written at the same time. Others wait.
 const ENDING_MAX: usize = 1_000;
 
-/// Result of a task that [`run`] has started.
+/// Result of a background task of the transaction coordinator.
 #[derive(Debug)]
 enum Done {
     Ended(Ending),
@@ -76,7 +76,7 @@ pub(crate) async fn run(node: Arc<Node>) {
                     // The error does not tell which task failed, so all unfinished transactions are ended again. That
                     // is harmless, because markers can be written again.
                     Err(error) => {
-                        tracing::error!(%error, "the end of a transaction was cut off; it is begun anew");
+                        tracing::error!(%error, "writing a transaction's markers was interrupted; retrying");
                         endings.clear();
                         looking.clear();
                     }
@@ -145,7 +145,7 @@ async fn act(node: &Node, partition: &OpenPartition, command: TransactionCommand
     match submit(node, InternalTopic::Transactions, partition, command).await {
         Ok(_) => true,
         Err(error) => {
-            tracing::debug!(tp = %partition.tp, %error, "a coordinator's own step was refused; it looks again");
+            tracing::debug!(tp = %partition.tp, %error, "transaction coordinator command refused; retrying");
             false
         }
     }
@@ -186,17 +186,18 @@ async fn end(node: &Arc<Node>, partition: &OpenPartition, mut turn: Turn) -> Don
                     if error.code == ErrorCode::InvalidTransactionState {
                         tracing::error!(
                             transactional_id = %id, %tp, %error,
-                            "a transaction is ended in a partition otherwise than it was decided: it is not whole"
+                            "a partition has ended a transaction contrary to the coordinator's decision: the \
+                             transaction is not atomic"
                         );
                     }
                 }
                 // Another broker coordinates the transaction now, and continues to write its markers.
                 false if error.code == ErrorCode::NotCoordinator && !is_coordinator() => {}
                 false if error.is_retriable() => {
-                    tracing::debug!(transactional_id = %id, %tp, %error, "a marker could not be written; it is tried again");
+                    tracing::debug!(transactional_id = %id, %tp, %error, "cannot write a transaction marker; retrying");
                 }
                 false => {
-                    tracing::warn!(transactional_id = %id, %tp, %error, "a marker was refused; it is tried again");
+                    tracing::warn!(transactional_id = %id, %tp, %error, "a transaction marker was refused; retrying");
                 }
             }
         }

@@ -61,7 +61,9 @@ pub(super) async fn write(
         let request = WriteMarkersRequest { caller: None, markers: tps.iter().map(marker).collect() };
         match node.control.peers.write_markers(broker, request, CALL_MAX).await {
             Ok(WriteMarkersResponse { results }) if results.len() == tps.len() => results.iter().map(result).collect(),
-            Ok(_) => vec![Err(Error::new(ErrorCode::Internal, "the broker answered something else")); tps.len()],
+            Ok(_) => {
+                vec![Err(Error::new(ErrorCode::Internal, "unexpected reply from the partition's leader")); tps.len()]
+            }
             Err(error) => vec![Err(error); tps.len()],
         }
     };
@@ -95,7 +97,8 @@ async fn mark(node: &Arc<Node>, tp: TopicPartition, decision: Decision, coordina
 /// Answers another broker that coordinates a transaction: writes the transaction's markers to partitions that this
 /// broker leads.
 pub(crate) async fn answer_markers(node: &Arc<Node>, request: WriteMarkersRequest) -> WriteMarkersResponse {
-    let odd = || Error::new(ErrorCode::InvalidRequest, "a marker is malformed: a defect of the broker that asks");
+    let odd =
+        || Error::new(ErrorCode::InvalidRequest, "malformed transaction marker; this is a bug in the calling broker");
     let marks = request.markers.iter().map(|marker| async move {
         let tp = TopicPartition::from_fields(&marker.topic_id, marker.partition).ok_or_else(odd)?;
         let epoch = i16::try_from(marker.producer_epoch).map(ProducerEpoch::new).map_err(|_| odd())?;

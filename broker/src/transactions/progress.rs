@@ -17,7 +17,7 @@ use crate::partitions::open::OpenPartition;
 /// State that the transaction coordinators of a broker keep in memory.
 #[derive(Debug, Default)]
 pub(crate) struct Transactions {
-    /// Additions to transactions that wait to be sent to their coordinators, which may be on any broker.
+    /// Queued requests to add partitions to transactions. Their coordinators may be on any broker.
     pub(super) additions: WaitingAdditions,
     /// Notified when a transaction on this broker may have to be ended.
     pub(super) decided: Notify,

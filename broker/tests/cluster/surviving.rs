@@ -91,7 +91,7 @@ async fn request_to_lost_replica_is_redirected() {
     })
     .await;
     assert_eq!(answer.code, ErrorCode::NotLeader, "{answer}");
-    assert!(answer.message.contains("replica cannot serve"), "{answer}");
+    assert!(answer.message.contains("replica is unavailable"), "{answer}");
     let described = world.client(lost).describe("orders").await.expect("described");
     let told = described.partitions[0].error.as_ref().expect("it is not well");
     assert_eq!(flowstone_protocol::Error::from_detail(told).code, ErrorCode::Quarantined, "{told:?}");

@@ -510,7 +510,7 @@ async fn member_that_keeps_revoked_partitions_is_removed() {
     let (ended, ()) = tokio::join!(soon("its end", keeps), other.until_owned(2));
     assert_eq!(ended.code, ErrorCode::UnknownMember);
     // If a heartbeat finds the member removed before its session has ended, the error message is the same.
-    assert!(ended.message.contains("did not give up in time"), "{}", ended.message);
+    assert!(ended.message.contains("did not release its revoked partitions in time"), "{}", ended.message);
     world.stop().await;
 }
 

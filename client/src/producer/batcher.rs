@@ -474,7 +474,7 @@ impl PartitionBatches {
                 self.draining = true;
                 // This error is expected after a batch that failed permanently.
                 if !self.renew {
-                    tracing::warn!(topic = %self.topic, partition = self.partition, %error, "restarting the producer's sequence numbers");
+                    tracing::warn!(topic = %self.topic, partition = self.partition, %error, "restarting the sequence");
                     self.renew = true;
                     self.failed(error, now, chance);
                 }

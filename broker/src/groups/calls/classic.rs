@@ -35,7 +35,7 @@ fn led(node: &Node, caller: &Caller, group: &str) -> Result<(Arc<str>, Arc<LedGr
     Ok((group, led))
 }
 
-/// Waits for the answer to a request that waits for other members.
+/// Waits for the response to a `JoinGroup` or `SyncGroup` request, which depends on the other members.
 async fn answered<T>(node: &Node, answer: oneshot::Receiver<Result<T, Refusal>>) -> Result<T, Refusal> {
     tokio::select! {
         // The sender is dropped when this broker no longer coordinates the group.

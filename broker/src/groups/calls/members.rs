@@ -74,7 +74,7 @@ pub(crate) struct Assignment {
 /// `LEADER_NOT_READY` if this broker has only begun to lead the partition.
 pub(super) fn led_groups(node: &Node, tp: TopicPartition) -> Result<Arc<LedGroups>, Error> {
     node.groups.get(tp).ok_or_else(|| {
-        let what = "this broker is about to coordinate the group; try again in a moment";
+        let what = "the group's coordinator on this broker is still loading; try again in a moment";
         Error::new(ErrorCode::LeaderNotReady, what)
     })
 }
@@ -260,7 +260,7 @@ fn sorted(mut partitions: Vec<TopicPartition>) -> Vec<TopicPartition> {
 fn checked_subscription(asked: Subscription) -> Result<Subscription, Error> {
     let Subscription { mut topics, pattern } = asked;
     if let Some(name) = topics.iter().find(|name| TopicName::new(name.as_str()).is_err()) {
-        let what = format!("`{}` is no topic's name; check the subscription", repeated(name).escape_debug());
+        let what = format!("`{}` is not a valid topic name; check the subscription", repeated(name).escape_debug());
         return Err(Error::new(ErrorCode::InvalidTopicName, what));
     }
     if !pattern.is_empty() {
@@ -277,7 +277,7 @@ fn checked_join(node: &Node, caller: &Caller, join: Join) -> Result<Join, Error>
     let group = well_named(&join.group)?;
     if join.member.is_empty() {
         return invalid(
-            "a member needs an id of its own; draw a random UUID and keep it while the consumer lives".into(),
+            "the member id is empty; generate a random UUID and keep it for the consumer's lifetime".into(),
         );
     }
     let names = [
@@ -307,8 +307,8 @@ fn checked_join(node: &Node, caller: &Caller, join: Join) -> Result<Join, Error>
     };
     if !(rules.session_timeout_min..=rules.session_timeout_max).contains(&session_timeout) {
         return invalid(format!(
-            "a session timeout of {} ms is not within {:?} and {:?} (group.session_timeout_min, group.session_timeout_max); \
-             choose another one, or 0 for the broker's",
+            "a session timeout of {} ms is not within {:?} and {:?} (group.session_timeout_min, \
+             group.session_timeout_max); choose another one, or 0 for the broker's default",
             join.session_timeout_ms, rules.session_timeout_min, rules.session_timeout_max
         ));
     }
@@ -317,7 +317,8 @@ fn checked_join(node: &Node, caller: &Caller, join: Join) -> Result<Join, Error>
         Ok(ms) if Duration::from_millis(ms) <= REBALANCE_TIMEOUT_MAX => Duration::from_millis(ms),
         _ => {
             return invalid(format!(
-                "a rebalance timeout of {} ms is not within 1 and {} ms; choose another one, or 0 for the broker's",
+                "a rebalance timeout of {} ms is not within 1 and {} ms; choose another one, or 0 for the broker's \
+                 default",
                 join.rebalance_timeout_ms,
                 REBALANCE_TIMEOUT_MAX.as_millis()
             ));

@@ -61,7 +61,7 @@ pub(super) fn check_partition(node: &Node, caller: &Caller, tp: TopicPartition) 
     let known =
         node.table.with(|table| table.topic(tp.topic).map(|topic| (topic.name.clone(), topic.partitions.len())));
     let Some((name, partitions)) = known else {
-        let what = format!("there is no topic with id {}: it was deleted, or never created; subscribe anew", tp.topic);
+        let what = format!("there is no topic with id {}: it was deleted, or never created; subscribe again", tp.topic);
         return Err(Error::new(ErrorCode::UnknownTopic, what).with_partition(tp.partition));
     };
     caller.check(Operation::Read, Resource::Topic(&name))?;
@@ -277,8 +277,8 @@ pub(crate) async fn fetch(node: &Node, caller: &Caller, wanted: OffsetFetch) -> 
 
 fn unstable(tp: TopicPartition, producer: ProducerId) -> Error {
     let what = format!(
-        "an open transaction of producer {producer} holds the group's offset of this partition; reading goes on once it \
-         ends (`flowstone txn list -o wide` tells whose it is)"
+        "an open transaction of producer {producer} holds the group's offset of this partition; reading continues once \
+         it ends (`flowstone txn list -o wide` shows its transactional id)"
     );
     Error::new(ErrorCode::UnstableOffsets, what).with_partition(tp.partition)
 }

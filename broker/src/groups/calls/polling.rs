@@ -1,5 +1,5 @@
-//! Calls of group members that have no session. They ask for their partitions with each heartbeat, and report the same
-//! way which partitions they still read.
+//! Calls of members that use Kafka's `ConsumerGroupHeartbeat` instead of a stream. Each heartbeat reports the
+//! partitions that the member owns, and returns its assignment.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,27 +16,27 @@ use crate::node::Node;
 /// heartbeat interval.
 const FIRST_MAX: Duration = Duration::from_millis(500);
 
-/// Answer to a member.
+/// Response to a member's join or heartbeat.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Told {
     pub(crate) member_epoch: i32,
     pub(crate) heartbeat_interval: Duration,
-    /// Partitions that the member has to read, and no others. `None` if that is what it was told last.
+    /// The member's complete assignment. `None` if it is unchanged since the last response.
     pub(crate) partitions: Option<Vec<TopicPartition>>,
 }
 
-/// A heartbeat of a member. `None` stands for what has not changed.
+/// A member's heartbeat. Fields are `None` if they are unchanged since the previous one.
 #[derive(Clone, Debug)]
 pub(crate) struct Heartbeat {
     pub(crate) group: String,
     pub(crate) member: Arc<str>,
-    /// Member epoch that the member was last told.
+    /// Last member epoch that the member has received.
     pub(crate) epoch: i32,
     pub(crate) topics: Option<Vec<String>>,
     pub(crate) pattern: Option<String>,
     /// Partitions that the member reads.
     pub(crate) owned: Option<Vec<TopicPartition>>,
-    /// Whether the member wants to be told its partitions even if they have not changed.
+    /// Whether the response must contain the assignment even if it is unchanged.
     pub(crate) wants_all: bool,
 }
 

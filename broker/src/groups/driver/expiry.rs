@@ -41,7 +41,7 @@ impl Driver {
                 Ok(PartitionReply::Groups(GroupReply::More)) => {}
                 Ok(_) => break,
                 Err(error) => {
-                    tracing::debug!(%error, "offsets of topics that are gone stay for a while");
+                    tracing::debug!(%error, "cannot remove the offsets of deleted topics; retrying later");
                     return;
                 }
             }
@@ -84,7 +84,7 @@ impl Driver {
                 Ok(PartitionReply::Groups(GroupReply::Expired { more: true })) => {}
                 Ok(_) => return,
                 Err(error) => {
-                    tracing::debug!(%error, "what is too old stays until the next sweep");
+                    tracing::debug!(%error, "cannot remove expired offsets; retrying later");
                     return;
                 }
             }

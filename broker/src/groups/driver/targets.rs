@@ -8,12 +8,12 @@ use flowstone_coordination::groups::plan::{Wanting, wanted_topic};
 
 use super::{AGAIN, Driver};
 
-/// Pause after computing the targets of a group, multiplied by the group's number of members. The first change is
-/// handled at once. Members that join during the pause are handled together.
+/// Pause per member after a group's target assignment was computed. The first change is handled at once. Members that
+/// join during the pause are handled together.
 const PAUSE_PER_MEMBER: Duration = Duration::from_micros(200);
 
 impl Driver {
-    /// Computes and submits new targets for the groups whose computation is due.
+    /// Computes and submits the target assignments that are due.
     pub(super) async fn assign_due(&mut self) {
         let now = Instant::now();
         self.paused.retain(|_, until| *until > now);
@@ -30,15 +30,15 @@ impl Driver {
                     self.paused.insert(name, Instant::now() + PAUSE_PER_MEMBER * members as u32);
                 }
                 Err(error) => {
-                    tracing::debug!(%error, group = &*name, "targets could not be set; it is tried again");
+                    tracing::debug!(%error, group = &*name, "cannot store a group's target assignment; retrying");
                     self.dirty.insert(name, Instant::now() + AGAIN);
                 }
             }
         }
     }
 
-    /// Computes new targets for a group. Returns the command that sets them, if they have changed, and the group's
-    /// number of members. Returns `None` if the group has no members.
+    /// Computes a group's target assignment. Returns the command that stores it, if it has changed, and the number of
+    /// members. Returns `None` if the group has no members.
     async fn plan(&mut self, name: &Arc<str>) -> Option<(Option<Install>, usize)> {
         let wanting = self.led.view.with(|table| table.group(name).map(|group| Wanting::of(name, group)))?;
         let members = wanting.member_count();
@@ -63,7 +63,7 @@ impl Driver {
                 Some((install, members))
             }
             Err(error) => {
-                tracing::error!(%error, group = &**name, "a group's targets could not be computed; it is tried again");
+                tracing::error!(%error, group = &**name, "cannot compute a group's target assignment; retrying");
                 self.dirty.insert(Arc::clone(name), Instant::now() + AGAIN);
                 None
             }

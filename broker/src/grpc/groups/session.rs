@@ -72,7 +72,7 @@ struct Session<'a> {
     answers: &'a Answers,
     /// Last assignment that was sent to the member; `None` before the first one.
     told: Option<pb::Assignment>,
-    /// Offset of the last record about the member in the group's log whose assignment was sent completely.
+    /// Offset in `__consumer_offsets` of the last change to this member whose assignment has been sent in full.
     seen: Option<Offset>,
     commits: FuturesUnordered<BoxFuture<'a, pb::Committed>>,
 }
@@ -98,7 +98,10 @@ async fn run(
         () = drained(&mut drain) => return Err(shutting_down()),
     };
     let first = first.map_err(|_| {
-        Error::new(ErrorCode::TimedOut, "nobody joined on this stream; begin a session with `join`, and at once")
+        Error::new(
+            ErrorCode::TimedOut,
+            "no `join` arrived on this stream in time; send it as soon as the stream is open",
+        )
     })?;
     let first =
         first.map_err(|status| broken(node, &status).unwrap_or_else(|| Error::new(ErrorCode::TimedOut, "gone")))?;

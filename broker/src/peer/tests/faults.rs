@@ -232,7 +232,7 @@ async fn only_registered_directory_may_send() {
     first.until(|told| is_unreachable(told, 2)).await;
     while let Ok(told) = second.told.try_recv() {
         assert!(
-            !matches!(&told, NetworkEvent::Delivered(_, messages) if messages.iter().any(|message| group_of(message) == 2)),
+            !matches!(&told, NetworkEvent::Delivered(_, messages) if messages.iter().any(|it| group_of(it) == 2)),
             "{told:?} of a directory that is not registered any more"
         );
     }
