@@ -14,7 +14,7 @@ use tokio::sync::oneshot;
 
 use crate::access::{Caller, Operation, Resource};
 use crate::node::{Node, shutting_down};
-use crate::partitions::open::{OpenPartition, Slot};
+use crate::partitions::open::{LocalReplica, OpenPartition};
 
 fn no_coordinator(kind: InternalTopic, tp: TopicPartition) -> Error {
     let what = "the coordinator's partition has no leader; try again in a moment";
@@ -60,7 +60,7 @@ pub(crate) fn led_here(node: &Node, kind: InternalTopic) -> Vec<(Arc<OpenPartiti
     let Some((topic, partitions)) = known(node, kind) else { return Vec::new() };
     let all = (0..partitions).map(|number| TopicPartition { topic, partition: PartitionId::new(number as i32) });
     let led = all.filter_map(|tp| match node.replicas.get(tp)? {
-        Slot::Open(partition) => {
+        LocalReplica::Open(partition) => {
             let status = partition.replica.status();
             status.is_ready().then_some((partition, status.term))
         }
@@ -75,7 +75,7 @@ pub(crate) fn elected_here(node: &Node, kind: InternalTopic) -> impl Iterator<It
         (0..partitions).map(move |number| TopicPartition { topic, partition: PartitionId::new(number as i32) })
     });
     all.filter(|tp| match node.replicas.get(*tp) {
-        Some(Slot::Open(partition)) => matches!(partition.replica.status().role, Role::Leader | Role::Elected),
+        Some(LocalReplica::Open(partition)) => matches!(partition.replica.status().role, Role::Leader | Role::Elected),
         _ => false,
     })
 }
@@ -93,13 +93,13 @@ pub(crate) fn coordinator(node: &Node, kind: InternalTopic, key: &str) -> Result
     };
     let tp = partition_of(known, key);
     match node.replicas.get(tp) {
-        Some(Slot::Open(partition)) => match partition.replica.status().role {
+        Some(LocalReplica::Open(partition)) => match partition.replica.status().role {
             Role::Leader => Ok(partition),
             Role::Elected => Err(begins(kind, tp)),
             _ => Err(elsewhere(node, kind, tp)),
         },
-        Some(Slot::Failed(error) | Slot::Refused(error)) => Err(*error),
-        Some(Slot::Opening) => Err(begins(kind, tp)),
+        Some(LocalReplica::Failed(error) | LocalReplica::Refused(error)) => Err(*error),
+        Some(LocalReplica::Opening) => Err(begins(kind, tp)),
         None => Err(elsewhere(node, kind, tp)),
     }
 }

@@ -44,7 +44,7 @@ pub(crate) struct Node {
     /// Clock that coordinators use to delete expired data.
     pub(crate) expiry_clock: ExpiryClock,
     /// Free disk space of the data directory.
-    pub(crate) room: DiskSpace,
+    pub(crate) disk_space: DiskSpace,
     /// Limits how many large batches are checked at the same time. A check may decompress and compress the batch.
     pub(crate) checks: Arc<Semaphore>,
     pub(crate) ready_since: Instant,

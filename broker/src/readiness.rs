@@ -6,7 +6,7 @@ use flowstone_coordination::metadata::table::METADATA_PARTITION;
 use flowstone_replication::{Health, Role};
 use parking_lot::RwLock;
 
-use crate::partitions::open::{LocalReplicas, Slot};
+use crate::partitions::open::{LocalReplica, LocalReplicas};
 
 /// Maximum number of partitions that a readiness probe lists by name. Further ones are only counted.
 const UNHEALTHY_NAMED_MAX: usize = 10;
@@ -49,7 +49,7 @@ impl Readiness {
         let (mut recovering, mut lost) = (Vec::new(), Vec::new());
         for (tp, slot) in self.replicas.all() {
             match slot {
-                Slot::Open(partition) => {
+                LocalReplica::Open(partition) => {
                     let name = format!("{}-{}", partition.topic, tp.partition);
                     let status = partition.replica.status();
                     match status.health {
@@ -76,11 +76,13 @@ impl Readiness {
                         Health::Ok | Health::DiskFull => {}
                     }
                 }
-                Slot::Opening => recovering.push(format!("partition {tp}: it is being opened")),
-                Slot::Failed(error) | Slot::Refused(error) if tp == METADATA_PARTITION => {
+                LocalReplica::Opening => recovering.push(format!("partition {tp}: it is being opened")),
+                LocalReplica::Failed(error) | LocalReplica::Refused(error) if tp == METADATA_PARTITION => {
                     recovering.push(format!("partition {tp}: {error}"));
                 }
-                Slot::Failed(error) | Slot::Refused(error) => lost.push(format!("partition {tp}: {error}")),
+                LocalReplica::Failed(error) | LocalReplica::Refused(error) => {
+                    lost.push(format!("partition {tp}: {error}"))
+                }
             }
         }
         (named(recovering), named(lost))
@@ -108,7 +110,7 @@ mod tests {
     fn broker_without_metadata_is_not_ready_and_gives_reason() {
         let replicas = LocalReplicas::default();
         let readiness = Readiness::new(replicas.clone());
-        let broken = || Slot::Failed(Box::new(Error::new(ErrorCode::StorageFailed, "no such disk; mend it")));
+        let broken = || LocalReplica::Failed(Box::new(Error::new(ErrorCode::StorageFailed, "no such disk; mend it")));
         replicas.set(TopicPartition { topic: TopicId::new(7), partition: PartitionId::new(0) }, broken());
         let (recovering, lost) = readiness.unhealthy();
         assert_eq!((recovering.len(), lost.len()), (0, 1), "one partition is not all of a broker");

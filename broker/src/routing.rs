@@ -8,7 +8,7 @@ use flowstone_replication::Role;
 
 use crate::access::{Caller, Operation, Resource};
 use crate::node::Node;
-use crate::partitions::open::{OpenPartition, Slot};
+use crate::partitions::open::{LocalReplica, OpenPartition};
 
 /// Leader of a partition, as far as this broker knows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,7 +57,7 @@ impl Node {
     /// replica, or a replica that fell behind.
     pub(crate) fn led(&self, tp: TopicPartition, told: Option<Leader>) -> Led {
         let told = Led::told(told);
-        let Some(Slot::Open(partition)) = self.replicas.get(tp) else { return told };
+        let Some(LocalReplica::Open(partition)) = self.replicas.get(tp) else { return told };
         let status = partition.replica.status();
         Led::seen(self.id, status.role, status.leader_epoch(), status.leader_broker, told)
     }
@@ -148,9 +148,9 @@ pub(crate) fn find(
 /// - the error with which opening the replica failed.
 pub(crate) fn local_replica(node: &Node, tp: TopicPartition) -> Result<Arc<OpenPartition>, Error> {
     match node.replicas.get(tp) {
-        Some(Slot::Open(partition)) => return Ok(partition),
-        Some(Slot::Failed(error) | Slot::Refused(error)) => return Err(*error),
-        Some(Slot::Opening) | None => {}
+        Some(LocalReplica::Open(partition)) => return Ok(partition),
+        Some(LocalReplica::Failed(error) | LocalReplica::Refused(error)) => return Err(*error),
+        Some(LocalReplica::Opening) | None => {}
     }
     let topic = node.table.with(|table| {
         let topic = table.topic(tp.topic)?;

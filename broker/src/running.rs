@@ -15,7 +15,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use crate::partitions::calls;
-use crate::partitions::open::{LocalReplicas, OpenPartition, Replica, Slot};
+use crate::partitions::open::{LocalReplica, LocalReplicas, OpenPartition, Replica};
 use crate::peer::PeerNetwork;
 use crate::readiness::Readiness;
 use crate::telemetry::LogLevel;
@@ -43,7 +43,7 @@ pub struct RunningBroker {
     pub broker_id: BrokerId,
     /// Id of the cluster that this broker belongs to.
     pub cluster_id: ClusterId,
-    pub(crate) life: Life,
+    pub(crate) life: BrokerTasks,
     pub(crate) replicas: LocalReplicas,
     pub(crate) table: Published<MetadataTable>,
 }
@@ -135,7 +135,7 @@ impl RunningBroker {
     async fn hand_over(&self, within: Duration) {
         let led = |metadata: bool| -> Vec<Replica> {
             let open = self.replicas.all().into_iter().filter_map(|(tp, slot)| match slot {
-                Slot::Open(partition) if (tp == METADATA_PARTITION) == metadata => Some(partition),
+                LocalReplica::Open(partition) if (tp == METADATA_PARTITION) == metadata => Some(partition),
                 _ => None,
             });
             let leads = |partition: &Arc<OpenPartition>| {
@@ -166,7 +166,7 @@ impl RunningBroker {
 
 /// Tasks and resources of a broker. Dropping this value ends them, even if the broker was still starting.
 #[derive(Debug)]
-pub(crate) struct Life {
+pub(crate) struct BrokerTasks {
     pub(crate) readiness: Readiness,
     pub(crate) failed: watch::Receiver<Option<String>>,
     pub(crate) fail: watch::Sender<Option<String>>,
@@ -186,7 +186,7 @@ pub(crate) struct Life {
     pub(crate) shards: Option<Arc<Shards<PartitionMachine>>>,
 }
 
-impl Life {
+impl BrokerTasks {
     pub(crate) fn new(readiness: Readiness) -> Self {
         let (fail, failed) = watch::channel(None);
         Self {
@@ -222,7 +222,7 @@ impl Life {
     }
 }
 
-impl Drop for Life {
+impl Drop for BrokerTasks {
     fn drop(&mut self) {
         for end in [&self.stopping, &self.drain, &self.cut, &self.stop_admin] {
             end.send_replace(true);

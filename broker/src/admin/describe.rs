@@ -13,7 +13,7 @@ use flowstone_protocol::{
     BrokerId, Error, ErrorCode, LeaderEpoch, ReplicaId, Term, TopicName, TopicNameError, TopicPartition, pb,
 };
 
-use crate::cluster::report::{Reports, Rows, sickness};
+use crate::cluster::report::{Reports, Rows, health_error};
 use crate::names::repeated;
 use crate::node::Node;
 use crate::routing::{Led, local_replica};
@@ -89,7 +89,7 @@ fn partition_here(node: &Node, tp: TopicPartition, entry: &PartitionEntry) -> pb
             if status.is_ready() && entry.replicas().len() == 1 {
                 description.in_sync = vec![node.id.get()];
             }
-            description.error = sickness(&status.health)
+            description.error = health_error(&status.health)
                 .map(|error| error.with_topic(&*partition.topic).with_partition(tp.partition).to_detail());
             if description.error.is_none() && entry.replicas().len() > 1 {
                 // The leader's broker is down and was not asked, or it did not answer.

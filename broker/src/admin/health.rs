@@ -99,7 +99,7 @@ impl Runs<calls::ClusterHealth> for Node {
 /// Returns whether the disk of a running broker is full.
 fn is_disk_full(node: &Node, broker: &BrokerEntry, now: Instant) -> bool {
     // A single broker sends no heartbeats, so this reads the state of its own disk.
-    let is_full_here = broker.id == node.id && node.room.is_full();
+    let is_full_here = broker.id == node.id && node.disk_space.is_full();
     is_full_here || (!broker.fenced && node.control.state.of(broker.id, now).1.is_full)
 }
 
@@ -143,8 +143,8 @@ fn broker_health(
         version: broker.version.clone(),
         replicas: table.load(broker.id).replicas as i32,
         leaders,
-        disk_free_bytes: if is_here { node.room.free_bytes() } else { disk.free_bytes },
-        disk_total_bytes: if is_here { node.room.total_bytes() } else { disk.total_bytes },
+        disk_free_bytes: if is_here { node.disk_space.free_bytes() } else { disk.free_bytes },
+        disk_total_bytes: if is_here { node.disk_space.total_bytes() } else { disk.total_bytes },
         detail: detail.join("; "),
         silent_ms: silence.map_or(-1, |silence| i64::try_from(silence.as_millis()).unwrap_or(i64::MAX)),
     }

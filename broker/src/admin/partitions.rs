@@ -23,7 +23,7 @@ use crate::cluster::recovery;
 use crate::cluster::report::Reports;
 use crate::node::Node;
 use crate::partitions::calls::transfer as transfer_here;
-use crate::partitions::open::Slot;
+use crate::partitions::open::LocalReplica;
 
 /// Maximum time for a leader to transfer its leadership, if its Raft group is healthy.
 const TRANSFER_MAX: Duration = Duration::from_secs(10);
@@ -237,7 +237,7 @@ pub(super) async fn transfer(
         let replica = to.map(|(_, replica)| replica);
         let handed = if leader == node.id {
             match node.replicas.get(tp) {
-                Some(Slot::Open(partition)) => {
+                Some(LocalReplica::Open(partition)) => {
                     transfer_here(&partition.replica, replica).await.map_err(|error| node.explain(error, &partition))
                 }
                 _ => Err(no_leader()),
@@ -359,7 +359,7 @@ pub(crate) async fn recover_partition(
         return node.control.run(node, caller, calls::RecoverPartition(request)).await;
     }
     // No controller can decide this, because the metadata log itself must be recovered. The surviving broker decides.
-    recovery::asked_for(&node.control, caller, request).await
+    recovery::handle_request(&node.control, caller, request).await
 }
 
 /// Checks whether a partition may be recovered from the replica `survivor` on broker `on`. Returns the reason if it

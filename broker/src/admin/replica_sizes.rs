@@ -9,7 +9,7 @@ use flowstone_replication::Role;
 use crate::access::{Caller, Operation, Resource};
 use crate::cluster::report::Reports;
 use crate::node::Node;
-use crate::partitions::open::Slot;
+use crate::partitions::open::LocalReplica;
 
 /// Size of a replica on this broker.
 #[derive(Debug)]
@@ -31,7 +31,7 @@ pub(crate) async fn replica_sizes(
     caller.check(Operation::Describe, Resource::Cluster)?;
     let (mut sizes, mut copied) = (Vec::new(), Vec::new());
     for (tp, slot) in node.replicas.all() {
-        let Slot::Open(partition) = slot else { continue };
+        let LocalReplica::Open(partition) = slot else { continue };
         if wanted.as_ref().is_some_and(|wanted| !wanted.contains(&tp)) {
             continue;
         }

@@ -20,7 +20,7 @@ use crate::cluster::broker_calls::{self as calls, Runs, send};
 use crate::cluster::controller_client::FORWARD_MAX;
 use crate::cluster::report::Reports;
 use crate::node::{Node, shutting_down};
-use crate::partitions::open::Slot;
+use crate::partitions::open::LocalReplica;
 use crate::routing::local_replica;
 
 /// Maximum time that a response waits until the brokers have applied a change of a topic. The change is already
@@ -171,8 +171,8 @@ pub(super) async fn served(node: &Node, id: TopicId, partitions: usize) {
         let slot = node.replicas.get(tp);
         let is_here = entry.replicas().iter().any(|place| place.broker == node.id);
         match slot {
-            Some(Slot::Failed(_) | Slot::Refused(_)) => true,
-            Some(Slot::Open(_)) => node.led(tp, entry.leader()).by.is_some(),
+            Some(LocalReplica::Failed(_) | LocalReplica::Refused(_)) => true,
+            Some(LocalReplica::Open(_)) => node.led(tp, entry.leader()).by.is_some(),
             _ => !is_here && node.led(tp, entry.leader()).by.is_some(),
         }
     };

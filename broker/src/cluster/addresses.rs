@@ -10,7 +10,7 @@ use flowstone_coordination::metadata::table::MetadataTable;
 use flowstone_protocol::peer::{HelloResponse, KnownBroker};
 use flowstone_protocol::{BrokerId, Error, Offset};
 
-use super::bootstrap::{Founder, SeedResponse};
+use super::bootstrap::{MetadataMember, SeedResponse};
 use super::identity_file::IdentityFile;
 use crate::peer::{PeerBook, PeerEntry, PeerIdentity, PeerNetwork};
 
@@ -19,7 +19,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Adds an initial voter to the address book. This broker then accepts connections from the voter's data directory even
 /// before the voter is registered.
-pub(crate) fn enter(book: &PeerBook, founder: &Founder) {
+pub(crate) fn enter(book: &PeerBook, founder: &MetadataMember) {
     let entry = PeerEntry { address: founder.peer_address.clone(), directory: Some(founder.directory) };
     book.set(founder.broker, entry);
 }
@@ -36,7 +36,7 @@ enum Probe {
 
 /// Asks the seeds for the addresses of the cluster's brokers again and again, until aborted. This is for a broker that
 /// cannot reach the controller at the addresses that it knows.
-pub(crate) async fn look_around<H, A>(
+pub(crate) async fn discover_addresses<H, A>(
     seeds: Vec<String>,
     own_address: String,
     book: PeerBook,
@@ -97,7 +97,7 @@ pub(crate) async fn follow(
     network: Weak<PeerNetwork>,
     book: PeerBook,
     me: BrokerId,
-    kept: Arc<IdentityFile>,
+    identity_file: Arc<IdentityFile>,
 ) {
     let mut changes = table.changes();
     // Metadata offset of the last change, with the number of the last metadata recovery. Offsets from before and after
@@ -126,7 +126,7 @@ pub(crate) async fn follow(
             for (broker, news) in entries.iter().filter(|(broker, news)| applied.get(broker) != Some(news)) {
                 let (entry, incarnation) = news;
                 book.set(*broker, entry.clone());
-                book.set_start(*broker, *incarnation, &entry.address);
+                book.set_registered_process(*broker, *incarnation, &entry.address);
             }
             // Only decommissioned brokers are removed from the address book. Another unregistered broker may be about
             // to register: for the first time, or again after a metadata recovery that lost its registration.
@@ -143,7 +143,7 @@ pub(crate) async fn follow(
             // The list is persisted so that after a start the brokers find each other before they can read the
             // metadata.
             let brokers = table.with(registered);
-            if let Err(error) = kept.change(move |cluster_identity| cluster_identity.brokers = brokers).await {
+            if let Err(error) = identity_file.change(move |cluster_identity| cluster_identity.brokers = brokers).await {
                 tracing::warn!(error, "cannot store the list of brokers: check that the data directory is writable");
             }
         }
@@ -154,12 +154,12 @@ pub(crate) async fn follow(
 }
 
 /// Returns all registered brokers with their data directories. Returns an empty list in a single-broker cluster.
-fn registered(table: &MetadataTable) -> Vec<Founder> {
+fn registered(table: &MetadataTable) -> Vec<MetadataMember> {
     // A single broker does not need the list, and would have to flush it to disk.
     if table.brokers().count() <= 1 {
         return Vec::new();
     }
-    let brokers = table.brokers().map(|broker| Founder {
+    let brokers = table.brokers().map(|broker| MetadataMember {
         broker: broker.id,
         directory: broker.directory,
         replica: broker.metadata_replica,

@@ -40,7 +40,7 @@ const ANSWER_AGE_MAX: Duration = Duration::from_secs(10);
 
 /// An initial voter of the metadata.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Founder {
+pub(crate) struct MetadataMember {
     pub(crate) broker: BrokerId,
     pub(crate) directory: DirectoryId,
     /// Id of this voter's replica of the metadata.
@@ -51,30 +51,30 @@ pub(crate) struct Founder {
 
 /// The bootstrap record: id, initial voters and feature level of a new cluster. It never changes.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Founding {
+pub(crate) struct BootstrapRecord {
     pub(crate) cluster: ClusterId,
-    pub(crate) voters: Vec<Founder>,
+    pub(crate) voters: Vec<MetadataMember>,
     /// Feature level with which the cluster begins: the newest one that all seeds supported.
     pub(crate) feature_level: i32,
 }
 
-impl Founding {
+impl BootstrapRecord {
     /// Returns the initial voter with this broker id and data directory.
-    pub(crate) fn founder(&self, broker: BrokerId, directory: DirectoryId) -> Option<&Founder> {
+    pub(crate) fn founder(&self, broker: BrokerId, directory: DirectoryId) -> Option<&MetadataMember> {
         self.voters.iter().find(|founder| founder.broker == broker && founder.directory == directory)
     }
 
     pub(crate) fn to_message(&self) -> peer::Founding {
         peer::Founding {
             cluster_id: self.cluster.to_bytes().to_vec().into(),
-            voters: self.voters.iter().map(founder_message).collect(),
+            voters: self.voters.iter().map(member_to_message).collect(),
             feature_level: self.feature_level,
         }
     }
 
     /// Converts from protobuf. Returns `None` if the message is incomplete.
     pub(crate) fn from_message(message: &peer::Founding) -> Option<Self> {
-        let voters = message.voters.iter().map(founder_of).collect::<Option<Vec<_>>>()?;
+        let voters = message.voters.iter().map(member_from_message).collect::<Option<Vec<_>>>()?;
         if voters.is_empty() {
             return None;
         }
@@ -83,7 +83,7 @@ impl Founding {
     }
 }
 
-pub(crate) fn founder_message(founder: &Founder) -> peer::Founder {
+pub(crate) fn member_to_message(founder: &MetadataMember) -> peer::Founder {
     peer::Founder {
         broker_id: founder.broker.get(),
         directory_id: founder.directory.to_bytes().to_vec().into(),
@@ -92,8 +92,8 @@ pub(crate) fn founder_message(founder: &Founder) -> peer::Founder {
     }
 }
 
-pub(crate) fn founder_of(message: &peer::Founder) -> Option<Founder> {
-    Some(Founder {
+pub(crate) fn member_from_message(message: &peer::Founder) -> Option<MetadataMember> {
+    Some(MetadataMember {
         broker: BrokerId::new(message.broker_id),
         directory: DirectoryId::from_slice(&message.directory_id)?,
         replica: (message.replica_id != 0).then(|| ReplicaId::new(message.replica_id))?,
@@ -125,7 +125,7 @@ pub(crate) struct SeedResponse {
     pub(crate) seeds: Vec<String>,
     pub(crate) peer_address: String,
     /// Bootstrap record of the seed's cluster. `None` if the seed has no cluster yet.
-    pub(crate) founding: Option<Founding>,
+    pub(crate) founding: Option<BootstrapRecord>,
     /// Newest feature level that the seed's release supports.
     pub(crate) feature_level: i32,
     /// Feature level of the seed's cluster. 0 if the seed does not know it.
@@ -137,7 +137,7 @@ impl SeedResponse {
     pub(crate) fn from_message(message: &peer::HelloResponse) -> Option<Self> {
         let answerer = message.answerer.as_ref()?;
         let founding = match &message.founding {
-            Some(founding) => Some(Founding::from_message(founding)?),
+            Some(founding) => Some(BootstrapRecord::from_message(founding)?),
             None => None,
         };
         Some(Self {
@@ -159,9 +159,9 @@ pub(crate) enum Decision {
     /// Bootstrap the cluster by calling [`Discovery::found`].
     Bootstrap,
     /// Join the existing cluster. This data directory is one of its initial voters.
-    Follow(Founding),
+    Follow(BootstrapRecord),
     /// Join the existing cluster by registering with it.
-    Join(Founding),
+    Join(BootstrapRecord),
     /// Wait and ask again. The text is the reason, which the readiness check shows.
     Wait(String),
     /// Stop, because this broker can never join the cluster as it is configured. The text says what to do.
@@ -267,7 +267,7 @@ impl Discovery {
             return Decision::Refuse(refusal);
         }
         // A data directory that has already joined a cluster ignores all other clusters.
-        let is_mine = |founding: &&Founding| self.me.cluster.is_none_or(|mine| founding.cluster == mine);
+        let is_mine = |founding: &&BootstrapRecord| self.me.cluster.is_none_or(|mine| founding.cluster == mine);
         if let Some(founding) = self.answers().filter_map(|(_, response, _)| response.founding.as_ref()).find(is_mine) {
             return match founding.founder(self.me.broker, self.me.directory) {
                 Some(_) => Decision::Follow(founding.clone()),
@@ -418,7 +418,7 @@ impl Discovery {
 
     /// Creates the bootstrap record of a new cluster. `draw` returns random replica ids. Call this only after
     /// [`Decision::Bootstrap`].
-    pub(crate) fn found(&self, cluster: ClusterId, mut draw: impl FnMut() -> u64) -> Founding {
+    pub(crate) fn found(&self, cluster: ClusterId, mut draw: impl FnMut() -> u64) -> BootstrapRecord {
         let mut replica = || loop {
             match draw() {
                 0 => {}
@@ -426,24 +426,24 @@ impl Discovery {
             }
         };
         if self.seeds.is_empty() {
-            let me = Founder {
+            let me = MetadataMember {
                 broker: self.me.broker,
                 directory: self.me.directory,
                 replica: replica(),
                 peer_address: self.me.peer_address.clone(),
             };
-            return Founding { cluster, voters: vec![me], feature_level: self.me.feature_level };
+            return BootstrapRecord { cluster, voters: vec![me], feature_level: self.me.feature_level };
         }
         let feature_level = self.answers().map(|(_, response, _)| response.feature_level).min();
         let feature_level = feature_level.unwrap_or(self.me.feature_level);
         let voters = if self.seeds.len() >= VOTERS_OF_MANY { VOTERS_OF_MANY } else { VOTERS };
-        let voters = self.answers().take(voters).map(|(_, response, _)| Founder {
+        let voters = self.answers().take(voters).map(|(_, response, _)| MetadataMember {
             broker: response.broker,
             directory: response.directory,
             replica: replica(),
             peer_address: response.peer_address.clone(),
         });
-        Founding { cluster, voters: voters.collect(), feature_level }
+        BootstrapRecord { cluster, voters: voters.collect(), feature_level }
     }
 }
 
@@ -495,18 +495,18 @@ pub(super) mod tests {
         }
     }
 
-    fn member(number: i32, seeds: &[i32], founding: &Founding) -> SeedResponse {
+    fn member(number: i32, seeds: &[i32], founding: &BootstrapRecord) -> SeedResponse {
         SeedResponse { founding: Some(founding.clone()), ..says(number, seeds) }
     }
 
-    pub(in crate::cluster) fn founding(cluster: u128, voters: &[i32]) -> Founding {
-        let voters = voters.iter().map(|number| Founder {
+    pub(in crate::cluster) fn founding(cluster: u128, voters: &[i32]) -> BootstrapRecord {
+        let voters = voters.iter().map(|number| MetadataMember {
             broker: BrokerId::new(*number),
             directory: me(*number).directory,
             replica: ReplicaId::new(*number as u64 + 50),
             peer_address: address(*number),
         });
-        Founding { cluster: ClusterId::new(cluster), voters: voters.collect(), feature_level: 1 }
+        BootstrapRecord { cluster: ClusterId::new(cluster), voters: voters.collect(), feature_level: 1 }
     }
 
     /// What a seed did before a test case asks for a decision.
@@ -556,7 +556,7 @@ pub(super) mod tests {
                 let ids: BTreeSet<ReplicaId> = founding.voters.iter().map(|voter| voter.replica).collect();
                 assert_eq!(ids.len(), voters.len(), "{what}: ids of their own");
                 assert!(!ids.contains(&ReplicaId::new(0)), "{what}: 0 is no replica id");
-                assert_eq!(Founding::from_message(&founding.to_message()), Some(founding), "{what}");
+                assert_eq!(BootstrapRecord::from_message(&founding.to_message()), Some(founding), "{what}");
             }
             (Decision::Follow(founding), Wants::Follow(cluster)) | (Decision::Join(founding), Wants::Join(cluster)) => {
                 assert_eq!(founding.cluster, ClusterId::new(*cluster), "{what}");
@@ -710,7 +710,7 @@ pub(super) mod tests {
     #[test]
     fn same_node_id_in_another_cluster_is_no_conflict() {
         let mine = || ThisBroker { cluster: Some(ClusterId::new(7)), ..me(1) };
-        let other = |founding: Option<Founding>| {
+        let other = |founding: Option<BootstrapRecord>| {
             let directory = DirectoryId::new(999);
             vec![
                 Said(says(1, ALL)),
@@ -783,7 +783,7 @@ pub(super) mod tests {
 
     #[test]
     fn release_with_older_feature_level_is_refused() {
-        let newer = |founding: &Founding| SeedResponse { cluster_feature_level: 2, ..member(2, ALL, founding) };
+        let newer = |founding: &BootstrapRecord| SeedResponse { cluster_feature_level: 2, ..member(2, ALL, founding) };
         let row = |response: SeedResponse| vec![Said(says(1, ALL)), Said(response), Nothing];
         let refused = || Wants::Refuse(&["feature level is 2", "start it with a newer release"]);
         check_of("an empty one", me(1), ALL, row(newer(&founding(7, ALL))), refused());

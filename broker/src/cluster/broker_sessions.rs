@@ -10,7 +10,7 @@ use flowstone_coordination::metadata::table::{KafkaListener, METADATA_PARTITION,
 use flowstone_protocol::peer::{BrokerHeartbeatRequest, BrokerHeartbeatResponse, RegisterRequest, RegisterResponse};
 use flowstone_protocol::{BrokerId, Error, ErrorCode, LeaderEpoch, ReplicaId, TopicPartition};
 
-use super::bootstrap::{Founder, founder_message};
+use super::bootstrap::{MetadataMember, member_to_message};
 use super::controller_client::ControllerClient;
 use super::controller_state::Lost;
 use super::joined_cluster::JoinedCluster;
@@ -71,7 +71,7 @@ pub(crate) async fn register(
             .unwrap_or_default(),
         metadata_replica_id: metadata_replica.get(),
         is_founder,
-        metadata_replicas: metadata_replicas(table).iter().map(founder_message).collect(),
+        metadata_replicas: metadata_replicas(table).iter().map(member_to_message).collect(),
         feature_level: table.feature_level(),
     }))
 }
@@ -180,11 +180,11 @@ async fn found(joined: &JoinedCluster, control: &ControllerClient) -> Result<(),
 }
 
 /// Returns all replicas of the metadata, both voters and observers.
-fn metadata_replicas(table: &MetadataTable) -> Vec<Founder> {
+fn metadata_replicas(table: &MetadataTable) -> Vec<MetadataMember> {
     let voters = table.partition(METADATA_PARTITION).into_iter().flat_map(|entry| entry.places().copied());
     let places = voters.chain(table.observers());
     places
-        .map(|place| Founder {
+        .map(|place| MetadataMember {
             broker: place.broker,
             directory: place.directory,
             replica: place.replica,

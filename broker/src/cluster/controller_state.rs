@@ -125,7 +125,7 @@ impl ControllerState {
     }
 
     /// Records that a heartbeat of `broker` was forwarded by broker `by`, or came directly if `by` is `None`.
-    pub(crate) fn came_by(&self, broker: BrokerId, by: Option<BrokerId>, now: Instant) {
+    pub(crate) fn record_relay(&self, broker: BrokerId, by: Option<BrokerId>, now: Instant) {
         let mut state = self.state.lock();
         match by {
             Some(by) => state.detours.entry(broker).or_insert((by, now)).0 = by,
@@ -269,7 +269,7 @@ mod tests {
         let [first, second, third, fourth] = [1, 2, 3, 4].map(BrokerId::new);
         for broker in [first, second, third, fourth] {
             controller.heard(broker, 1, now, Some(&heartbeat));
-            controller.came_by(broker, Some(first), now);
+            controller.record_relay(broker, Some(first), now);
         }
         controller.due(&table, now);
         for mut told in [controller.full(&table), controller.slow(&table)] {

@@ -28,7 +28,7 @@ use super::joined_cluster::JoinedCluster;
 use super::registration::ANSWER_MAX;
 use crate::disk_space::DiskSpace;
 use crate::partitions::membership_exchange::MembershipExchange;
-use crate::partitions::open::{LocalReplicas, OpenPartition, Slot};
+use crate::partitions::open::{LocalReplica, LocalReplicas, OpenPartition};
 use crate::peer::is_unanswered;
 
 /// Interval between heartbeats if nothing has changed.
@@ -67,7 +67,7 @@ pub(crate) struct Heartbeats {
     pub(crate) joined: Arc<JoinedCluster>,
     pub(crate) replicas: LocalReplicas,
     pub(crate) exchange: Arc<MembershipExchange>,
-    pub(crate) room: DiskSpace,
+    pub(crate) disk_space: DiskSpace,
     /// True once this broker begins to transfer its leaderships for a shutdown.
     pub(crate) stopping: watch::Receiver<bool>,
     /// Id of the metadata replica that the controller assigned to this broker.
@@ -149,10 +149,10 @@ impl Heartbeats {
                 .filter_map(|partition| lost(partition).or_else(|| empty_replica_report(partition)))
                 .collect(),
             stopping: *self.stopping.borrow(),
-            disk_free_bytes: self.room.free_bytes(),
-            disk_total_bytes: self.room.total_bytes(),
+            disk_free_bytes: self.disk_space.free_bytes(),
+            disk_total_bytes: self.disk_space.total_bytes(),
             metadata_recovery: reported.recovery,
-            disk_full: self.room.is_full()
+            disk_full: self.disk_space.is_full()
                 || open.iter().any(|partition| partition.replica.status().health == Health::DiskFull),
             disk_slow: open.iter().any(|partition| partition.replica.is_disk_slow(now)),
         };
@@ -269,7 +269,8 @@ impl Heartbeats {
 
     fn open(&self) -> Vec<Arc<OpenPartition>> {
         let all = self.replicas.all().into_iter();
-        all.filter_map(|(_, slot)| if let Slot::Open(partition) = slot { Some(partition) } else { None }).collect()
+        all.filter_map(|(_, slot)| if let LocalReplica::Open(partition) = slot { Some(partition) } else { None })
+            .collect()
     }
 
     /// Returns the leaderships to report: new ones, and earlier ones that the metadata still lacks.

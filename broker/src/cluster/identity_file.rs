@@ -10,12 +10,12 @@ use flowstone_storage::DataDir;
 use parking_lot::Mutex;
 use prost::Message;
 
-use super::bootstrap::{Founder, Founding, founder_message, founder_of};
+use super::bootstrap::{BootstrapRecord, MetadataMember, member_from_message, member_to_message};
 
 /// Persisted cluster identity of a data directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ClusterIdentity {
-    pub(crate) founding: Founding,
+    pub(crate) founding: BootstrapRecord,
     /// Id of this broker's replica of the metadata. `None` until the broker first registers, unless it is an initial
     /// voter.
     pub(crate) metadata_replica: Option<ReplicaId>,
@@ -24,7 +24,7 @@ pub(crate) struct ClusterIdentity {
     pub(crate) recovered_from: Option<ReplicaId>,
     /// Brokers that were registered when the file was written. A starting broker uses their addresses until it can read
     /// the metadata, because the initial voters in `founding` may have been replaced.
-    pub(crate) brokers: Vec<Founder>,
+    pub(crate) brokers: Vec<MetadataMember>,
     /// Last forced recovery of the metadata log for which the local replica folders have been reconciled.
     pub(crate) settled_recovery: i64,
 }
@@ -57,13 +57,13 @@ impl IdentityFile {
         self: &Arc<Self>,
         change: impl FnOnce(&mut ClusterIdentity) + Send + 'static,
     ) -> Result<(), String> {
-        let kept = Arc::clone(self);
+        let identity_file = Arc::clone(self);
         let changing = tokio::task::spawn_blocking(move || {
-            let mut state = kept.state.lock();
+            let mut state = identity_file.state.lock();
             let mut next = state.clone();
             change(&mut next);
             if next != *state {
-                next.save(&kept.data_dir)?;
+                next.save(&identity_file.data_dir)?;
                 *state = next;
             }
             Ok(())
@@ -74,7 +74,7 @@ impl IdentityFile {
 
 impl ClusterIdentity {
     /// Returns the identity of `broker` in the cluster that `founding` bootstrapped.
-    pub(crate) fn new(founding: Founding, broker: BrokerId, data_dir: &DataDir) -> Self {
+    pub(crate) fn new(founding: BootstrapRecord, broker: BrokerId, data_dir: &DataDir) -> Self {
         let metadata_replica = founding.founder(broker, data_dir.id()).map(|founder| founder.replica);
         Self { founding, metadata_replica, recovered_from: None, brokers: Vec::new(), settled_recovery: 0 }
     }
@@ -83,8 +83,8 @@ impl ClusterIdentity {
     /// cluster id is persisted for such a cluster. The other fields are derived from the id of the data directory.
     pub(crate) fn alone(data_dir: &DataDir, broker: BrokerId, peer_address: &str, level: i32) -> Option<Self> {
         let replica = single_broker_replica(data_dir);
-        let me = Founder { broker, directory: data_dir.id(), replica, peer_address: peer_address.to_owned() };
-        let founding = Founding { cluster: data_dir.cluster()?, voters: vec![me], feature_level: level };
+        let me = MetadataMember { broker, directory: data_dir.id(), replica, peer_address: peer_address.to_owned() };
+        let founding = BootstrapRecord { cluster: data_dir.cluster()?, voters: vec![me], feature_level: level };
         Some(Self {
             founding,
             metadata_replica: Some(replica),
@@ -116,12 +116,12 @@ impl ClusterIdentity {
             )
         };
         let message = peer::Belonging::decode(bytes).map_err(|_| damaged())?;
-        let founding = message.founding.as_ref().and_then(Founding::from_message).ok_or_else(damaged)?;
+        let founding = message.founding.as_ref().and_then(BootstrapRecord::from_message).ok_or_else(damaged)?;
         let metadata_replica = match message.metadata_replica_id {
             0 => founding.founder(broker, data_dir.id()).map(|founder| founder.replica),
             id => Some(ReplicaId::new(id)),
         };
-        let brokers = message.brokers.iter().filter_map(founder_of).collect();
+        let brokers = message.brokers.iter().filter_map(member_from_message).collect();
         let recovered_from =
             (message.metadata_recovered_from != 0).then(|| ReplicaId::new(message.metadata_recovered_from));
         let settled_recovery = message.settled_recovery;
@@ -136,7 +136,7 @@ impl ClusterIdentity {
         let message = peer::Belonging {
             founding: Some(self.founding.to_message()),
             metadata_replica_id: self.metadata_replica.map_or(0, ReplicaId::get),
-            brokers: self.brokers.iter().map(founder_message).collect(),
+            brokers: self.brokers.iter().map(member_to_message).collect(),
             metadata_recovered_from: self.recovered_from.map_or(0, ReplicaId::get),
             settled_recovery: self.settled_recovery,
         };
@@ -175,13 +175,13 @@ mod tests {
         let mut data_dir = directory(&disk);
         let me = BrokerId::new(2);
         assert_eq!(ClusterIdentity::load(&data_dir, me, "b:1", 1), Ok(None), "no cluster yet");
-        let voter = |broker: i32, directory: DirectoryId| Founder {
+        let voter = |broker: i32, directory: DirectoryId| MetadataMember {
             broker: BrokerId::new(broker),
             directory,
             replica: ReplicaId::new(broker as u64 * 11),
             peer_address: format!("host-{broker}:1"),
         };
-        let founding = Founding {
+        let founding = BootstrapRecord {
             cluster: ClusterId::new(9),
             voters: vec![voter(1, DirectoryId::new(1)), voter(2, data_dir.id())],
             feature_level: 1,

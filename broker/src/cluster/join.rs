@@ -8,7 +8,7 @@ use flowstone_protocol::peer::HelloResponse;
 use flowstone_protocol::{ClusterId, Error};
 use tokio::task::JoinSet;
 
-use super::bootstrap::{Decision, Discovery, Founding, SeedResponse, ThisBroker};
+use super::bootstrap::{BootstrapRecord, Decision, Discovery, SeedResponse, ThisBroker};
 use crate::readiness::Readiness;
 
 /// Timeout of a call to a seed.
@@ -30,7 +30,7 @@ pub(crate) async fn find<H, A>(
     seeds: &[String],
     readiness: &Readiness,
     hello: H,
-) -> Result<Founding, String>
+) -> Result<BootstrapRecord, String>
 where
     H: Fn(String) -> A,
     A: Future<Output = Result<HelloResponse, Error>> + Send + 'static,

@@ -7,7 +7,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use flowstone_protocol::{Error, ErrorCode};
 use parking_lot::RwLock;
 
-use super::bootstrap::{Founding, ThisBroker};
+use super::bootstrap::{BootstrapRecord, ThisBroker};
 use super::controller_client::ControllerClient;
 use crate::peer::{PeerBook, PeerIdentity, PeerNetwork};
 
@@ -18,7 +18,7 @@ pub(crate) struct JoinedCluster {
     pub(super) seeds: Vec<String>,
     pub(super) book: PeerBook,
     /// The bootstrap record, once it is known and durable. It is set only once.
-    founding: RwLock<Option<Founding>>,
+    founding: RwLock<Option<BootstrapRecord>>,
     /// Set just before the bootstrap record is written to disk. From then on, this broker must not answer that it has
     /// no cluster.
     is_persisting: AtomicBool,
@@ -41,12 +41,12 @@ impl JoinedCluster {
     }
 
     /// Records that this broker knows its cluster and is about to persist the bootstrap record.
-    pub(crate) fn note_begins(&self) {
+    pub(crate) fn begin_persisting(&self) {
         self.is_persisting.store(true, Ordering::Release);
     }
 
     /// Makes the bootstrap record available to other brokers. The record must already be durable on this broker.
-    pub(crate) fn tell_founding(&self, founding: Founding) {
+    pub(crate) fn publish_bootstrap_record(&self, founding: BootstrapRecord) {
         *self.founding.write() = Some(founding);
     }
 
@@ -95,7 +95,7 @@ impl JoinedCluster {
     ///
     /// # Errors
     /// `LEADER_NOT_READY` while the record is being written.
-    pub(super) fn founding(&self) -> Result<Option<Founding>, Error> {
+    pub(super) fn founding(&self) -> Result<Option<BootstrapRecord>, Error> {
         let founding = self.founding.read().clone();
         if founding.is_none() && self.is_persisting.load(Ordering::Acquire) {
             return Err(Error::new(

@@ -21,7 +21,7 @@ use super::{broker_sessions, recovery};
 use crate::access::Caller;
 use crate::node::Node;
 use crate::partitions::calls::transfer;
-use crate::partitions::open::{OpenPartition, Slot};
+use crate::partitions::open::{LocalReplica, OpenPartition};
 use crate::peer::{PeerCalls, PeerIdentity};
 use crate::transactions::add_partitions::answer_add;
 use crate::transactions::markers::answer_markers;
@@ -63,7 +63,7 @@ impl PeerService {
         let control = self.joined.control()?;
         if control.leads() {
             let answer = broker_sessions::heartbeat(&self.joined, of.broker, of.incarnation, heartbeat).await?;
-            control.state.came_by(of.broker, (from.broker != of.broker).then_some(from.broker), Instant::now());
+            control.state.record_relay(of.broker, (from.broker != of.broker).then_some(from.broker), Instant::now());
             return Ok(answer);
         }
         let controller = control.controller().filter(|controller| *controller != of.broker);
@@ -89,7 +89,7 @@ impl PeerService {
 
     fn open(&self, node: &Node, tp: TopicPartition) -> Result<Arc<OpenPartition>, Error> {
         match node.replicas.get(tp) {
-            Some(Slot::Open(partition)) => Ok(partition),
+            Some(LocalReplica::Open(partition)) => Ok(partition),
             _ => Err(Error::new(ErrorCode::NotLeader, format!("broker {} has no replica of the partition", node.id))
                 .with_partition(tp.partition)),
         }
@@ -122,7 +122,7 @@ impl PeerCalls for PeerService {
         let is_member = founding.as_ref().map(|founding| founding.cluster) == from.cluster && from.cluster.is_some();
         let is_known =
             || self.joined.book.get(from.broker).is_some_and(|known| known.directory == Some(from.directory));
-        let may_speak = || self.joined.network().is_none_or(|network| network.check_start(&from).is_ok());
+        let may_speak = || self.joined.network().is_none_or(|network| network.check_incarnation(&from).is_ok());
         if is_member && !request.peer_address.is_empty() && is_known() && may_speak() {
             self.joined.book.set_address(from.broker, &request.peer_address);
         }
@@ -167,7 +167,7 @@ impl PeerCalls for PeerService {
         request: BrokerHeartbeatRequest,
     ) -> Result<BrokerHeartbeatResponse, Error> {
         let answer = broker_sessions::heartbeat(&self.joined, from.broker, from.incarnation, request).await?;
-        self.joined.control()?.state.came_by(from.broker, None, Instant::now());
+        self.joined.control()?.state.record_relay(from.broker, None, Instant::now());
         Ok(answer)
     }
 
@@ -243,11 +243,11 @@ mod tests {
         let service = PeerService::new(&joined);
         let hello = async || service.hello(joined.identity(), HelloRequest::default()).await;
         assert_eq!(hello().await.expect("it has no cluster yet").founding, None);
-        joined.note_begins();
+        joined.begin_persisting();
         let error = hello().await.expect_err("the identity is not durable yet");
         assert!(error.message.contains("ask again"), "{error}");
         let founding = founding(7, &[1, 2]);
-        joined.tell_founding(founding.clone());
+        joined.publish_bootstrap_record(founding.clone());
         assert_eq!(hello().await.expect("written down").founding, Some(founding.to_message()));
     }
 }

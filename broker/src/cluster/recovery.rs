@@ -48,7 +48,7 @@ fn refused(text: String) -> Error {
 ///
 /// # Errors
 /// The recovery is not necessary or not possible. The text says what to do.
-pub(crate) async fn asked_for(
+pub(crate) async fn handle_request(
     control: &Arc<ControllerClient>,
     caller: &Caller,
     request: pb::RecoverPartitionRequest,
@@ -65,7 +65,7 @@ pub(crate) async fn asked_for(
 /// Recovers the metadata from the replica on this broker. The recovery continues even if the caller stops waiting.
 ///
 /// # Errors
-/// The same as for [`asked_for`].
+/// The same as for [`handle_request`].
 pub(crate) async fn recover(
     control: &Arc<ControllerClient>,
     request: pb::RecoverPartitionRequest,

@@ -11,7 +11,7 @@ use futures::{StreamExt, stream};
 
 use crate::node::Node;
 use crate::partitions::calls::group;
-use crate::partitions::open::{OpenPartition, Slot};
+use crate::partitions::open::{LocalReplica, OpenPartition};
 
 /// Timeout for asking a broker for the status of its replicas. A broker that takes longer counts as unresponsive.
 const ANSWER_MAX: Duration = Duration::from_secs(5);
@@ -34,22 +34,26 @@ pub(crate) async fn of_this_broker(node: &Node, topics: &[TopicId]) -> ReportRes
     let replicas = stream::iter(slots)
         .map(|(tp, slot)| async move {
             match slot {
-                Slot::Open(partition) => Some(of_replica(&partition).await),
-                Slot::Failed(error) | Slot::Refused(error) => Some(ReplicaReport {
+                LocalReplica::Open(partition) => Some(of_replica(&partition).await),
+                LocalReplica::Failed(error) | LocalReplica::Refused(error) => Some(ReplicaReport {
                     topic_id: tp.topic.to_bytes().to_vec().into(),
                     partition: tp.partition.get(),
                     role: FAILED.to_owned(),
                     error: Some(error.to_detail()),
                     ..ReplicaReport::default()
                 }),
-                Slot::Opening => None,
+                LocalReplica::Opening => None,
             }
         })
         .buffer_unordered(AT_ONCE)
         .filter_map(std::future::ready)
         .collect()
         .await;
-    ReportResponse { replicas, disk_free_bytes: node.room.free_bytes(), disk_total_bytes: node.room.total_bytes() }
+    ReportResponse {
+        replicas,
+        disk_free_bytes: node.disk_space.free_bytes(),
+        disk_total_bytes: node.disk_space.total_bytes(),
+    }
 }
 
 async fn of_replica(partition: &OpenPartition) -> ReplicaReport {
@@ -65,7 +69,7 @@ async fn of_replica(partition: &OpenPartition) -> ReplicaReport {
         end_offset: status.end_offset.get(),
         log_bytes: status.size_bytes,
         records: status.records,
-        error: sickness(&status.health).map(|error| error.with_topic(&*partition.topic).to_detail()),
+        error: health_error(&status.health).map(|error| error.with_topic(&*partition.topic).to_detail()),
         members: Vec::new(),
         pulled_bytes: 0,
         pull_bytes_total: 0,
@@ -105,7 +109,7 @@ fn role(role: Role) -> &'static str {
 }
 
 /// Returns the error that prevents a replica from working. `None` if the replica is healthy.
-pub(crate) fn sickness(health: &Health) -> Option<Error> {
+pub(crate) fn health_error(health: &Health) -> Option<Error> {
     match health {
         Health::Ok => None,
         Health::DiskFull => Some(Error::new(

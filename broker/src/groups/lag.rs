@@ -30,7 +30,7 @@ use super::classic_members::{read_topics, readable_members};
 use super::shown_lag::TopicLag;
 use crate::cluster::broker_calls::{ListOffsets, ListOffsetsOnceNew, send};
 use crate::node::Node;
-use crate::partitions::open::{OpenPartition, Slot};
+use crate::partitions::open::{LocalReplica, OpenPartition};
 
 /// Minimum pause between two computations of the lag. After a long computation the pause is longer, so that
 /// computations take at most a tenth of the time.
@@ -239,7 +239,7 @@ impl Follower {
 
     /// Returns the replica that can count the records of `tp`, and the end of the partition if it is known.
     fn replica(&self, tp: TopicPartition) -> Option<(Replica, Option<Offset>)> {
-        if let Some(Slot::Open(partition)) = self.node.replicas.get(tp) {
+        if let Some(LocalReplica::Open(partition)) = self.node.replicas.get(tp) {
             let status = partition.replica.status();
             // Only the leader can count records.
             if status.is_ready() {

@@ -37,7 +37,7 @@ impl EarlyAdmin {
         if request.topic != METADATA_TOPIC {
             return Err(starting(&self.readiness));
         }
-        recovery::asked_for(&self.joined.control()?, caller, request).await
+        recovery::handle_request(&self.joined.control()?, caller, request).await
     }
 }
 

@@ -36,7 +36,7 @@ use tonic::{Status, Streaming};
 use super::{parse_tp, unreadable};
 use crate::access::{Caller, Operation};
 use crate::metrics::Api;
-use crate::net::receiving::Held;
+use crate::net::receiving::CallReservations;
 use crate::node::{Node, shutting_down};
 use crate::records::read::{PartitionReader, ReadFrom};
 use crate::routing::find;
@@ -58,7 +58,7 @@ pub(crate) struct FetchSession {
     caller: Caller,
     requests: Streaming<pb::FetchRequest>,
     /// Buffer space reserved for the received request. It is released after the request was handled.
-    held: Held,
+    held: CallReservations,
     drain: Pin<Box<dyn Future<Output = ()> + Send>>,
     /// Partitions that the client reads, by the client's fetch id. `positions` and `failed` together have at most
     /// `limits.fetch_partitions` entries.
@@ -156,7 +156,12 @@ impl std::fmt::Debug for FetchSession {
 }
 
 impl FetchSession {
-    pub(crate) fn new(node: Arc<Node>, caller: Caller, requests: Streaming<pb::FetchRequest>, held: Held) -> Self {
+    pub(crate) fn new(
+        node: Arc<Node>,
+        caller: Caller,
+        requests: Streaming<pb::FetchRequest>,
+        held: CallReservations,
+    ) -> Self {
         let drain = node.drained();
         Self {
             node,

@@ -28,7 +28,7 @@ use tonic_prost::ProstCodec;
 
 use super::caller;
 use super::fetch::{FetchSession, Fetched};
-use crate::net::receiving::Held;
+use crate::net::receiving::CallReservations;
 use crate::node::Node;
 
 /// HTTP path of the call `Fetch`.
@@ -44,7 +44,7 @@ const HEAD_BYTES: usize = 96;
 /// Answers one `Fetch` call with a response whose body is the stream of batches.
 pub(crate) fn serve(node: Arc<Node>, request: http::Request<Body>) -> http::Response<Body> {
     let bytes_max = node.config.limits.admin_request_bytes;
-    let held = request.extensions().get::<Held>().cloned().unwrap_or_default();
+    let held = request.extensions().get::<CallReservations>().cloned().unwrap_or_default();
     let caller = caller(request.extensions());
     let decoder = ProstCodec::<(), pb::FetchRequest>::default().decoder();
     let requests = Streaming::new_request(decoder, request.into_body(), None, Some(bytes_max));

@@ -22,7 +22,7 @@ use crate::groups::calls::offsets::{self, Fetched, IfPending, OffsetCommit, Offs
 use crate::groups::classic_members::readable_members;
 use crate::metrics::Api;
 use crate::named_partitions::{NamedPartitions, by_topic};
-use crate::net::receiving::Held;
+use crate::net::receiving::CallReservations;
 use crate::node::Node;
 use crate::transactions::calls::OpenTransaction;
 
@@ -48,7 +48,7 @@ macro_rules! unary {
                 &self,
                 request: Request<Streaming<pb::SessionRequest>>,
             ) -> Result<Response<Self::SessionStream>, Status> {
-                let held = request.extensions().get::<Held>().cloned().unwrap_or_default();
+                let held = request.extensions().get::<CallReservations>().cloned().unwrap_or_default();
                 let caller = caller(request.extensions());
                 Ok(Response::new(session::begin(Arc::clone(&self.node), caller, request.into_inner(), held)))
             }

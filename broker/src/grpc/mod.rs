@@ -30,7 +30,7 @@ use tonic::{Code, Request, Response, Status, Streaming};
 use crate::access::Caller;
 use crate::metrics::Api;
 use crate::net::connections::ConnectionCalls;
-use crate::net::receiving::Held;
+use crate::net::receiving::CallReservations;
 use crate::node::Node;
 use crate::producer_ids::fresh_producer;
 
@@ -62,7 +62,7 @@ impl Log for LogService {
         &self,
         request: Request<Streaming<pb::ProduceRequest>>,
     ) -> Result<Response<Self::ProduceStream>, Status> {
-        let held = request.extensions().get::<Held>().cloned().unwrap_or_default();
+        let held = request.extensions().get::<CallReservations>().cloned().unwrap_or_default();
         let caller = caller(request.extensions());
         Ok(Response::new(produce::ProduceSession::new(Arc::clone(&self.node), caller, request.into_inner(), held)))
     }

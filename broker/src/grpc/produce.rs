@@ -30,7 +30,7 @@ use tonic::{Status, Streaming};
 use super::{parse_tp, unreadable};
 use crate::access::Caller;
 use crate::metrics::Api;
-use crate::net::receiving::Held;
+use crate::net::receiving::CallReservations;
 use crate::node::{Node, shutting_down};
 use crate::records::write::{Write, Writer};
 
@@ -44,7 +44,7 @@ pub(crate) struct ProduceSession {
     node: Arc<Node>,
     requests: Streaming<pb::ProduceRequest>,
     /// Buffer space reserved for the requests that were received on this stream.
-    held: Held,
+    held: CallReservations,
     /// Whether the last request still occupies receive buffer space. It is released once the partition's shard thread
     /// has reserved space for the batch.
     holds_last: bool,
@@ -85,7 +85,12 @@ impl std::fmt::Debug for ProduceSession {
 }
 
 impl ProduceSession {
-    pub(crate) fn new(node: Arc<Node>, caller: Caller, requests: Streaming<pb::ProduceRequest>, held: Held) -> Self {
+    pub(crate) fn new(
+        node: Arc<Node>,
+        caller: Caller,
+        requests: Streaming<pb::ProduceRequest>,
+        held: CallReservations,
+    ) -> Self {
         Self {
             drain: node.drained(),
             writer: Writer::new(Arc::clone(&node), caller, answer),

@@ -17,12 +17,12 @@ use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Unit;
 
-use super::process::ProcessFigures;
+use super::process::ProcessStats;
 use crate::cluster::controller_client::ControllerClient;
 use crate::disk_space::DiskSpace;
 use crate::groups::led::GroupCoordinators;
 use crate::partitions::membership_exchange::MembershipExchange;
-use crate::partitions::open::{LocalReplicas, Slot};
+use crate::partitions::open::{LocalReplica, LocalReplicas};
 use crate::peer::PeerNetwork;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
@@ -56,7 +56,7 @@ pub(crate) struct BrokerCollector {
     pub(crate) in_flight_bytes_max: usize,
     pub(crate) replicas: LocalReplicas,
     pub(crate) table: Published<MetadataTable>,
-    pub(crate) room: DiskSpace,
+    pub(crate) disk_space: DiskSpace,
     /// Directory with the data of replicas that a recovered metadata log no longer contains.
     pub(crate) set_aside: PathBuf,
     /// Maximum number of partitions that have their own values.
@@ -70,10 +70,10 @@ impl Collector for BrokerCollector {
         // Sorted, so that the same partitions have their own values each time.
         replicas.sort_by_key(|(tp, _)| *tp);
         let mut totals = Totals::default();
-        let is_full = self.room.is_full();
+        let is_full = self.disk_space.is_full();
         let mut rows = Vec::new();
         for (tp, slot) in &replicas {
-            let Slot::Open(partition) = slot else {
+            let LocalReplica::Open(partition) = slot else {
                 totals.unavailable += 1;
                 continue;
             };
@@ -124,7 +124,7 @@ impl Collector for BrokerCollector {
             (table.brokers().count() as i64, fenced as i64)
         });
         let peers = self.network.upgrade().map(|network| network.figures()).unwrap_or_default();
-        let process = ProcessFigures::read();
+        let process = ProcessStats::read();
         let set_aside = std::fs::read_dir(&self.set_aside).map_or(0, |entries| entries.count() as i64);
         let (groups, members) = self.groups.counts();
         let gauges: [(&str, &str, Option<Unit>, i64); 30] = [
@@ -178,13 +178,13 @@ impl Collector for BrokerCollector {
                 "disk_free",
                 "Bytes left on the data directory's file system",
                 Some(Unit::Bytes),
-                i64::try_from(self.room.free_bytes()).unwrap_or(i64::MAX),
+                i64::try_from(self.disk_space.free_bytes()).unwrap_or(i64::MAX),
             ),
             (
                 "disk",
                 "Bytes of the data directory's file system",
                 Some(Unit::Bytes),
-                i64::try_from(self.room.total_bytes()).unwrap_or(i64::MAX),
+                i64::try_from(self.disk_space.total_bytes()).unwrap_or(i64::MAX),
             ),
             ("uptime", "Time since start", Some(Unit::Seconds), self.started.elapsed().as_secs() as i64),
             ("process_resident", "Memory of the process", Some(Unit::Bytes), process.resident_bytes),

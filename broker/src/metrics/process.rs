@@ -2,7 +2,7 @@
 
 /// Memory, files, threads and processor time of this process. All values are 0 if `/proc` is not available.
 #[derive(Default)]
-pub(super) struct ProcessFigures {
+pub(super) struct ProcessStats {
     pub(super) resident_bytes: i64,
     pub(super) virtual_bytes: i64,
     pub(super) open_files: i64,
@@ -13,7 +13,7 @@ pub(super) struct ProcessFigures {
     pub(super) cpu_seconds: f64,
 }
 
-impl ProcessFigures {
+impl ProcessStats {
     pub(super) fn read() -> Self {
         let ticks = rustix::param::clock_ticks_per_second() as f64;
         let read = |path| std::fs::read_to_string(path).unwrap_or_default();

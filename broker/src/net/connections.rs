@@ -100,7 +100,7 @@ impl Connections {
     }
 
     /// Counts a new connection from `address`. Returns the name of the limit if there are too many connections.
-    fn admit(self: &Arc<Self>, address: IpAddr) -> Result<Place, &'static str> {
+    fn admit(self: &Arc<Self>, address: IpAddr) -> Result<ConnectionPermit, &'static str> {
         let mut by_address = self.by_address.lock();
         if self.open.load(Ordering::Relaxed) >= self.limits.connections {
             return Err(self.keys[0]);
@@ -112,7 +112,7 @@ impl Connections {
         *from_there += 1;
         self.open.fetch_add(1, Ordering::Relaxed);
         self.metrics.open.inc();
-        Ok(Place { connections: Arc::clone(self), address })
+        Ok(ConnectionPermit { connections: Arc::clone(self), address })
     }
 }
 
@@ -130,12 +130,12 @@ impl Connections {
 
 /// Counts one connection against the listener's limits until it is dropped.
 #[derive(Debug)]
-struct Place {
+struct ConnectionPermit {
     connections: Arc<Connections>,
     address: IpAddr,
 }
 
-impl Drop for Place {
+impl Drop for ConnectionPermit {
     fn drop(&mut self) {
         let mut by_address = self.connections.by_address.lock();
         if let Some(from_there) = by_address.get_mut(&self.address) {
@@ -267,7 +267,7 @@ impl Drop for CallGuard {
 /// Socket of a client. Reading from it fails if the client misses a deadline.
 pub(crate) struct GuardedSocket {
     socket: TcpStream,
-    place: Place,
+    place: ConnectionPermit,
     calls: ConnectionCalls,
     handshake: Handshake,
     /// Number of received bytes. Counted only until the handshake is complete.
@@ -278,7 +278,7 @@ pub(crate) struct GuardedSocket {
 }
 
 impl GuardedSocket {
-    fn new(socket: TcpStream, place: Place, handshake: Handshake, mut cut: watch::Receiver<bool>) -> Self {
+    fn new(socket: TcpStream, place: ConnectionPermit, handshake: Handshake, mut cut: watch::Receiver<bool>) -> Self {
         let peer = socket.peer_addr().unwrap_or_else(|_| SocketAddr::new(place.address, 0));
         let state =
             CallsState { peer, since: Instant::now(), open: AtomicUsize::new(0), last_end_ms: AtomicU64::new(0) };

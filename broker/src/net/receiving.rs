@@ -57,9 +57,9 @@ impl Receiving {
     }
 
     /// Meters the request body of a call to `path`. The call releases the buffer space of its messages through
-    /// [`Held`]. The rest is released when the body is dropped.
-    pub(crate) fn meter(&self, path: &str, body: Body) -> (Body, Held) {
-        let held = Held::default();
+    /// [`CallReservations`]. The rest is released when the body is dropped.
+    pub(crate) fn meter(&self, path: &str, body: Body) -> (Body, CallReservations) {
+        let held = CallReservations::default();
         let metered = MeteredBody {
             inner: body,
             receiving: self.clone(),
@@ -79,12 +79,12 @@ impl Receiving {
 
 /// Buffer space that the messages of one call hold, oldest message first.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Held {
+pub(crate) struct CallReservations {
     /// Reservations by message. Locked only briefly; no `await` while it is held.
     messages: Arc<Mutex<VecDeque<Reserved>>>,
 }
 
-impl Held {
+impl CallReservations {
     /// Releases the space of the oldest message. Call this when the call has taken the message.
     pub(crate) fn release(&self) {
         drop(self.messages.lock().pop_front());
@@ -99,7 +99,7 @@ impl Held {
 struct MeteredBody {
     inner: Body,
     receiving: Receiving,
-    held: Held,
+    held: CallReservations,
     /// Whether the client may be silent between two messages.
     is_stream: bool,
     /// Received bytes that have not been passed on yet. They begin with a message that waits for buffer space.
@@ -281,7 +281,7 @@ mod tests {
     }
 
     /// Meters `body` as the request of a streaming call.
-    fn meter(receiving: &Receiving, body: Body) -> (Body, Held) {
+    fn meter(receiving: &Receiving, body: Body) -> (Body, CallReservations) {
         receiving.meter(STREAMS[0], body)
     }
 

@@ -22,7 +22,7 @@ use tokio::time::MissedTickBehavior;
 use crate::cluster::controller_client::ControllerClient;
 use crate::partitions::calls::{answer, group, transfer};
 use crate::partitions::membership_exchange::{MembershipExchange, Progress};
-use crate::partitions::open::{LocalReplicas, Replica, Slot};
+use crate::partitions::open::{LocalReplica, LocalReplicas, Replica};
 
 /// Interval at which Raft groups with pending changes are checked.
 const STEP_EVERY: Duration = Duration::from_millis(150);
@@ -106,7 +106,7 @@ impl MembershipDriver {
     /// Returns this broker's replica of the partition if it leads.
     fn leader(&self, tp: TopicPartition) -> Option<Replica> {
         match self.replicas.get(tp)? {
-            Slot::Open(partition) if partition.replica.status().is_ready() => Some(partition.replica.clone()),
+            LocalReplica::Open(partition) if partition.replica.status().is_ready() => Some(partition.replica.clone()),
             _ => None,
         }
     }
@@ -151,7 +151,7 @@ impl MembershipDriver {
         // The replicas are read before the metadata table is locked, because the lock keeps new metadata from being
         // applied.
         let open = self.replicas.all().into_iter().filter_map(|(tp, slot)| match slot {
-            Slot::Open(partition) => {
+            LocalReplica::Open(partition) => {
                 let status = partition.replica.status();
                 // This must be read before the group's status. Anything that happens after this line may be missing in
                 // the status.

@@ -15,12 +15,12 @@ use flowstone_storage::DataDir;
 use tokio::sync::watch;
 
 use super::calls::{close, open_handle};
-use super::open::{OpenPartition, Slot};
+use super::open::{LocalReplica, OpenPartition};
 use crate::cluster::controller_client::ControllerClient;
 use crate::cluster::identity_file::{ClusterIdentity, IdentityFile};
 
 /// Interval at which a failed replacement of the metadata replica is retried.
-const SUCCESSION_EVERY: Duration = Duration::from_secs(1);
+const REPLACE_RETRY_EVERY: Duration = Duration::from_secs(1);
 /// Maximum size of a batch of metadata records. A topic with very many partitions is a single record.
 const METADATA_BATCH_BYTES_MAX: usize = 64 << 20;
 /// Size up to which the metadata's log is retained. Checkpoints contain the state of older records.
@@ -30,16 +30,16 @@ const METADATA_SEGMENT_BYTES: u64 = 64 << 20;
 
 /// Replaces this broker's replica of the metadata log while the broker runs.
 #[derive(Clone, Debug)]
-pub(crate) struct Succession {
+pub(crate) struct MetadataReplacement {
     /// Id of the metadata replica that the controller assigned to this broker.
     pub(crate) wanted: watch::Receiver<ReplicaId>,
     pub(crate) control: Arc<ControllerClient>,
     pub(crate) data_dir: Arc<DataDir>,
     /// The file in which the id of the new replica is persisted.
-    pub(crate) kept: Arc<IdentityFile>,
+    pub(crate) identity_file: Arc<IdentityFile>,
 }
 
-impl Succession {
+impl MetadataReplacement {
     /// Persists the id `next`, closes the `earlier` replica, and opens the new one.
     pub(super) async fn take(
         self,
@@ -48,16 +48,16 @@ impl Succession {
         start: Start,
         peers: Peers,
         shards: Weak<Shards<PartitionMachine>>,
-    ) -> (TopicPartition, Slot) {
+    ) -> (TopicPartition, LocalReplica) {
         // The id is persisted first. If the broker crashes after that, its next start opens the new replica.
         let recovered_from = if let Start::Recovered { from } = start { Some(from) } else { None };
         let note = move |cluster_identity: &mut ClusterIdentity| {
             (cluster_identity.metadata_replica, cluster_identity.recovered_from) = (Some(next), recovered_from);
         };
         // This is retried until it succeeds, because a broker that does not follow the metadata can do nothing else.
-        while let Err(error) = self.kept.change(note).await {
+        while let Err(error) = self.identity_file.change(note).await {
             tracing::error!(error, "cannot record the new replica of the metadata; retrying");
-            tokio::time::sleep(SUCCESSION_EVERY).await;
+            tokio::time::sleep(REPLACE_RETRY_EVERY).await;
         }
         loop {
             close(&shards, METADATA_PARTITION, false).await;
@@ -69,14 +69,14 @@ impl Succession {
                     let config = TopicConfig::clone(&earlier.config());
                     let partition =
                         OpenPartition::new((METADATA_PARTITION, next), &earlier.topic, true, replica, peers, config);
-                    return (METADATA_PARTITION, Slot::Open(Arc::new(partition)));
+                    return (METADATA_PARTITION, LocalReplica::Open(Arc::new(partition)));
                 }
                 Err(error) if error.code == ErrorCode::ShuttingDown => {
-                    return (METADATA_PARTITION, Slot::Failed(error.into()));
+                    return (METADATA_PARTITION, LocalReplica::Failed(error.into()));
                 }
                 Err(error) => {
                     tracing::error!(%error, "cannot open the new replica of the metadata; retrying");
-                    tokio::time::sleep(SUCCESSION_EVERY).await;
+                    tokio::time::sleep(REPLACE_RETRY_EVERY).await;
                 }
             }
         }

@@ -89,7 +89,7 @@ impl OpenPartition {
 
 /// State of one replica that the metadata assigns to this broker.
 #[derive(Clone, Debug)]
-pub(crate) enum Slot {
+pub(crate) enum LocalReplica {
     /// The replica runs. Its status shows whether it leads and is healthy.
     Open(Arc<OpenPartition>),
     /// The replica is being opened.
@@ -106,22 +106,22 @@ pub(crate) enum Slot {
 pub(crate) struct LocalReplicas {
     /// Replicas by partition. Only the reconciler adds and removes them. Readers clone an entry and do not `await`
     /// while they hold the lock.
-    slots: Arc<RwLock<HashMap<TopicPartition, Slot>>>,
+    slots: Arc<RwLock<HashMap<TopicPartition, LocalReplica>>>,
     /// Number of changes so far. Watchers are notified of each change.
     changes: Arc<watch::Sender<u64>>,
 }
 
 impl LocalReplicas {
-    pub(crate) fn get(&self, tp: TopicPartition) -> Option<Slot> {
+    pub(crate) fn get(&self, tp: TopicPartition) -> Option<LocalReplica> {
         self.slots.read().get(&tp).cloned()
     }
 
-    pub(crate) fn set(&self, tp: TopicPartition, slot: Slot) {
+    pub(crate) fn set(&self, tp: TopicPartition, slot: LocalReplica) {
         self.slots.write().insert(tp, slot);
         self.changes.send_modify(|count| *count += 1);
     }
 
-    pub(crate) fn remove(&self, tp: TopicPartition) -> Option<Slot> {
+    pub(crate) fn remove(&self, tp: TopicPartition) -> Option<LocalReplica> {
         let slot = self.slots.write().remove(&tp);
         self.changes.send_modify(|count| *count += 1);
         slot
@@ -139,7 +139,7 @@ impl LocalReplicas {
     }
 
     /// Returns all replicas, in no particular order.
-    pub(crate) fn all(&self) -> Vec<(TopicPartition, Slot)> {
+    pub(crate) fn all(&self) -> Vec<(TopicPartition, LocalReplica)> {
         self.slots.read().iter().map(|(tp, slot)| (*tp, slot.clone())).collect()
     }
 }
@@ -160,7 +160,7 @@ mod tests {
             ("producers", size_of::<Producers>(), 344),
             ("handle", size_of::<Replica>(), 64),
             ("open partition", size_of::<OpenPartition>(), 256),
-            ("slot", size_of::<Slot>(), 16),
+            ("slot", size_of::<LocalReplica>(), 16),
             ("log", size_of::<flowstone_storage::Log>(), 1_000),
             ("spec", size_of::<flowstone_replication::ReplicaSpec>(), 256),
             ("status", size_of::<flowstone_replication::ReplicaStatus>(), 160),

@@ -23,8 +23,8 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::{self, AbortHandle, JoinError, JoinSet};
 
 use super::calls::{close, open_handle, settled};
-use super::metadata_replica::{Succession, metadata_places};
-use super::open::{LocalReplicas, OpenPartition, Slot};
+use super::metadata_replica::{MetadataReplacement, metadata_places};
+use super::open::{LocalReplica, LocalReplicas, OpenPartition};
 use super::replica_settings::{apply_settings, flush_mode, log_config, retention};
 use super::unassigned_files::{may_use_files, remove_unassigned, set_aside};
 use crate::cluster::controller_client::MetadataRecovery;
@@ -52,7 +52,7 @@ pub(crate) struct Reconciler {
     recovery: i64,
     /// Tasks that open replicas. When a task ends, its replica is compared with the metadata again, because a change
     /// could not be applied while the replica was being opened.
-    openings: JoinSet<(TopicPartition, Slot)>,
+    openings: JoinSet<(TopicPartition, LocalReplica)>,
     /// Handle of the task that opens the replica of each partition. Removing the replica aborts the task.
     opening: HashMap<TopicPartition, AbortHandle>,
     /// Tasks that close replicas which this broker no longer has. A new replica of the same partition is opened only
@@ -63,7 +63,7 @@ pub(crate) struct Reconciler {
     _watch: JoinSet<()>,
     /// Replaces this broker's metadata replica when the controller assigns a new one. `None` if the reconciler does not
     /// manage that replica.
-    succession: Option<Succession>,
+    replacement: Option<MetadataReplacement>,
     /// Whether the controller assigned another metadata replica while one was being opened.
     replacement_pending: bool,
     recoveries: Option<mpsc::Receiver<MetadataRecovery>>,
@@ -122,7 +122,7 @@ impl Reconciler {
             clearings: JoinSet::new(),
             clearing: HashMap::new(),
             _watch: watch,
-            succession: None,
+            replacement: None,
             replacement_pending: false,
             recoveries: None,
         }
@@ -133,8 +133,8 @@ impl Reconciler {
     /// Returns when every local replica has failed or is open, and those without peers lead. Returns after
     /// [`START_OPENINGS_MAX`] at the latest, so that one faulty folder does not make all other partitions unavailable.
     pub(crate) async fn catch_up(&mut self) {
-        let kept = self.succession.as_ref().map(|succession| Arc::clone(&succession.kept));
-        remove_unassigned(&self.table, &self.data_dir, kept).await;
+        let identity_file = self.replacement.as_ref().map(|replacement| Arc::clone(&replacement.identity_file));
+        remove_unassigned(&self.table, &self.data_dir, identity_file).await;
         self.pass();
         let openings = async {
             while let Some(opened) = self.openings.join_next_with_id().await {
@@ -152,7 +152,7 @@ impl Reconciler {
     /// Applies changes of the metadata until the task is aborted.
     pub(crate) async fn run(mut self) {
         let mut changes = self.table.changes();
-        let mut wanted = self.succession.as_ref().map(|succession| succession.wanted.clone());
+        let mut wanted = self.replacement.as_ref().map(|replacement| replacement.wanted.clone());
         let mut recoveries = self.recoveries.take();
         // Handles changes from before this task subscribed to them.
         self.pass();
@@ -211,7 +211,7 @@ impl Reconciler {
     }
 
     /// Handles the end of a task that opened a replica, and makes the replica match the current metadata.
-    fn on_opened(&mut self, opened: Result<(task::Id, (TopicPartition, Slot)), JoinError>) {
+    fn on_opened(&mut self, opened: Result<(task::Id, (TopicPartition, LocalReplica)), JoinError>) {
         // An aborted task belongs to a replica that was removed.
         let Ok((opening, (tp, slot))) = opened else { return };
         // The task ended before its replica was removed. The replica that it opened has been closed since.
@@ -219,7 +219,7 @@ impl Reconciler {
             return;
         }
         self.opening.remove(&tp);
-        let is_open = matches!(slot, Slot::Open(_));
+        let is_open = matches!(slot, LocalReplica::Open(_));
         self.replicas.set(tp, slot);
         if !is_open {
             return;
@@ -249,32 +249,33 @@ impl Reconciler {
     pub(crate) fn adopt(
         &mut self,
         partition: &Arc<OpenPartition>,
-        succession: Succession,
+        replacement: MetadataReplacement,
         recoveries: mpsc::Receiver<MetadataRecovery>,
     ) {
-        self.replicas.set(partition.tp, Slot::Open(Arc::clone(partition)));
-        self.succession = Some(succession);
+        self.replicas.set(partition.tp, LocalReplica::Open(Arc::clone(partition)));
+        self.replacement = Some(replacement);
         self.recoveries = Some(recoveries);
     }
 
     /// Recovers the metadata from the replica on this broker. An operator requests this after a majority is lost for
     /// good.
     fn recover(&mut self, recovery: MetadataRecovery) {
-        let Some(succession) = &self.succession else { return };
-        let Some(Slot::Open(earlier)) = self.replicas.get(METADATA_PARTITION) else { return };
+        let Some(replacement) = &self.replacement else { return };
+        let Some(LocalReplica::Open(earlier)) = self.replicas.get(METADATA_PARTITION) else { return };
         let from = earlier.replica_id;
         tracing::error!(%from, to = %recovery.survives_as, "recovering the metadata from this broker's replica alone");
         let start = Start::Recovered { from };
-        let peers: Peers = Arc::from([(recovery.survives_as, succession.control.me)]);
-        let (succession, shards) = (succession.clone(), self.shards.clone());
+        let peers: Peers = Arc::from([(recovery.survives_as, replacement.control.me)]);
+        let (replacement, shards) = (replacement.clone(), self.shards.clone());
         // Any other replacement is aborted, because it would close the recovered replica.
         self.replacement_pending = false;
         if let Some(earlier) = self.opening.remove(&METADATA_PARTITION) {
             earlier.abort();
         }
         let opening = self.openings.spawn(async move {
-            let slot = succession.take(recovery.survives_as, earlier, start, peers, shards).await;
-            let is_done = matches!(&slot.1, Slot::Open(partition) if partition.replica_id == recovery.survives_as);
+            let slot = replacement.take(recovery.survives_as, earlier, start, peers, shards).await;
+            let is_done =
+                matches!(&slot.1, LocalReplica::Open(partition) if partition.replica_id == recovery.survives_as);
             // If opening the replica failed, `recovery.done` is dropped. The request that waits for it then returns an
             // error.
             if is_done && recovery.done.send(()).is_err() {
@@ -288,14 +289,14 @@ impl Reconciler {
     /// Replaces this broker's replica of the metadata if the controller has assigned a different one. The controller
     /// does so after the old replica was lost or removed from its Raft group.
     fn replace_metadata_replica(&mut self) {
-        let Some(succession) = &self.succession else { return };
+        let Some(replacement) = &self.replacement else { return };
         if self.opening.contains_key(&METADATA_PARTITION) {
             // Checked again when the running task ends. Two tasks at once would close each other's replica.
             self.replacement_pending = true;
             return;
         }
-        let next = *succession.wanted.borrow();
-        let Some(Slot::Open(earlier)) = self.replicas.get(METADATA_PARTITION) else { return };
+        let next = *replacement.wanted.borrow();
+        let Some(LocalReplica::Open(earlier)) = self.replicas.get(METADATA_PARTITION) else { return };
         if earlier.replica_id == next {
             return;
         }
@@ -303,7 +304,7 @@ impl Reconciler {
         let peers: Peers =
             self.table.with(|table| metadata_places(table).map(|place| (place.replica, place.broker)).collect());
         let opening =
-            self.openings.spawn(succession.clone().take(next, earlier, Start::Learner, peers, self.shards.clone()));
+            self.openings.spawn(replacement.clone().take(next, earlier, Start::Learner, peers, self.shards.clone()));
         self.opening.insert(METADATA_PARTITION, opening);
     }
 
@@ -369,12 +370,12 @@ impl Reconciler {
     /// Returns the replicas on this broker that the recovered metadata does not contain, or for which it contains an
     /// earlier replica.
     fn unknown_to(&self, table: &MetadataTable) -> Vec<TopicPartition> {
-        let is_known = |tp: TopicPartition, slot: &Slot| {
+        let is_known = |tp: TopicPartition, slot: &LocalReplica| {
             let Some(entry) = table.partition(tp) else { return false };
             let Some(place) = entry.places().find(|place| place.directory == self.directory) else { return false };
             match slot {
-                Slot::Open(open) => may_use_files(entry, place.replica, open.replica_id),
-                Slot::Opening | Slot::Failed(_) | Slot::Refused(_) => true,
+                LocalReplica::Open(open) => may_use_files(entry, place.replica, open.replica_id),
+                LocalReplica::Opening | LocalReplica::Failed(_) | LocalReplica::Refused(_) => true,
             }
         };
         let here = self.replicas.all().into_iter().filter(|(tp, _)| tp.topic != METADATA_TOPIC_ID);
@@ -383,7 +384,7 @@ impl Reconciler {
 
     /// Updates the peers of this broker's metadata replica, which depend on the registered brokers.
     fn update_metadata_peers(&self, table: &MetadataTable) {
-        let Some(Slot::Open(metadata)) = self.replicas.get(METADATA_PARTITION) else { return };
+        let Some(LocalReplica::Open(metadata)) = self.replicas.get(METADATA_PARTITION) else { return };
         let peers: Peers = metadata_places(table).map(|place| (place.replica, place.broker)).collect();
         if !peers.is_empty() {
             metadata.set_peers(&peers);
@@ -406,22 +407,22 @@ impl Reconciler {
                 // differently.
                 Err(error) => {
                     let error = Error::clone(error).with_topic(topic.name.as_str()).with_partition(tp.partition);
-                    self.replicas.set(tp, Slot::Refused(error.into()));
+                    self.replicas.set(tp, LocalReplica::Refused(error.into()));
                     continue;
                 }
             };
             match self.replicas.get(tp) {
-                Some(Slot::Open(partition)) if partition.replica_id == wanted.replica => {
+                Some(LocalReplica::Open(partition)) if partition.replica_id == wanted.replica => {
                     partition.set_peers(&wanted.peers);
                     apply_settings(&partition, config);
                 }
-                Some(Slot::Open(earlier)) => {
+                Some(LocalReplica::Open(earlier)) => {
                     tracing::info!(%tp, from = %earlier.replica_id, to = %wanted.replica, "replacing the replica on this broker");
                     self.open(shards, topic, wanted, Arc::clone(config), Some(earlier));
                 }
                 // The replica is compared with the metadata again once it is open.
-                Some(Slot::Opening) => {}
-                None | Some(Slot::Failed(_) | Slot::Refused(_)) => {
+                Some(LocalReplica::Opening) => {}
+                None | Some(LocalReplica::Failed(_) | LocalReplica::Refused(_)) => {
                     self.open(shards, topic, wanted, Arc::clone(config), None);
                 }
             }
@@ -438,7 +439,7 @@ impl Reconciler {
         earlier: Option<Arc<OpenPartition>>,
     ) {
         let WantedReplica { tp, replica: replica_id, peers, start } = wanted.clone();
-        self.replicas.set(tp, Slot::Opening);
+        self.replicas.set(tp, LocalReplica::Opening);
         let spec = ReplicaSpec {
             tp,
             replica: replica_id,
@@ -476,11 +477,11 @@ impl Reconciler {
                     if let Err(error) = settled(&partition.replica, partition.has_peers()).await {
                         tracing::error!(%tp, %error, "cannot open a replica");
                     }
-                    Slot::Open(Arc::new(partition))
+                    LocalReplica::Open(Arc::new(partition))
                 }
                 Err(error) => {
                     tracing::error!(%tp, %error, "cannot open a replica");
-                    Slot::Failed(Box::new(error.with_topic(topic.name.as_str()).with_partition(tp.partition)))
+                    LocalReplica::Failed(Box::new(error.with_topic(topic.name.as_str()).with_partition(tp.partition)))
                 }
             };
             (tp, slot)
@@ -497,7 +498,7 @@ impl Reconciler {
         }
         let (shards, data_dir) = (Arc::downgrade(shards), Arc::clone(&self.data_dir));
         // The shard deletes only the files of replicas that are open.
-        let is_open = matches!(slot, Slot::Open(_));
+        let is_open = matches!(slot, LocalReplica::Open(_));
         drop(slot);
         let clearing = self.clearings.spawn(async move {
             // An aborted task still finishes its current step, which may open the replica. So this waits for the task,

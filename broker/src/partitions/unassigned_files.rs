@@ -25,9 +25,11 @@ pub(crate) const SET_ASIDE: &str = "set-aside";
 pub(super) async fn remove_unassigned(
     table: &Published<MetadataTable>,
     data_dir: &Arc<DataDir>,
-    kept: Option<Arc<IdentityFile>>,
+    identity_file: Option<Arc<IdentityFile>>,
 ) {
-    let settled = kept.as_ref().map_or(0, |kept| kept.get(|cluster_identity| cluster_identity.settled_recovery));
+    let settled = identity_file
+        .as_ref()
+        .map_or(0, |identity_file| identity_file.get(|cluster_identity| cluster_identity.settled_recovery));
     let (recovery, known) = table.with(|table| {
         let here = table.entries().filter_map(|(_, tp, entry)| {
             let place = entry.places().find(|place| place.directory == data_dir.id())?;
@@ -56,9 +58,10 @@ pub(super) async fn remove_unassigned(
         }
         Ok::<bool, DataDirError>(is_done)
     });
-    match (removed.await, kept) {
-        (Ok(Ok(true)), Some(kept)) if !is_sure => {
-            if let Err(error) = kept.change(move |cluster_identity| cluster_identity.settled_recovery = recovery).await
+    match (removed.await, identity_file) {
+        (Ok(Ok(true)), Some(identity_file)) if !is_sure => {
+            if let Err(error) =
+                identity_file.change(move |cluster_identity| cluster_identity.settled_recovery = recovery).await
             {
                 tracing::warn!(error, "cannot record that the replicas here were compared with the recovered metadata");
             }

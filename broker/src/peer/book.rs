@@ -94,7 +94,7 @@ impl PeerBook {
 
     /// Stores the process with which a broker is registered, and the broker's address. If a different process of the
     /// broker has open streams, they end.
-    pub fn set_start(&self, broker: BrokerId, incarnation: u64, address: &str) {
+    pub fn set_registered_process(&self, broker: BrokerId, incarnation: u64, address: &str) {
         let start = RegisteredProcess { incarnation, address: address.to_owned() };
         self.change(|_| {
             let mut processes = self.inner.processes.lock();
@@ -195,7 +195,7 @@ mod tests {
     fn registered_start_restores_its_address() {
         let book = PeerBook::new();
         let address = |broker| book.get(BrokerId::new(broker)).map(|known| known.address);
-        book.set_start(BrokerId::new(1), 7, "a:1");
+        book.set_registered_process(BrokerId::new(1), 7, "a:1");
         book.set_address(BrokerId::new(1), "copy:1");
         book.heard(BrokerId::new(1), 8);
         assert_eq!(address(1).as_deref(), Some("copy:1"), "one that is not registered yet may have moved");

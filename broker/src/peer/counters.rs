@@ -6,7 +6,7 @@ use crate::net::connections::ConnectionMetrics;
 
 /// Values of the peer network's counters since its start, and current values.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct PeerFigures {
+pub struct PeerStats {
     /// Number of Raft messages sent, including heartbeats.
     pub messages_sent: u64,
     /// Size of all sent messages in bytes, without the overhead of HTTP/2.

@@ -47,6 +47,6 @@ pub use calls::{PeerCalls, PeerEvents};
 pub use client::PeerClient;
 pub(crate) use client::is_unanswered;
 pub use config::{PeerConfig, QueueLimits};
-pub use counters::PeerFigures;
+pub use counters::PeerStats;
 pub use identity::{PROTOCOL_VERSION, PeerIdentity};
 pub use network::PeerNetwork;

@@ -16,7 +16,7 @@ use super::calls::{PeerCalls, PeerEvents};
 use super::channels::Channels;
 use super::client::PeerClient;
 use super::config::PeerConfig;
-use super::counters::{Counters, PeerFigures};
+use super::counters::{Counters, PeerStats};
 use super::identity::PeerIdentity;
 use super::link::Link;
 use super::pull::{self, PendingReply};
@@ -106,8 +106,8 @@ impl PeerNetwork {
     ///
     /// # Errors
     /// The registered process has open streams to this broker.
-    pub fn check_start(&self, from: &PeerIdentity) -> Result<(), Error> {
-        self.shared.check_start(from)
+    pub fn check_incarnation(&self, from: &PeerIdentity) -> Result<(), Error> {
+        self.shared.check_incarnation(from)
     }
 
     /// Removes a broker that has left the cluster, and closes its streams and connections. They are opened again if the
@@ -123,7 +123,7 @@ impl PeerNetwork {
     }
 
     /// Returns the counters and current values of this network.
-    pub fn figures(&self) -> PeerFigures {
+    pub fn figures(&self) -> PeerStats {
         let connected = |peer: &&Arc<Peer>| peer.votes.is_connected() && peer.appends.is_connected();
         let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         let counters = &self.shared.counters;
@@ -135,7 +135,7 @@ impl PeerNetwork {
                 bytes_waiting += bytes as u64;
             }
         }
-        PeerFigures {
+        PeerStats {
             messages_sent: read(&counters.messages_sent),
             bytes_sent: read(&counters.bytes_sent),
             messages_received: read(&counters.messages_received),

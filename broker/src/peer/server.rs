@@ -137,7 +137,7 @@ impl PeerService {
             // The caller's process is not checked if a broker calls itself, or if unregistered brokers may make this
             // call. In the second case, the controller refuses the wrong process and gives the reason.
             let is_asked = trust == Trust::Registered && from.broker != self.shared.identity().broker;
-            if is_asked { self.shared.check_start(&from).map(|()| from) } else { Ok(from) }
+            if is_asked { self.shared.check_incarnation(&from).map(|()| from) } else { Ok(from) }
         });
         match checked {
             Ok(from) => call(from).await.map(Response::new).map_err(|error| error.to_status()),

@@ -108,7 +108,7 @@ impl NetworkState {
     }
 
     /// Returns an error if a different process is registered for the sender's broker and has open streams to this one.
-    pub(crate) fn check_start(&self, from: &PeerIdentity) -> Result<(), Error> {
+    pub(crate) fn check_incarnation(&self, from: &PeerIdentity) -> Result<(), Error> {
         let Some(registered) = self.book.incarnation_of(from.broker).filter(|start| *start != from.incarnation) else {
             return Ok(());
         };

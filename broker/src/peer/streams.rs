@@ -22,7 +22,7 @@ use super::identity::{PeerIdentity, Trust, check_caller, check_directory};
 use super::shared::NetworkState;
 use super::stream_kind::StreamKind;
 use super::wire::{self, PREFIX_BYTES};
-use crate::net::receiving::Held;
+use crate::net::receiving::CallReservations;
 
 /// Maximum size of the first message on a stream, which identifies the sender.
 const HELLO_BYTES_MAX: usize = 4 << 10;
@@ -36,7 +36,7 @@ pub(crate) fn serve(
     drain: watch::Receiver<bool>,
     request: http::Request<Body>,
 ) -> http::Response<Body> {
-    let held = request.extensions().get::<Held>().cloned().unwrap_or_default();
+    let held = request.extensions().get::<CallReservations>().cloned().unwrap_or_default();
     let deadline = Box::pin(sleep(shared.config.hello_timeout));
     let mut drain = drain;
     let drained = Box::pin(async move {
@@ -67,7 +67,7 @@ struct Session {
     kind: StreamKind,
     messages: Body,
     /// Buffer space of the messages that are being received.
-    held: Held,
+    held: CallReservations,
     received: Chunks,
     /// Length of the message at the start of `received`. `None` until the message's prefix has been read.
     expected: Option<usize>,
@@ -203,7 +203,7 @@ impl Session {
                 if identity.broker == own.broker {
                     return Err(invalid("came from this broker itself"));
                 }
-                self.shared.check_start(&identity)?;
+                self.shared.check_incarnation(&identity)?;
                 let registered = self.shared.book.incarnation_of(identity.broker);
                 let superseded = self.shared.accept(identity.broker, identity.incarnation, self.kind);
                 tracing::debug!(broker = %identity.broker, stream = self.kind.name(), "accepted a peer stream");

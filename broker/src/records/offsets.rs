@@ -11,7 +11,7 @@ use tokio::sync::oneshot;
 use super::leader_epoch::{Refusal, check};
 use crate::access::{Caller, Operation};
 use crate::node::{Node, shutting_down};
-use crate::partitions::open::{OpenPartition, Slot};
+use crate::partitions::open::{LocalReplica, OpenPartition};
 use crate::routing::find;
 
 /// Maximum number of queries of one request that run at the same time.
@@ -145,7 +145,7 @@ pub(crate) async fn ends_once_new(
     known: &[(TopicPartition, Option<Offset>)],
 ) -> Result<Vec<Option<Offset>>, Error> {
     let end_of = |tp: TopicPartition| {
-        let Some(Slot::Open(partition)) = node.replicas.get(tp) else { return None };
+        let Some(LocalReplica::Open(partition)) = node.replicas.get(tp) else { return None };
         let status = partition.replica.status();
         status.is_ready().then_some(status.high_watermark)
     };

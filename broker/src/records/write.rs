@@ -219,7 +219,7 @@ impl<T: Send + 'static> Writer<T> {
 
     fn check_target(&self, tp: TopicPartition) -> Result<Arc<OpenPartition>, Error> {
         let partition = find(&self.node, &self.caller, Operation::Write, tp)?;
-        self.node.room.check().map_err(|error| self.node.explain(error, &partition))?;
+        self.node.disk_space.check().map_err(|error| self.node.explain(error, &partition))?;
         Ok(partition)
     }
 

@@ -11,7 +11,7 @@ use futures::future::BoxFuture;
 use tokio::task::JoinHandle;
 
 use super::error::StartError;
-use crate::cluster::bootstrap::{Founder, Founding, ThisBroker, founder_of};
+use crate::cluster::bootstrap::{BootstrapRecord, MetadataMember, ThisBroker, member_from_message};
 use crate::cluster::controller_client::ControllerClient;
 use crate::cluster::identity_file::ClusterIdentity;
 use crate::cluster::joined_cluster::JoinedCluster;
@@ -77,7 +77,7 @@ impl Joining {
                 let founding = founding.map_err(StartError::Cluster)?;
                 // The cluster is known, so the broker no longer waits for it.
                 self.readiness.release("cluster");
-                joined.note_begins();
+                joined.begin_persisting();
                 note(data_dir, founding, me.broker).await.map_err(refused)?
             }
         };
@@ -87,7 +87,7 @@ impl Joining {
             addresses::enter(network.book(), founder);
         }
         network.set_cluster(identity.founding.cluster);
-        joined.tell_founding(identity.founding.clone());
+        joined.publish_bootstrap_record(identity.founding.clone());
         Ok((data_dir, identity))
     }
 
@@ -112,7 +112,7 @@ impl Joining {
     ) -> Result<RegisterResponse, StartError> {
         let Self { me, joined, network, .. } = self;
         let request = self.registration();
-        let looking = self.look_around();
+        let looking = self.discover_addresses();
         let contacts = || {
             let controller = control.and_then(|control| control.controller());
             let known = network.book().all().into_iter().map(|(broker, _)| broker);
@@ -139,7 +139,7 @@ impl Joining {
         let response = response.map_err(|error| StartError::Cluster(error.message))?;
         // The metadata is copied from these brokers. One of them may have a different data directory than this broker
         // knows. An initial voter that has not registered yet has no address here, and is still at its initial one.
-        let registered = |other: &&Founder| other.broker != me.broker && !other.peer_address.is_empty();
+        let registered = |other: &&MetadataMember| other.broker != me.broker && !other.peer_address.is_empty();
         for other in metadata_replicas(&response).iter().filter(registered) {
             addresses::enter(network.book(), other);
         }
@@ -148,8 +148,8 @@ impl Joining {
 
     /// Asks the seeds for the addresses of other brokers until the returned value is dropped. The addresses may have
     /// changed while this broker was down.
-    pub(super) fn look_around(&self) -> AbortOnDrop {
-        AbortOnDrop(tokio::spawn(addresses::look_around(
+    pub(super) fn discover_addresses(&self) -> AbortOnDrop {
+        AbortOnDrop(tokio::spawn(addresses::discover_addresses(
             self.config.cluster.seeds.clone(),
             self.me.peer_address.clone(),
             self.network.book().clone(),
@@ -195,15 +195,15 @@ impl Drop for AbortOnDrop {
 }
 
 /// Returns the metadata replicas in the controller's response.
-pub(super) fn metadata_replicas(response: &RegisterResponse) -> Vec<Founder> {
-    response.metadata_replicas.iter().filter_map(founder_of).collect()
+pub(super) fn metadata_replicas(response: &RegisterResponse) -> Vec<MetadataMember> {
+    response.metadata_replicas.iter().filter_map(member_from_message).collect()
 }
 
 /// Saves the cluster identity in the data directory. The identity is durable when this returns. It must not be sent to
 /// other brokers before that.
 async fn note(
     mut data_dir: DataDir,
-    founding: Founding,
+    founding: BootstrapRecord,
     broker: BrokerId,
 ) -> Result<(Arc<DataDir>, ClusterIdentity), String> {
     let noting = tokio::task::spawn_blocking(move || {

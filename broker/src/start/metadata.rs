@@ -19,7 +19,7 @@ use tokio::task::JoinHandle;
 
 use super::error::StartError;
 use super::joining::{AbortOnDrop, Joining, metadata_replicas};
-use crate::cluster::bootstrap::Founder;
+use crate::cluster::bootstrap::MetadataMember;
 use crate::cluster::controller_client::{ControllerClient, MetadataRecovery};
 use crate::cluster::controller_state::ControllerState;
 use crate::cluster::identity_file::ClusterIdentity;
@@ -93,7 +93,7 @@ impl Joining {
                         self.readiness.hold("metadata", "the cluster metadata is catching up");
                         // The controller may have outdated addresses of other brokers. So the seeds are asked for
                         // addresses too.
-                        let _looking = self.look_around();
+                        let _looking = self.discover_addresses();
                         if self.find_itself(&opened.table, &opened.replica, silence_max).await? {
                             return Ok(response);
                         }
@@ -161,7 +161,7 @@ impl Joining {
         shards: &Weak<Shards<PartitionMachine>>,
         data_dir: &Arc<DataDir>,
         identity: &ClusterIdentity,
-        others: &[Founder],
+        others: &[MetadataMember],
     ) -> Result<OpenMetadata, StartError> {
         let rules = MetadataRules {
             topics_max: self.config.limits.topics,

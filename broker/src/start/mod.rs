@@ -54,13 +54,13 @@ use crate::net::connections::Connections;
 use crate::node::Node;
 use crate::partitions::membership::MembershipDriver;
 use crate::partitions::membership_exchange::MembershipExchange;
-use crate::partitions::metadata_replica::Succession;
+use crate::partitions::metadata_replica::MetadataReplacement;
 use crate::partitions::open::{LocalReplicas, OpenPartition};
 use crate::partitions::reconcile::Reconciler;
 use crate::partitions::unassigned_files::SET_ASIDE;
 use crate::peer::{PeerBook, PeerConfig, PeerIdentity, PeerNetwork};
 use crate::readiness::Readiness;
-use crate::running::{Life, RunningBroker};
+use crate::running::{BrokerTasks, RunningBroker};
 use crate::transactions::progress::Transactions;
 use crate::{admin_http, groups, kafka, transactions};
 
@@ -110,7 +110,7 @@ async fn start(config: Config, listeners: Listeners, feature_level: i32) -> Resu
     let readiness = Readiness::new(replicas.clone());
     readiness.hold("metadata", "the broker is starting");
     // Dropping `life` stops everything that was started, if the start fails or is cancelled.
-    let mut life = Life::new(readiness.clone());
+    let mut life = BrokerTasks::new(readiness.clone());
     let metrics = Arc::new(Metrics::new());
     raise_open_files(config.limits.open_files);
     warn_of_open_listeners(&listeners);
@@ -151,7 +151,7 @@ async fn start(config: Config, listeners: Listeners, feature_level: i32) -> Resu
     if let Some(known) = &known {
         // This must happen before other brokers can ask. If this broker seemed to have no cluster, they could create a
         // second one.
-        joined.tell_founding(known.founding.clone());
+        joined.publish_bootstrap_record(known.founding.clone());
     }
     let client_address = advertised(&config.advertise.client, &config.listen.client, client_addr);
     let peer_service = PeerService::new(&joined);
@@ -191,22 +191,22 @@ async fn start(config: Config, listeners: Listeners, feature_level: i32) -> Resu
     for concern in ["metadata", "cluster", "registration"] {
         readiness.release(concern);
     }
-    let room = DiskSpace::new(config.storage.free_bytes_min);
+    let disk_space = DiskSpace::new(config.storage.free_bytes_min);
     let exchange = Arc::new(MembershipExchange::default());
     let metadata_replica = watch::Sender::new(metadata.replica_id);
-    let kept = IdentityFile::new(Arc::clone(&data_dir), identity);
-    let succession = Succession {
+    let identity_file = IdentityFile::new(Arc::clone(&data_dir), identity);
+    let replacement = MetadataReplacement {
         wanted: metadata_replica.subscribe(),
         control: Arc::clone(&control),
         data_dir: Arc::clone(&data_dir),
-        kept: Arc::clone(&kept),
+        identity_file: Arc::clone(&identity_file),
     };
     let heartbeats = heartbeat::Heartbeats {
         control: Arc::clone(&control),
         joined: Arc::clone(&joined),
         replicas: replicas.clone(),
         exchange: Arc::clone(&exchange),
-        room: room.clone(),
+        disk_space: disk_space.clone(),
         stopping: life.stopping.subscribe(),
         metadata_replica,
         registration: joining.registration(),
@@ -230,7 +230,7 @@ async fn start(config: Config, listeners: Listeners, feature_level: i32) -> Resu
         Arc::downgrade(&network),
         network.book().clone(),
         config.node.id,
-        kept,
+        identity_file,
     )));
 
     let own = TopicConfig::resolve(&TopicOverrides::new(), &TopicOverrides::new()).map_err(StartError::Metadata)?;
@@ -238,7 +238,7 @@ async fn start(config: Config, listeners: Listeners, feature_level: i32) -> Resu
     let own = OpenPartition::new(key, METADATA_TOPIC, true, metadata.replica, metadata.peers, own);
     let mut reconciler = Reconciler::new(&shards, Arc::clone(&data_dir), table.clone(), replicas.clone());
     reconciler.machine_rules = machine_rules(&config);
-    reconciler.adopt(&Arc::new(own), succession, recoveries);
+    reconciler.adopt(&Arc::new(own), replacement, recoveries);
     // Metrics are available from here on, so that they show the progress while many replicas are opened.
     let groups = GroupCoordinators::default();
     metrics.watch(BrokerCollector {
@@ -250,7 +250,7 @@ async fn start(config: Config, listeners: Listeners, feature_level: i32) -> Resu
         in_flight_bytes_max: config.storage.in_flight_bytes_max,
         replicas: replicas.clone(),
         table: table.clone(),
-        room: room.clone(),
+        disk_space: disk_space.clone(),
         set_aside: config.node.data_dir.join(SET_ASIDE),
         partitions_max: config.limits.metrics_partitions,
         started,
@@ -262,7 +262,7 @@ async fn start(config: Config, listeners: Listeners, feature_level: i32) -> Resu
     life.background.extend([
         tokio::spawn(reconciler.run()),
         tokio::spawn(driver.run()),
-        tokio::spawn(room.clone().watch(disk, config.node.data_dir.clone())),
+        tokio::spawn(disk_space.clone().watch(disk, config.node.data_dir.clone())),
     ]);
     let broker_id = config.node.id;
     let node = Arc::new(Node {
@@ -278,7 +278,7 @@ async fn start(config: Config, listeners: Listeners, feature_level: i32) -> Resu
         drain: streams_end,
         stops: life.drain.subscribe(),
         metrics,
-        room,
+        disk_space,
         checks: Arc::new(Semaphore::new(std::thread::available_parallelism().map_or(1, usize::from))),
         ready_since: Instant::now(),
         config,
@@ -305,7 +305,7 @@ async fn start(config: Config, listeners: Listeners, feature_level: i32) -> Resu
 
 /// Starts serving Kafka clients. Their connections wait until the cluster's feature level allows the data that they may
 /// store.
-fn serve_kafka(life: &mut Life, node: &Arc<Node>, listeners: Vec<(Arc<str>, TcpListener)>, space: &BufferSpace) {
+fn serve_kafka(life: &mut BrokerTasks, node: &Arc<Node>, listeners: Vec<(Arc<str>, TcpListener)>, space: &BufferSpace) {
     if listeners.is_empty() {
         return;
     }
@@ -328,7 +328,7 @@ fn serve_kafka(life: &mut Life, node: &Arc<Node>, listeners: Vec<(Arc<str>, TcpL
 /// Begins to answer other brokers on the peer listener. Clients that connect there by mistake get an error that names
 /// `client_address`.
 fn serve_peers(
-    life: &mut Life,
+    life: &mut BrokerTasks,
     network: &Arc<PeerNetwork>,
     listener: TcpListener,
     service: &Arc<PeerService>,

@@ -1,19 +1,19 @@
 //! Tests with several brokers in one process. Each broker has free ports and its own data directory. The tests' clients
 //! use only the generated gRPC code.
 
-mod configuring;
-mod controlling;
-mod expiring;
-mod forming;
+mod added_replicas;
+mod address_changes;
+mod bootstrap;
+mod broker_failures;
+mod controller;
 mod groups;
-mod growing;
 mod lag;
-mod moving_house;
+mod metadata_recovery;
 mod operations;
-mod out_of_reach;
-mod recovering;
-mod surviving;
-mod transacting;
+mod producer_expiry;
+mod topic_defaults;
+mod transactions;
 mod transactor;
-mod upgrading;
+mod unreachable;
+mod upgrades;
 mod world;

@@ -3,8 +3,7 @@
 
 mod admin_port;
 mod bad_input;
-mod caught_up;
-mod compacting;
+mod compaction;
 mod damage;
 mod groups;
 mod hostile;
@@ -12,6 +11,7 @@ mod http;
 mod http2;
 mod idempotence;
 mod limits;
+mod log_end;
 mod metadata_log;
 mod records;
 mod reference;

@@ -32,7 +32,7 @@ use crate::access::Caller;
 use crate::groups::calls::members::{Joined, Membership, join};
 use crate::grpc::unreadable;
 use crate::metrics::Api;
-use crate::net::receiving::Held;
+use crate::net::receiving::CallReservations;
 use crate::node::{Node, shutting_down};
 
 /// Maximum number of answers that wait to be sent on one session.
@@ -49,7 +49,7 @@ pub(super) fn begin(
     node: Arc<Node>,
     caller: Caller,
     requests: Streaming<pb::SessionRequest>,
-    held: Held,
+    held: CallReservations,
 ) -> ReceiverStream<Result<pb::SessionResponse, Status>> {
     let (answers, stream) = mpsc::channel(ANSWERS_MAX);
     tokio::spawn(async move {
@@ -89,7 +89,7 @@ async fn run(
     node: &Arc<Node>,
     caller: &Caller,
     mut requests: Streaming<pb::SessionRequest>,
-    held: &Held,
+    held: &CallReservations,
     answers: &Answers,
 ) -> Result<(), Error> {
     let mut drain = node.drain.clone();
@@ -134,7 +134,7 @@ async fn run(
 }
 
 impl Session<'_> {
-    async fn serve(&mut self, requests: &mut Streaming<pb::SessionRequest>, held: &Held) -> End {
+    async fn serve(&mut self, requests: &mut Streaming<pb::SessionRequest>, held: &CallReservations) -> End {
         let mut drain = self.node.drain.clone();
         let mut topics = self.node.table.changes();
         let mut asked = true;

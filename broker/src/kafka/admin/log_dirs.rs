@@ -31,10 +31,10 @@ pub(super) async fn describe_log_dirs(call: &Call, request: DescribeLogDirsReque
         };
         ((&*replica.topic).into(), row)
     });
-    let (total_bytes, usable_bytes) = match node.room.total_bytes() {
+    let (total_bytes, usable_bytes) = match node.disk_space.total_bytes() {
         // The disk space was not measured yet.
         0 => (-1, -1),
-        total => (total.cast_signed(), node.room.free_bytes().cast_signed()),
+        total => (total.cast_signed(), node.disk_space.free_bytes().cast_signed()),
     };
     let directory = DescribeLogDirsResult {
         error_code: ErrorCode::NONE,

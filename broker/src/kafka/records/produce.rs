@@ -30,7 +30,7 @@ use crate::kafka::cluster::{Endpoint, endpoint};
 use crate::kafka::topic_names::{TopicName, topic_id};
 use crate::kafka::transactions::version::transaction_version;
 use crate::net::buffer_space::Reserved;
-use crate::partitions::open::Slot;
+use crate::partitions::open::LocalReplica;
 use crate::records::write::{Write, Writer};
 
 /// Minimum time for which the broker waits for a majority. Clients that ask for less only want to be answered soon.
@@ -219,7 +219,7 @@ fn written(
             let result = results.next().flatten().unwrap_or_else(|| Err(not_in_time()));
             let result = if let Some(tp) = tp { refusals.answer(tp, result) } else { result };
             let log_start_offset = tp.map_or(-1, |tp| match call.node.replicas.get(tp) {
-                Some(Slot::Open(partition)) => partition.replica.status().log_start.get(),
+                Some(LocalReplica::Open(partition)) => partition.replica.status().log_start.get(),
                 _ => -1,
             });
             answers.push(match result {

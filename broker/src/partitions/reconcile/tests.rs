@@ -13,7 +13,7 @@ use flowstone_storage::sim_disk::Operation;
 use tokio::sync::oneshot;
 
 use super::*;
-use crate::cluster::bootstrap::Founding;
+use crate::cluster::bootstrap::BootstrapRecord;
 use crate::cluster::controller_client::{ControllerClient, command_to};
 use crate::cluster::controller_state::ControllerState;
 use crate::cluster::identity_file::{ClusterIdentity, IdentityFile};
@@ -127,7 +127,7 @@ impl World {
     fn open(&self, topic: &Topic) -> Arc<OpenPartition> {
         let tp = TopicPartition { topic: topic.id, partition: flowstone_protocol::PartitionId::new(0) };
         match self.replicas.get(tp) {
-            Some(Slot::Open(partition)) => partition,
+            Some(LocalReplica::Open(partition)) => partition,
             other => panic!("{other:?}"),
         }
     }
@@ -157,7 +157,7 @@ async fn settings_changed_during_opening_apply_after_it() {
     let shards = Arc::clone(&world.shards);
     world.reconciler.open(&shards, &before, &replicas[0], config.into(), None);
     world.reconciler.pass();
-    assert!(matches!(world.replicas.get(tp), Some(Slot::Opening)));
+    assert!(matches!(world.replicas.get(tp), Some(LocalReplica::Opening)));
     tokio::time::timeout(PATIENCE, world.reconciler.catch_up()).await.expect("in time");
     let wanted = TopicConfig::resolve(&TopicOverrides::new(), &after.overrides).expect("valid");
     assert_eq!(*world.open(&after).config(), wanted);
@@ -209,10 +209,10 @@ async fn aborted_opening_leaves_no_open_replica() {
         let (sender, opened) = oneshot::channel();
         shards.open(first, PartitionMachine::records(), Reply::from(sender));
         drop(opened.await);
-        std::future::pending::<(TopicPartition, Slot)>().await
+        std::future::pending::<(TopicPartition, LocalReplica)>().await
     });
     world.reconciler.opening.insert(tp, opening);
-    world.replicas.set(tp, Slot::Opening);
+    world.replicas.set(tp, LocalReplica::Opening);
     task::spawn_blocking(move || is_reached.recv()).await.expect("no panic").expect("it runs");
     let shards = Arc::clone(&world.shards);
     world.reconciler.remove(&shards, tp, Removal::Deleted);
@@ -235,7 +235,7 @@ async fn deleting_topic_removes_files_of_failed_replica() {
     tokio::time::timeout(PATIENCE, world.reconciler.catch_up()).await.expect("in time");
     // Creates the state after a failed opening, in which the shard does not know the replica.
     close(&Arc::downgrade(&world.shards), tp, false).await;
-    world.replicas.set(tp, Slot::Failed(Box::new(Error::new(ErrorCode::StorageFailed, "a sick disk"))));
+    world.replicas.set(tp, LocalReplica::Failed(Box::new(Error::new(ErrorCode::StorageFailed, "a sick disk"))));
     let (disk, dir) = (world.disk.shared(), world.reconciler.data_dir.replica_dir(tp));
     assert!(disk.exists(&dir).expect("looked up"));
     let delete = MetadataCommand::DeleteTopic { name: "orders".to_owned() };
@@ -261,7 +261,7 @@ async fn metadata_replica_is_replaced_despite_disk_error() {
     let state = ControllerState::new(Duration::from_secs(6));
     let metadata = (ReplicaId::new(1), world.metadata.clone());
     let control = ControllerClient::new(me, metadata, world.reconciler.table.clone(), state, &network, recover);
-    let founding = Founding { cluster: ClusterId::new(3), voters: Vec::new(), feature_level: 1 };
+    let founding = BootstrapRecord { cluster: ClusterId::new(3), voters: Vec::new(), feature_level: 1 };
     let belonging = ClusterIdentity {
         founding,
         metadata_replica: Some(ReplicaId::new(1)),
@@ -269,13 +269,14 @@ async fn metadata_replica_is_replaced_despite_disk_error() {
         brokers: Vec::new(),
         settled_recovery: 0,
     };
-    let kept = IdentityFile::new(Arc::clone(&data_dir), belonging);
+    let identity_file = IdentityFile::new(Arc::clone(&data_dir), belonging);
     let (wanted, wants) = watch::channel(ReplicaId::new(1));
     let config = TopicConfig::resolve(&TopicOverrides::new(), &TopicOverrides::new()).expect("defaults");
     let key = (METADATA_PARTITION, ReplicaId::new(1));
     let earlier = OpenPartition::new(key, "metadata", true, world.metadata.clone(), Arc::from([]), config);
-    let succession = Succession { wanted: wants, control, data_dir, kept: Arc::clone(&kept) };
-    world.reconciler.adopt(&Arc::new(earlier), succession, recoveries);
+    let replacement =
+        MetadataReplacement { wanted: wants, control, data_dir, identity_file: Arc::clone(&identity_file) };
+    world.reconciler.adopt(&Arc::new(earlier), replacement, recoveries);
     let World { disk, shards, metadata: _metadata, replicas, reconciler } = world;
     // The first attempt to persist the id of the new replica fails.
     disk.fail(Operation::Create, 0);
@@ -285,13 +286,17 @@ async fn metadata_replica_is_replaced_despite_disk_error() {
     let taken = async {
         loop {
             match replicas.get(METADATA_PARTITION) {
-                Some(Slot::Open(partition)) if partition.replica_id == ReplicaId::new(2) => return,
+                Some(LocalReplica::Open(partition)) if partition.replica_id == ReplicaId::new(2) => return,
                 _ => changes.changed().await.expect("it runs"),
             }
         }
     };
     tokio::time::timeout(PATIENCE, taken).await.expect("it is tried again");
-    assert_eq!(kept.get(|belonging| belonging.metadata_replica), Some(ReplicaId::new(2)), "a start goes on with it");
+    assert_eq!(
+        identity_file.get(|belonging| belonging.metadata_replica),
+        Some(ReplicaId::new(2)),
+        "a start goes on with it"
+    );
     running.abort();
     drop(running.await);
     drop((shards, network));

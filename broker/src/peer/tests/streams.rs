@@ -95,7 +95,7 @@ async fn newer_stream_of_same_broker_ends_older_one() {
 async fn copied_directory_is_refused_while_original_runs() {
     let mut nodes = cluster(2, config()).await;
     let (one, two) = pair(&mut nodes);
-    two.network.book().set_start(id(1), one.network.identity().incarnation, &one.address.to_string());
+    two.network.book().set_registered_process(id(1), one.network.identity().incarnation, &one.address.to_string());
     until_connected(one, two).await;
     let mut copy = Node::start(PeerIdentity { incarnation: 99, ..identity(1) }, config()).await;
     copy.knows(two);
@@ -111,7 +111,7 @@ async fn copied_directory_is_refused_while_original_runs() {
         |told: &NetworkEvent| matches!(told, NetworkEvent::Delivered(_, messages) if group_of(&messages[0]) == 7);
     assert!(!heard.iter().any(is_of_copy));
     // Registering a different process of the broker ends the streams of the earlier one.
-    two.network.book().set_start(id(1), 99, &copy.address.to_string());
+    two.network.book().set_registered_process(id(1), 99, &copy.address.to_string());
     one.send(two, vec![heartbeat(9)]);
     one.until(|told| matches!(told, NetworkEvent::Unreachable(broker) if *broker == id(2))).await;
     until_connected(&copy, two).await;

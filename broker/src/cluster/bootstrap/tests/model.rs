@@ -26,7 +26,7 @@ type SeedIndex = usize;
 struct Broker {
     directory: DirectoryId,
     /// Bootstrap record in the data directory. It survives the process, but not the loss of the disk.
-    persisted: Option<Founding>,
+    persisted: Option<BootstrapRecord>,
     process: Option<Process>,
 }
 
@@ -38,7 +38,7 @@ struct Process {
 enum State {
     Looking(Discovery),
     /// The broker knows its cluster and is writing the bootstrap record to its disk.
-    Persisting(Founding),
+    Persisting(BootstrapRecord),
     Member,
 }
 
@@ -280,7 +280,7 @@ impl Model {
         self.at(self.now + delay, event);
     }
 
-    fn says(&self, place: SeedIndex, incarnation: u64, founding: Option<Founding>) -> SeedResponse {
+    fn says(&self, place: SeedIndex, incarnation: u64, founding: Option<BootstrapRecord>) -> SeedResponse {
         let me = self.me(place, incarnation);
         SeedResponse { directory: me.directory, incarnation, seeds: self.list(), founding, ..says(place as i32, &[]) }
     }
@@ -318,7 +318,7 @@ impl Model {
 
     /// Stores the record in the broker's data directory. Fails if another directory has the record of a different
     /// cluster.
-    fn note(&mut self, place: SeedIndex, founding: Founding) {
+    fn note(&mut self, place: SeedIndex, founding: BootstrapRecord) {
         for (other, broker) in self.brokers.iter().enumerate() {
             if let Some(persisted) = &broker.persisted {
                 let is_one = persisted.cluster == founding.cluster;

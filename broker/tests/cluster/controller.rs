@@ -6,7 +6,7 @@ use flowstone_protocol::peer::peer_client::PeerClient;
 use flowstone_protocol::{Error, peer};
 use tonic::transport::{Channel, Endpoint};
 
-use super::surviving::hello;
+use super::broker_failures::hello;
 use super::world::{World, error_of, free_address, soon, until};
 
 fn peer_of(world: &World, id: i32) -> PeerClient<Channel> {
