@@ -43,7 +43,7 @@ use flowstone_protocol::{
     TransactionNumber,
 };
 use flowstone_replication::{Admission, MachineBody, MachineEntry};
-use flowstone_storage::planted::{Bug, is_planted};
+use flowstone_storage::injected_bugs::{Bug, is_injected};
 use flowstone_storage::{AbortedTransaction, LogStart};
 use prost::Message;
 
@@ -102,7 +102,7 @@ impl Known {
     /// Adds a producer from a checkpoint.
     fn insert(&mut self, id: ProducerId, producer: Producer) {
         match producer.open {
-            Some(_) if is_planted(Bug::ForgetOpenTransactions) => {}
+            Some(_) if is_injected(Bug::ForgetOpenTransactions) => {}
             Some(first) => self.transactions.open(first, id),
             None => drop(self.idle.insert(producer.last_index, id)),
         }
@@ -207,7 +207,7 @@ impl Producers {
             return self.admit_unknown(batch, begins);
         };
         if batch.producer_epoch < known.epoch {
-            if is_planted(Bug::TakeOldEpochs) {
+            if is_injected(Bug::TakeOldEpochs) {
                 return Admission::Append;
             }
             return fenced(batch, known.epoch.get());
@@ -235,7 +235,7 @@ impl Producers {
                 false => out_of_order(batch, "a new epoch begins at 0"),
             };
         }
-        if number.is_some() && number <= known.ended_number() && !is_planted(Bug::TakeLateBatches) {
+        if number.is_some() && number <= known.ended_number() && !is_injected(Bug::TakeLateBatches) {
             // Either the batch is late, or the number is outdated. The coordinator tells which at the next attempt.
             return refuse(
                 ErrorCode::ConcurrentTransactions,
@@ -355,7 +355,7 @@ impl Producers {
                 ),
             );
         }
-        if is_planted(Bug::RepeatMarkers) && marker.number.is_some() && marker.producer_epoch == known.epoch {
+        if is_injected(Bug::RepeatMarkers) && marker.number.is_some() && marker.producer_epoch == known.epoch {
             return Admission::Append;
         }
         match known.ended.filter(|ended| (ended.epoch, known.ended_number()) == position) {
@@ -466,7 +466,7 @@ impl Producers {
 
     /// Returns the first offset of the oldest open transaction, or `high_watermark` if none is open.
     pub fn last_stable_offset(&self, high_watermark: Offset) -> Offset {
-        if is_planted(Bug::ServeUnstable) {
+        if is_injected(Bug::ServeUnstable) {
             return high_watermark;
         }
         self.committed.transactions.stable(high_watermark)
@@ -487,7 +487,7 @@ impl Producers {
     /// Returns the aborted transactions that overlap the offsets from `from` to before `to`, as producer id and first
     /// offset.
     pub fn aborted_between(&self, from: Offset, to: Offset) -> Vec<(ProducerId, Offset)> {
-        if is_planted(Bug::HideAborted) {
+        if is_injected(Bug::HideAborted) {
             return Vec::new();
         }
         self.committed.transactions.between(from, to).map(|it| (it.producer, it.first)).collect()

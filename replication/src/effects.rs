@@ -6,8 +6,8 @@ use flowstone_protocol::{
 };
 use flowstone_storage::read::LookupTicket;
 use flowstone_storage::{
-    CheckpointDone, CheckpointJob, CountTicket, FlushDone, FlushJob, GivenFromEnd, HardState, LogEntry, PassedOver,
-    ReadError, ReadTicket, RecordCount, StorageError,
+    AbortedRecords, CheckpointDone, CheckpointJob, CountTicket, FlushDone, FlushJob, HardState, LogEntry, ReadError,
+    ReadTicket, RecordCount, StorageError, VisibleFromEnd,
 };
 
 use crate::membership::MembershipChange;
@@ -412,7 +412,7 @@ impl LookupOrder {
                     records: None,
                 })
             }),
-            LookupWork::FindGiven(search) => search.run().map(|found| {
+            LookupWork::FindVisible(search) => search.run().map(|found| {
                 found.map(|found| FoundOffset {
                     offset: found.offset,
                     timestamp: Timestamp::NONE,
@@ -420,8 +420,8 @@ impl LookupOrder {
                     records: None,
                 })
             }),
-            LookupWork::Count { from, records, passed_over } => records.wait().and_then(|records| {
-                let records = Some(records.saturating_sub(passed_over.count()?));
+            LookupWork::Count { from, records, aborted_records } => records.wait().and_then(|records| {
+                let records = Some(records.saturating_sub(aborted_records.count()?));
                 Ok(Some(FoundOffset { offset: from, timestamp: Timestamp::NONE, leader_epoch, records }))
             }),
         };
@@ -441,7 +441,7 @@ pub enum LookupWork {
     Find(LookupTicket),
     /// Find the record that is a given number of readable records before the end. Records of aborted transactions are
     /// not readable.
-    FindGiven(GivenFromEnd),
+    FindVisible(VisibleFromEnd),
     /// Count the readable records from an offset on. Records of aborted transactions are not readable.
     Count {
         /// Offset of the first record to count.
@@ -449,7 +449,7 @@ pub enum LookupWork {
         /// Count of all records, including those of aborted transactions.
         records: RecordCount,
         /// Records of aborted transactions, which are subtracted from the count.
-        passed_over: PassedOver,
+        aborted_records: AbortedRecords,
     },
 }
 

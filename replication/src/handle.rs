@@ -54,8 +54,8 @@ impl<M: Machine> ReplicaHandle<M> {
     /// Returns the tick of the shard at which the Raft group was quiesced. The tick is never 0. `None` if the group is
     /// not quiesced. In a quiesced group all members are alive and have every entry. The tick changes whenever the
     /// group is quiesced again.
-    pub fn rests_since(&self) -> Option<u64> {
-        self.status.rests_since()
+    pub fn quiesced_since(&self) -> Option<u64> {
+        self.status.quiesced_since()
     }
 
     /// Waits until the replica leads and serves.

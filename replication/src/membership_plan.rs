@@ -5,7 +5,7 @@
 //! It has no state, so a new leader continues where the last one stopped. See `docs/internals/replication.md`.
 
 use flowstone_protocol::ReplicaId;
-use flowstone_storage::planted::{Bug, is_planted};
+use flowstone_storage::injected_bugs::{Bug, is_injected};
 
 use crate::request::{GroupStatus, MemberStatus};
 
@@ -46,7 +46,7 @@ pub fn next_step(view: &GroupStatus, wanted: &[ReplicaId], leaving: &[ReplicaId]
     let lives = |replica: ReplicaId| replica == view.replica || member(replica).is_some_and(|member| member.is_active);
     let in_sync = |replica: ReplicaId| {
         replica == view.replica
-            || is_planted(Bug::PromoteTooEarly)
+            || is_injected(Bug::PromoteTooEarly)
             || member(replica).is_some_and(|member: &MemberStatus| member.is_active && member.in_sync)
     };
 

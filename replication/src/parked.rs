@@ -69,7 +69,7 @@ impl<M: Machine> Default for Parked<M> {
 
 impl<M: Machine> Parked<M> {
     /// Frees unused memory of the queues.
-    pub(crate) fn shed(&mut self) {
+    pub(crate) fn shrink_memory(&mut self) {
         self.committed.shrink_to_fit();
         self.persisted.shrink_to_fit();
         self.permits.shrink_to_fit();

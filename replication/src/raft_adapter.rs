@@ -536,14 +536,14 @@ impl RaftAdapter {
     }
 
     /// Frees memory that only a busy Raft group needs. Most of a broker's thousands of groups are idle.
-    pub(crate) fn shed(&mut self) {
+    pub(crate) fn shrink_memory(&mut self) {
         let raft = &mut self.node.raft;
         raft.maybe_free_inflight_buffers();
         raft.msgs.shrink_to_fit();
         raft.raft_log.unstable.entries.shrink_to_fit();
         self.heard.shrink_to_fit();
-        self.node.store().shed();
-        self.log_mut().shed();
+        self.node.store().shrink_memory();
+        self.log_mut().shrink_memory();
     }
 
     /// Returns snapshot offers to repeat, as an offer or its answer may have been lost.

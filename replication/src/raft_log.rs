@@ -62,7 +62,7 @@ impl RaftLog {
     }
 
     /// Frees memory that only a busy Raft group needs.
-    pub(crate) fn shed(&self) {
+    pub(crate) fn shrink_memory(&self) {
         let mut reads = self.reads.borrow_mut();
         reads.orders.shrink_to_fit();
         reads.under_way.shrink_to_fit();

@@ -31,7 +31,7 @@ mod state;
 mod status;
 
 use flowstone_protocol::{Error, ErrorCode, RaftIndex, ReplicaId, Term, Timestamp};
-use flowstone_storage::planted::{Bug, is_planted};
+use flowstone_storage::injected_bugs::{Bug, is_injected};
 use flowstone_storage::{HardState, Log, LogEntry, StorageError};
 use raft::Ready;
 use raft::eraftpb::Entry;
@@ -140,7 +140,7 @@ impl<M: Machine> Replica<M> {
         if hard_state.term < log.last_term() {
             hard_state = HardState { term: log.last_term(), vote: None, flushed };
         }
-        if is_planted(Bug::ForgetVote) {
+        if is_injected(Bug::ForgetVote) {
             hard_state.vote = None;
         }
         // Opening runs on a pool, so it may block on the disk.
@@ -325,7 +325,7 @@ impl<M: Machine> Replica<M> {
             Event::Peer(message) => {
                 self.propose_all()?;
                 // Ignores messages for other replicas, and terms that a log cannot store.
-                let is_for_this = message.to == self.config.replica || is_planted(Bug::TakeStrangersMessages);
+                let is_for_this = message.to == self.config.replica || is_injected(Bug::TakeStrangersMessages);
                 if is_for_this && self.check_term_below(message.term).is_ok() {
                     self.peer(message, fx)?;
                 }
@@ -427,7 +427,7 @@ impl<M: Machine> Replica<M> {
             return Err(Ended::Panicked("the Raft crate returned an unexpected snapshot".to_owned()));
         }
         let (first, flushed) = (ready.entries().first().map(|entry| RaftIndex::new(entry.index)), self.flushed_index());
-        if let Some(first) = first.filter(|&first| first <= flushed && !is_planted(Bug::CutWithoutMark)) {
+        if let Some(first) = first.filter(|&first| first <= flushed && !is_injected(Bug::CutWithoutMark)) {
             // Flushed entries are truncated only after the lower flushed index is durable. Otherwise a crash in between
             // would look like data loss.
             let lower = HardState { flushed: RaftIndex::new(first.get() - 1), ..self.hard_states.last() };
@@ -512,7 +512,7 @@ impl<M: Machine> Replica<M> {
             return;
         }
         if self.leadership != Leadership::None {
-            if !is_planted(Bug::KeepOverlay) {
+            if !is_injected(Bug::KeepOverlay) {
                 self.machine.step_down();
             }
             let error = Error::new(
@@ -527,7 +527,7 @@ impl<M: Machine> Replica<M> {
         }
         self.leadership = match term {
             None => Leadership::None,
-            Some(term) if is_planted(Bug::ServeBeforeOwnEntry) => {
+            Some(term) if is_injected(Bug::ServeBeforeOwnEntry) => {
                 let end_offset = self.log().end_offset();
                 Leadership::serving(term, end_offset)
             }

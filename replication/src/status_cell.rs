@@ -26,7 +26,7 @@ pub(crate) struct StatusCell {
     leader_broker: AtomicI64,
     is_voter: AtomicBool,
     // 0 if the Raft group is not quiesced.
-    rests_since: AtomicU64,
+    quiesced_since: AtomicU64,
     // Locked only for a clone.
     health: Mutex<Health>,
     // Notified at every change of role, term, leader or health.
@@ -51,7 +51,7 @@ impl StatusCell {
             leader: AtomicU64::new(0),
             leader_broker: AtomicI64::new(-1),
             is_voter: AtomicBool::new(false),
-            rests_since: AtomicU64::new(0),
+            quiesced_since: AtomicU64::new(0),
             health: Mutex::new(Health::Ok),
             changed: Notify::new(),
             all,
@@ -97,17 +97,17 @@ impl StatusCell {
     }
 
     /// Returns the tick at which the Raft group was quiesced; `None` if it is not quiesced.
-    pub(crate) fn rests_since(&self) -> Option<u64> {
-        Some(self.rests_since.load(Ordering::Acquire)).filter(|&since| since != 0)
+    pub(crate) fn quiesced_since(&self) -> Option<u64> {
+        Some(self.quiesced_since.load(Ordering::Acquire)).filter(|&since| since != 0)
     }
 
     /// Sets the tick at which the Raft group was quiesced, unless it already was; `None` if the group is no longer
     /// quiesced. Called only by the shard's thread.
     pub(crate) fn rests(&self, since: Option<u64>) {
         match since {
-            None => self.rests_since.store(0, Ordering::Release),
-            Some(tick) if self.rests_since.load(Ordering::Relaxed) == 0 => {
-                self.rests_since.store(tick.max(1), Ordering::Release);
+            None => self.quiesced_since.store(0, Ordering::Release),
+            Some(tick) if self.quiesced_since.load(Ordering::Relaxed) == 0 => {
+                self.quiesced_since.store(tick.max(1), Ordering::Release);
             }
             Some(_) => {}
         }

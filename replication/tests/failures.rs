@@ -134,7 +134,7 @@ fn full_disk_refuses_writes_but_serves_reads_and_trims() {
     let handle = broker.lead(1);
     produce(&handle, 0).unwrap();
     // Leaves only the reserve and a little more.
-    disk.set_bytes_max(Some(disk.used_bytes() + LogConfig::default().room_kept_bytes + 100_000));
+    disk.set_bytes_max(Some(disk.used_bytes() + LogConfig::default().headroom_bytes + 100_000));
     let mut sequence = 1;
     let error = loop {
         match produce(&handle, sequence) {

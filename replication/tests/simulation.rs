@@ -178,7 +178,7 @@ impl World {
         LogConfig {
             segment_bytes: 16 << 10,
             zero_ahead_bytes: 4 << 10,
-            room_kept_bytes: 32 << 10,
+            headroom_bytes: 32 << 10,
             ..LogConfig::default()
         }
     }

@@ -48,9 +48,9 @@ use crate::checkpoint::Checkpoint;
 use crate::disk::Disk;
 use crate::disk_space::check_disk_space;
 use crate::error::StorageError;
+use crate::injected_bugs::{Bug, is_injected};
 use crate::log::Log;
 use crate::lookup::Which;
-use crate::planted::{Bug, is_planted};
 use crate::read::DECOMPRESSED_BYTES_MAX;
 use crate::segment::Sealed;
 use crate::segment_name::SegmentName;
@@ -173,7 +173,7 @@ pub struct Compaction {
     config: CompactionConfig,
     segment_bytes: u64,
     segment_batches_max: usize,
-    room_kept_bytes: u64,
+    headroom_bytes: u64,
     limits: CompactionLimits,
     settled: Settled,
     inputs: Vec<Input>,
@@ -249,7 +249,7 @@ impl Log {
             config,
             segment_bytes: self.config.segment_bytes.min(crate::log::LogConfig::SEGMENT_BYTES_MAX),
             segment_batches_max: self.config.segment_batches_max as usize,
-            room_kept_bytes: self.config.headroom_on(&*self.disk),
+            headroom_bytes: self.config.headroom_on(&*self.disk),
             // The memory is allocated when the first step runs.
             keys: OffsetMap::new(0, 0, limits.seed),
             noted_to: cleaning.clean_to,
@@ -688,10 +688,10 @@ impl Compaction {
             let horizon = if is_noted { Horizon::OfTombstones(horizon) } else { Horizon::Untouched };
             let cleaned = clean(&Bytes::copy_from_slice(batch), DECOMPRESSED_BYTES_MAX, horizon, |record| {
                 let Some(key) = record.key else { return true };
-                if is_planted(Bug::KeepOlderRecords) && keys.newest(key) == Some(record.offset) {
+                if is_injected(Bug::KeepOlderRecords) && keys.newest(key) == Some(record.offset) {
                     return false;
                 }
-                if is_planted(Bug::DropTombstones) && record.value.is_none() {
+                if is_injected(Bug::DropTombstones) && record.value.is_none() {
                     return false;
                 }
                 if keys.newest(key).is_some_and(|newest| newest > record.offset) {
@@ -729,7 +729,7 @@ impl Compaction {
         let input = &self.inputs[self.at];
         let rest: u64 = self.inputs[self.at..].iter().map(|input| input.bytes).sum();
         let bytes = rest.min(self.segment_bytes.max(input.bytes));
-        check_disk_space(&*self.disk, &self.dir, bytes, self.room_kept_bytes)?;
+        check_disk_space(&*self.disk, &self.dir, bytes, self.headroom_bytes)?;
         self.busy.rewrite_if_unsure(&self.cleaning, &self.disk, &self.dir)?;
         let name = SegmentName { cleaned: self.cleaning.next_number, ..input.name };
         let writer = Writer::begin(&self.disk, &self.dir, name, self.control_format, input.epoch_before)?;

@@ -75,7 +75,7 @@ impl Epochs {
         self.0.drain(..kept_from);
     }
 
-    pub(crate) fn shed(&mut self) {
+    pub(crate) fn shrink_memory(&mut self) {
         self.0.shrink_to_fit();
     }
 }

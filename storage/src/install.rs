@@ -315,8 +315,8 @@ impl Install {
     /// # Panics
     /// The install needs no offsets.
     pub fn append_offsets(&mut self, batches: Bytes, cleanness: Cleanness) -> Result<(), StorageError> {
-        let room_kept_bytes = self.log.config().headroom_on(&*self.disk);
-        check_disk_space(&*self.disk, &self.incoming, batches.len() as u64, room_kept_bytes)?;
+        let headroom_bytes = self.log.config().headroom_on(&*self.disk);
+        check_disk_space(&*self.disk, &self.incoming, batches.len() as u64, headroom_bytes)?;
         let copying = self.copying.as_mut().filter(|copying| copying.wanted().is_some());
         copying.expect("the transfer is copying by offset").append(batches, cleanness)
     }

@@ -33,9 +33,10 @@ pub mod feature_level;
 pub mod flush;
 #[doc(hidden)]
 pub mod fuzz_targets;
-mod given;
 pub mod hard_state;
 mod incoming;
+#[doc(hidden)]
+pub mod injected_bugs;
 pub mod inspect;
 pub mod install;
 pub mod log;
@@ -43,8 +44,6 @@ mod log_start;
 mod lookup;
 mod mmap;
 mod open;
-#[doc(hidden)]
-pub mod planted;
 mod protect;
 pub mod range;
 pub mod read;
@@ -59,6 +58,7 @@ pub mod segment_name;
 pub mod sim_disk;
 mod slots;
 mod small_file;
+mod visible_records;
 mod walk;
 
 pub use checkpoint::{Checkpoint, CheckpointDone, CheckpointJob, EpochStart, ReplicaIdentity};
@@ -71,7 +71,6 @@ pub use data_dir::{DataDir, DataDirError};
 pub use disk::{Disk, DiskFile, OpenMode, RealDisk};
 pub use error::{OpenError, ReadError, StorageError};
 pub use flush::FlushPool;
-pub use given::{GivenFromEnd, PassedOver, WALKED_BATCHES_MAX};
 pub use hard_state::{HardState, HardStateDamage, HardStateFile};
 pub use install::Install;
 pub use log::{Appended, EntryBody, EntryMeta, FlushDone, FlushJob, Log, LogConfig, LogEntry};
@@ -85,3 +84,4 @@ pub use retention::RetentionConfig;
 pub use salvage::KeptLog;
 pub use scrub::{DamagedRange, ScrubJob, ScrubPosition, Scrubbed};
 pub use sim_disk::SimDisk;
+pub use visible_records::{AbortedRecords, VisibleFromEnd, WALKED_BATCHES_MAX};

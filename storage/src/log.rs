@@ -320,9 +320,9 @@ impl Log {
 
     /// Frees memory that only a log with regular writes needs. Call this for an idle log. Large buffers are kept,
     /// because the next write would have to copy them.
-    pub fn shed(&mut self) {
-        self.tail.shed();
-        self.epochs.shed();
+    pub fn shrink_memory(&mut self) {
+        self.tail.shrink_memory();
+        self.epochs.shrink_memory();
         if self.active.slots.capacity() <= SLOTS_SHED_MAX {
             self.active.slots.shrink_to_fit();
         }

@@ -161,7 +161,7 @@ impl Log {
     pub fn entry_meta(&mut self, index: RaftIndex) -> Result<EntryMeta, StorageError> {
         let (which, number) = self.segment_of_index(index)?;
         let (slot, next) =
-            self.with_slots(which, true, |slots, view| Ok((slots.slot(number)?, view.offset_behind(slots, number)?)))?;
+            self.with_slots(which, true, |slots, view| Ok((slots.slot(number)?, view.offset_after(slots, number)?)))?;
         let base_offset = slot.base_offset(self.name_of(which).base_offset);
         let Some(term) = slot.epoch.term() else {
             return Err(self.corrupt_entry(index, "its epoch is negative".to_owned()));

@@ -23,9 +23,9 @@ use crate::disk::{Disk, DiskFile, OpenMode};
 use crate::epochs::Epochs;
 use crate::error::OpenError;
 use crate::incoming;
+use crate::injected_bugs::{Bug, is_injected};
 use crate::install::PROGRESS_NAME;
 use crate::log::{Flushes, Log, LogConfig, OpenLog, Tail};
-use crate::planted::{Bug, is_planted};
 use crate::recovery::{
     Answered, CheckpointDecision, CheckpointFact, IndexFacts, SegmentDecision, SegmentFacts, WalkEnd,
     decide_checkpoint, decide_no_segments, decide_segment, first_needed, keeps_spare, trusted_slots,
@@ -142,14 +142,14 @@ impl Log {
         let log_first = cleaned.first().map_or(log_first, |oldest| oldest.name.base_offset);
         let last_index = RaftIndex::new(last.end_index.get() - 1);
         for segment in segments.iter().chain([&last]).filter(|segment| segment.end_index > durable.next()) {
-            if !is_planted(Bug::TrustThePageCache) {
+            if !is_injected(Bug::TrustThePageCache) {
                 segment.write_again(dir, durable)?;
             }
         }
         let active = last.into_active(&disk, dir, garbage, now)?;
         // Flush even if nothing changed now. An earlier process may have truncated or removed something and been killed
         // before it flushed that. What this opening sees must be what a power failure leaves.
-        if !is_planted(Bug::TrustThePageCache) {
+        if !is_injected(Bug::TrustThePageCache) {
             active.log.sync_data().map_err(OpenError::io("flush", &active.name.log_path(dir)))?;
         }
         disk.sync_dir(dir).map_err(OpenError::io("flush", dir))?;

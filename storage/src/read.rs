@@ -13,7 +13,7 @@ use flowstone_protocol::{BatchError, BatchHeader, HEADER_BYTES, LeaderEpoch, Off
 
 use crate::disk::DiskFile;
 use crate::error::ReadError;
-use crate::planted::{Bug, is_planted};
+use crate::injected_bugs::{Bug, is_injected};
 use crate::segment_name::SegmentName;
 use crate::slots::{Extent, SealedFiles, Slots, View, WaitingSlots};
 
@@ -112,7 +112,7 @@ impl ReadBytes {
                         found => Err(format!("a batch with base offset {found}")),
                     });
                 let header = checked.map_err(|detail| self.corrupt(position, offset, detail))?;
-                if !header.takes_offsets() && !is_planted(Bug::GiveControlBatches) {
+                if !header.takes_offsets() && !is_injected(Bug::GiveControlBatches) {
                     let from = chunk.len() - rest.len();
                     unread.push((number, from..from + header.total_bytes()));
                 }

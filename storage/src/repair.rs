@@ -41,7 +41,7 @@ pub struct Repair {
     files: Arc<SealedFiles>,
     view: View,
     rotten: DamagedRange,
-    room_kept_bytes: u64,
+    headroom_bytes: u64,
     /// The new segment file. `None` until there is data to write.
     new: Option<Arc<dyn DiskFile>>,
     position: u64,
@@ -104,7 +104,7 @@ impl Log {
             _alone: Arc::clone(&self.repairing),
             files: Arc::clone(&segment.files),
             view: self.view(Which::Sealed(at)),
-            room_kept_bytes: self.config.headroom_on(&*self.disk),
+            headroom_bytes: self.config.headroom_on(&*self.disk),
             new: None,
             position: rotten.position,
             next_index: rotten.first_index,
@@ -204,7 +204,7 @@ impl Repair {
         let path = temporary_path(&self.files.log_path());
         let disk = self.files.disk();
         let dir = self.files.dir();
-        check_disk_space(&**disk, dir, self.view.end, self.room_kept_bytes)?;
+        check_disk_space(&**disk, dir, self.view.end, self.headroom_bytes)?;
         match disk.remove_file(&path) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
                 return Err(StorageError::io("remove", &path)(error));

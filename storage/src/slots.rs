@@ -122,7 +122,7 @@ impl View {
     }
 
     /// Returns the offset after the segment's `number`th batch, counted from 0.
-    pub(crate) fn offset_behind(&self, slots: &mut dyn Slots, number: usize) -> Result<Offset, NoSlot> {
+    pub(crate) fn offset_after(&self, slots: &mut dyn Slots, number: usize) -> Result<Offset, NoSlot> {
         if number + 1 < self.batches {
             Ok(slots.slot(number + 1)?.base_offset(self.base_offset))
         } else {
@@ -159,7 +159,7 @@ impl View {
             end -= 1;
         }
         let bytes = (slots.slot(end - 1)?.end_position() - position) as usize;
-        let next = self.offset_behind(slots, end - 1)?;
+        let next = self.offset_after(slots, end - 1)?;
         Ok(Extent { position, bytes, first: first.base_offset(self.base_offset), next })
     }
 
@@ -207,7 +207,7 @@ impl View {
     /// Returns whether compaction has removed records from the segment's `number`th batch, which has `records` records
     /// left.
     fn is_thinned(&self, slots: &mut dyn Slots, number: usize, slot: &Slot, records: u64) -> Result<bool, NoSlot> {
-        let offsets = self.offset_behind(slots, number)?.get() - slot.base_offset(self.base_offset).get();
+        let offsets = self.offset_after(slots, number)?.get() - slot.base_offset(self.base_offset).get();
         Ok(self.has_holes && records < offsets as u64)
     }
 
@@ -248,7 +248,7 @@ impl View {
             (last, step) = (last.saturating_sub(step), 2 * step);
         }
         let last = Self::search(slots, last.saturating_sub(step), last, |slot| slot.records < records)?;
-        Ok(Some(self.offset_behind(slots, last)?.min(offset)))
+        Ok(Some(self.offset_after(slots, last)?.min(offset)))
     }
 
     /// Returns the number of records in the segment's first `batches` batches, without control records.

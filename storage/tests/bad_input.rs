@@ -22,7 +22,7 @@ const DIR: &str = "/data/replica";
 const NOW: Timestamp = Timestamp::new(1_700_000_000_000);
 
 fn small_segments() -> LogConfig {
-    LogConfig { segment_bytes: 1_000, room_kept_bytes: 0, ..LogConfig::default() }
+    LogConfig { segment_bytes: 1_000, headroom_bytes: 0, ..LogConfig::default() }
 }
 
 fn identity() -> ReplicaIdentity {
@@ -546,7 +546,7 @@ fn read_only_file_system_gives_error_with_advice() {
 #[test]
 fn full_disk_refuses_reservations_until_space_is_free() {
     let (sim, disk, last) = simulated(10);
-    let config = LogConfig { segment_bytes: 100_000, room_kept_bytes: 20_000, ..LogConfig::default() };
+    let config = LogConfig { segment_bytes: 100_000, headroom_bytes: 20_000, ..LogConfig::default() };
     let mut log = Log::open(disk, Path::new(DIR), config, RaftIndex::new(last), NOW).expect("opens");
     log.commit_to(RaftIndex::new(last));
     sim.set_bytes_max(Some(sim.used_bytes() + 60_000));

@@ -93,7 +93,7 @@ fn config(segment_bytes: u64, lag_min: u64) -> LogConfig {
         lag_max: None,
         dirty_per_mille_min: 1,
     };
-    LogConfig { segment_bytes, room_kept_bytes: 0, compaction: Some(compaction), ..LogConfig::default() }
+    LogConfig { segment_bytes, headroom_bytes: 0, compaction: Some(compaction), ..LogConfig::default() }
 }
 
 fn all_of(read: Read) -> Option<ReadBytes> {

@@ -24,7 +24,7 @@ type Records = BTreeMap<i64, (Vec<u8>, Option<Vec<u8>>)>;
 
 fn config(tombstones_kept: Duration) -> LogConfig {
     let compaction = CompactionConfig { tombstones_kept, dirty_per_mille_min: 1, ..CompactionConfig::default() };
-    LogConfig { segment_bytes: 3_000, room_kept_bytes: 0, compaction: Some(compaction), ..LogConfig::default() }
+    LogConfig { segment_bytes: 3_000, headroom_bytes: 0, compaction: Some(compaction), ..LogConfig::default() }
 }
 
 /// Appends records with keys in several terms. Some of the records are tombstones.

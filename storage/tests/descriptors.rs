@@ -24,7 +24,7 @@ fn flush_succeeds_without_free_descriptors() {
         control_format: ControlFormat::WithOffset,
     };
     Log::create(&disk, &dir, identity, Bytes::new()).expect("a new log");
-    let config = LogConfig { segment_bytes: 400, room_kept_bytes: 0, ..LogConfig::default() };
+    let config = LogConfig { segment_bytes: 400, headroom_bytes: 0, ..LogConfig::default() };
     let mut log = Log::open(Arc::clone(&disk), &dir, config, RaftIndex::new(1), NOW).expect("opens");
     let append = |log: &mut Log| {
         let body = EntryBody::Control { ctype: ControlType::NoOp, payload: Bytes::from(vec![0; 100]) };

@@ -19,7 +19,7 @@ const DIR: &str = "/data/replica";
 const NOW: Timestamp = Timestamp::new(1_700_000_000_000);
 
 fn config() -> LogConfig {
-    LogConfig { segment_bytes: 2_600, room_kept_bytes: 0, ..LogConfig::default() }
+    LogConfig { segment_bytes: 2_600, headroom_bytes: 0, ..LogConfig::default() }
 }
 
 fn open(disk: &Arc<dyn Disk>, flushed: u64) -> Result<Log, OpenError> {
@@ -136,7 +136,7 @@ fn reservations_leave_disk_headroom_free() {
     let disk = sim.shared();
     let mut log = create(&disk);
     let kept = 50_000;
-    log.set_config(LogConfig { segment_bytes: 1 << 20, room_kept_bytes: kept, ..config() });
+    log.set_config(LogConfig { segment_bytes: 1 << 20, headroom_bytes: kept, ..config() });
     sim.set_bytes_max(Some(sim.used_bytes() + 200_000));
     let mut reserved = 0;
     while log.reserve(1_000).is_ok() {
@@ -159,7 +159,7 @@ fn disk_headroom_grows_with_number_of_open_logs() {
     let sim = SimDisk::new(1);
     let disk = sim.shared();
     let mut log = create(&disk);
-    let config = LogConfig { segment_bytes: 1 << 20, room_kept_bytes: 100_000, ..config() };
+    let config = LogConfig { segment_bytes: 1 << 20, headroom_bytes: 100_000, ..config() };
     log.set_config(config.clone());
     sim.set_bytes_max(Some(sim.used_bytes() + 150_000));
     log.reserve(1_000).expect("there is disk space beyond the headroom of one log");

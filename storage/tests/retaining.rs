@@ -294,9 +294,9 @@ fn transactional(log: &mut Log, producer: i64, count: usize) {
 }
 
 /// Returns the offset of the `n`th record from the end, among the records that a reader gets.
-fn given_from_end(log: &mut Log, n: u64, aborted: &[AbortedTransaction], batches_max: usize) -> i64 {
+fn visible_from_end(log: &mut Log, n: u64, aborted: &[AbortedTransaction], batches_max: usize) -> i64 {
     let end = log.high_watermark();
-    let search = log.find_given_from_end(n, Offset::ZERO, end, aborted.to_vec(), batches_max).expect("begun");
+    let search = log.find_visible_from_end(n, Offset::ZERO, end, aborted.to_vec(), batches_max).expect("begun");
     search.run().expect("found").expect("there is always an answer").offset.get()
 }
 
@@ -332,13 +332,13 @@ fn records_of_aborted_transactions_are_not_counted() {
     for from in 0..=17 {
         let from = Offset::new(from);
         let counted = log.records_between(from, end).and_then(RecordCount::wait).expect("counted");
-        let passed_over = log.passed_over(from, end, aborted.clone(), 100).count().expect("counted");
+        let aborted_records = log.aborted_records(from, end, aborted.clone(), 100).count().expect("counted");
         let expected = given.iter().filter(|offset| **offset >= from.get()).count() as u64;
-        assert_eq!(counted - passed_over, expected, "from {from}");
+        assert_eq!(counted - aborted_records, expected, "from {from}");
     }
     for n in 1..=9 {
         let expected = given.len().checked_sub(n as usize).map_or(0, |at| given[at]);
-        assert_eq!(given_from_end(&mut log, n, &aborted, 100), expected, "{n} from the end");
+        assert_eq!(visible_from_end(&mut log, n, &aborted, 100), expected, "{n} from the end");
         let all = log.offset_before_records(n, end);
         let held = log.records_between(all, end).and_then(RecordCount::wait).expect("counted");
         assert!(held >= n, "{held} of {n} records from {all} on");
@@ -351,12 +351,12 @@ fn records_of_aborted_transactions_count_if_too_many_batches_would_be_read() {
     let end = log.high_watermark();
     // The aborted transactions cover the batches at 4, 6, 7 and 14.
     for (batches_max, expected) in [(0, 0), (1, 0), (2, 0), (3, 0), (4, 6)] {
-        let passed_over = log.passed_over(Offset::ZERO, end, aborted.clone(), batches_max);
-        assert_eq!(passed_over.count().expect("counted"), expected, "{batches_max} batches");
+        let aborted_records = log.aborted_records(Offset::ZERO, end, aborted.clone(), batches_max);
+        assert_eq!(aborted_records.count().expect("counted"), expected, "{batches_max} batches");
     }
     // The active segment has the batches at 7, 10, 11, 13, 14, 15 and 16. The one before it begins at 6.
     for (n, batches_max, expected) in [(1, 1, 16), (2, 4, 14), (2, 5, 12), (4, 7, 11), (4, 8, 6), (u64::MAX, 3, 0)] {
-        let found = given_from_end(&mut log, n, &aborted, batches_max);
+        let found = visible_from_end(&mut log, n, &aborted, batches_max);
         assert_eq!(found, expected, "{n} from the end, {batches_max} batches");
     }
 }

@@ -402,7 +402,7 @@ fn repair_on_full_disk_is_refused_before_writing() {
     let (sim, mut log, peer) = replicas(8);
     sim.flip_bit(&segments(&sim, ".log")[1], 300, 1);
     let run = scrub(&log, 1 << 20).1.remove(0);
-    log.set_config(LogConfig { room_kept_bytes: 50_000, ..log.config().clone() });
+    log.set_config(LogConfig { headroom_bytes: 50_000, ..log.config().clone() });
     // First there is no space for a copy. Then there is, but only in the reserve.
     for room in [500, 40_000] {
         sim.set_bytes_max(Some(sim.used_bytes() + room));

@@ -155,7 +155,7 @@ impl MembershipDriver {
                 let status = partition.replica.status();
                 // This must be read before the group's status. Anything that happens after this line may be missing in
                 // the status.
-                let quiesced_at = partition.replica.rests_since().filter(|_| status.health == Health::Ok);
+                let quiesced_at = partition.replica.quiesced_since().filter(|_| status.health == Health::Ok);
                 let is_settled = quiesced_at.is_some() && self.settled.get(&tp).copied() == quiesced_at;
                 (status.is_ready() && !is_settled).then(|| (tp, partition.replica.clone(), quiesced_at))
             }
@@ -192,7 +192,7 @@ impl MembershipDriver {
         for (replica, goal, view) in &views {
             let as_wanted = goal.in_sync(view) == goal.replicas().len()
                 && goal.next(view) == PlanStep::Nothing
-                && goal.goes_back_to(view, &unfit).is_none();
+                && goal.preferred_successor(view, &unfit).is_none();
             match quiesced.get(&replica.tp()).filter(|_| as_wanted && unfit.is_empty()) {
                 Some(since) => self.settled.insert(replica.tp(), *since),
                 None => self.settled.remove(&replica.tp()),
@@ -214,7 +214,7 @@ impl MembershipDriver {
             replica.status().health == Health::DiskFull || (is_full_here && replica.tp() != METADATA_PARTITION)
         };
         let due = views.iter().filter(|(replica, goal, _)| !goal.is_changing() && is_full(replica));
-        let due = due.filter_map(|(replica, goal, view)| Some((replica, goal.with_room(view, full)?)));
+        let due = due.filter_map(|(replica, goal, view)| Some((replica, goal.successor_with_disk_space(view, full)?)));
         for (replica, to) in due.take(TRANSFERS_MAX.saturating_sub(self.transfers.len())) {
             let replica = Replica::clone(replica);
             self.transfers.spawn(async move {
@@ -234,7 +234,7 @@ impl MembershipDriver {
         let mut due = Vec::new();
         let mut waiting = HashMap::new();
         for (replica, goal, view) in views {
-            let Some((broker, preferred)) = goal.goes_back_to(view, unfit) else { continue };
+            let Some((broker, preferred)) = goal.preferred_successor(view, unfit) else { continue };
             let since = *self.in_sync_since.get(&replica.tp()).unwrap_or(&now);
             waiting.insert(replica.tp(), since);
             if now.duration_since(since) >= PREFERRED_AFTER {

@@ -15,7 +15,7 @@ use crate::records::write::REQUEST_BYTES_MIN;
 
 /// Number of hard-state files in a new data directory. It cannot change later. Several files can be flushed in
 /// parallel.
-const STRIPES: u32 = 8;
+const HARD_STATE_FILES: u32 = 8;
 /// Maximum number of requests in one shard's inbox that do not write batches.
 const OTHER_REQUESTS_MAX: usize = 1 << 16;
 /// Maximum number of reads that wait for new records at the end of one log. It is high enough for all possible calls.
@@ -27,8 +27,8 @@ pub(super) async fn open_data_dir(disk: Arc<dyn Disk>, path: PathBuf, alone: boo
     let opening = tokio::task::spawn_blocking(move || {
         let refused = |reason: String| StartError::DataDir { path: path.clone(), reason };
         let new_id = DirectoryId::new(uuid::Uuid::new_v4().as_u128());
-        let mut data_dir =
-            DataDir::open_or_create(disk, &path, new_id, STRIPES).map_err(|error| refused(error.to_string()))?;
+        let mut data_dir = DataDir::open_or_create(disk, &path, new_id, HARD_STATE_FILES)
+            .map_err(|error| refused(error.to_string()))?;
         if alone && data_dir.cluster().is_none() {
             let cluster = ClusterId::new(uuid::Uuid::new_v4().as_u128());
             data_dir.set_cluster(cluster).map_err(|error| refused(error.to_string()))?;

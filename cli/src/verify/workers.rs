@@ -125,7 +125,7 @@ impl Pipe {
         let mut made: Vec<_> = made_of.iter().collect();
         made.sort_unstable();
         for (value, place) in made {
-            if !history.is_given_to_committed(*value) {
+            if !history.is_read_committed(*value) {
                 continue;
             }
             if let Some(before) = came_out.insert(*place, *value)

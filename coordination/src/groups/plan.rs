@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
 
 use flowstone_protocol::{TopicId, TopicPartition};
-use flowstone_storage::planted::{Bug, is_planted};
+use flowstone_storage::injected_bugs::{Bug, is_injected};
 
 use super::assignment::{Assignor, Candidate, WantedTopic, assign};
 use super::commands::Install;
@@ -86,7 +86,7 @@ impl Wanting {
             .collect();
         let targets = assign(self.assignor, topics, &candidates);
         let is_so = self.members.iter().zip(&targets).all(|((_, member), target)| member.target == *target);
-        let is_late = is_planted(Bug::AssignOnce) && self.assigned_epoch > 0;
+        let is_late = is_injected(Bug::AssignOnce) && self.assigned_epoch > 0;
         if (is_so && self.epoch == self.assigned_epoch) || is_late {
             return None;
         }

@@ -17,7 +17,7 @@ use super::records::GroupLogRecord;
 use super::state::{Group, GroupRules, GroupTable, Member, TransactionEnd};
 use super::unread::UnreadTopics;
 use crate::coordinator::{LoggedRecord, PIECE_BYTES, StateMachine};
-use crate::metadata::placement::Draws;
+use crate::metadata::placement::SeededRandom;
 
 const GROUP: &str = "readers";
 const SESSION_MS: i32 = 10_000;
@@ -748,7 +748,7 @@ struct Believer {
 
 struct Life {
     world: World,
-    draws: Draws,
+    draws: SeededRandom,
     members: BTreeMap<String, Believer>,
     born: u32,
 }
@@ -900,7 +900,7 @@ fn random_changes_keep_one_owner_and_end_in_even_shares() {
     for seed in 0..300 {
         let mut world = World::new(&[(1, 7), (2, 3)]);
         world.topics[0].name = "topic-1".to_owned();
-        let mut life = Life { world, draws: Draws::from_seed(seed), members: BTreeMap::new(), born: 0 };
+        let mut life = Life { world, draws: SeededRandom::from_seed(seed), members: BTreeMap::new(), born: 0 };
         for _ in 0..3 {
             life.be_born();
         }

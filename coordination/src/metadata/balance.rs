@@ -7,7 +7,7 @@ use std::sync::Arc;
 use flowstone_protocol::{BrokerId, TopicId, TopicPartition};
 
 use super::change::PartitionEntry;
-use super::placement::{Draws, Placement, PlannedMove};
+use super::placement::{Placement, PlannedMove, SeededRandom};
 use super::table::{METADATA_TOPIC_ID, MetadataTable, Topic};
 
 /// Plan that moves all replicas off one broker.
@@ -20,7 +20,7 @@ pub struct Emptied {
 }
 
 /// Plans to which brokers the replicas of `broker` move. Skips partitions whose replicas are already being changed.
-pub fn emptied(table: &MetadataTable, broker: BrokerId, moves_max: usize, draws: &mut Draws) -> Emptied {
+pub fn emptied(table: &MetadataTable, broker: BrokerId, moves_max: usize, draws: &mut SeededRandom) -> Emptied {
     let mut emptied = Emptied::default();
     let mut placement = Placement::of(table).without(broker);
     let mut focused: Option<TopicId> = None;
@@ -147,7 +147,7 @@ impl State {
     /// Plans moves for partitions with two replicas in one rack: one of them moves to a rack without a replica. Returns
     /// the number of moves.
     fn spread_racks(&mut self, moves_max: usize) -> usize {
-        let mut draws = Draws::from_seed(0);
+        let mut draws = SeededRandom::from_seed(0);
         let mut moved = 0;
         for index in 0..self.partitions.len() {
             let to = self.partitions[index].to.clone();

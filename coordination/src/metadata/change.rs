@@ -190,16 +190,16 @@ impl PartitionEntry {
 
     /// Returns every set of voters that the Raft group may have now. During a reassignment, only the leader knows which
     /// of its steps are done.
-    pub fn electorates(&self) -> Vec<Vec<Place>> {
+    pub fn possible_voter_sets(&self) -> Vec<Vec<Place>> {
         let before = self.voters();
-        let mut electorates = vec![before.clone()];
+        let mut possible_voter_sets = vec![before.clone()];
         if self.is_changing() {
-            electorates.push(before.iter().chain(self.joining()).copied().collect());
+            possible_voter_sets.push(before.iter().chain(self.joining()).copied().collect());
         }
         if self.may_remove() {
-            electorates.push(self.replicas.to_vec());
+            possible_voter_sets.push(self.replicas.to_vec());
         }
-        electorates
+        possible_voter_sets
     }
 
     /// Returns whether the replica has certainly been a voter: it is an initial voter or the survivor of a recovery.

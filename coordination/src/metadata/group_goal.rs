@@ -90,7 +90,7 @@ impl GroupGoal {
 
     /// Returns the replica that should take over leadership from this one, whose disk is full: the first target replica
     /// that is in sync and whose broker has disk space.
-    pub fn with_room(&self, view: &GroupStatus, full: &HashSet<BrokerId>) -> Option<ReplicaId> {
+    pub fn successor_with_disk_space(&self, view: &GroupStatus, full: &HashSet<BrokerId>) -> Option<ReplicaId> {
         let is_able = |replica: ReplicaId| {
             let member = view.members.iter().find(|member| member.replica == replica);
             member.is_some_and(|member| member.in_sync && member.is_active && !member.is_learner)
@@ -101,7 +101,7 @@ impl GroupGoal {
 
     /// Returns the preferred leader if it is able to lead and does not lead yet. The caller transfers the leadership
     /// once that replica has been in sync for long enough.
-    pub fn goes_back_to(&self, view: &GroupStatus, unfit: &HashSet<BrokerId>) -> Option<(BrokerId, ReplicaId)> {
+    pub fn preferred_successor(&self, view: &GroupStatus, unfit: &HashSet<BrokerId>) -> Option<(BrokerId, ReplicaId)> {
         let (broker, preferred) = self.preferred?;
         let member = view.members.iter().find(|member| member.replica == preferred)?;
         let may = member.in_sync && !member.is_learner && !self.is_changing && !unfit.contains(&broker);
@@ -185,17 +185,21 @@ mod tests {
     fn leadership_moves_only_to_brokers_with_disk_space() {
         let broker = |id: i32| BrokerId::new(id);
         let full = |ids: &[i32]| ids.iter().copied().map(broker).collect::<HashSet<_>>();
-        assert_eq!(goal(1).with_room(&view(&[2, 3]), &full(&[1])), Some(replica(2)));
-        assert_eq!(goal(1).with_room(&view(&[2, 3]), &full(&[1, 2])), Some(replica(3)));
-        assert_eq!(goal(1).with_room(&view(&[2]), &full(&[1, 2])), None, "a replica that is not in sync does not lead");
+        assert_eq!(goal(1).successor_with_disk_space(&view(&[2, 3]), &full(&[1])), Some(replica(2)));
+        assert_eq!(goal(1).successor_with_disk_space(&view(&[2, 3]), &full(&[1, 2])), Some(replica(3)));
         assert_eq!(
-            goal(1).with_room(&view(&[2, 3]), &full(&[1, 2, 3])),
+            goal(1).successor_with_disk_space(&view(&[2]), &full(&[1, 2])),
+            None,
+            "a replica that is not in sync does not lead"
+        );
+        assert_eq!(
+            goal(1).successor_with_disk_space(&view(&[2, 3]), &full(&[1, 2, 3])),
             None,
             "all disks are full, so leadership stays"
         );
-        assert_eq!(goal(2).goes_back_to(&view(&[2]), &full(&[])), Some((broker(2), replica(2))));
-        assert_eq!(goal(2).goes_back_to(&view(&[2]), &full(&[2])), None);
-        assert_eq!(goal(2).goes_back_to(&view(&[3]), &full(&[])), None);
-        assert_eq!(goal(1).goes_back_to(&view(&[2, 3]), &full(&[])), None, "it leads");
+        assert_eq!(goal(2).preferred_successor(&view(&[2]), &full(&[])), Some((broker(2), replica(2))));
+        assert_eq!(goal(2).preferred_successor(&view(&[2]), &full(&[2])), None);
+        assert_eq!(goal(2).preferred_successor(&view(&[3]), &full(&[])), None);
+        assert_eq!(goal(1).preferred_successor(&view(&[2, 3]), &full(&[])), None, "it leads");
     }
 }

@@ -24,7 +24,7 @@ use flowstone_protocol::{BrokerId, LeaderEpoch, RaftIndex, ReplicaId, Term, Topi
 
 use super::change::PartitionEntry;
 use super::commands::{MetadataCommand, RecoverPartition, can_replace};
-use super::placement::Draws;
+use super::placement::SeededRandom;
 use super::table::{MetadataTable, Place};
 
 /// Last entry of a replica's log.
@@ -97,7 +97,7 @@ impl LostReplicas {
     /// replicas that are no longer members. `patience` is the time in which brokers that started together report their
     /// losses: one session timeout.
     pub fn due(&mut self, table: &MetadataTable, patience: Duration, now: Instant, seed: u64) -> Vec<MetadataCommand> {
-        let mut draws = Draws::from_seed(seed);
+        let mut draws = SeededRandom::from_seed(seed);
         self.told.retain(|tp, told| {
             let entry = table.partition(*tp);
             // Observers of the metadata are not in its assignment, but are reported as well.
@@ -126,16 +126,18 @@ fn settle(
     tp: TopicPartition,
     told: &BTreeMap<ReplicaId, LossReport>,
     (patience, now): (Duration, Instant),
-    draws: &mut Draws,
+    draws: &mut SeededRandom,
 ) -> Vec<MetadataCommand> {
     let Some(entry) = table.partition(tp) else { return Vec::new() };
     let has_nothing = |replica: ReplicaId| told.get(&replica).is_some_and(|word| word.told == Told::Nothing);
     // A joining replica without entries does not vote.
     let fresh: Vec<Place> = entry.joining().filter(|place| has_nothing(place.replica)).copied().collect();
-    let mut electorates = entry.electorates();
-    electorates.iter_mut().for_each(|voters| voters.retain(|voter| !fresh.contains(voter)));
+    let mut possible_voter_sets = entry.possible_voter_sets();
+    possible_voter_sets.iter_mut().for_each(|voters| voters.retain(|voter| !fresh.contains(voter)));
     let has_majority_of = |is_counted: &dyn Fn(&Place) -> bool| {
-        electorates.iter().all(|voters| voters.iter().filter(|voter| is_counted(voter)).count() > voters.len() / 2)
+        possible_voter_sets
+            .iter()
+            .all(|voters| voters.iter().filter(|voter| is_counted(voter)).count() > voters.len() / 2)
     };
     if has_majority_of(&|voter| !told.contains_key(&voter.replica)) {
         let is_leaving = |replica: ReplicaId| entry.leaving().iter().any(|place| place.replica == replica);
@@ -161,7 +163,7 @@ fn settle(
     // than all others. There is no recovery either if a voter lost entries on disk: it may have been the only one with
     // acknowledged records. While a change is under way, this applies to every replica that may be a voter already, or
     // still.
-    let mut voters: Vec<Place> = electorates.into_iter().flatten().collect();
+    let mut voters: Vec<Place> = possible_voter_sets.into_iter().flatten().collect();
     voters.sort_unstable_by_key(|voter| voter.replica);
     voters.dedup();
     let mut best: Option<(LogEnd, ReplicaId)> = None;

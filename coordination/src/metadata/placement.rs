@@ -26,9 +26,9 @@ pub struct PlannedMove {
 
 /// Random numbers from a seed (splitmix64), so that placement is a pure function.
 #[derive(Clone, Debug)]
-pub struct Draws(u64);
+pub struct SeededRandom(u64);
 
-impl Draws {
+impl SeededRandom {
     pub fn from_seed(seed: u64) -> Self {
         Self(seed)
     }
@@ -146,7 +146,7 @@ impl Placement {
     /// Places the replicas of one more partition, each on a different broker, the preferred leader first.
     ///
     /// The caller has checked that there are at least `replicas` candidates.
-    pub fn partition(&mut self, replicas: u32, draws: &mut Draws) -> Vec<Place> {
+    pub fn partition(&mut self, replicas: u32, draws: &mut SeededRandom) -> Vec<Place> {
         assert!(self.len() >= replicas as usize, "{} candidates for {replicas} replicas", self.len());
         let mut places: Vec<Place> = Vec::with_capacity(replicas as usize);
         for order in 0..replicas {
@@ -165,7 +165,7 @@ impl Placement {
         kept: &[BrokerId],
         excluded: &[BrokerId],
         is_preferred: bool,
-        draws: &mut Draws,
+        draws: &mut SeededRandom,
     ) -> Option<Candidate> {
         // Ties are broken at random, so that brokers do not form fixed groups that share all their partitions. When a
         // broker dies, all others then take over a part of its load.
@@ -222,7 +222,7 @@ mod tests {
         for racks in [&["", "", ""][..], &["a", "a", "b", "b", "c", "c"], &["a", "a", "a", "b", "b", "b"]] {
             let cluster = Cluster::of_racks(racks);
             let mut placement = Placement::of(cluster.table());
-            let mut draws = Draws::from_seed(7);
+            let mut draws = SeededRandom::from_seed(7);
             let placed: Vec<_> = (0..60).map(|_| placement.partition(3, &mut draws)).collect();
             let mut ids = HashSet::new();
             for partition in &placed {
@@ -251,7 +251,7 @@ mod tests {
     fn fenced_brokers_are_chosen_last_and_never_preferred() {
         let mut cluster = Cluster::of_racks(&["a", "b", "c", "a"]);
         cluster.fence(2);
-        let (mut placement, mut draws) = (Placement::of_new(cluster.table()), Draws::from_seed(7));
+        let (mut placement, mut draws) = (Placement::of_new(cluster.table()), SeededRandom::from_seed(7));
         for _ in 0..40 {
             let brokers = |places: Vec<Place>| places.iter().map(|place| place.broker.get()).collect::<Vec<_>>();
             let three = brokers(placement.partition(3, &mut draws));
@@ -268,7 +268,7 @@ mod tests {
         cluster.create("old", 30, 1);
         cluster.register(4);
         let mut placement = Placement::of(cluster.table());
-        let mut draws = Draws::from_seed(1);
+        let mut draws = SeededRandom::from_seed(1);
         let placed: Vec<_> = (0..8).map(|_| placement.partition(1, &mut draws)).collect();
         assert_eq!(counts(&placed, 4), [(2, 2); 4], "even within the topic");
         let mut placement = Placement::of(cluster.table());
@@ -290,14 +290,14 @@ mod tests {
         let holder = topic.partitions.get(0).expect("there").replicas()[0].broker;
         let mut placement = Placement::of(cluster.table());
         placement.focus(&topic);
-        let placed = placement.partition(1, &mut Draws::from_seed(3));
+        let placed = placement.partition(1, &mut SeededRandom::from_seed(3));
         assert_ne!(placed[0].broker, holder);
     }
 
     #[test]
     fn same_seed_gives_same_placement() {
         let cluster = Cluster::of(3);
-        let placed = |seed| Placement::of(cluster.table()).partition(2, &mut Draws::from_seed(seed));
+        let placed = |seed| Placement::of(cluster.table()).partition(2, &mut SeededRandom::from_seed(seed));
         assert_eq!(placed(1), placed(1));
         assert_ne!(placed(1), placed(2));
     }

@@ -14,7 +14,7 @@ use super::commands::{
     CreateTopic, Leadership, MetadataCommand, MetadataReply, MetadataRules, MoveProgress, ReplaceBroker,
 };
 use super::liveness::Liveness;
-use super::placement::Draws;
+use super::placement::SeededRandom;
 use super::table::{BrokerLoad, MetadataTable};
 use super::testing::{Cluster, rules};
 use super::{balance, upkeep};
@@ -52,7 +52,7 @@ fn grown(size: Size) -> Cluster {
 
 /// Returns the reports of new leaders after a broker has died, one command per reporting broker.
 fn taken_over(table: &MetadataTable, dead: BrokerId) -> Vec<MetadataCommand> {
-    let mut draws = Draws::from_seed(5);
+    let mut draws = SeededRandom::from_seed(5);
     let mut by_broker = std::collections::BTreeMap::<BrokerId, Vec<Leadership>>::new();
     for (_, tp, entry) in table.entries() {
         if entry.leader().is_some_and(|leader| leader.broker == dead) {
@@ -298,7 +298,7 @@ fn measure_large_cluster() {
     let (_, created) = timed(|| cluster.run(MetadataCommand::CreateTopic(create)).expect("decided"));
     let (plan, planned) = timed(|| balance::plan(cluster.table(), &Default::default(), 50, false));
     let (_, emptied) =
-        timed(|| balance::emptied(cluster.table(), BrokerId::new(5), usize::MAX, &mut Draws::from_seed(1)));
+        timed(|| balance::emptied(cluster.table(), BrokerId::new(5), usize::MAX, &mut SeededRandom::from_seed(1)));
     eprintln!(
         "a topic of 100 partitions placed in {created:?}; a plan of {} moves in {planned:?}; a drain planned in \
          {emptied:?}",

@@ -15,7 +15,7 @@ use super::commands::{
     AlterClusterConfig, AlterTopic, CreateTopic, Leadership, MetadataCommand, MetadataReply, MovePartition,
     MoveProgress, RecoverPartition, ReplaceBroker,
 };
-use super::placement::Draws;
+use super::placement::SeededRandom;
 use super::table::{METADATA_TOPIC, MetadataTable, Place, Topic};
 use super::testing::{Cluster, registration, rules};
 use crate::coordinator::{Coordinator, Published, StateMachine};
@@ -158,7 +158,7 @@ fn stepping_down_drops_uncommitted_records() {
 #[test]
 fn checkpoint_and_replay_give_same_state() {
     let mut controller = Controller::founded();
-    let mut draws = Draws::from_seed(11);
+    let mut draws = SeededRandom::from_seed(11);
     let name = |draw: u64| format!("topic-{}", draw % 12);
     for _ in 0..400 {
         let command = match draws.next() % 5 {
@@ -273,11 +273,11 @@ fn records_of_newer_release_are_refused() {
 }
 
 /// Returns a random command, mostly about existing brokers and topics.
-fn any_command(cluster: &Cluster, draws: &mut Draws) -> MetadataCommand {
+fn any_command(cluster: &Cluster, draws: &mut SeededRandom) -> MetadataCommand {
     let table = cluster.table();
-    let pick = |draws: &mut Draws, of: u64| draws.next() % of;
-    let name = |draws: &mut Draws| format!("topic-{}", draws.next() % 6);
-    let broker = |draws: &mut Draws| BrokerId::new(1 + (draws.next() % 6) as i32);
+    let pick = |draws: &mut SeededRandom, of: u64| draws.next() % of;
+    let name = |draws: &mut SeededRandom| format!("topic-{}", draws.next() % 6);
+    let broker = |draws: &mut SeededRandom| BrokerId::new(1 + (draws.next() % 6) as i32);
     let seed = draws.next();
     let validate_only = draws.next().is_multiple_of(16);
     let partitions: Vec<_> =
@@ -286,7 +286,7 @@ fn any_command(cluster: &Cluster, draws: &mut Draws) -> MetadataCommand {
     let changing: Vec<_> = table.changing().map(|(tp, entry)| (tp, entry.clone())).collect();
     let places: Vec<ReplicaId> = entry.places().map(|place| place.replica).collect();
     let replica = places[pick(draws, places.len() as u64) as usize];
-    let incarnation = |draws: &mut Draws, broker: BrokerId| match draws.next() % 8 {
+    let incarnation = |draws: &mut SeededRandom, broker: BrokerId| match draws.next() % 8 {
         0 => 7,
         _ => table.broker(broker).map_or(0, |broker| broker.incarnation),
     };
@@ -466,7 +466,7 @@ fn random_commands_replay_to_same_state() {
     let mut kinds = std::collections::BTreeMap::<&str, usize>::new();
     let mut refused = 0;
     for seed in 0..25 {
-        let mut draws = Draws::from_seed(seed);
+        let mut draws = SeededRandom::from_seed(seed);
         let mut cluster = Cluster::of(4);
         let cut = 1 + draws.next() as usize % 250;
         let mut middle = None;

@@ -12,7 +12,7 @@ use super::commands::{
     CreateTopic, Leadership, MetadataCommand, MetadataReply, MetadataRules, MovePartition, MoveProgress, PlannedMove,
     Registration,
 };
-use super::placement::Draws;
+use super::placement::SeededRandom;
 use super::table::{FEATURE_LEVEL, KafkaListener, MetadataTable, Place, Topic};
 use crate::coordinator::StateMachine;
 
@@ -21,7 +21,7 @@ use crate::coordinator::StateMachine;
 pub(super) struct Cluster {
     table: MetadataTable,
     pub(super) log: Vec<MetadataRecord>,
-    draws: Draws,
+    draws: SeededRandom,
 }
 
 pub(super) fn rules() -> MetadataRules {
@@ -68,7 +68,8 @@ impl Cluster {
     }
 
     pub(super) fn with_rules(racks: &[&str], rules: MetadataRules) -> Self {
-        let mut cluster = Self { table: MetadataTable::new(rules), log: Vec::new(), draws: Draws::from_seed(0xc0ffee) };
+        let mut cluster =
+            Self { table: MetadataTable::new(rules), log: Vec::new(), draws: SeededRandom::from_seed(0xc0ffee) };
         let voters = (1..=racks.len().min(3)).map(|id| Place {
             broker: BrokerId::new(id as i32),
             directory: DirectoryId::new(id as u128),

@@ -14,7 +14,7 @@ use flowstone_protocol::{BrokerId, TopicPartition};
 use super::balance;
 use super::change::PartitionEntry;
 use super::commands::{MetadataCommand, MovePartition, REPLICATION_FACTOR_DEFAULT, can_replace};
-use super::placement::Draws;
+use super::placement::SeededRandom;
 use super::table::{MetadataTable, Place};
 use crate::internal_topics::InternalTopic;
 
@@ -25,7 +25,7 @@ const REPLACEMENTS_MAX: usize = 100;
 /// Returns the maintenance commands that are due now. At most `moves_max` partitions are moved at a time. Run the
 /// commands before the next call, and use another `seed` for it.
 pub fn due(table: &MetadataTable, moves_max: usize, seed: u64) -> Vec<MetadataCommand> {
-    let mut draws = Draws::from_seed(seed);
+    let mut draws = SeededRandom::from_seed(seed);
     let mut due: Vec<MetadataCommand> = replacements(table)
         .take(REPLACEMENTS_MAX)
         .map(|(tp, place)| MetadataCommand::ReplaceReplica { tp, replica: place.replica, seed: draws.next() })
@@ -61,7 +61,7 @@ pub fn due(table: &MetadataTable, moves_max: usize, seed: u64) -> Vec<MetadataCo
 
 /// Adds replicas to the internal topics of the coordinators, up to the default replication factor or the number of
 /// brokers.
-fn raises(table: &MetadataTable, room: usize, draws: &mut Draws) -> Vec<MetadataCommand> {
+fn raises(table: &MetadataTable, room: usize, draws: &mut SeededRandom) -> Vec<MetadataCommand> {
     let able: Vec<_> = table.brokers().filter(|broker| broker.takes_replicas()).collect();
     let wanted = able.len().min(REPLICATION_FACTOR_DEFAULT as usize);
     let topics = InternalTopic::ALL.into_iter().filter_map(|topic| table.topic_named(topic.name()));

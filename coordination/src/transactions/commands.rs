@@ -8,7 +8,7 @@ use flowstone_protocol::{Error, ErrorCode, ProducerEpoch, ProducerId, Timestamp,
 
 use super::state::{Cut, Decision, Owner, Stage, Transaction, TransactionTable, TransactionVersion};
 use crate::coordinator::PIECE_BYTES;
-use flowstone_storage::planted::{Bug, is_planted};
+use flowstone_storage::injected_bugs::{Bug, is_injected};
 
 /// Maximum number of partitions in one transaction.
 pub const PARTITIONS_MAX: usize = 10_000;
@@ -193,7 +193,7 @@ fn init(table: &TransactionTable, id: &str, timeout: Duration, fresh: ProducerId
         return Ok((vec![(id.into(), Some(first))], producer(fresh, ProducerEpoch::new(0))));
     };
     match known.stage {
-        Stage::PrepareCommit | Stage::PrepareAbort if is_planted(Bug::KeepPreparing) => {
+        Stage::PrepareCommit | Stage::PrepareAbort if is_injected(Bug::KeepPreparing) => {
             let reply = producer(known.producer, known.epoch);
             Ok((Vec::new(), reply))
         }
@@ -452,7 +452,7 @@ fn grow(transaction: &mut Transaction, addition: Addition, now: Timestamp) {
         transaction.version = if is_numbered { TransactionVersion::V1 } else { TransactionVersion::V2 };
         transaction.numbered += u64::from(is_numbered);
     }
-    let is_lost = is_planted(Bug::WriteUnadded) && !transaction.partitions.is_empty();
+    let is_lost = is_injected(Bug::WriteUnadded) && !transaction.partitions.is_empty();
     transaction.partitions.extend(addition.partition.filter(|_| !is_lost));
     transaction.groups.extend(addition.group);
 }
@@ -470,7 +470,7 @@ fn end(
     // commits such transactions with requests of version 1, from another producer.
     let needs_epoch = known.stage == Stage::Ongoing && known.version == TransactionVersion::V2;
     match whose(known, from) {
-        Whose::Older if !is_planted(Bug::ObeyZombies) => Err(fenced(id, known, from)),
+        Whose::Older if !is_injected(Bug::ObeyZombies) => Err(fenced(id, known, from)),
         Whose::Ended => match (known.cut, known.last_ended) {
             (Cut::Operator | Cut::TakenOver, _) => Err(fenced(id, known, from)),
             // A repeated request gets the same answer. Aborting a transaction that was aborted for another reason

@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use flowstone_protocol::{Error, ErrorCode, LeaderEpoch, Marker, ProducerId, Timestamp, TopicPartition};
 
-use flowstone_storage::planted::{Bug, is_planted};
+use flowstone_storage::injected_bugs::{Bug, is_injected};
 
 use super::commands::TransactionCommand;
 use super::endings::{Ending, Endings, Turn};
@@ -105,7 +105,7 @@ impl Turn {
     /// Handles a partition's answer to its marker. Returns whether the partition needs no further attempt.
     pub fn take(&mut self, tp: TopicPartition, written: &Result<(), Error>) -> bool {
         let is_over = written.as_ref().err().is_none_or(|refusal| after(refusal) == After::Over);
-        if is_over || is_planted(Bug::LoseMarkers) {
+        if is_over || is_injected(Bug::LoseMarkers) {
             self.left.remove(&tp);
         }
         is_over

@@ -7,9 +7,9 @@ use flowstone_protocol::{
     BatchHeader, ControlType, Error, ErrorCode, LeaderEpoch, Marker, Offset, RaftIndex, Timestamp, TimestampType,
 };
 use flowstone_storage::EntryBody;
-use flowstone_storage::planted::{Bug, is_planted};
+use flowstone_storage::injected_bugs::{Bug, is_injected};
 
-use super::linearizable_reads::says_what_is_missing;
+use super::linearizable_reads::reports_missing_batches;
 use super::state::Linearizable;
 use super::{PARKED_MAX, Replica};
 use crate::effects::{Answer, Effects, Ended};
@@ -45,13 +45,13 @@ impl<M: Machine> Replica<M> {
                     fx.answers.push(Answer::Produce { reply, result: Ok(produced), permit });
                 } else {
                     let waiting = Waiting::Produce { reply, produced, permit };
-                    let only_persisted = acks == Acks::Leader || is_planted(Bug::AnswerBeforeCommit);
+                    let only_persisted = acks == Acks::Leader || is_injected(Bug::AnswerBeforeCommit);
                     self.parked.park(index, only_persisted, waiting);
                 }
             }
             Err(error) => {
                 let Produce { permit, reply, .. } = produce;
-                if says_what_is_missing(&error) {
+                if reports_missing_batches(&error) {
                     return self.linearize(Linearizable::Missing { reply, error, permit }, fx);
                 }
                 fx.answers.push(Answer::Produce { reply, result: Err(error), permit });

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use flowstone_protocol::{BatchHeader, ControlType, RaftIndex};
-use flowstone_storage::planted::{Bug, is_planted};
+use flowstone_storage::injected_bugs::{Bug, is_injected};
 use flowstone_storage::{EntryBody, LogStart};
 
 use super::Replica;
@@ -88,7 +88,7 @@ impl<M: Machine> Replica<M> {
                         }
                         // The commit index is lost at every opening, but the members must not be. So they are stored in
                         // a checkpoint.
-                        if !is_planted(Bug::ForgetMembers) {
+                        if !is_injected(Bug::ForgetMembers) {
                             self.checkpoints.want();
                         }
                     }

@@ -1,7 +1,7 @@
 //! Flushes of the log and checkpoints: when they begin, and what the replica does when they are done.
 
 use flowstone_protocol::RaftIndex;
-use flowstone_storage::planted::{Bug, is_planted};
+use flowstone_storage::injected_bugs::{Bug, is_injected};
 use flowstone_storage::{Checkpoint, CheckpointDone, FlushDone, HardState, Log};
 
 use super::Replica;
@@ -39,7 +39,7 @@ impl<M: Machine> Replica<M> {
 
     pub(super) fn on_flushed(&mut self, done: FlushDone, fx: &mut Effects<M>) -> Result<(), Ended> {
         let flushed = self.raft.log_mut().flush_done(done);
-        let counts = flushed.is_ok() || is_planted(Bug::IgnoreFailedFlush);
+        let counts = flushed.is_ok() || is_injected(Bug::IgnoreFailedFlush);
         self.flushes.end(counts);
         if !counts {
             flushed?;

@@ -1,7 +1,7 @@
 //! Linearizable reads and other answers that wait until a majority has confirmed that this replica still leads.
 
 use flowstone_protocol::{Error, ErrorCode, RaftIndex};
-use flowstone_storage::planted::{Bug, is_planted};
+use flowstone_storage::injected_bugs::{Bug, is_injected};
 
 use super::state::Linearizable;
 use super::{PARKED_MAX, Replica};
@@ -17,7 +17,7 @@ impl<M: Machine> Replica<M> {
         });
         match refusal {
             Some(error) => fx.answers.push(waiting.failed(error)),
-            None if is_planted(Bug::ReadWithoutQuorum) => {
+            None if is_injected(Bug::ReadWithoutQuorum) => {
                 fx.answers.push(waiting.confirmed(self.log().high_watermark()));
             }
             None => self.linearizable.push(waiting),
@@ -53,6 +53,6 @@ impl<M: Machine> Replica<M> {
 /// Returns whether `error` refuses a batch because earlier batches or the producer are missing in the log. A deposed
 /// leader must not return such an error: the new leader may have the missing batches, and the producer would store its
 /// batch a second time.
-pub(super) fn says_what_is_missing(error: &Error) -> bool {
+pub(super) fn reports_missing_batches(error: &Error) -> bool {
     matches!(error.code, ErrorCode::OutOfOrderSequence | ErrorCode::UnknownProducer | ErrorCode::ProducerExpired)
 }

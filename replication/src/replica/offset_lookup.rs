@@ -29,9 +29,9 @@ impl<M: Machine> Replica<M> {
             && let Some((from, aborted)) = self.aborted_near_end(records, end)
         {
             let log = self.raft.log_mut();
-            match log.find_given_from_end(records, from, end, aborted, WALKED_BATCHES_MAX) {
+            match log.find_visible_from_end(records, from, end, aborted, WALKED_BATCHES_MAX) {
                 Ok(search) => {
-                    fx.lookups.push(LookupOrder { work: LookupWork::FindGiven(search), reply, leader_epoch });
+                    fx.lookups.push(LookupOrder { work: LookupWork::FindVisible(search), reply, leader_epoch });
                 }
                 Err(error) => {
                     let result = Err(read_error(&error).with_partition(self.config.tp.partition));
@@ -80,13 +80,13 @@ impl<M: Machine> Replica<M> {
                 let counted = log.records_between(from, end);
                 // One more than can be counted shows that there are too many.
                 let aborted = self.machine.aborted_transactions(from, end, WALKED_BATCHES_MAX + 1);
-                let passed_over = log.passed_over(from, end, aborted, WALKED_BATCHES_MAX);
+                let aborted_records = log.aborted_records(from, end, aborted, WALKED_BATCHES_MAX);
                 match counted {
-                    Ok(RecordCount::Exact(records)) if passed_over.is_empty() => {
+                    Ok(RecordCount::Exact(records)) if aborted_records.is_empty() => {
                         Ok(Some(FoundOffset { records: Some(records), ..at(from) }))
                     }
                     Ok(records) => {
-                        let work = LookupWork::Count { from, records, passed_over };
+                        let work = LookupWork::Count { from, records, aborted_records };
                         fx.lookups.push(LookupOrder { work, reply, leader_epoch });
                         return;
                     }

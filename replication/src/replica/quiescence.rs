@@ -94,11 +94,11 @@ impl<M: Machine> Replica<M> {
     }
 
     /// Frees memory that only a busy replica needs.
-    pub(crate) fn shed(&mut self) {
-        self.unflushed.shed();
+    pub(crate) fn shrink_memory(&mut self) {
+        self.unflushed.shrink_memory();
         self.proposals.shrink_to_fit();
         self.held.shrink_to_fit();
-        self.parked.shed();
-        self.raft.shed();
+        self.parked.shrink_memory();
+        self.raft.shrink_memory();
     }
 }

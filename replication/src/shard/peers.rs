@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use flowstone_protocol::{BrokerId, ReplicaId, TopicPartition};
-use flowstone_storage::planted::{Bug, is_planted};
+use flowstone_storage::injected_bugs::{Bug, is_injected};
 
 use super::Shard;
 use super::state::slot::State;
@@ -160,7 +160,7 @@ impl<M: Machine> Shard<M> {
             self.apply_skipped_heartbeats(index);
             let slot = &mut self.slots[index as usize];
             // Ids are never reused. A message with another id is for an earlier replica of this partition.
-            let is_for_this = message.to == slot.spec.replica || is_planted(Bug::TakeStrangersMessages);
+            let is_for_this = message.to == slot.spec.replica || is_injected(Bug::TakeStrangersMessages);
             if !is_for_this || slot.closing.is_some() {
                 continue;
             }

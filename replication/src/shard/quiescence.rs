@@ -207,7 +207,7 @@ impl<M: Machine> Shard<M> {
         slot.status.rests(Some(self.ticks));
         slot.events.shrink_to_fit();
         if let State::Running(replica) = &mut slot.state {
-            replica.shed();
+            replica.shrink_memory();
         }
     }
 

@@ -423,7 +423,7 @@ pub struct OffsetCopy {
     outputs: Outputs,
     /// Segments that the copy replaces.
     replaced: Vec<SegmentName>,
-    room_kept_bytes: u64,
+    headroom_bytes: u64,
     /// Segments that are completely written.
     written: Vec<CleanedSegment>,
     /// List of cleaned segments and compaction progress, as they will be after the repair.
@@ -507,7 +507,7 @@ impl Log {
         Ok(OffsetCopy {
             outputs,
             replaced: self.sealed.range(range).map(|segment| segment.name).collect(),
-            room_kept_bytes: self.config.headroom_on(&*self.disk),
+            headroom_bytes: self.config.headroom_on(&*self.disk),
             written: Vec::new(),
             cleaning,
             oldest,
@@ -550,7 +550,7 @@ impl OffsetCopy {
         let given = self.outputs.check(bytes)?;
         let bytes: usize = given.iter().map(|given| given.batch.len()).sum();
         let Outputs { disk, dir, writer, .. } = &self.outputs;
-        check_disk_space(&**disk, dir, bytes as u64, self.room_kept_bytes)?;
+        check_disk_space(&**disk, dir, bytes as u64, self.headroom_bytes)?;
         if writer.is_none() && self.written.is_empty() {
             self.busy.rewrite_if_unsure(&self.cleaning, disk, dir)?;
         }

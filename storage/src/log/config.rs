@@ -20,7 +20,7 @@ pub struct LogConfig {
     pub zero_ahead_bytes: u64,
     /// Disk space in bytes that `Log::reserve` leaves free for control batches, checkpoints and internal topics. This
     /// much is kept for every 256 logs that are open on the disk, see [`LogConfig::headroom_on`].
-    pub room_kept_bytes: u64,
+    pub headroom_bytes: u64,
     /// Maximum number of batches in a segment. A segment with this many is closed, so that its index stays small (32
     /// bytes per batch).
     pub segment_batches_max: u32,
@@ -38,11 +38,11 @@ impl LogConfig {
     /// older ones), so a fixed reserve would not be enough for thousands of logs.
     pub fn headroom_on(&self, disk: &dyn Disk) -> u64 {
         let logs = disk.open_logs().load(Ordering::Relaxed) as u64;
-        self.room_kept_bytes.saturating_mul(logs.div_ceil(LOGS_PER_HEADROOM).max(1))
+        self.headroom_bytes.saturating_mul(logs.div_ceil(LOGS_PER_HEADROOM).max(1))
     }
 }
 
-/// Number of logs that share [`LogConfig::room_kept_bytes`]. With the default of 4 MiB, each log has 16 KiB.
+/// Number of logs that share [`LogConfig::headroom_bytes`]. With the default of 4 MiB, each log has 16 KiB.
 const LOGS_PER_HEADROOM: u64 = 256;
 
 /// Counts a log as open on its disk until this value is dropped.
@@ -69,7 +69,7 @@ impl Default for LogConfig {
             segment_bytes: 1 << 30,
             segment_age: None,
             zero_ahead_bytes: 1 << 20,
-            room_kept_bytes: 4 << 20,
+            headroom_bytes: 4 << 20,
             segment_batches_max: 1 << 18,
             compaction: None,
         }

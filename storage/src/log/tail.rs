@@ -60,7 +60,7 @@ impl Tail {
         self.first = self.first.min(from);
     }
 
-    pub(super) fn shed(&mut self) {
+    pub(super) fn shrink_memory(&mut self) {
         self.entries.shrink_to_fit();
     }
 }

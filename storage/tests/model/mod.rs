@@ -249,7 +249,7 @@ impl Run {
             segment_bytes: [600, 3_000, 20_000, 60_000][self.random.below(4) as usize],
             segment_age: self.random.one_in(2).then(|| Duration::from_millis(self.random.within(50, 5_000))),
             zero_ahead_bytes: [0, 4_096, 16_384, 65_536][self.random.below(4) as usize],
-            room_kept_bytes: 10_000,
+            headroom_bytes: 10_000,
             segment_batches_max: [5, 200, 1_000][self.random.below(3) as usize],
             compaction: None,
         }

@@ -58,7 +58,7 @@ pub(crate) fn identity(replica: u64) -> ReplicaIdentity {
 }
 
 pub(crate) fn config(segment_bytes: u64) -> LogConfig {
-    LogConfig { segment_bytes, room_kept_bytes: 0, ..LogConfig::default() }
+    LogConfig { segment_bytes, headroom_bytes: 0, ..LogConfig::default() }
 }
 
 pub(crate) fn open(disk: &Arc<dyn Disk>, segment_bytes: u64, flushed: RaftIndex) -> Log {

@@ -575,7 +575,7 @@ impl History {
     }
 
     /// Returns whether a reader with `ReadCommitted` has received this value.
-    pub fn is_given_to_committed(&self, value: ValueId) -> bool {
+    pub fn is_read_committed(&self, value: ValueId) -> bool {
         self.sends[value.0 as usize].seen_committed
     }
 

@@ -39,7 +39,7 @@ impl History {
     /// Returns the output values that were computed from `source` and received by readers with `ReadCommitted`. They
     /// are ordered by input offset.
     fn made_of(&self, source: LogId) -> Vec<Derived> {
-        let given = self.derived.iter().filter(|it| it.source == source && self.is_given_to_committed(it.value));
+        let given = self.derived.iter().filter(|it| it.source == source && self.is_read_committed(it.value));
         let mut made: Vec<Derived> = given.copied().collect();
         made.sort_unstable_by_key(|it| (it.from, it.to, it.value));
         made

@@ -10,7 +10,7 @@ use flowstone_protocol::{BrokerId, ControlFormat, DirectoryId, ReplicaId, Term, 
 use flowstone_replication::{FlushMode, JobKind, LogConfig, ManualShards, ReplicaHandle, ReplicaSpec};
 use flowstone_replication::{ShardsConfig, Start};
 use flowstone_storage::flush::Job;
-use flowstone_storage::planted::{Bug, is_planted};
+use flowstone_storage::injected_bugs::{Bug, is_injected};
 use flowstone_storage::{CompactionConfig, DataDir, Disk, SimDisk, feature_level};
 
 use super::group_coordinators::Grouping;
@@ -28,7 +28,7 @@ use super::workers::SimWorkers;
 /// Path of the data directory on the simulated disk.
 const DATA_DIR: &str = "/data";
 /// Free disk space below which a broker considers its disk full.
-pub(crate) const ROOM_KEPT_BYTES: u64 = 32 << 10;
+pub(crate) const HEADROOM_BYTES: u64 = 32 << 10;
 
 /// Returns the id of the broker with this index.
 pub(crate) fn broker_id(index: usize) -> BrokerId {
@@ -156,7 +156,7 @@ impl SimBroker {
     /// Replaces the broker's disk by an empty one.
     pub(crate) fn new_disk(&mut self) {
         let counts = self.disk.counts();
-        if self.directory == 0 || !is_planted(Bug::VoterWithAmnesia) {
+        if self.directory == 0 || !is_injected(Bug::VoterWithAmnesia) {
             self.directory += 1;
         }
         self.rots = false;
@@ -296,7 +296,7 @@ impl Running {
             },
             control_format: ControlFormat::WithOffset,
         });
-        self.make_so(METADATA, wanted, plan);
+        self.reconcile_replica(METADATA, wanted, plan);
         if let Some(view) = &self.view {
             self.shards.shards().set_feature_level(view.feature_level().max(plan.feature_level));
         }
@@ -311,15 +311,15 @@ impl Running {
             .filter(|&tp| tp != METADATA && !wanted.iter().any(|replica| replica.tp == tp))
             .collect();
         for tp in gone {
-            self.make_so(tp, None, plan);
+            self.reconcile_replica(tp, None, plan);
         }
         for replica in wanted {
             let LocalReplica { tp, replica, peers, start, control_format } = replica;
-            self.make_so(tp, Some(Wanted { replica, peers, start, control_format }), plan);
+            self.reconcile_replica(tp, Some(Wanted { replica, peers, start, control_format }), plan);
         }
     }
 
-    fn make_so(&mut self, tp: TopicPartition, wanted: Option<Wanted>, plan: &Plan) {
+    fn reconcile_replica(&mut self, tp: TopicPartition, wanted: Option<Wanted>, plan: &Plan) {
         match (wanted, self.replicas.get_mut(&tp)) {
             (Some(wanted), None) => self.open(tp, wanted, plan),
             (Some(Wanted { replica, peers, .. }), Some(local)) if replica == local.replica => {
@@ -408,7 +408,7 @@ fn log_config(plan: &Plan, kind: Kind) -> LogConfig {
         // Only sealed segments are compacted, and small segments are sealed early.
         segment_bytes: if compaction.is_some() { plan.segment_bytes.min(6 << 10) } else { plan.segment_bytes },
         zero_ahead_bytes: 4 << 10,
-        room_kept_bytes: ROOM_KEPT_BYTES,
+        headroom_bytes: HEADROOM_BYTES,
         ..LogConfig::default()
     }
 }

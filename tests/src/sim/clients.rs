@@ -16,7 +16,7 @@ use flowstone_protocol::{
 use flowstone_replication::{Acks, OffsetQuery, Permit, ReadAnswer, ReadRequest, TrimTo};
 
 use flowstone_storage::ReadError;
-use flowstone_storage::planted::{Bug, is_planted};
+use flowstone_storage::injected_bugs::{Bug, is_injected};
 
 use super::broker::broker_id;
 use super::groups::Kind;
@@ -338,7 +338,7 @@ impl World {
         }
         let mut values: Vec<_> =
             (0..count).map(|_| self.history.send(it.sender, self.logs[it.group], self.now)).collect();
-        if is_planted(Bug::SendBackwards) {
+        if is_injected(Bug::SendBackwards) {
             values.reverse();
         }
         let is_ahead = self.plan.clocks_ahead && self.random.one_in(50);
@@ -526,7 +526,7 @@ impl World {
                 if pending.tries > 1 {
                     self.counts.answered_again += 1;
                 }
-                let first = produced.base_offset.plus(i64::from(is_planted(Bug::AckNextOffset)));
+                let first = produced.base_offset.plus(i64::from(is_injected(Bug::AckNextOffset)));
                 for (number, &value) in pending.values.iter().enumerate() {
                     self.history.acknowledged(value, first.plus(number as i64), self.now);
                 }
@@ -664,7 +664,7 @@ impl World {
             return false;
         }
         let before = it.position;
-        let mut is_skipped = is_planted(Bug::SkipBatches) && it.until.is_none();
+        let mut is_skipped = is_injected(Bug::SkipBatches) && it.until.is_none();
         let mut aborted = Aborted::of(answer);
         for chunk in &answer.bytes.chunks {
             for batch in split_batches(chunk.clone()) {
@@ -701,7 +701,7 @@ impl World {
                 broker_id(broker)
             )
         });
-        if is_planted(Bug::ReadTwice) && it.until.is_none() && self.random.one_in(10) {
+        if is_injected(Bug::ReadTwice) && it.until.is_none() && self.random.one_in(10) {
             it.position = before;
         }
         it.position > before
@@ -725,7 +725,7 @@ impl World {
         if is_aborted && !header.attributes.is_control() {
             self.counts.aborted_batches_passed += 1;
         }
-        let is_hidden = is_planted(Bug::HideNewRecords) && header.base_offset.get() > 100;
+        let is_hidden = is_injected(Bug::HideNewRecords) && header.base_offset.get() > 100;
         if header.attributes.is_control() || is_aborted || is_hidden {
             self.history.read_past(it.reader, log, next);
             it.position = it.position.max(next);
@@ -737,7 +737,7 @@ impl World {
         };
         let mut values: Vec<Bytes> =
             all.map(|record| record.ok().and_then(|record| record.value).unwrap_or_default()).collect();
-        if is_planted(Bug::SwapValues) && it.any_replica {
+        if is_injected(Bug::SwapValues) && it.any_replica {
             values.reverse();
         }
         for (number, value) in values.iter().enumerate() {
@@ -745,7 +745,7 @@ impl World {
             if offset < it.position {
                 continue;
             }
-            let is_cut = is_planted(Bug::CutValues) && it.any_replica && it.until.is_none();
+            let is_cut = is_injected(Bug::CutValues) && it.any_replica && it.until.is_none();
             let lost = usize::from(is_cut).min(value.len());
             let observed = match self.run_id().decode(&value[..value.len() - lost]) {
                 Ok(value) => Observed::Value(value),

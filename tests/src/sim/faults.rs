@@ -6,7 +6,7 @@ use flowstone_protocol::{Offset, ReplicaId, Term, TopicPartition};
 use flowstone_replication::{GroupMessage, PeerBody, Role};
 use flowstone_storage::sim_disk::{Crash, Operation};
 
-use super::broker::{ROOM_KEPT_BYTES, broker_id};
+use super::broker::{HEADROOM_BYTES, broker_id};
 use super::clients::Client;
 use super::controller::Call;
 use super::machine::Listener;
@@ -159,7 +159,7 @@ impl World {
                 self.counts.clock_jumps += 1;
             }
             Fault::DiskFull if !self.brokers[broker].is_full => {
-                let room = self.random.below(ROOM_KEPT_BYTES * 2);
+                let room = self.random.below(HEADROOM_BYTES * 2);
                 self.fill_disk(broker, room);
             }
             Fault::DiskFault if up => {

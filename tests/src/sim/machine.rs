@@ -11,7 +11,7 @@ use flowstone_protocol::{
 };
 use flowstone_replication::{Admission, Commanded, Machine, MachineBody, MachineEntry};
 use flowstone_storage::AbortedTransaction;
-use flowstone_storage::planted::{Bug, is_planted};
+use flowstone_storage::injected_bugs::{Bug, is_injected};
 
 /// Interval, in entries, at which the state of a state machine is compared with that of a replay.
 const COMPARED_EVERY: u64 = 16;
@@ -116,7 +116,7 @@ impl Machine for SimMachine {
     type Reply = Result<Answer, Error>;
 
     fn admit(&mut self, batch: &BatchHeader, number: Option<TransactionNumber>, now: Timestamp) -> Admission {
-        if is_planted(Bug::NoDeduplication) {
+        if is_injected(Bug::NoDeduplication) {
             return Admission::Append;
         }
         self.inner.admit(batch, number, now)

@@ -14,7 +14,7 @@ use flowstone_protocol::{
 };
 use flowstone_replication::{Acks, Permit, Produce, Produced};
 use flowstone_storage::feature_level;
-use flowstone_storage::planted::{Bug, is_planted};
+use flowstone_storage::injected_bugs::{Bug, is_injected};
 
 use super::broker::{View, broker_id};
 use super::clients::Request;
@@ -521,7 +521,7 @@ impl World {
             return self.end_turn(broker, number);
         }
         for tp in left {
-            let is_torn = is_planted(Bug::TearTransactions) && tp.partition.get() > 0;
+            let is_torn = is_injected(Bug::TearTransactions) && tp.partition.get() > 0;
             let marker = Marker { commit: marker.commit && !is_torn, ..marker };
             self.errand(broker, Errand::Mark { tp, marker }, Purpose::Marked { turn: number, tp }, Duration::ZERO);
         }

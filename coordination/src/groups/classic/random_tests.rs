@@ -9,7 +9,7 @@ use flowstone_protocol::{Error, ErrorCode};
 
 use super::{ClassicGroup, ClassicRules, Effects, JoinRequest, Joined, Phase, Protocol, Refusal, SyncRequest, Synced};
 use crate::groups::commands::FinishedGeneration;
-use crate::metadata::placement::Draws;
+use crate::metadata::placement::SeededRandom;
 
 const SESSION: Duration = Duration::from_secs(10);
 const REBALANCE: Duration = Duration::from_secs(20);
@@ -35,7 +35,7 @@ struct Client {
 }
 
 struct World {
-    draws: Draws,
+    draws: SeededRandom,
     group: ClassicGroup<u32, u32>,
     now: Instant,
     next: u32,
@@ -55,7 +55,7 @@ impl World {
             doing: Doing::Nothing,
             joined: None,
         };
-        let mut draws = Draws::from_seed(seed);
+        let mut draws = SeededRandom::from_seed(seed);
         let initial_delay = Duration::from_secs(draws.next() % 2 * 3);
         Self {
             draws,

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use flowstone_protocol::{Error, ErrorCode, Timestamp, TopicPartition};
 
-use flowstone_storage::planted::{Bug, is_planted};
+use flowstone_storage::injected_bugs::{Bug, is_injected};
 
 use super::super::records::{GroupLogRecord, show_group, show_member};
 use super::super::state::{Group, Member};
@@ -173,7 +173,7 @@ impl<'a> Draft<'a> {
         loose.dedup();
         for tp in loose {
             let is_free =
-                self.holder(tp).is_none() || (is_planted(Bug::GiveTwice) && self.holder(tp) != self.target(tp));
+                self.holder(tp).is_none() || (is_injected(Bug::GiveTwice) && self.holder(tp) != self.target(tp));
             if is_free && let Some(target) = self.target(tp).cloned() {
                 self.holders.insert(tp, Some(Arc::clone(&target)));
                 gifts.entry(target).or_default().push(tp);

@@ -12,7 +12,7 @@ use super::super::unread::ExpiredTopics;
 use super::{Commit, Decided, GroupReply, METADATA_BYTES_MAX, NewOffset, check_room, find, stale, unknown_group};
 use crate::coordinator::PIECE_BYTES;
 use crate::transactions::state::Owner;
-use flowstone_storage::planted::{Bug, is_planted};
+use flowstone_storage::injected_bugs::{Bug, is_injected};
 
 /// How long the end of a producer's transaction is remembered: far longer than any transaction may be open.
 const ENDED_KEPT: Duration = Duration::from_secs(86_400);
@@ -65,7 +65,7 @@ pub(super) fn commit(table: &GroupTable, commit: Commit, rules: CommitRules, now
     let member = match &commit.member {
         Some((id, epoch)) => {
             let (group, member) = find(table, &commit.group, id)?;
-            if !member.may_use(*epoch) && !is_planted(Bug::TakeStaleCommits) {
+            if !member.may_use(*epoch) && !is_injected(Bug::TakeStaleCommits) {
                 return Err(stale(*epoch, member.epoch));
             }
             Some((group, member, *epoch))
@@ -92,7 +92,7 @@ pub(super) fn commit(table: &GroupTable, commit: Commit, rules: CommitRules, now
     for (tp, wanted) in commit.offsets {
         let removes = rules.negative_removes && commit.transaction.is_none() && wanted.offset.get() < 0;
         let refused = check(&wanted).filter(|_| !removes).or_else(|| match member {
-            Some(_) if is_planted(Bug::TakeStaleCommits) => None,
+            Some(_) if is_injected(Bug::TakeStaleCommits) => None,
             Some((group, member, epoch)) if !may_commit(group, member, epoch, tp) => Some(Error::new(
                 ErrorCode::NotAssigned,
                 "this member does not own the partition: it was given to another one, whose commits count; go on with \
@@ -118,7 +118,7 @@ pub(super) fn commit(table: &GroupTable, commit: Commit, rules: CommitRules, now
         room -= usize::from(!is_known);
         let offset = committed(wanted, now);
         records.push(match commit.transaction {
-            Some(_) if is_planted(Bug::CommitPendingAtOnce) => show_offset(&commit.group, tp, Some(&offset)),
+            Some(_) if is_injected(Bug::CommitPendingAtOnce) => show_offset(&commit.group, tp, Some(&offset)),
             Some((producer, epoch, number)) => {
                 show_pending(producer, &commit.group, tp, Some(&PendingOffset { offset, epoch, number }))
             }
@@ -237,8 +237,8 @@ pub(super) fn end_pending(
                 return piece.more();
             }
             let counts = match commit {
-                true => !is_planted(Bug::LosePendingOffsets),
-                false => is_planted(Bug::KeepAbortedOffsets),
+                true => !is_injected(Bug::LosePendingOffsets),
+                false => is_injected(Bug::KeepAbortedOffsets),
             };
             if counts {
                 piece.push(show_offset(name, *tp, Some(&pending.offset)));

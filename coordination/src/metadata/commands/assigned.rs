@@ -3,7 +3,7 @@
 use flowstone_protocol::{BrokerId, Error, ErrorCode};
 
 use super::super::change::{Assignment, PartitionEntry};
-use super::super::placement::Draws;
+use super::super::placement::SeededRandom;
 use super::super::table::{MetadataTable, Place};
 use super::unknown_broker;
 
@@ -16,7 +16,7 @@ pub(super) fn place_assigned(
     assigned: &[Vec<BrokerId>],
     count: u32,
     replicas: u32,
-    draws: &mut Draws,
+    draws: &mut SeededRandom,
 ) -> Result<Vec<PartitionEntry>, Error> {
     let refuse = |text: String| Error::new(ErrorCode::InvalidReplicationFactor, text);
     if assigned.len() != count as usize {
@@ -30,7 +30,7 @@ fn place(
     table: &MetadataTable,
     brokers: &[BrokerId],
     replicas: u32,
-    draws: &mut Draws,
+    draws: &mut SeededRandom,
 ) -> Result<PartitionEntry, String> {
     if brokers.len() != replicas as usize {
         return Err(format!("a partition is assigned to {} broker(s); assign each to {replicas}", brokers.len()));
@@ -71,7 +71,7 @@ mod tests {
         cluster.fence(4);
         let placed = |brokers: &[i32]| {
             let brokers: Vec<BrokerId> = brokers.iter().copied().map(BrokerId::new).collect();
-            let entry = place(cluster.table(), &brokers, brokers.len() as u32, &mut Draws::from_seed(1));
+            let entry = place(cluster.table(), &brokers, brokers.len() as u32, &mut SeededRandom::from_seed(1));
             entry.map(|entry| entry.replicas().iter().map(|place| place.broker.get()).collect::<Vec<_>>())
         };
         assert_eq!(placed(&[4, 2, 1]), Ok(vec![4, 2, 1]));

@@ -7,7 +7,7 @@ use flowstone_storage::feature_level;
 
 use super::super::balance;
 use super::super::change::Assignment;
-use super::super::placement::{Draws, Placement};
+use super::super::placement::{Placement, SeededRandom};
 use super::super::records::{
     show_broker, show_config, show_draining, show_fenced, show_place, show_reassigned, show_removed,
 };
@@ -123,7 +123,7 @@ pub(super) fn register(table: &MetadataTable, registration: Registration) -> Res
     let metadata_replica = voter
         .map(|place| place.replica)
         .or(observer.filter(|replica| replica.get() != 0))
-        .unwrap_or_else(|| Draws::from_seed(seed).replica());
+        .unwrap_or_else(|| SeededRandom::from_seed(seed).replica());
     let is_founder = metadata.is_some_and(|entry| entry.is_founder(metadata_replica));
     let reply = MetadataReply::Registered { metadata_replica, is_founder };
     let broker = BrokerEntry {
@@ -162,7 +162,7 @@ pub(super) fn undo_drain(table: &MetadataTable, broker: BrokerId, validate_only:
 
 pub(super) fn drain(table: &MetadataTable, broker: BrokerId, seed: u64, validate_only: bool) -> Result<Decided, Error> {
     let known = table.broker(broker).ok_or_else(|| unknown_broker(table, broker))?;
-    let emptied = balance::emptied(table, broker, usize::MAX, &mut Draws::from_seed(seed));
+    let emptied = balance::emptied(table, broker, usize::MAX, &mut SeededRandom::from_seed(seed));
     if let Some(tp) = emptied.stuck.first() {
         let (topic, entry) =
             table.topic(tp.topic).zip(table.partition(*tp)).ok_or_else(|| unknown_broker(table, broker))?;
@@ -237,7 +237,7 @@ pub(super) fn replace(table: &MetadataTable, replace: &ReplaceBroker) -> Result<
         return refuse(format!("broker {new} is {why} and takes no replicas; {remedy}, or name another one"));
     }
 
-    let (mut placement, mut draws) = (Placement::of(table), Draws::from_seed(seed));
+    let (mut placement, mut draws) = (Placement::of(table), SeededRandom::from_seed(seed));
     let mut records = Vec::new();
     if !old_broker.draining {
         records.push(show_draining(old, true));

@@ -6,7 +6,7 @@ use flowstone_protocol::internal::{LeadersChanged, PartitionLeader, PartitionRec
 use flowstone_protocol::{BrokerId, Error, ErrorCode, ReplicaId, Timestamp, TopicPartition};
 
 use super::super::change::{Assignment, NotCancelled, PartitionEntry};
-use super::super::placement::{Draws, Placement};
+use super::super::placement::{Placement, SeededRandom};
 use super::super::records::{show_assignment, show_broker, show_fenced, show_reassigned, show_recovery, show_topic};
 use super::super::table::{BrokerEntry, METADATA_PARTITION, MetadataTable, Place, Recovery, Topic};
 use super::config::check_config;
@@ -36,7 +36,7 @@ pub(super) fn fresh_place(
     table: &MetadataTable,
     tp: TopicPartition,
     broker: &BrokerEntry,
-    draws: &mut Draws,
+    draws: &mut SeededRandom,
 ) -> (Place, Vec<Kind>) {
     let place = |replica: ReplicaId| Place { broker: broker.id, directory: broker.directory, replica };
     if tp != METADATA_PARTITION {
@@ -100,7 +100,7 @@ pub(super) fn move_to(table: &MetadataTable, wanted: &MovePartition) -> Result<D
             .map_err(in_partition)?;
     }
 
-    let (mut draws, mut records) = (Draws::from_seed(wanted.seed), Vec::new());
+    let (mut draws, mut records) = (SeededRandom::from_seed(wanted.seed), Vec::new());
     let mut places = Vec::with_capacity(wanted.brokers.len());
     for broker in &wanted.brokers {
         match entry.replicas().iter().find(|place| place.broker == *broker) {
@@ -152,7 +152,7 @@ pub(super) fn progress(table: &MetadataTable, progress: &MoveProgress) -> Decide
     let mut records = vec![show_reassigned(progress.tp, &next)];
     if progress.tp == METADATA_PARTITION {
         // A removed voter becomes an observer, under an id that was never used.
-        let mut draws = Draws::from_seed(progress.seed);
+        let mut draws = SeededRandom::from_seed(progress.seed);
         let gone = entry.leaving().iter().filter(|place| progress.removed.contains(&place.replica));
         for place in gone {
             let observer = table.broker(place.broker).filter(|broker| broker.metadata_replica == place.replica);
@@ -217,7 +217,7 @@ pub(super) fn replace(
     seed: u64,
 ) -> Result<Decided, Error> {
     let nothing = (Vec::new(), MetadataReply::Done);
-    let mut draws = Draws::from_seed(seed);
+    let mut draws = SeededRandom::from_seed(seed);
     let Some((topic, entry)) = table.topic(tp.topic).zip(table.partition(tp)) else { return Ok(nothing) };
     let Some(lost) = entry.replicas().iter().find(|place| place.replica == replica) else {
         // The replica is leaving or was already replaced, or it is an observer of the metadata. Observers are not among
@@ -302,7 +302,7 @@ pub(super) fn recover(table: &MetadataTable, recover: RecoverPartition, now: Tim
     // While a change is under way, the Raft group may have one of several sets of voters. A majority is alive for
     // certain only if each of these sets has one.
     let majority_lives =
-        entry.electorates().iter().all(|voters| voters.iter().filter(alive).count() > voters.len() / 2);
+        entry.possible_voter_sets().iter().all(|voters| voters.iter().filter(alive).count() > voters.len() / 2);
     let alive: Vec<String> = voters.iter().filter(alive).map(|voter| voter.broker.to_string()).collect();
     if majority_lives && !is_done {
         return refuse(format!(
@@ -314,7 +314,7 @@ pub(super) fn recover(table: &MetadataTable, recover: RecoverPartition, now: Tim
         ));
     }
 
-    let (mut draws, mut placement) = (Draws::from_seed(seed), Placement::of(table));
+    let (mut draws, mut placement) = (SeededRandom::from_seed(seed), Placement::of(table));
     let replica = survives_as.unwrap_or_else(|| draws.replica());
     let survives = Place { replica, ..survived };
     let mut brokers = vec![host.id];

@@ -8,10 +8,10 @@ use flowstone_protocol::internal::{
 };
 use flowstone_protocol::{BrokerId, ControlFormat, Error, ErrorCode, TopicId, TopicName};
 use flowstone_storage::feature_level;
-use flowstone_storage::planted::{Bug, is_planted};
+use flowstone_storage::injected_bugs::{Bug, is_injected};
 
 use super::super::change::{Assignment, PartitionEntry};
-use super::super::placement::{Draws, Placement};
+use super::super::placement::{Placement, SeededRandom};
 use super::super::records::{show_assignment, show_configs, show_control_format, show_topic};
 use super::super::table::{MetadataTable, Topic};
 use super::assigned::place_assigned;
@@ -69,7 +69,7 @@ pub(super) fn create(
     let overrides = canonical(&create.configs, canonical_value).map_err(in_topic)?;
     check_config(table, table.config().topic_defaults(), &overrides, replicas).map_err(in_topic)?;
 
-    let (mut placement, mut draws) = (Placement::of_new(table), Draws::from_seed(create.seed));
+    let (mut placement, mut draws) = (Placement::of_new(table), SeededRandom::from_seed(create.seed));
     let partitions = match assigned {
         Some(assigned) => place_assigned(table, assigned, partitions, replicas, &mut draws).map_err(in_topic)?,
         None => (0..partitions).map(|_| place(&mut placement, replicas, &mut draws)).collect(),
@@ -82,7 +82,7 @@ pub(super) fn create(
         partitions: partitions.into_iter().collect(),
         changed_at: table.applied(),
         overrides,
-        control_format: if level < feature_level::CONTROL_WITHOUT_OFFSET && !is_planted(Bug::CreateTooNewLogs) {
+        control_format: if level < feature_level::CONTROL_WITHOUT_OFFSET && !is_injected(Bug::CreateTooNewLogs) {
             ControlFormat::WithOffset
         } else {
             rules.control_format
@@ -104,7 +104,7 @@ pub(super) fn ensure(
         return Ok((Vec::new(), MetadataReply::Topic(Arc::clone(existing))));
     }
     let replicas = check_replicas(table, 0).map_err(|error| error.with_topic(wanted.name()))?;
-    let (mut placement, mut draws) = (Placement::of_new(table), Draws::from_seed(seed));
+    let (mut placement, mut draws) = (Placement::of_new(table), SeededRandom::from_seed(seed));
     let partitions = table.rules().internal_partitions.max(1);
     let topic = Topic {
         id: topic_id,
@@ -184,7 +184,7 @@ pub(super) fn add_partitions(table: &MetadataTable, add: &AddPartitions) -> Resu
     // Moves may have changed the number of replicas since the topic was created.
     let replicas = topic.partitions.get(0).map_or(topic.replication_factor, |first| first.replicas().len() as u32);
     let added = match &add.assigned {
-        Some(assigned) => place_assigned(table, assigned, count, replicas, &mut Draws::from_seed(add.seed)),
+        Some(assigned) => place_assigned(table, assigned, count, replicas, &mut SeededRandom::from_seed(add.seed)),
         None => place_more(table, topic, count, replicas, add.seed),
     };
     let mut altered = Topic::clone(topic);
@@ -202,7 +202,7 @@ fn place_more(
     seed: u64,
 ) -> Result<Vec<PartitionEntry>, Error> {
     let replicas = check_replicas(table, replicas as i32)?;
-    let (mut placement, mut draws) = (Placement::of_new(table), Draws::from_seed(seed));
+    let (mut placement, mut draws) = (Placement::of_new(table), SeededRandom::from_seed(seed));
     placement.focus(topic);
     Ok((0..count).map(|_| place(&mut placement, replicas, &mut draws)).collect())
 }
@@ -232,7 +232,7 @@ fn user_topic<'a>(table: &'a MetadataTable, name: &str) -> Result<&'a Arc<Topic>
     table.topic_named(name).ok_or_else(|| unknown_topic(name))
 }
 
-fn place(placement: &mut Placement, replicas: u32, draws: &mut Draws) -> PartitionEntry {
+fn place(placement: &mut Placement, replicas: u32, draws: &mut SeededRandom) -> PartitionEntry {
     PartitionEntry::new(Assignment::new(placement.partition(replicas, draws)))
 }
 

@@ -1,7 +1,7 @@
 //! [`Members`]: the members of the Raft group, as far as this replica knows them.
 
 use flowstone_protocol::{ControlType, RaftIndex};
-use flowstone_storage::planted::{Bug, is_planted};
+use flowstone_storage::injected_bugs::{Bug, is_injected};
 use flowstone_storage::{EntryBody, Log, StorageError};
 
 use crate::membership::{Membership, MembershipChange};
@@ -49,7 +49,7 @@ impl Members {
             if let Some(before) = last.replace(index)
                 && let EntryBody::Control { payload, .. } = log.entry(before)?.body
                 && let Ok(change) = MembershipChange::decode(&payload)
-                && !is_planted(Bug::ForgetMembers)
+                && !is_injected(Bug::ForgetMembers)
             {
                 members.know(before, change);
             }

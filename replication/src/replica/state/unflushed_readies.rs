@@ -3,7 +3,7 @@
 
 use std::collections::VecDeque;
 
-use flowstone_storage::planted::{Bug, is_planted};
+use flowstone_storage::injected_bugs::{Bug, is_injected};
 
 use super::hard_states::HardStates;
 use super::log_flushes::WriteNumber;
@@ -34,7 +34,7 @@ impl UnflushedReadies {
     }
 
     /// Frees unused memory of the queue.
-    pub(crate) fn shed(&mut self) {
+    pub(crate) fn shrink_memory(&mut self) {
         self.0.shrink_to_fit();
     }
 
@@ -56,11 +56,11 @@ impl UnflushedReadies {
     ) -> Option<u64> {
         let mut released = None;
         while let Some(front) = self.0.front() {
-            let is_written = front.write.is_none_or(|write| write <= flushed) || is_planted(Bug::AckBeforeFlush);
+            let is_written = front.write.is_none_or(|write| write <= flushed) || is_injected(Bug::AckBeforeFlush);
             let has_voted = front.hard_state.is_none_or(|number| hard_states.is_flushed(number))
-                || is_planted(Bug::VoteBeforeFlush);
+                || is_injected(Bug::VoteBeforeFlush);
             if !(is_written && has_voted) {
-                if is_planted(Bug::ReleaseOutOfOrder) {
+                if is_injected(Bug::ReleaseOutOfOrder) {
                     let free = self.0.iter_mut().filter(|it| it.write.is_none() && it.hard_state.is_none());
                     send.extend(free.flat_map(|it| std::mem::take(&mut it.messages)));
                 }

@@ -37,10 +37,10 @@ struct Arguments {
     /// Inject only these faults.
     #[arg(long, value_delimiter = ',')]
     only: Vec<String>,
-    /// Inject this bug, or `all`, and print how many seeds it takes to find it (needs the feature `planted`).
-    #[cfg(feature = "planted")]
+    /// Inject this bug, or `all`, and print how many seeds it takes to find it (needs the feature `injected_bugs`).
+    #[cfg(feature = "injected_bugs")]
     #[arg(long)]
-    plant: Option<String>,
+    inject: Option<String>,
     /// Whether to include transactions, groups and compaction; by default, this depends on the seed.
     #[arg(long)]
     coordinators: Option<bool>,
@@ -94,25 +94,25 @@ fn main() -> std::process::ExitCode {
             None => std::process::ExitCode::SUCCESS,
         };
     }
-    #[cfg(feature = "planted")]
-    if let Some(name) = &arguments.plant {
-        return find_planted(&arguments, name);
+    #[cfg(feature = "injected_bugs")]
+    if let Some(name) = &arguments.inject {
+        return find_injected(&arguments, name);
     }
     run_many(&arguments)
 }
 
 /// Prints how many seeds the simulator needs to find each injected bug.
-#[cfg(feature = "planted")]
-fn find_planted(arguments: &Arguments, name: &str) -> std::process::ExitCode {
-    use flowstone_storage::planted::{Bug, plant};
+#[cfg(feature = "injected_bugs")]
+fn find_injected(arguments: &Arguments, name: &str) -> std::process::ExitCode {
+    use flowstone_storage::injected_bugs::{Bug, inject};
 
     let mut missed = false;
     let chosen = Bug::ALL.into_iter().filter(|bug| name == "all" || format!("{bug:?}").eq_ignore_ascii_case(name));
     for bug in chosen {
-        plant(Some(bug));
+        inject(Some(bug));
         let found = (arguments.first..arguments.first + arguments.seeds)
             .find_map(|seed| run_caught(arguments.plan(seed)).broken.map(|broken| (seed, broken)));
-        plant(None);
+        inject(None);
         match found {
             Some((seed, broken)) => {
                 let first: String = broken.chars().take(160).collect();

@@ -1,4 +1,4 @@
-//! Injected bugs, to test that the simulator finds them. They exist only in builds with the feature `planted`.
+//! Injected bugs, to test that the simulator finds them. They exist only in builds with the feature `injected_bugs`.
 
 /// A rule that the program breaks on purpose, to test that the simulator notices.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -145,25 +145,25 @@ impl Bug {
     ];
 }
 
-#[cfg(feature = "planted")]
+#[cfg(feature = "injected_bugs")]
 thread_local! {
-    static PLANTED: std::cell::Cell<Option<Bug>> = const { std::cell::Cell::new(None) };
+    static INJECTED: std::cell::Cell<Option<Bug>> = const { std::cell::Cell::new(None) };
 }
 
 /// Injects a bug into all code that this thread runs from now on. `None` removes the bug.
-#[cfg(feature = "planted")]
-pub fn plant(bug: Option<Bug>) {
-    PLANTED.set(bug);
+#[cfg(feature = "injected_bugs")]
+pub fn inject(bug: Option<Bug>) {
+    INJECTED.set(bug);
 }
 
 /// Returns whether this bug is injected.
-#[cfg(feature = "planted")]
-pub fn is_planted(bug: Bug) -> bool {
-    PLANTED.get() == Some(bug)
+#[cfg(feature = "injected_bugs")]
+pub fn is_injected(bug: Bug) -> bool {
+    INJECTED.get() == Some(bug)
 }
 
 /// Returns whether this bug is injected. Always false, as this build has no injected bugs.
-#[cfg(not(feature = "planted"))]
-pub const fn is_planted(_bug: Bug) -> bool {
+#[cfg(not(feature = "injected_bugs"))]
+pub const fn is_injected(_bug: Bug) -> bool {
     false
 }

@@ -6,7 +6,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use flowstone_checker::Kind;
-use flowstone_storage::planted::{Bug, plant};
+use flowstone_storage::injected_bugs::{Bug, inject};
 use flowstone_tests::sim::{Fault, Plan, World, hear_panics, take_panic};
 
 /// Injected bugs. Each has a part of the expected error, and the maximum number of seeds until the bug is found. This
@@ -94,14 +94,14 @@ fn every_injected_bug_is_found() {
         for _ in 0..std::thread::available_parallelism().map_or(1, usize::from) {
             scope.spawn(|| {
                 while let Some(&(bug, what, seeds)) = FOUND_WITHIN.get(next.fetch_add(1, Ordering::Relaxed)) {
-                    plant(Some(bug));
+                    inject(Some(bug));
                     let mut first = None;
                     let found = (0..seeds).find_map(|seed| {
                         let found = broken(bug, seed)?;
                         first.get_or_insert_with(|| found.clone());
                         found.contains(what).then_some((seed + 1, found))
                     });
-                    plant(None);
+                    inject(None);
                     match found {
                         Some((seeds, found)) => {
                             eprintln!("{bug:?}: {seeds} seeds: {}", found.lines().next().unwrap_or_default())
@@ -120,11 +120,11 @@ fn every_injected_bug_is_found() {
 #[test]
 fn every_bug_and_anomaly_kind_is_in_table() {
     for bug in Bug::ALL {
-        assert!(FOUND_WITHIN.iter().any(|(planted, _, _)| *planted == bug), "{bug:?} is not planted");
+        assert!(FOUND_WITHIN.iter().any(|(listed, _, _)| *listed == bug), "{bug:?} is not listed");
     }
     for kind in Kind::ALL {
         // An invariant finds this anomaly, so the error has the name of the invariant.
         let what = if kind == Kind::ReplayDiffers { "replay equals" } else { kind.as_str() };
-        assert!(FOUND_WITHIN.iter().any(|(_, told, _)| *told == what), "nothing planted shows as `{kind}`");
+        assert!(FOUND_WITHIN.iter().any(|(_, told, _)| *told == what), "no injected bug shows as `{kind}`");
     }
 }

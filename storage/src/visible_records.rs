@@ -60,7 +60,7 @@ struct Batches {
 
 /// Records of aborted transactions in an offset range, to be counted on a thread pool.
 #[derive(Debug)]
-pub struct PassedOver {
+pub struct AbortedRecords {
     stretches: Vec<Stretch>,
     aborted: Vec<AbortedTransaction>,
     end: Offset,
@@ -69,11 +69,11 @@ pub struct PassedOver {
 
 /// Search for the `n`th record before an offset, skipping control records and aborted transactions.
 #[derive(Debug)]
-pub struct GivenFromEnd {
+pub struct VisibleFromEnd {
     n: u64,
     /// Offset to return if the log has fewer records than requested.
     start: Offset,
-    all: PassedOver,
+    all: AbortedRecords,
     /// Whether the search omits older batches of the active segment.
     is_cut: bool,
     /// Fallback lookup that uses only the index, for when too many batches would have to be read.
@@ -83,13 +83,13 @@ pub struct GivenFromEnd {
 impl Log {
     /// Returns a job that counts the records of `aborted` transactions between two offsets. The count is 0 if more than
     /// `batches_max` batches would have to be read, which is certain if there are more transactions than that.
-    pub fn passed_over(
+    pub fn aborted_records(
         &self,
         from: Offset,
         to: Offset,
         mut aborted: Vec<AbortedTransaction>,
         batches_max: usize,
-    ) -> PassedOver {
+    ) -> AbortedRecords {
         if aborted.len() > batches_max {
             aborted.clear();
         }
@@ -108,7 +108,7 @@ impl Log {
             spans = vec![(spans[0].0, spans[spans.len() - 1].1)];
         }
         let stretches = spans.into_iter().flat_map(|(from, to)| self.stretches(from, to)).collect();
-        PassedOver { stretches, aborted, end: to, batches_max }
+        AbortedRecords { stretches, aborted, end: to, batches_max }
     }
 
     /// Returns a search for the `n`th record before `end`, among the records that readers receive. The result of the
@@ -122,22 +122,22 @@ impl Log {
     ///
     /// # Errors
     /// The index cannot be read.
-    pub fn find_given_from_end(
+    pub fn find_visible_from_end(
         &mut self,
         n: u64,
         from: Offset,
         end: Offset,
         aborted: Vec<AbortedTransaction>,
         batches_max: usize,
-    ) -> Result<GivenFromEnd, ReadError> {
+    ) -> Result<VisibleFromEnd, ReadError> {
         let by_index = self.find_records_from_end(n, end)?;
         let (base_offset, slots) = (self.active.name.base_offset, &self.active.slots);
         let below = slots.partition_point(|slot| slot.base_offset(base_offset) < end);
         let cut = below.checked_sub(batches_max).and_then(|first| slots.get(first));
         let cut = cut.map(|slot| slot.base_offset(base_offset)).filter(|cut| *cut > from);
         let stretches = self.stretches(cut.unwrap_or(from), end);
-        let all = PassedOver { stretches, aborted, end, batches_max };
-        Ok(GivenFromEnd { n, start: self.log_start(), all, is_cut: cut.is_some(), by_index })
+        let all = AbortedRecords { stretches, aborted, end, batches_max };
+        Ok(VisibleFromEnd { n, start: self.log_start(), all, is_cut: cut.is_some(), by_index })
     }
 
     /// Returns the start of a batch with at least `n` records between it and `end`; the log start if there are fewer.
@@ -273,7 +273,7 @@ fn is_aborted(aborted: &Settled, header: &BatchHeader) -> bool {
     header.attributes.is_transactional() && aborted.is_aborted(header.producer_id, header.base_offset)
 }
 
-impl PassedOver {
+impl AbortedRecords {
     /// Returns whether there are no records to count.
     pub fn is_empty(&self) -> bool {
         self.stretches.is_empty()
@@ -304,10 +304,10 @@ impl PassedOver {
     }
 }
 
-impl GivenFromEnd {
+impl VisibleFromEnd {
     /// Runs the search, which waits for the disk.
     pub fn run(self) -> Result<Option<FoundRecord>, ReadError> {
-        let Self { n, start, all: PassedOver { stretches, aborted, end, batches_max }, is_cut, by_index } = self;
+        let Self { n, start, all: AbortedRecords { stretches, aborted, end, batches_max }, is_cut, by_index } = self;
         let (found, is_all) = last_batches(stretches, batches_max)?;
         let aborted = Settled::new(end, aborted);
         // Newest batches that the reader gets, at most `batches_max`. Together they have at least `n` records, if there
