@@ -98,6 +98,7 @@ pub(crate) async fn run(args: BrokerArgs, common: &Common) -> Outcome {
         cluster = %broker.cluster_id,
         client = %broker.client_addr,
         admin = %broker.admin_addr,
+        kafka = ?broker.kafka_addrs,
         pid = std::process::id(),
         "ready"
     );

@@ -14,7 +14,10 @@ pub(crate) async fn connect(common: &Common) -> Outcome<Client> {
         }
         let told = chain(&error);
         let stop = if told.ends_with('?') { "" } else { ";" };
-        let message = format!("{told}{stop} {}", elsewhere(&common.origin));
+        let mut message = format!("{told}{stop} {}", elsewhere(&common.origin));
+        if told.contains(":9092") {
+            message.push_str("; 9092 is the usual port for Kafka clients, this command needs `listen.client` (7070)");
+        }
         Failure::new(Exit::Unreachable, message)
     })
 }

@@ -76,7 +76,7 @@ pub struct RequestBody {
 /// # Errors
 /// If the header is malformed, or its API or version is not supported.
 pub fn parse_request(frame: Bytes) -> Result<(RequestHeader, RequestBody), RequestError> {
-    let mut reader = Reader::new(frame);
+    let mut reader = Reader::of_request(frame);
     let (mut key, mut version, mut correlation_id, mut client_id) = (0, 0, 0, None);
     reader.field(&mut key, API_KEY)?;
     reader.field(&mut version, API_VERSION)?;

@@ -33,7 +33,7 @@ impl fmt::Display for KafkaAddress {
 }
 
 /// Parses the addresses on which to listen, separated by commas. Each may have a name in front, as in
-/// `inside=10.0.0.1:9092`.
+/// `inside=10.0.0.1:9092` or, in Kafka's form, `INSIDE://10.0.0.1:9092`.
 pub(super) fn listened(text: &str) -> Result<Vec<KafkaAddress>, String> {
     parse(text, |address| split_address(address).map(drop))
 }
@@ -50,7 +50,8 @@ fn parse(text: &str, check: impl Fn(&str) -> Result<(), String>) -> Result<Vec<K
     }
     let mut addresses: Vec<KafkaAddress> = Vec::new();
     for item in text.split(',').map(str::trim) {
-        let (name, address) = item.split_once('=').unwrap_or((KafkaAddress::DEFAULT_NAME, item));
+        let (name, address) =
+            item.split_once('=').or(item.split_once("://")).unwrap_or((KafkaAddress::DEFAULT_NAME, item));
         let (name, address) = (name.trim(), address.trim());
         if address.is_empty() {
             return Err("an address is blank; is a variable not set?".to_owned());
@@ -58,6 +59,12 @@ fn parse(text: &str, check: impl Fn(&str) -> Result<(), String>) -> Result<Vec<K
         if name.is_empty() || !name.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c)) {
             return Err(format!("`{name}` is not a valid listener name; use letters, digits, `-`, `_` and `.`"));
         }
+        if ["SSL", "SASL_SSL", "SASL_PLAINTEXT"].iter().any(|secure| name.eq_ignore_ascii_case(secure)) {
+            return Err(format!(
+                "`{name}` asks for TLS or a login, which Flowstone does not have yet; write host:port"
+            ));
+        }
+        let name = if name.eq_ignore_ascii_case("PLAINTEXT") { KafkaAddress::DEFAULT_NAME } else { name };
         check(address)?;
         if addresses.iter().any(|known| known.name == name) {
             return Err(format!(
@@ -83,6 +90,7 @@ mod tests {
         for text in ["[]", "127.0.0.1:9092", "inside=10.0.0.1:9092,outside=[::1]:9093", "a:1,b=c:2"] {
             assert_eq!(shown(&listened(text).expect(text)), text);
         }
+        assert_eq!(listened("PLAINTEXT://a:1,OUT://b:2"), listened("a:1,OUT=b:2"));
         assert_eq!(listened(" "), Ok(Vec::new()));
         assert_eq!(listened(" a = b:1 , c:2 ").map(|addresses| shown(&addresses)).as_deref(), Ok("a=b:1,c:2"));
     }
@@ -94,6 +102,7 @@ mod tests {
             ("a:1,b:2", "two addresses have the name `default`"),
             ("x=a:1,x=b:2", "two addresses have the name `x`"),
             ("a b=c:1", "not a valid listener name"),
+            ("SSL://a:1", "asks for TLS"),
             ("9092", "the port is missing"),
         ] {
             let error = listened(text).expect_err(text);

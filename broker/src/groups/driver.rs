@@ -163,6 +163,8 @@ impl Driver {
         // The metadata must be up to date first: with old metadata, existing topics could look deleted.
         while let Err(error) = self.node.control.caught_up().await {
             tracing::debug!(%error, "a group coordinator waits for the metadata");
+            // Classic groups need no metadata, so their rebalances continue.
+            self.led.pass_classic_time(&self.node, Instant::now());
             tokio::time::sleep(AGAIN).await;
         }
         topics.borrow_and_update();

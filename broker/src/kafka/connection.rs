@@ -137,9 +137,12 @@ impl Connection {
             if drains && self.open.is_empty() {
                 return Ok(());
             }
+            // Other requests may wait for minutes. A large frame behind one must not hold buffer space for so long.
+            let may_reserve = self.open.back().is_none_or(|last| last.api == ApiKey::Produce);
             tokio::select! {
                 biased;
-                handled = next_handled(&mut self.producing, &mut self.open), if !self.open.is_empty() => {
+                handled = next_handled(&mut self.producing, &mut self.open) => {
+                    let Some(handled) = handled else { continue };
                     let Open { api, version, arrived, call, .. } = self.open.pop_front().expect("it was just handled");
                     let response = handled?;
                     let error = response.as_ref().map_or(ErrorCode::NONE, Frame::first_error);
@@ -152,7 +155,7 @@ impl Connection {
                     drop(call);
                 }
                 () = &mut drained, if !drains => drains = true,
-                received = frames.next(), if self.next.is_none() && !drains => match received? {
+                received = frames.next(may_reserve), if self.next.is_none() && !drains => match received? {
                     Some(received) => self.receive(received)?,
                     None => return Ok(()),
                 },
@@ -189,7 +192,7 @@ impl Connection {
     fn start_next(&mut self) -> Result<(), Closed> {
         let may_start = |next: &mut Arrived| {
             let joins = next.header.api == ApiKey::Produce && self.open.len() < PRODUCES_MAX;
-            self.open.back().is_none_or(|last| joins && last.api == ApiKey::Produce)
+            !self.producing.is_backed_up() && self.open.back().is_none_or(|last| joins && last.api == ApiKey::Produce)
         };
         let Some(Arrived { header, body, reserved, at }) = self.next.take_if(may_start) else { return Ok(()) };
         let RequestHeader { api, version, correlation_id: id, .. } = header;
@@ -219,6 +222,8 @@ impl Connection {
                 });
                 handled.boxed()
             }
+            // The group copies and limits what it keeps of this request, so the wait for its members needs no space.
+            (ApiKey::JoinGroup, Some(body)) => handle(call, id, body).boxed(),
             (_, Some(body)) => handle(call, id, body).inspect(move |_| drop(reserved)).boxed(),
         };
         self.open.push_back(Open { api, version, arrived: at, handled, call: self.calls.begin() });
@@ -272,13 +277,16 @@ impl Connection {
     }
 }
 
-/// Waits until the oldest request is handled. Meanwhile drives the writes of all.
-async fn next_handled(producing: &mut Producing, open: &mut VecDeque<Open>) -> Handled {
+/// Drives the writes of all requests until the oldest request is handled. Returns `None` earlier if the writer has taken
+/// the last waiting batch, because the next request may then begin.
+async fn next_handled(producing: &mut Producing, open: &mut VecDeque<Open>) -> Option<Handled> {
+    let was_backed_up = producing.is_backed_up();
     poll_fn(|cx| {
         producing.drive(cx);
-        match open.front_mut() {
-            Some(oldest) => oldest.handled.poll_unpin(cx),
-            None => Poll::Pending,
+        match open.front_mut().map(|oldest| oldest.handled.poll_unpin(cx)) {
+            Some(Poll::Ready(handled)) => Poll::Ready(Some(handled)),
+            _ if was_backed_up && !producing.is_backed_up() => Poll::Ready(None),
+            _ => Poll::Pending,
         }
     })
     .await

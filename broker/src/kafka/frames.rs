@@ -11,7 +11,7 @@ use futures::future::BoxFuture;
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::time::{Instant, timeout_at};
 
-use crate::net::buffer_space::{BufferSpace, Reserved};
+use crate::net::buffer_space::{BufferSpace, FREE_BYTES_MAX, Reserved};
 
 /// Maximum size of a `Produce` request. Some clients fill requests up to this size.
 const PRODUCE_BYTES_MAX: usize = 100 << 20;
@@ -70,10 +70,14 @@ impl<S: AsyncRead + Unpin> Frames<S> {
     }
 
     /// Returns the next frame, or `None` if the client has closed the connection after a complete frame. The returned
-    /// future may be dropped and created again without losing bytes.
-    pub(super) async fn next(&mut self) -> Result<Option<Received>, FrameError> {
+    /// future may be dropped and created again without losing bytes. Unless `may_reserve` is set, the future never
+    /// completes for a frame that needs buffer space.
+    pub(super) async fn next(&mut self, may_reserve: bool) -> Result<Option<Received>, FrameError> {
         loop {
             if let Some(length) = self.length()? {
+                if !may_reserve && length > FREE_BYTES_MAX as usize {
+                    return std::future::pending().await;
+                }
                 self.reserve(length).await;
                 if self.buffer.len() >= LENGTH_BYTES + length {
                     self.buffer.advance(LENGTH_BYTES);
@@ -172,15 +176,22 @@ mod tests {
     async fn frames_are_separated() {
         let mut frames = frames(b"\0\0\0\x02ab\0\0\0\0\0\0\0\x03cde");
         for expected in [&b"ab"[..], b"", b"cde"] {
-            let received = frames.next().await.expect("valid").expect("a frame");
+            let received = frames.next(true).await.expect("valid").expect("a frame");
             assert_eq!(received.frame, expected);
         }
-        assert!(frames.next().await.expect("a clean end").is_none());
+        assert!(frames.next(true).await.expect("a clean end").is_none());
+    }
+
+    #[test]
+    fn large_frame_takes_no_space_before_it_may() {
+        let mut frames = frames(b"\0\x02\0\0\0\0");
+        assert!(futures::FutureExt::now_or_never(frames.next(false)).is_none());
+        assert!(!frames.holds_space());
     }
 
     #[tokio::test]
     async fn unusable_starts_are_refused() {
-        let refused = async |sent| frames(sent).next().await.expect_err("refused").to_string();
+        let refused = async |sent| frames(sent).next(true).await.expect_err("refused").to_string();
         assert!(refused(b"\0\0\0\x05ab").await.contains("cut in the middle"));
         assert!(refused(b"\0\0").await.contains("cut in the middle"));
         assert!(refused(b"\x16\x03\x01\0\0").await.contains("TLS"));
@@ -197,8 +208,8 @@ mod tests {
         let (mut client, server) = tokio::io::duplex(64);
         let mut frames = Frames::new(server, BufferSpace::new(1 << 20), TIMEOUT);
         // Between two frames, a client may be silent for any time.
-        assert!(tokio::time::timeout(10 * TIMEOUT, frames.next()).await.is_err());
+        assert!(tokio::time::timeout(10 * TIMEOUT, frames.next(true)).await.is_err());
         tokio::io::AsyncWriteExt::write_all(&mut client, b"\0\0\0\x05ab").await.expect("open");
-        assert!(matches!(frames.next().await, Err(FrameError::Silent)));
+        assert!(matches!(frames.next(true).await, Err(FrameError::Silent)));
     }
 }

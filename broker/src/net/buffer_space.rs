@@ -9,7 +9,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// Messages up to this size are exempt from the receive budget; the limit on open calls bounds their memory. So small
 /// requests continue while large unfinished ones use up the budget.
-pub(super) const FREE_BYTES_MAX: u32 = 64 << 10;
+pub(crate) const FREE_BYTES_MAX: u32 = 64 << 10;
 
 /// Budget of buffer space that all clients share.
 #[derive(Clone, Debug)]

@@ -59,6 +59,8 @@ async fn unknown_version_of_api_versions_is_answered_in_version_0_and_in_order()
 async fn unusable_requests_close_only_their_connection() {
     let world = start(&[("limits.handshake_timeout", "10m"), ("limits.message_timeout", "10m")]).await;
     let mut other = Client::of(&world).await;
+    let mut many = produce_request("orders", 0, batch(&["a"]));
+    many.topic_data[0].partition_data.resize(300_000, Default::default());
     let requests = [
         ("a frame of 2 GB", b"\x7f\xff\xff\xff\0\0".to_vec()),
         ("a negative length", b"\xff\xff\xff\xfe".to_vec()),
@@ -66,6 +68,7 @@ async fn unusable_requests_close_only_their_connection() {
         ("17 MiB of Metadata", b"\x01\x10\0\0\0\x03".to_vec()),
         ("an array of 2^31 elements", raw(3, 1, b"\x7f\xff\xff\xff")),
         ("a flexible array of 2^31 elements", raw(3, 12, b"\0\x81\x80\x80\x80\x08")),
+        ("300 000 partitions", encoded(3, 1, &many).to_vec()),
         ("an unknown API", raw(999, 0, b"")),
         ("an API between Kafka's brokers", raw(27, 1, b"")),
         ("an unknown version", raw(3, 99, b"")),

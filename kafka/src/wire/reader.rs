@@ -24,6 +24,9 @@ pub struct DecodeError {
     pub reason: DecodeReason,
 }
 
+/// Maximum number of array elements in a request. An element of a few bytes can cost hundreds in the response.
+const REQUEST_ELEMENTS_MAX: usize = 250_000;
+
 /// What is wrong with a field that cannot be decoded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeReason {
@@ -51,6 +54,9 @@ pub enum DecodeReason {
     /// The decoded message would take too much memory for the length of its frame.
     #[error("the message would take more than 8 times the memory of its frame")]
     TooLarge,
+    /// The arrays of a request have too many elements together.
+    #[error("the request has more than {REQUEST_ELEMENTS_MAX} topics, partitions or other items; send several")]
+    TooManyElements,
     /// The value of the tagged field with this number does not end where its length says.
     #[error("field {0} does not end where its length says")]
     TagLength(u32),
@@ -68,6 +74,8 @@ pub struct Reader {
     flexible: bool,
     /// Memory that arrays may still take, in bytes.
     budget: usize,
+    /// Number of elements that all remaining arrays may have together.
+    elements_left: usize,
     /// Field that is being read. Errors contain its name.
     field: &'static Field,
 }
@@ -77,7 +85,12 @@ impl Reader {
     /// and the encoding. Until then, the reader uses version 0 without the flexible encoding.
     pub fn new(frame: Bytes) -> Self {
         let budget = frame.len().saturating_mul(BYTES_PER_FRAME_BYTE).saturating_add(FREE_BYTES);
-        Self { frame, position: 0, version: 0, flexible: false, budget, field: TAGS }
+        Self { frame, position: 0, version: 0, flexible: false, budget, elements_left: usize::MAX, field: TAGS }
+    }
+
+    /// Returns a reader of a client's request, which also limits the total number of array elements.
+    pub(crate) fn of_request(frame: Bytes) -> Self {
+        Self { elements_left: REQUEST_ELEMENTS_MAX, ..Self::new(frame) }
     }
 
     /// Sets the version and the encoding of the values that follow.
@@ -183,8 +196,10 @@ impl Reader {
             return Err(self.error(DecodeReason::LongArray(count)));
         }
         match count.checked_mul(size).and_then(|bytes| self.budget.checked_sub(bytes)) {
+            Some(_) if count > self.elements_left => Err(self.error(DecodeReason::TooManyElements)),
             Some(left) => {
                 self.budget = left;
+                self.elements_left -= count;
                 Ok(())
             }
             None => Err(self.error(DecodeReason::TooLarge)),

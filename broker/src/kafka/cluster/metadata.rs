@@ -23,7 +23,7 @@ pub(super) async fn metadata(call: &Call, request: MetadataRequest) -> MetadataR
     let describe = |view: &ClientView<'_>, topic: &Topic| describe(call, view, topic, with_operations);
     // In version 0, there is no null, and an empty list means all topics.
     let named = request.topics.filter(|topics| call.version > 0 || !topics.is_empty());
-    let (view, topics) = match named {
+    let (view, topics): (_, Vec<MetadataResponseTopic>) = match named {
         None => {
             let view = ClientView::of(call);
             let topics = view.topics().map(|topic| describe(&view, topic)).collect();
@@ -43,7 +43,10 @@ pub(super) async fn metadata(call: &Call, request: MetadataRequest) -> MetadataR
             (view, topics)
         }
     };
-    let brokers = view.brokers().filter(|(_, is_alive)| *is_alive).map(|(endpoint, _)| MetadataResponseBroker {
+    // A broker that is cut off from the controller counts as dead, but may still lead partitions.
+    let leads = |broker| topics.iter().flat_map(|topic| &topic.partitions).any(|it| it.leader_id == broker);
+    let brokers = view.brokers().filter(|(endpoint, is_alive)| *is_alive || leads(endpoint.broker));
+    let brokers = brokers.map(|(endpoint, _)| MetadataResponseBroker {
         node_id: endpoint.broker,
         host: endpoint.host.clone(),
         port: endpoint.port,
@@ -66,7 +69,11 @@ pub(super) async fn metadata(call: &Call, request: MetadataRequest) -> MetadataR
 /// Returns the topics of a request without repetitions. A small request could otherwise ask for a huge response.
 fn distinct(topics: Vec<MetadataRequestTopic>) -> Vec<TopicName> {
     let mut seen: HashSet<(ByteString, Uuid)> = HashSet::with_capacity(topics.len());
-    let topics = topics.into_iter().map(|topic| TopicName { name: topic.name.unwrap_or_default(), id: topic.topic_id });
+    // A name beside an id has no meaning.
+    let topics = topics.into_iter().map(|topic| TopicName {
+        name: topic.name.filter(|_| topic.topic_id.is_nil()).unwrap_or_default(),
+        id: topic.topic_id,
+    });
     topics.filter(|topic| seen.insert((topic.name.clone(), topic.id))).collect()
 }
 
@@ -117,7 +124,8 @@ mod tests {
             ..MetadataRequestTopic::default()
         };
         let by_id = MetadataRequestTopic { topic_id: Uuid::from_u128(7), name: None };
-        let topics = distinct(vec![by_name("b"), by_name("a"), by_id.clone(), by_name("b"), by_id]);
+        let by_both = MetadataRequestTopic { topic_id: by_id.topic_id, ..by_name("c") };
+        let topics = distinct(vec![by_name("b"), by_name("a"), by_id, by_name("b"), by_both]);
         let names: Vec<(&str, u128)> = topics.iter().map(|topic| (&*topic.name, topic.id.as_u128())).collect();
         assert_eq!(names, [("b", 0), ("a", 0), ("", 7)]);
     }

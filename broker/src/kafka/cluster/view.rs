@@ -102,7 +102,7 @@ impl<'a> ClientView<'a> {
         &self,
         PartitionView { partition, leader, leader_epoch, replicas, leaving }: PartitionView<'_>,
     ) -> PartitionState {
-        let (leader, error_code) = match leader.filter(|leader| self.is_alive(*leader)) {
+        let (leader, error_code) = match leader {
             Some(leader) if self.endpoints.contains_key(&leader) => (leader.get(), ErrorCode::NONE),
             // Version 6 of `Metadata` is the first whose clients know this code.
             Some(_) if self.call.api != flowstone_kafka::ApiKey::Metadata || self.call.version >= 6 => {

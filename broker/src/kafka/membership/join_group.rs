@@ -21,15 +21,17 @@ const SKIPS_ASSIGNMENT: i16 = 9;
 const NO_PROTOCOL: i16 = 7;
 
 pub(super) async fn join_group(call: &Call, request: JoinGroupRequest) -> JoinGroupResponse {
-    let member = request.member_id.clone();
-    match join(&call.node, &call.caller, &request.group_id, parse(call, &request)).await {
+    let (group, member, parsed) = (request.group_id.to_string(), request.member_id.to_string(), parse(call, &request));
+    // Frees the frame before the wait for the other members.
+    drop(request);
+    match join(&call.node, &call.caller, &group, parsed).await {
         Ok(joined) => to_response(joined),
         Err(refusal) => JoinGroupResponse {
             error_code: code(call, &refusal),
             protocol_name: (call.version < NO_PROTOCOL).then(Default::default),
             member_id: match refusal {
                 Refusal::NeedsId(id) => (&*id).into(),
-                _ => member,
+                _ => member.into(),
             },
             ..JoinGroupResponse::default()
         },

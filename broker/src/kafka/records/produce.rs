@@ -41,8 +41,10 @@ const ZSTD_SINCE: i16 = 7;
 /// Writes the batches of one connection.
 pub(in crate::kafka) struct Producing {
     writer: Writer<Sender>,
-    /// Batches that the writer has not received yet.
-    waiting: VecDeque<Write<Sender>>,
+    /// Batches that the writer has not received yet, each with the buffer space of its request.
+    waiting: VecDeque<(Write<Sender>, Arc<Reserved>)>,
+    /// Buffer space of the request whose batch the writer is checking, or for which the shard has no space yet.
+    preparing: Option<Arc<Reserved>>,
     /// Shared with the open requests, which the connection completes in order.
     refusals: Arc<Mutex<Refusals>>,
 }
@@ -65,8 +67,6 @@ struct State {
     results: Vec<Option<Result<Produced, Error>>>,
     /// Number of batches without an answer.
     open: usize,
-    /// Buffer space of the request, until every batch has space in its shard.
-    reserved: Option<Reserved>,
 }
 
 impl Batches {
@@ -91,7 +91,7 @@ pub(in crate::kafka) struct Written {
 
 impl Producing {
     pub(in crate::kafka) fn new(writer: Writer<Sender>) -> Self {
-        Self { writer, waiting: VecDeque::new(), refusals: Arc::default() }
+        Self { writer, waiting: VecDeque::new(), preparing: None, refusals: Arc::default() }
     }
 
     /// Function that the connection's [`Writer`] calls with each result.
@@ -103,17 +103,22 @@ impl Producing {
     pub(in crate::kafka) fn drive(&mut self, cx: &mut Context<'_>) {
         loop {
             self.writer.drive(cx);
-            if self.writer.is_preparing() || self.writer.is_full() {
+            if self.writer.is_preparing() {
                 return;
             }
-            let Some(write) = self.waiting.pop_front() else { return };
-            let is_last =
-                self.waiting.front().is_none_or(|next| !Arc::ptr_eq(&next.sender.batches, &write.sender.batches));
-            // Until the shard has reserved space for the last batch, the request's own space counts for it.
-            let reserved = if is_last { write.sender.batches.state.lock().reserved.take() } else { None };
+            self.preparing = None;
+            if self.writer.is_full() {
+                return;
+            }
+            let Some((write, reserved)) = self.waiting.pop_front() else { return };
+            self.preparing = Some(reserved);
             self.writer.write(write);
-            drop(reserved);
         }
+    }
+
+    /// Returns whether batches wait for the writer. The connection then begins no further request.
+    pub(in crate::kafka) fn is_backed_up(&self) -> bool {
+        !self.waiting.is_empty()
     }
 
     /// Returns whether all batches have been passed to their shards.
@@ -130,7 +135,8 @@ impl Producing {
         reserved: Reserved,
     ) -> impl Future<Output = Written> + Send + 'static {
         let count = request.topic_data.iter().map(|topic| topic.partition_data.len()).sum();
-        let state = State { results: vec![None; count], open: count, reserved: Some(reserved) };
+        let state = State { results: vec![None; count], open: count };
+        let reserved = Arc::new(reserved);
         let batches = Arc::new(Batches { state: Mutex::new(state), done: Notify::new() });
         let acks = acks(request.acks);
         let transactional_id = match request.transactional_id.as_deref() {
@@ -156,7 +162,8 @@ impl Producing {
                     Ok((acks, topic, transactional_id, batch)) => {
                         let tp = TopicPartition { topic, partition: place };
                         partitions.push((partition.index, Some(tp)));
-                        self.waiting.push_back(Write { sender, tp, acks, transactional_id, version, batch });
+                        let write = Write { sender, tp, acks, transactional_id, version, batch };
+                        self.waiting.push_back((write, Arc::clone(&reserved)));
                     }
                     Err(error) => {
                         partitions.push((partition.index, None));
@@ -217,7 +224,7 @@ fn written(
         let mut answers = Vec::with_capacity(partitions.len());
         for (index, tp) in partitions {
             let result = results.next().flatten().unwrap_or_else(|| Err(not_in_time()));
-            let result = if let Some(tp) = tp { refusals.answer(tp, result) } else { result };
+            let result = refusals.answer((&name.name, name.id, index), result);
             let log_start_offset = tp.map_or(-1, |tp| match call.node.replicas.get(tp) {
                 Some(LocalReplica::Open(partition)) => partition.replica.status().log_start.get(),
                 _ => -1,

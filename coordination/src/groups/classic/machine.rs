@@ -285,7 +285,7 @@ impl<J, S> ClassicGroup<J, S> {
             (State::Syncing { .. }, Err(error)) => {
                 let is_mixed = error.code == ErrorCode::InvalidGroup;
                 let why = if is_mixed { Refusal::NoCommonProtocol } else { Refusal::Failed(error) };
-                self.refuse_syncs(&why);
+                self.refuse_syncs(&why, now);
                 self.begin_round(None, now);
             }
             // The next call of `pass_time` tries again.
@@ -526,7 +526,7 @@ impl<J, S> ClassicGroup<J, S> {
 
     /// Begins a new round: all members have to join again. `first` is set if the group was empty.
     fn begin_round(&mut self, first: Option<FirstRound>, now: Instant) {
-        self.refuse_syncs(&Refusal::Rebalancing);
+        self.refuse_syncs(&Refusal::Rebalancing, now);
         self.sync_until = None;
         let length = match first {
             Some(_) => self.rules.initial_delay.min(self.members.rebalance_timeout()),
@@ -538,10 +538,14 @@ impl<J, S> ClassicGroup<J, S> {
         }
     }
 
-    fn refuse_syncs(&mut self, why: &Refusal) {
+    fn refuse_syncs(&mut self, why: &Refusal, now: Instant) {
         for (_, member) in self.members.iter_mut() {
             member.must_sync = false;
-            self.effects.syncs.extend(member.sync.take().map(|sync| (sync, Err(why.clone()))));
+            if let Some(sync) = member.sync.take() {
+                // The member could not send heartbeats while it waited.
+                member.heard = now;
+                self.effects.syncs.push((sync, Err(why.clone())));
+            }
         }
     }
 

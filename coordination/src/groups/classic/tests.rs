@@ -535,3 +535,16 @@ fn commit_keeps_the_member_alive_and_needs_its_generation() {
     assert_eq!(commit(&mut world, generation + 1, false), Err(Refusal::Rebalancing));
     assert_eq!(commit(&mut world, generation + 1, true), Ok(()));
 }
+
+#[test]
+fn member_that_waited_for_a_dead_leader_gets_a_whole_session_to_join_again() {
+    let mut world = World::new(DELAY);
+    let requests = [world.ask(joining("a")), world.ask(joining("b"))];
+    world.start();
+    let joined = world.joined(requests[0]);
+    let (generation, follower) = (joined.generation, if &*joined.leader == "a" { "b" } else { "a" });
+    world.sync_with(follower, generation, &[]);
+    world.pass(SESSION + DELAY);
+    world.pass(DELAY);
+    assert_eq!(world.heartbeat(follower, generation), Err(Refusal::Rebalancing));
+}

@@ -8,8 +8,9 @@
 //! So the following batches get the error of the first one, and the client repeats all of them unchanged.
 
 use std::collections::HashMap;
+use std::hash::{BuildHasher, Hash};
 
-use flowstone_protocol::{Error, ErrorCode, TopicPartition};
+use flowstone_protocol::{Error, ErrorCode};
 
 /// An idempotent producer has at most five batches of a partition in flight. A gap after those is a real one.
 const FOLLOWING_MAX: u8 = 4;
@@ -17,38 +18,49 @@ const FOLLOWING_MAX: u8 = 4;
 const PARTITIONS_MAX: usize = 4096;
 
 /// The last transient refusal of each partition on one connection, and the number of batches that may still get it.
+/// The key is a hash of how the client names the partition, because this broker may not know the topic yet.
 #[derive(Default)]
-pub(super) struct Refusals(HashMap<TopicPartition, (ErrorCode, u8)>);
+pub(super) struct Refusals(HashMap<u64, (ErrorCode, u8)>);
 
 impl Refusals {
     /// Returns the result to send for a batch. Must be called in the order in which the batches arrived.
-    pub(super) fn answer<T>(&mut self, tp: TopicPartition, result: Result<T, Error>) -> Result<T, Error> {
-        let earlier = if self.0.is_empty() { None } else { self.0.remove(&tp) };
+    pub(super) fn answer<T>(&mut self, partition: impl Hash, result: Result<T, Error>) -> Result<T, Error> {
+        if self.0.is_empty() && result.is_ok() {
+            return result;
+        }
+        let key = self.0.hasher().hash_one(partition);
+        let earlier = self.0.remove(&key);
         let Err(error) = &result else { return result };
         if matches!(error.code, ErrorCode::OutOfOrderSequence | ErrorCode::UnknownProducer) {
             if let Some((code, left @ 1..)) = earlier {
-                self.0.insert(tp, (code, left - 1));
+                self.0.insert(key, (code, left - 1));
                 return Err(Error::new(code, "an earlier batch of this partition was refused; send both again"));
             }
-        } else if error.is_retriable() && self.0.len() < PARTITIONS_MAX {
-            self.0.insert(tp, (error.code, FOLLOWING_MAX));
+        } else if is_transient(error) && self.0.len() < PARTITIONS_MAX {
+            self.0.insert(key, (error.code, FOLLOWING_MAX));
         }
         result
     }
 }
 
+/// Returns whether Kafka's clients send a batch again after this error.
+fn is_transient(error: &Error) -> bool {
+    error.is_retriable() || matches!(error.code, ErrorCode::UnknownTopic | ErrorCode::UnknownPartition)
+}
+
 #[cfg(test)]
 mod tests {
-    use flowstone_protocol::ErrorCode::{BatchTooLarge, NotLeader, OutOfOrderSequence as Gap};
-    use flowstone_protocol::{PartitionId, TopicId};
+    use flowstone_protocol::ErrorCode::{BatchTooLarge, NotLeader, OutOfOrderSequence as Gap, UnknownTopic};
 
     use super::*;
 
     fn answers<const N: usize>(results: [(i32, Option<ErrorCode>); N]) -> [Option<ErrorCode>; N] {
         let mut refusals = Refusals::default();
         results.map(|(partition, code)| {
-            let tp = TopicPartition { topic: TopicId::from_bytes([1; 16]), partition: PartitionId::new(partition) };
-            refusals.answer(tp, code.map_or(Ok(()), |code| Err(Error::new(code, "")))).err().map(|error| error.code)
+            refusals
+                .answer(partition, code.map_or(Ok(()), |code| Err(Error::new(code, ""))))
+                .err()
+                .map(|error| error.code)
         })
     }
 
@@ -56,6 +68,7 @@ mod tests {
     fn four_gaps_after_transient_refusal_get_its_code() {
         let results = [NotLeader, Gap, Gap, Gap, Gap, Gap].map(|code| (0, Some(code)));
         assert_eq!(answers(results), [NotLeader, NotLeader, NotLeader, NotLeader, NotLeader, Gap].map(Some));
+        assert_eq!(answers([(0, Some(UnknownTopic)), (0, Some(Gap))])[1], Some(UnknownTopic));
     }
 
     #[test]
