@@ -193,7 +193,7 @@ impl<S: StateMachine> Coordinator<S> {
             && let Err(error) = apply_entry(live, entry)
         {
             // This leader created the record from the same state, so `decide` and `apply` contradict each other.
-            unreachable!("a coordinator cannot take in its own record at offset {}: {error}", entry.base_offset);
+            unreachable!("a coordinator cannot apply its own record at offset {}: {error}", entry.base_offset);
         }
     }
 
@@ -204,7 +204,7 @@ impl<S: StateMachine> Coordinator<S> {
                 None => apply_entry(&mut *self.committed.state.write(), entry),
             };
             if let Err(error) = applied {
-                tracing::error!(offset = entry.base_offset.get(), %error, "a committed record cannot be taken in");
+                tracing::error!(offset = entry.base_offset.get(), %error, "cannot apply a committed record");
                 self.committed.broken.send_replace(Some(error.clone()));
                 self.broken = Some(error);
             }
@@ -295,7 +295,7 @@ impl<S: StateMachine> Coordinator<S> {
 /// `INVALID_REQUEST` if the records exceed the maximum size for one command.
 fn to_batch<R: LoggedRecord>(records: &[R], now: Timestamp) -> Result<Bytes, Error> {
     let too_large = |how: String| {
-        let what = format!("the change is too large for one step, {how}; ask for less at a time");
+        let what = format!("the change is too large for one step, {how}; split it into smaller requests");
         Error::new(ErrorCode::InvalidRequest, what)
     };
     let mut batch = RecordBatchBuilder::new(Compression::None);
@@ -334,7 +334,7 @@ fn apply_entry<S: StateMachine>(state: &mut S, entry: &MachineEntry<'_>) -> Resu
         }
         // Control batches contain no records for coordinators.
         MachineBody::Control { .. } => Ok(()),
-        MachineBody::Header => unreachable!("a coordinator reads records, and was handed a header alone"),
+        MachineBody::Header => unreachable!("a coordinator needs records, but received only a batch header"),
     }
 }
 

@@ -140,7 +140,7 @@ impl Machine for PartitionMachine {
             Self::Records(producers) => producers.admit_marker(marker),
             _ => Admission::Refuse(Error::new(
                 ErrorCode::InternalTopic,
-                "no transaction writes into a coordinator's log",
+                "transactions cannot write to a coordinator's log",
             )),
         }
     }
@@ -223,7 +223,8 @@ impl Machine for PartitionMachine {
                 Commanded { batch: None, reply: Ok(PartitionReply::Producers(Vec::new())) }
             }
             (Self::Records(_) | Self::Metadata(_) | Self::Groups(_) | Self::Transactions(_), command) => {
-                let error = Error::new(ErrorCode::Internal, format!("no coordinator here takes {command:?}"));
+                let error =
+                    Error::new(ErrorCode::Internal, format!("this partition has no coordinator for {command:?}"));
                 Commanded { batch: None, reply: Err(error) }
             }
         }

@@ -227,7 +227,7 @@ impl Producers {
             if known.open.is_some() {
                 return refuse(
                     ErrorCode::ConcurrentTransactions,
-                    format!("the transaction before this one of producer {id} is being ended; try again in a moment"),
+                    format!("the previous transaction of producer {id} is being ended; try again in a moment"),
                 );
             }
             return match begins {
@@ -263,8 +263,8 @@ impl Producers {
         refuse(
             ErrorCode::DuplicateSequence,
             format!(
-                "producer {id} sent sequences {first} to {last} again, and they are too old to say at which offset they are \
-                 (the last {BATCHES_MAX} batches are remembered, {expected} is next): they are stored"
+                "producer {id} sent sequences {first} to {last} again: they are stored, but their offsets are no \
+                 longer known (the last {BATCHES_MAX} batches are remembered, {expected} is next)"
             ),
         )
     }
@@ -281,9 +281,9 @@ impl Producers {
                 return refuse(
                     ErrorCode::ProducerExpired,
                     format!(
-                        "producer {id} wrote nothing here for longer than producer.id.expiration.ms, or more than \
-                         {PRODUCERS_MAX} others have since: what it wrote is forgotten, and whether sequence {} was stored \
-                         before cannot be told; take a new producer id",
+                        "the state of producer {id} in this partition has expired: it was idle for longer than \
+                         producer.id.expiration.ms, or more than {PRODUCERS_MAX} other producers have written since; \
+                         sequence {} may or may not be stored; take a new producer id",
                         batch.base_sequence
                     ),
                 );
@@ -295,9 +295,9 @@ impl Producers {
         refuse(
             ErrorCode::UnknownProducer,
             format!(
-                "producer {id} begins at sequence {}, and this partition knows nothing of it (its state went with the \
-                 records, or this is another log than the one it wrote to); what it sent before may or may not be stored: \
-                 take a new producer id",
+                "producer {id} begins at sequence {}, but this partition has no state for it (the state was deleted \
+                 with the records, or the producer wrote to another log); its earlier batches may or may not be \
+                 stored; take a new producer id",
                 batch.base_sequence
             ),
         )
@@ -331,9 +331,7 @@ impl Producers {
         let late = || {
             refuse(
                 ErrorCode::ProducerFenced,
-                format!(
-                    "a later transaction of producer {id} than the one to be ended has begun here: that one is over"
-                ),
+                format!("the marker is outdated: producer {id} has begun a later transaction in this partition"),
             )
         };
         let Some(known) = self.known(id) else {
@@ -349,8 +347,8 @@ impl Producers {
             return refuse(
                 ErrorCode::NotCoordinator,
                 format!(
-                    "a coordinator of epoch {} ended a transaction of producer {id} here, and this one has epoch {}: it was \
-                     replaced",
+                    "a coordinator of epoch {} ended a transaction of producer {id} here, so the coordinator of epoch \
+                     {} is fenced",
                     ended.coordinator, marker.coordinator_epoch
                 ),
             );
@@ -383,7 +381,7 @@ impl Producers {
             return match decode_marker(batch) {
                 Ok(marker) => Some(Said::ended(entry, &marker)),
                 Err(error) => {
-                    tracing::error!(offset = entry.base_offset.get(), %error, "a marker is not understood: it ends nothing");
+                    tracing::error!(offset = entry.base_offset.get(), %error, "ignoring a malformed marker");
                     None
                 }
             };
@@ -430,7 +428,7 @@ impl Producers {
                 }
             }
             Err(error) => {
-                tracing::error!(%error, "what was said of idle producers is not understood: none is forgotten")
+                tracing::error!(%error, "cannot decode a producer expiry entry; no producer is removed")
             }
         }
     }

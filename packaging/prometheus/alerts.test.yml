@@ -18,7 +18,7 @@ tests:
           - exp_labels: { severity: critical, instance: a, job: log }
             exp_annotations:
               summary: a does not answer
-              description: It was scraped within the last day. Its last messages say why it ended.
+              description: It was scraped within the last day. Check its log for why it stopped.
               command: journalctl -u flowstone
       - eval_time: 20m
         alertname: FlowstoneNoMetrics
@@ -42,5 +42,5 @@ tests:
           - exp_labels: { severity: warning, group: slow, topic: orders }
             exp_annotations:
               summary: Group slow falls behind in orders
-              description: It has not caught up for half an hour, and the lag grows. Its consumers are stopped, stuck or too few.
+              description: Its lag has been high for 30 minutes and grows. Its consumers are stopped, stuck or too few.
               command: flowstone group list

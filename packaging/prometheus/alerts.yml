@@ -1,5 +1,5 @@
-# What an operator of Flowstone is called for. `instance` is a broker's admin listener (listen.admin), scraped at /metrics
-# every 15 s or oftener. Each alert is a row of docs/monitoring.md, with the command that shows more and what to do.
+# Alerts for Flowstone. `instance` is a broker's admin listener (listen.admin), scraped at /metrics
+# every 15 s or more often. docs/monitoring.md lists each alert with a diagnostic command and a remedy.
 
 groups:
   - name: flowstone-availability
@@ -18,7 +18,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.instance }} does not answer"
-          description: It was scraped within the last day. Its last messages say why it ended.
+          description: It was scraped within the last day. Check its log for why it stopped.
           command: journalctl -u flowstone
       - alert: FlowstoneNoController
         expr: sum(flowstone_controller) < 1
@@ -34,38 +34,38 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "{{ $value }} partitions have no leader"
-          description: They are neither written nor read. Start the brokers that hold them.
+          description: They cannot be written or read. Start the brokers that hold them.
           command: flowstone cluster health
       - alert: FlowstonePartitionsUnderReplicated
         expr: sum(flowstone_partitions_under_replicated) > 0
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $value }} partitions lack replicas in sync"
-          description: One more broker lost may stop them. A replica is away, far behind or sick.
+          summary: "{{ $value }} partitions are under-replicated"
+          description: Losing one more broker may make them unavailable. A replica is down, far behind or failed.
           command: flowstone cluster health
       - alert: FlowstoneBrokerFenced
         expr: max(flowstone_brokers_fenced) > 0
         for: 1m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $value }} brokers are taken for dead"
-          description: The controller has not heard of them for limits.broker_session_timeout.
+          summary: "{{ $value }} brokers are fenced"
+          description: The controller has received no heartbeat from them for limits.broker_session_timeout.
           command: flowstone broker-admin list
       - alert: FlowstoneElections
         expr: increase(flowstone_elections_total[15m]) > 3 * flowstone_replicas
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: Leaderships do not come to rest on {{ $labels.instance }}
+          summary: Frequent leader elections on {{ $labels.instance }}
           description: Its network, processor or disk makes it miss heartbeats.
           command: flowstone cluster health --watch
       - alert: FlowstoneRestarts
         expr: changes(flowstone_process_start_time_seconds[15m]) > 2
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} starts again and again"
-          description: Its last messages say why.
+          summary: "{{ $labels.instance }} restarts repeatedly"
+          description: Check its log for the cause.
           command: journalctl -u flowstone
 
   - name: flowstone-disks
@@ -75,8 +75,8 @@ groups:
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: "{{ $value }} partitions of {{ $labels.instance }} refuse writes for want of room"
-          description: Free room, lower retention.ms or retention.bytes, or delete topics; they go on by themselves.
+          summary: "{{ $value }} partitions of {{ $labels.instance }} refuse writes because the disk is full"
+          description: Free disk space, lower retention.ms or retention.bytes, or delete topics. Writes then resume.
           command: df DATA_DIR
       - alert: FlowstoneDiskAlmostFull
         expr: flowstone_disk_free_bytes < 0.1 * flowstone_disk_bytes
@@ -84,14 +84,14 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} has less than a tenth of its disk left"
-          description: Below storage.free_bytes_min producing is refused.
+          description: Writes are refused when free space falls below storage.free_bytes_min.
           command: df DATA_DIR
       - alert: FlowstoneDiskFullWithinADay
         expr: predict_linear(flowstone_disk_free_bytes[6h], 86400) < 0
         for: 1h
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} has no room left within a day, at the pace of the last six hours"
+          summary: "{{ $labels.instance }} will run out of disk space within a day, at the rate of the last six hours"
           description: Lower retention, add brokers and rebalance, or give it a larger disk.
           command: flowstone partition rebalance --dry-run
       - alert: FlowstoneReplicaEnded
@@ -99,14 +99,14 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: A write or a flush failed on {{ $labels.instance }}
-          description: The partition opens its log anew by itself; if it comes back, replace the disk.
+          description: The partition reopens its log automatically. If the failure repeats, replace the disk.
           command: dmesg
       - alert: FlowstonePartitionsFailed
         expr: flowstone_partitions_failed > 0
         for: 2m
         labels: { severity: critical }
         annotations:
-          summary: "{{ $value }} replicas of {{ $labels.instance }} are sick"
+          summary: "{{ $value }} replicas of {{ $labels.instance }} have failed"
           description: Their log cannot be opened, is lost or quarantined. /readyz of that broker names them.
           command: curl -s http://ADMIN/readyz
       - alert: FlowstonePartitionsQuarantined
@@ -128,8 +128,8 @@ groups:
         expr: flowstone_replicas_set_aside > 0
         labels: { severity: info }
         annotations:
-          summary: "{{ $labels.instance }} keeps {{ $value }} folders that a recovered metadata does not know"
-          description: Look whether somebody misses their records, then delete them.
+          summary: "{{ $labels.instance }} keeps {{ $value }} directories that are not in the recovered metadata"
+          description: Check whether their records are still needed, then delete the directories.
           command: ls DATA_DIR/set-aside
       - alert: FlowstoneRotNotRepaired
         expr: flowstone_rotten_ranges_total - flowstone_repaired_ranges_total > 0
@@ -137,14 +137,14 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: Damaged bytes on the disk of {{ $labels.instance }}
-          description: They were not replaced from another replica - there is none, or it is away.
+          description: They were not repaired, because no other replica exists or is reachable.
           command: flowstone cluster health
       - alert: FlowstoneFlushSlow
         expr: histogram_quantile(0.99, sum by (le, instance) (rate(flowstone_flush_latency_seconds_bucket[5m]))) > 0.25
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: One flush in a hundred takes longer than {{ $value }} s on {{ $labels.instance }}
+          summary: p99 flush latency is {{ $value }} s on {{ $labels.instance }}
           description: The disk is slow or shared. Its leaderships can be moved elsewhere meanwhile.
           command: iostat -x 1
 
@@ -156,23 +156,23 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "Group {{ $labels.group }} falls behind in {{ $labels.topic }}"
-          description: It has not caught up for half an hour, and the lag grows. Its consumers are stopped, stuck or too few.
+          description: Its lag has been high for 30 minutes and grows. Its consumers are stopped, stuck or too few.
           command: flowstone group list
       - alert: FlowstoneProduceSlow
         expr: histogram_quantile(0.99, sum by (le, instance) (rate(flowstone_request_latency_seconds_bucket{api="Produce"}[5m]))) > 1
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: One batch in a hundred waits longer than {{ $value }} s for its acknowledgement on {{ $labels.instance }}
-          description: The disks of a majority, the network between brokers or the processor cannot follow.
+          summary: p99 produce latency is {{ $value }} s on {{ $labels.instance }}
+          description: The disks of a majority, the network between brokers or the processor cannot keep up.
           command: flowstone cluster health
       - alert: FlowstoneProducersWait
         expr: rate(flowstone_produce_waits_total[5m]) > 10
         for: 10m
         labels: { severity: info }
         annotations:
-          summary: Producers wait for room on {{ $labels.instance }}
-          description: More comes in than its disk takes; nothing is lost.
+          summary: Producers wait for buffer space on {{ $labels.instance }}
+          description: Records arrive faster than the disk can write them; nothing is lost.
           command: flowstone partition rebalance --dry-run
       - alert: FlowstoneErrors
         expr: sum by (instance, code) (rate(flowstone_request_errors_total{code=~"OVERLOADED|STORAGE_FAILED|DISK_FULL|CORRUPT_LOG|QUARANTINED|INTERNAL"}[5m])) > 0
@@ -187,15 +187,15 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} does not get its messages to other brokers"
-          description: A broker or the network between them is too slow; the protocol sends again, later.
+          summary: "{{ $labels.instance }} drops messages to other brokers"
+          description: A broker or the network between them is too slow; the messages are sent again later.
           command: flowstone cluster health
       - alert: FlowstoneConnectionsRefused
         expr: rate(flowstone_connections_refused_total[5m]) > 0
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} turns clients away"
+          summary: "{{ $labels.instance }} refuses client connections"
           description: limits.connections or limits.connections_per_address is reached.
           command: ss -tn sport = :7070
       - alert: FlowstoneOpenFiles

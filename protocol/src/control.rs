@@ -191,13 +191,13 @@ pub fn decode_control(batch: &[u8]) -> Result<ControlRecord, BatchError> {
         return bad("its attributes are not those of a control batch");
     }
     if header.record_count != 1 {
-        return bad("it has not exactly one record");
+        return bad("it does not have exactly one record");
     }
     let mut iter: RecordIter = records(Bytes::copy_from_slice(&batch[..header.total_bytes()]), 0)?;
     let record = match (iter.next(), iter.next()) {
         (Some(Ok(record)), None) => record,
         (Some(Err(error)), _) | (_, Some(Err(error))) => return Err(error),
-        _ => return bad("it has not exactly one record"),
+        _ => return bad("it does not have exactly one record"),
     };
     let (Some(key), Some(mut value)) = (record.key, record.value) else {
         return bad("its key or value is null");
@@ -227,13 +227,13 @@ pub fn decode_control(batch: &[u8]) -> Result<ControlRecord, BatchError> {
         return bad("its term is negative");
     };
     if header.offsets() != format.offsets() {
-        return bad("it takes another number of offsets than its format says");
+        return bad("its number of offsets does not match its format");
     }
     if offset != header.base_offset {
-        return bad("the offset in its header is not the one inside");
+        return bad("the offset in its header does not match the offset in its record");
     }
     if epoch != header.leader_epoch {
-        return bad("the leader epoch in its header is not the term inside");
+        return bad("the leader epoch in its header does not match the term in its record");
     }
     let payload = value.split_off(VALUE_LEAD_BYTES);
     Ok(ControlRecord { ctype, term, index, offset, format, payload })
@@ -285,7 +285,7 @@ pub fn decode_marker(batch: &Bytes) -> Result<Marker, BatchError> {
     let bad = |problem| Err(BatchError::Control { problem });
     let header = BatchHeader::parse(batch)?;
     if !is_marker(&header) || header.record_count != 1 {
-        return bad("it is no transaction's marker");
+        return bad("it is not a transaction marker");
     }
     let Some(record) = records(batch.slice(..header.total_bytes().min(batch.len())), 0)?.next() else {
         return bad("it has no record");

@@ -121,7 +121,7 @@ fn answer<M: Machine>(
     answers: &mut Vec<Answer<M>>,
 ) {
     while queue.front().is_some_and(|(index, _)| *index <= up_to) {
-        let (_, waiting) = queue.pop_front().expect("it was there a line ago");
+        let (_, waiting) = queue.pop_front().expect("the queue is not empty");
         answers.push(waiting.answered(log_start));
     }
 }

@@ -36,7 +36,7 @@ pub trait Machine: Debug + Send + 'static {
     /// [`Machine::appended`] follows.
     fn admit_marker(&mut self, marker: &Marker, now: Timestamp) -> Admission {
         let _ = (marker, now);
-        Admission::Refuse(Error::new(ErrorCode::InternalTopic, "no transaction writes into this log"))
+        Admission::Refuse(Error::new(ErrorCode::InternalTopic, "transactions cannot write to this log"))
     }
 
     /// Leader only: returns the payload of a [`ControlType::ProducerExpiry`] batch if producers have been idle for too

@@ -221,7 +221,7 @@ impl Log {
         read.map_err(StorageError::io_at("read", || self.path_of(which)))?;
         let stamp = stamped_prefix(&batch, offset, slot.epoch);
         let checked = verify_crc(&batch).map_err(|error| error.to_string()).and_then(|()| {
-            if batch[..16] == stamp { Ok(()) } else { Err("its offset or epoch is not that of the index".to_owned()) }
+            if batch[..16] == stamp { Ok(()) } else { Err("its offset or epoch does not match the index".to_owned()) }
         });
         match checked {
             Ok(()) => Ok(Bytes::from(batch)),

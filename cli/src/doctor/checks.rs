@@ -119,16 +119,16 @@ fn servers(facts: &Facts, findings: &mut Findings) {
 /// Advice for an address whose port is not a broker's port for clients.
 const CLIENT_PORT: &str = "name the port of `listen.client`, 7070 unless set";
 /// Advice for a broker that accepts connections but does not answer.
-const HANGS: &str = "look at its log, its disk and its load; restart it if nothing moves";
+const HANGS: &str = "check its log, disk and load; restart it if it is stuck";
 
 fn unanswered(address: &str, silence: &ProbeFailure) -> String {
     match silence {
-        ProbeFailure::NoName(reason) => format!("{address}: this machine finds no such name ({reason})"),
+        ProbeFailure::NoName(reason) => format!("{address}: this machine cannot resolve the name ({reason})"),
         // Show the client's message without its question, because the advice answers that.
         ProbeFailure::Unreachable(reason) if reason.contains(address) => reason.replace("; is it running?", ""),
-        ProbeFailure::Unreachable(reason) => format!("nobody answers at {address}: {reason}"),
-        ProbeFailure::NoBroker(_) => format!("what listens at {address} is no broker's port for clients"),
-        ProbeFailure::Hangs => format!("{address} takes connections and does not answer"),
+        ProbeFailure::Unreachable(reason) => format!("cannot connect to {address}: {reason}"),
+        ProbeFailure::NoBroker(_) => format!("{address} is not a broker's client port"),
+        ProbeFailure::Hangs => format!("{address} accepts connections but does not answer"),
         ProbeFailure::Refused(reason) => format!("{address} answers: {reason}"),
     }
 }
@@ -148,12 +148,15 @@ fn addresses(facts: &Facts, findings: &mut Findings) {
         match told {
             Ok(told) if is_it(told) => {
                 if *place == Locality::Loopback && is_remote_or_here && !is_remote {
-                    let what = format!("broker {id} tells clients {address}, which only this machine can use");
+                    let what = format!("broker {id} advertises {address}, which only this machine can use");
                     findings.warning(CHECK, Some(*id), what, &advertise);
                 }
             }
             _ if *place == Locality::Loopback && is_remote => {
-                problem(format!("broker {id} tells clients {address}, which from here is this machine"), &advertise);
+                problem(
+                    format!("broker {id} advertises {address}, which points to this machine instead of the broker"),
+                    &advertise,
+                );
             }
             Ok(told) if Some(told.cluster.as_str()) != facts.cluster() => problem(
                 format!(
@@ -167,7 +170,7 @@ fn addresses(facts: &Facts, findings: &mut Findings) {
             }
             Err(silence @ ProbeFailure::NoName(_)) => problem(
                 format!("broker {id} at {}", unanswered(address, silence)),
-                &format!("make the name known here (DNS, /etc/hosts), or {advertise}"),
+                &format!("make the name resolvable here (DNS, /etc/hosts), or {advertise}"),
             ),
             Err(silence) => {
                 let remedy = match (silence, facts.is_heard(*id)) {
@@ -176,10 +179,13 @@ fn addresses(facts: &Facts, findings: &mut Findings) {
                     (ProbeFailure::Hangs, _) => HANGS.to_owned(),
                     (ProbeFailure::NoBroker(_), _) => advertise,
                     (_, Some(true)) => {
-                        format!("the controller hears it: open the way from here (firewall, port), or {advertise}")
+                        format!(
+                            "the controller receives its heartbeats: allow connections from here (firewall, \
+                                 port), or {advertise}"
+                        )
                     }
-                    (_, Some(false)) => "the controller does not hear it either: start it".to_owned(),
-                    (_, None) => "start it, or open the way from here".to_owned(),
+                    (_, Some(false)) => "the controller gets no heartbeats from it either: start it".to_owned(),
+                    (_, None) => "start it, or allow connections from here".to_owned(),
                 };
                 problem(format!("broker {id}: {}", unanswered(address, silence)), &remedy);
             }
@@ -211,11 +217,17 @@ fn controller(facts: &Facts, findings: &mut Findings) {
                 .map(|broker| broker.id.to_string())
                 .collect();
             if silent.is_empty() {
-                let what = format!("no broker decides for the cluster: {reason}");
+                let what = format!("the cluster has no controller: {reason}");
                 findings.problem(CHECK, None, what, "try again in a moment; the brokers' logs say why");
             } else {
-                let what = "no broker decides for the cluster: a majority of them has to run".to_owned();
-                findings.problem(CHECK, None, what, &format!("start those that do not answer ({})", named(&silent)));
+                let what =
+                    "the cluster has no controller: a majority of the metadata voters must be running".to_owned();
+                findings.problem(
+                    CHECK,
+                    None,
+                    what,
+                    &format!("start the brokers that do not answer ({})", named(&silent)),
+                );
             }
             return;
         }
@@ -226,8 +238,8 @@ fn controller(facts: &Facts, findings: &mut Findings) {
             findings.problem(
                 CHECK,
                 Some(broker.id),
-                format!("broker {} answers here, and the controller does not hear it", broker.id),
-                "open the way between the brokers (`listen.peer`, `advertise.peer`); its log says what it tries",
+                format!("broker {} answers here, but the controller gets no heartbeats from it", broker.id),
+                "allow connections between the brokers (`listen.peer`, `advertise.peer`); its log shows the attempts",
             );
         }
         if !broker.detail.is_empty() {
@@ -245,9 +257,9 @@ fn controller(facts: &Facts, findings: &mut Findings) {
 
 fn partitions(facts: &Facts, findings: &mut Findings) {
     const CHECK: &str = "partitions";
-    const REMEDY: &str = "`flowstone cluster health` says which, and which brokers they wait for";
+    const REMEDY: &str = "`flowstone cluster health` lists the partitions and the brokers they wait for";
     let Ok(health) = &facts.health else {
-        findings.unknown(CHECK, None, "nobody can say how the partitions are without a controller".to_owned(), "");
+        findings.unknown(CHECK, None, "the state of the partitions is unknown without a controller".to_owned(), "");
         return;
     };
     let of = |count: i32| format!("{count} of {} partitions", health.partitions);
@@ -256,7 +268,7 @@ fn partitions(facts: &Facts, findings: &mut Findings) {
         findings.problem(CHECK, None, what, REMEDY);
     }
     if health.under_replicated > 0 {
-        let what = format!("{} lack a replica: they bear fewer failures", of(health.under_replicated));
+        let what = format!("{} lack a replica: they tolerate fewer failures", of(health.under_replicated));
         findings.warning(CHECK, None, what, REMEDY);
     }
     findings.ok_unless_found(CHECK, format!("all {} have a leader and all replicas", health.partitions));
@@ -274,18 +286,13 @@ fn readiness(facts: &Facts, findings: &mut Findings) {
                     ready += 1;
                 } else {
                     let what = format!("broker {}: {}", broker.id, named(&lost));
-                    findings.warning(
-                        CHECK,
-                        Some(broker.id),
-                        what,
-                        "`flowstone cluster health` says what becomes of them",
-                    );
+                    findings.warning(CHECK, Some(broker.id), what, "`flowstone cluster health` shows their state");
                 }
             }
             Ok(answer) => {
                 let reasons: Vec<String> = answer.body.lines().skip(1).map(str::to_owned).collect();
                 let what = format!("broker {} is not ready: {}", broker.id, named(&reasons));
-                findings.problem(CHECK, Some(broker.id), what, "its log says more");
+                findings.problem(CHECK, Some(broker.id), what, "see its log for details");
             }
             Err(reason) => unknown.push(format!("broker {}: {reason}", broker.id)),
         }
@@ -317,7 +324,7 @@ fn versions(facts: &Facts, findings: &mut Findings) {
             CHECK,
             None,
             format!("the brokers run different versions: {}", each.join("; ")),
-            "finish the upgrade, a broker at a time",
+            "finish the upgrade, one broker at a time",
         );
     }
     if levels.len() > 1 {
@@ -325,7 +332,7 @@ fn versions(facts: &Facts, findings: &mut Findings) {
             CHECK,
             None,
             format!("the brokers know different feature levels: {}", output::numbers(&levels)),
-            "wait until all have caught up; if it stays so, look at the logs",
+            "wait until all have caught up; if the difference remains, check the logs",
         );
     }
     let version = versions.keys().next().copied().unwrap_or("an unknown version");
@@ -356,7 +363,7 @@ fn clocks(facts: &Facts, findings: &mut Findings) {
     }
     let untold: Vec<String> = answering(facts)
         .filter(|(_, told)| told.clock_ahead.is_none())
-        .map(|(broker, _)| format!("broker {} does not tell its time", broker.id))
+        .map(|(broker, _)| format!("broker {} does not report its time", broker.id))
         .collect();
     if !untold.is_empty() {
         findings.unknown(CHECK, None, named(&untold), "newer versions do");
@@ -393,7 +400,7 @@ fn disks(facts: &Facts, findings: &mut Findings) {
                 CHECK,
                 Some(broker.id),
                 what,
-                "make room, or let topics keep less (`retention.ms`, `retention.bytes`)",
+                "free disk space, or lower retention (`retention.ms`, `retention.bytes`)",
             );
         } else if share < DISK_FREE_MIN {
             let what = format!(
@@ -406,13 +413,13 @@ fn disks(facts: &Facts, findings: &mut Findings) {
                 CHECK,
                 Some(broker.id),
                 what,
-                "make room, or let topics keep less (`retention.ms`, `retention.bytes`)",
+                "free disk space, or lower retention (`retention.ms`, `retention.bytes`)",
             );
         }
     }
     match least {
         Some(least) => findings.ok_unless_found(CHECK, format!("{:.0} % free or more", (least * 100.0).floor())),
-        None => findings.unknown(CHECK, None, "nobody tells how full they are".to_owned(), ""),
+        None => findings.unknown(CHECK, None, "no broker reports its disk space".to_owned(), ""),
     }
 }
 
@@ -434,7 +441,7 @@ fn files(facts: &Facts, findings: &mut Findings) {
             findings.warning(
                 CHECK,
                 Some(broker.id),
-                format!("broker {} has {open} files open of {limit} that it may", broker.id),
+                format!("broker {} has {open} files open, and its limit is {limit}", broker.id),
                 "raise its hard limit (`LimitNOFILE=` of the service, `ulimit -Hn`), and restart it",
             );
         }
@@ -447,8 +454,8 @@ fn restarts(facts: &Facts, findings: &mut Findings) {
     const CHECK: &str = "restarts";
     let longest = answering(facts).map(|(_, told)| told.uptime_ms).max().unwrap_or(0);
     for (broker, told) in answering(facts).filter(|(_, told)| told.uptime_ms < RECENT_START_MS && longest > LONG) {
-        let what = format!("broker {} began {} ago", broker.id, moment::span(told.uptime_ms));
-        findings.warning(CHECK, Some(broker.id), what, "if nobody restarted it, its log says why it ended");
+        let what = format!("broker {} started {} ago", broker.id, moment::span(told.uptime_ms));
+        findings.warning(CHECK, Some(broker.id), what, "if the restart was not planned, check its log for the cause");
     }
     findings.ok_unless_found(CHECK, format!("running for up to {}", moment::span(longest)));
 }
@@ -462,7 +469,7 @@ fn transactions(facts: &Facts, findings: &mut Findings) {
             CHECK,
             None,
             format!("open for more than {long}: {}; readers of committed records wait for them", named(ids)),
-            "end their producers, or `flowstone txn abort ID`",
+            "stop their producers, or `flowstone txn abort ID`",
         ),
         Err(reason) => findings.unknown(CHECK, None, reason.clone(), ""),
     }
@@ -561,7 +568,7 @@ mod tests {
             silent(ProbeFailure::NoName("not known".to_owned())),
             Problem,
             name,
-            &["broker 2", "no such name", "DNS"],
+            &["broker 2", "cannot resolve the name", "DNS"],
         );
         let refused = || ProbeFailure::Unreachable("connection refused".to_owned());
         check(silent(refused()), Problem, name, &["b2:7070: connection refused", "firewall"]);
@@ -574,9 +581,9 @@ mod tests {
             name,
             &["start it"],
         );
-        check(silent(ProbeFailure::Hangs), Problem, name, &["b2:7070 takes connections and does not answer", "load"]);
+        check(silent(ProbeFailure::Hangs), Problem, name, &["b2:7070 accepts connections but does not answer", "load"]);
         let other = || ProbeFailure::NoBroker("broken pipe".to_owned());
-        check(silent(other()), Problem, name, &["b2:7070 is no broker's port", "advertise.client"]);
+        check(silent(other()), Problem, name, &["b2:7070 is not a broker's client port", "advertise.client"]);
         check(
             silent(ProbeFailure::Refused("it is starting".to_owned())),
             Problem,
@@ -606,7 +613,7 @@ mod tests {
             },
             Problem,
             name,
-            &["127.0.0.1:7070, which from here is this machine", "advertise.client"],
+            &["127.0.0.1:7070, which points to this machine", "advertise.client"],
         );
         check(
             |facts| {
@@ -676,7 +683,7 @@ mod tests {
             move |facts: &mut Facts| change(&mut facts.health.as_mut().expect("health").brokers[0])
         };
         check(heard(|it| it.disk_free = 5 << 30), Warning, "disks", &["broker 1 has 5.0 GiB free of 100.0 GiB"]);
-        check(heard(|it| it.is_alive = false), Problem, "controller", &["does not hear it", "listen.peer"]);
+        check(heard(|it| it.is_alive = false), Problem, "controller", &["gets no heartbeats", "listen.peer"]);
         check(heard(|it| it.detail = "its disk failed".to_owned()), Problem, "controller", &["its disk failed"]);
         check(|facts| facts.brokers[0].version = "0.2.0".to_owned(), Warning, "versions", &["0.1.0 on 2, 3"]);
         let metrics = |text: &str| {
@@ -695,7 +702,7 @@ mod tests {
         let starting = Answer { status: 503, body: "not ready\npartition t-0: it is being recovered\n".to_owned() };
         check(|facts| facts.brokers[0].ready = Ok(starting), Problem, "readiness", &["t-0: it is being recovered"]);
         let young = |facts: &mut Facts| facts.brokers[0].asked.told = Ok(BrokerInfo { uptime_ms: 12_000, ..told(1) });
-        check(young, Warning, "restarts", &["broker 1 began 12s ago"]);
+        check(young, Warning, "restarts", &["broker 1 started 12s ago"]);
         check(|facts| facts.hanging = Ok(vec!["import".to_owned()]), Warning, "transactions", &["import", "txn abort"]);
         let leaderless = |facts: &mut Facts| facts.health.as_mut().expect("health").leaderless = 2;
         check(leaderless, Problem, "partitions", &["2 of 12 partitions have no leader"]);

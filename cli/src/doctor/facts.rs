@@ -264,7 +264,7 @@ async fn probe_broker(
     };
     let at = match &asked.told {
         Ok(told) if told.id != id => Err(format!("broker {} answers at its address", told.id)),
-        Ok(told) => told.admin_address.clone().ok_or_else(|| "it does not tell where its admin HTTP is".to_owned()),
+        Ok(told) => told.admin_address.clone().ok_or_else(|| "it does not report its admin HTTP address".to_owned()),
         Err(_) => Err("it does not answer".to_owned()),
     };
     let get = async |path: &str| {

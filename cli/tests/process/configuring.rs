@@ -39,7 +39,7 @@ fn cluster_defaults_apply_to_topics_and_override_files() {
         (&["set", "topic.retention.mss=1"][..], "did you mean `topic.retention.ms`?"),
         (&["set", "topic.retention.ms=soon"], "no duration"),
         (&["set", "topic.min.insync.replicas=2"], "topic `t`"),
-        (&["set", "limits.topics=5"], "each broker's own"),
+        (&["set", "limits.topics=5"], "is a broker setting"),
         (&["set", "log.level=inof"], "`inof` is no level"),
         (&["set", "novalue"], "key=value"),
         (&["set"], "KEY=VALUE"),

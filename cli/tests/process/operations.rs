@@ -35,7 +35,7 @@ fn decommission_of_usable_broker_is_refused() {
     for how in ["--dry-run", "--yes"] {
         cluster.run(&["broker-admin", "decommission", "1", how]).fails(1, &["still holds", "drain 1"]);
         // Broker 4 has no replicas yet, but it may get some because it is not drained.
-        cluster.run(&["broker-admin", "decommission", "4", how]).fails(1, &["may be given replicas", "drain 4"]);
+        cluster.run(&["broker-admin", "decommission", "4", how]).fails(1, &["may be assigned some", "drain 4"]);
     }
     assert_eq!(cluster.run(&["broker-admin", "list", "-o", "name"]).text(), "1\n2\n3\n4\n");
 }

@@ -17,7 +17,7 @@ fn silent_broker_is_named_after_a_second() {
         assert!(said.starts_with("waiting for"), "{command:?}: {said}");
     }
     let report = flowstone(&["doctor", "--server", &server, "--timeout", "2s"]);
-    assert!(String::from_utf8_lossy(&report.stdout).contains("takes connections and does not answer"));
+    assert!(String::from_utf8_lossy(&report.stdout).contains("accepts connections but does not answer"));
     report.fails(4, &["waiting for the brokers' answers"]);
 }
 

@@ -71,8 +71,9 @@ impl ClusterConfig {
             let held = inherited.or_else(|| topic_key(key).map(|key| key.default))?;
             (held != own.as_str()).then(|| {
                 format!(
-                    "this broker's own configuration has topic.{key} = `{own}`, and the cluster's has `{held}`, which holds; \
-                     take it out of the one, or change the other: flowstone cluster config set {TOPIC}{key}={own}"
+                    "this broker's configuration has topic.{key} = `{own}`, but the cluster's value `{held}` applies; \
+                     remove the key from the broker's configuration, or change the cluster's: flowstone cluster \
+                     config set {TOPIC}{key}={own}"
                 )
             })
         });
@@ -99,7 +100,7 @@ pub fn check_key(key: &str, broker_keys: &[&str]) -> Result<(), Error> {
     let refuse = |text: String| Err(Error::new(ErrorCode::InvalidConfig, text));
     if broker_keys.contains(&key) {
         return refuse(format!(
-            "`{key}` is each broker's own, and not the cluster's; set it in the brokers' files, and start them again"
+            "`{key}` is a broker setting, not a cluster setting; set it in the brokers' files, and restart them"
         ));
     }
     let known: Vec<String> = keys().map(|(key, _)| key).collect();
@@ -127,7 +128,8 @@ pub fn canonical_value(key: &str, value: &str, broker_keys: &[&str]) -> Result<S
     topic::check_length(key, level)?;
     let checked = match level {
         "" => {
-            Err("it is empty; to give each broker its own level back: flowstone cluster config unset log.level".into())
+            Err("the value is empty; to let each broker use its own level: flowstone cluster config unset log.level"
+                .into())
         }
         level => log_level::parse(level).map(drop),
     };
@@ -195,7 +197,7 @@ mod tests {
         check("segment.ms", "1", "did you mean `topic.segment.ms`?");
         check("log.levle", "info", "did you mean `log.level`?");
         check("colour", "red", "known are: log.level, topic.cleanup.policy");
-        check("limits.topics", "5", "each broker's own");
+        check("limits.topics", "5", "is a broker setting");
         check("topic.retention.ms", "soon", "no duration");
         check("log.level", "", "unset log.level");
         check("log.level", "inof", "`inof` is no level");

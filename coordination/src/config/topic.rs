@@ -98,31 +98,36 @@ pub const TOPIC_KEYS: &[TopicKey] = &[
     TopicKey {
         name: "cleanup.policy",
         default: "delete",
-        doc: "What makes room: `delete` drops whole segments by age and size; `compact` keeps the last record of each key, and takes only records with one; `compact,delete` does both.",
+        doc: "How old records are removed: `delete` drops whole segments by age and size; `compact` keeps the last \
+              record of each key, and refuses records without a key; `compact,delete` does both.",
         canonical: cleanup_policy,
     },
     TopicKey {
         name: "compression.type",
         default: "producer",
-        doc: "`producer` keeps batches as sent; `uncompressed`, `gzip`, `snappy`, `lz4`, `zstd` rewrite what differs.",
+        doc: "`producer` keeps batches as sent; `uncompressed`, `gzip`, `snappy`, `lz4`, `zstd` recompress batches \
+              that have another codec.",
         canonical: compression_type,
     },
     TopicKey {
         name: "delete.retention.ms",
         default: "86400000",
-        doc: "How long a compacted topic keeps a tombstone (a record without a value, which deletes its key) after it was cleaned first. No effect under `cleanup.policy=delete`.",
+        doc: "How long a compacted topic keeps a tombstone (a record without a value, which deletes its key) after \
+              its first compaction. No effect under `cleanup.policy=delete`.",
         canonical: milliseconds,
     },
     TopicKey {
         name: "flowstone.flush",
         default: "quorum",
-        doc: "`quorum`: flushed to the disks of a majority before the answer; `relaxed`: in a majority's memory.",
+        doc: "`quorum`: a batch is acknowledged once a majority has flushed it; `relaxed`: once a majority has it in \
+              memory.",
         canonical: flush,
     },
     TopicKey {
         name: "max.compaction.lag.ms",
         default: "9223372036854775807",
-        doc: "A compacted topic's segments are closed at this age, and cleaned when they have records this old, however few there are to clean. No effect under `cleanup.policy=delete`.",
+        doc: "A compacted topic's segments are closed at this age, and compacted once they have records this old, \
+              even below `min.cleanable.dirty.ratio`. No effect under `cleanup.policy=delete`.",
         canonical: positive_milliseconds,
     },
     TopicKey {
@@ -146,13 +151,14 @@ pub const TOPIC_KEYS: &[TopicKey] = &[
     TopicKey {
         name: "min.cleanable.dirty.ratio",
         default: "0.5",
-        doc: "Share of a compacted partition's bytes, from 0 to 1, that must be new for it to be cleaned. No effect under `cleanup.policy=delete`.",
+        doc: "Share of a compacted partition's bytes, from 0 to 1, that must be uncompacted before compaction starts. \
+              No effect under `cleanup.policy=delete`.",
         canonical: ratio,
     },
     TopicKey {
         name: "min.compaction.lag.ms",
         default: "0",
-        doc: "Youngest age at which a compacted topic's record may go. No effect under `cleanup.policy=delete`.",
+        doc: "Minimum age of a record before compaction may remove it. No effect under `cleanup.policy=delete`.",
         canonical: milliseconds,
     },
     TopicKey {
@@ -176,7 +182,7 @@ pub const TOPIC_KEYS: &[TopicKey] = &[
     TopicKey {
         name: "segment.bytes",
         default: "1073741824",
-        doc: "Size at which a segment file is closed; a larger batch has one of its own.",
+        doc: "Size at which a segment file is closed; a larger batch gets its own segment.",
         canonical: segment_bytes,
     },
     TopicKey {
@@ -203,7 +209,7 @@ pub fn check_length(key: &str, value: &str) -> Result<(), Error> {
     if key.len() <= QUOTED_BYTES_MAX && value.len() <= QUOTED_BYTES_MAX {
         return Ok(());
     }
-    let why = format!("a config whose key or value is longer than {QUOTED_BYTES_MAX} bytes; no config is");
+    let why = format!("a config key or value is longer than {QUOTED_BYTES_MAX} bytes, which is the limit");
     Err(Error::new(ErrorCode::InvalidConfig, why))
 }
 
@@ -291,8 +297,8 @@ impl TopicConfig {
             return Err(Error::new(
                 ErrorCode::InvalidConfig,
                 format!(
-                    "max.compaction.lag.ms ({}) is below min.compaction.lag.ms ({}): a record would have to be cleaned \
-                     before it may be; raise the one or lower the other",
+                    "max.compaction.lag.ms ({}) is below min.compaction.lag.ms ({}); raise the maximum or lower the \
+                     minimum",
                     lag_max.as_millis(),
                     compaction.lag_min.as_millis()
                 ),
@@ -313,8 +319,8 @@ impl TopicConfig {
         Err(Error::new(
             ErrorCode::InvalidConfig,
             format!(
-                "segment.bytes ({}) is below max.message.bytes ({}), which the cluster's older brokers do not take; upgrade \
-                 them first, raise segment.bytes, or lower max.message.bytes",
+                "segment.bytes ({}) is below max.message.bytes ({}), which the cluster's older brokers do not \
+                 support; upgrade them first, raise segment.bytes, or lower max.message.bytes",
                 self.segment_bytes, self.max_message_bytes
             ),
         ))
@@ -330,8 +336,8 @@ impl TopicConfig {
             return Err(Error::new(
                 ErrorCode::InvalidConfig,
                 format!(
-                    "min.insync.replicas ({}) is above the majority ({majority}) of {replication_factor} replica(s): a \
-                     quorum never has more; lower it to {majority}",
+                    "min.insync.replicas ({}) is above the majority ({majority}) of {replication_factor} replica(s): \
+                     a write waits only for a majority; lower it to {majority}",
                     self.min_insync_replicas
                 ),
             ));
@@ -340,7 +346,7 @@ impl TopicConfig {
             return Err(Error::new(
                 ErrorCode::InvalidConfig,
                 format!(
-                    "max.message.bytes ({}) is above what this broker's limits.request_bytes lets through \
+                    "max.message.bytes ({}) is above the largest batch that this broker's limits.request_bytes allows \
                      ({batch_bytes_max}); lower it, or raise limits.request_bytes",
                     self.max_message_bytes
                 ),
@@ -514,7 +520,7 @@ mod tests {
         let config = resolve(&[("cleanup.policy", "compact,delete")]).expect("both");
         assert!(config.deletes && config.compaction.is_some_and(|compaction| compaction.lag_max.is_none()));
         let lags = [("cleanup.policy", "compact"), ("max.compaction.lag.ms", "5"), ("min.compaction.lag.ms", "6")];
-        assert!(resolve(&lags).expect_err("contradictory").message.contains("raise the one or lower the other"));
+        assert!(resolve(&lags).expect_err("contradictory").message.contains("raise the maximum or lower the minimum"));
     }
 
     #[test]

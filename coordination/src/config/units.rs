@@ -22,13 +22,13 @@ const DURATION_UNITS: [(&str, u64); 6] =
 /// Parses a size in bytes, such as `"1 GiB"`, `"1048576"` or `"10MB"`. `KiB` stands for 1024 bytes and `KB` for 1000.
 pub fn parse_bytes(text: &str) -> Result<u64, String> {
     let (number, unit) = split_number(text)
-        .ok_or_else(|| format!("`{text}` is no size; write a number with a unit, as in `64 KiB` or `1 GiB`"))?;
+        .ok_or_else(|| format!("`{text}` is not a size; write a number with a unit, as in `64 KiB` or `1 GiB`"))?;
     let unit = unit.to_ascii_lowercase();
     let factor = SIZE_UNITS
         .iter()
         .find(|(name, _)| *name == unit)
         .map(|(_, factor)| *factor)
-        .ok_or_else(|| format!("`{unit}` is no unit of size; use B, KB, MB, GB, TB, KiB, MiB, GiB or TiB"))?;
+        .ok_or_else(|| format!("`{unit}` is not a unit of size; use B, KB, MB, GB, TB, KiB, MiB, GiB or TiB"))?;
     number.checked_mul(factor).ok_or_else(|| format!("`{text}` is too large"))
 }
 

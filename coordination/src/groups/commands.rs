@@ -215,30 +215,29 @@ pub fn decide(table: &GroupTable, command: GroupCommand, now: Timestamp) -> Resu
 
 /// Returns the error for a group that does not exist.
 pub fn unknown_group(name: &str) -> Error {
-    let what = format!("there is no group `{name}`: nobody has joined it or committed for it; check its name");
+    let what = format!("there is no group `{name}`: no consumer has joined it or committed offsets; check its name");
     Error::new(ErrorCode::UnknownGroup, what)
 }
 
 /// Returns the error for a member that never was in the group, or no longer is.
 pub fn unknown_member(group: &str) -> Error {
     let what = format!(
-        "this member is not one of group `{group}`: it was silent for too long, left, or never joined; give up what it \
-         owned and join anew under member epoch 0"
+        "this consumer is not a member of group `{group}`: it timed out, left, or never joined; give up its \
+         partitions and join again with member epoch 0"
     );
     Error::new(ErrorCode::UnknownMember, what)
 }
 
 /// Returns the error for a member whose instance id another member has taken over.
 pub fn fenced_instance() -> Error {
-    let what = "another consumer has joined under the same instance id, and has the place of this one";
+    let what = "another consumer has joined with the same instance id and replaced this one";
     Error::new(ErrorCode::FencedInstance, what)
 }
 
 /// Returns the error for a request under a member epoch that is not valid.
 pub fn stale(asked: i32, current: i32) -> Error {
-    let what = format!(
-        "member epoch {asked} is not the current one, {current}: take in the newest assignment, then try again"
-    );
+    let what =
+        format!("member epoch {asked} is not the current one, {current}: apply the newest assignment, then try again");
     Error::new(ErrorCode::StaleMemberEpoch, what)
 }
 
@@ -249,8 +248,8 @@ fn check_room(table: &GroupTable) -> Result<(), Error> {
         return Ok(());
     }
     let what = format!(
-        "this partition of the groups' topic holds {groups_max} groups, its limit; delete groups that are not used, or \
-         raise group.groups_per_partition"
+        "this partition of `__consumer_offsets` holds {groups_max} groups, its limit; delete groups that are not \
+         used, or raise group.groups_per_partition"
     );
     Err(Error::new(ErrorCode::GroupFull, what))
 }
@@ -363,14 +362,15 @@ fn newcomer(wanted: Join, epoch: i32, polls: bool) -> (Arc<str>, Member) {
 fn go_on(table: &GroupTable, wanted: &Join, known: &Member, polls: bool, now: Timestamp) -> Result<Decided, Error> {
     let Some(group) = table.group(&wanted.group) else { return Err(unknown_member(&wanted.group)) };
     if known.instance != wanted.instance {
-        let what = "a member keeps its instance id; join under another member id to change it";
+        let what = "a member cannot change its instance id; join with another member id";
         return Err(Error::new(ErrorCode::InvalidRequest, what));
     }
     if wanted.epoch > known.epoch || wanted.epoch < 0 {
         return Err(stale(wanted.epoch, known.epoch));
     }
     if !wanted.owned.iter().all(|tp| known.holds(*tp)) {
-        let what = "it owns what was taken from it meanwhile: give up everything and join anew under member epoch 0";
+        let what = "the member claims partitions that it no longer owns; give up all partitions and join again with \
+                    member epoch 0";
         return Err(Error::new(ErrorCode::StaleMemberEpoch, what));
     }
     let mut draft = Draft::of(&wanted.group, group, now);

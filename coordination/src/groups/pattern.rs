@@ -22,7 +22,8 @@ pub fn compile(pattern: &str) -> Result<Regex, Error> {
     let invalid = |why: String| Error::new(ErrorCode::InvalidPattern, why);
     if pattern.len() > PATTERN_BYTES_MAX {
         return Err(invalid(format!(
-            "a topic pattern of {} bytes, and {PATTERN_BYTES_MAX} is the limit; write a shorter one, or name the topics",
+            "the topic pattern has {} bytes, and {PATTERN_BYTES_MAX} is the limit; write a shorter one, or name the \
+             topics",
             pattern.len()
         )));
     }
@@ -35,7 +36,7 @@ pub fn compile(pattern: &str) -> Result<Regex, Error> {
                 "the topic pattern takes more than {COMPILED_BYTES_MAX} bytes once it is compiled; write one with fewer \
                  repetitions, or name the topics"
             )),
-            error => invalid(format!("the topic pattern is no regular expression: {error}; check its syntax")),
+            error => invalid(format!("the topic pattern is not a valid regular expression: {error}; check its syntax")),
         })
 }
 

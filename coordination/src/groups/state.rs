@@ -441,7 +441,7 @@ impl GroupTable {
         if !self.groups.contains_key(name) {
             self.groups.insert(name.into(), Arc::new(Group::new("", Timestamp::new(-1))));
         }
-        let group = self.groups.get_mut(name).unwrap_or_else(|| unreachable!("group `{name}` was put in above"));
+        let group = self.groups.get_mut(name).unwrap_or_else(|| unreachable!("group `{name}` was inserted above"));
         Arc::make_mut(group)
     }
 

@@ -171,7 +171,7 @@ fn invalid_broker_commands_are_refused() {
     use ErrorCode::InvalidRequest;
     let c = &mut world();
     let register = |id: i32, directory: u128| MetadataCommand::RegisterBroker(registration(id, directory, "", 5));
-    check(c, register(-1, 9), InvalidRequest, "below 0", "one of 0 and above");
+    check(c, register(-1, 9), InvalidRequest, "below 0", "set it to 0 or higher");
     check(c, register(6, 1), InvalidRequest, "is broker 1's", "or with an empty node.data_dir");
     let error = check(c, register(1, 9), InvalidRequest, "another data directory", "(limits.broker_session_timeout)");
     assert!(error.is_retriable(), "the other broker may be dead but not fenced yet");
@@ -206,10 +206,10 @@ fn invalid_broker_commands_are_refused() {
     assert_eq!(c.log.len(), written, "validation does not remove the broker");
     c.run(decommission(5)).expect("the broker has no replicas");
     check(c, register(5, 5), InvalidRequest, "was decommissioned", "start it with an empty node.data_dir");
-    check(c, register(7, 5), InvalidRequest, "was broker 5's", "start it with an empty node.data_dir");
+    check(c, register(7, 5), InvalidRequest, "belonged to broker 5", "start it with an empty node.data_dir");
     // A new broker is empty as well, but is not meant to be removed.
     c.register(6);
-    check(c, decommission(6), InvalidRequest, "may be given replicas", "flowstone broker-admin drain 6");
+    check(c, decommission(6), InvalidRequest, "may be assigned some", "flowstone broker-admin drain 6");
 }
 
 #[test]
@@ -217,7 +217,7 @@ fn decommission_is_refused_until_drain_ends() {
     let c = &mut Cluster::of(4);
     c.create_on("t", &[&[1, 2, 3]]);
     c.run(drain(1)).expect("broker 4 takes it");
-    let left = "still holds 2 replica(s), and forgetting it would lose them; wait until it is empty";
+    let left = "still holds 2 replica(s), and decommissioning it would lose them; wait until it is empty";
     let decommission = || MetadataCommand::DecommissionBroker { broker: BrokerId::new(1), validate_only: false };
     check(c, decommission(), ErrorCode::InvalidRequest, left, "wait until it is empty");
     c.move_to("t", 0, &[4, 2, 3]).expect("moved");
@@ -231,7 +231,7 @@ fn invalid_moves_are_refused() {
     check(c, move_to("nope", 0, &[1]), UnknownTopic, "no topic `nope`", "create it first");
     check(c, move_to("t", 7, &[1]), UnknownPartition, "no partition 7", "name one of 0 to 0");
     check(c, move_to("t", -1, &[1]), UnknownPartition, "no partition -1", "name one of 0 to 0");
-    check(c, move_to("t", 0, &[]), InvalidRequest, "at least one replica", "name the brokers that shall hold it");
+    check(c, move_to("t", 0, &[]), InvalidRequest, "at least one replica", "name the brokers that should hold it");
     check(c, move_to("t", 0, &[1, 2, 1]), InvalidRequest, "broker 1 is named twice", "name it once");
     check(c, move_to("t", 0, &[1, 9]), InvalidRequest, "no broker 9", "name one of 1, 2, 3, 4, 5");
     check(c, move_to("t", 0, &[1, 4]), InvalidRequest, "broker 4 is down", "start it, or name another one");
@@ -247,7 +247,7 @@ fn invalid_moves_are_refused() {
     let wait = "flowstone partition cancel-move pair 0";
     check(c, move_to("pair", 0, &[1, 3]), InvalidRequest, "is being moved already", wait);
     c.run(cancel("pair", 0)).expect("the move can be cancelled");
-    check(c, cancel("pair", 0), InvalidRequest, "past the point of return", "then move it back");
+    check(c, cancel("pair", 0), InvalidRequest, "can no longer be cancelled", "then move it back");
 }
 
 #[test]
@@ -269,9 +269,9 @@ fn replacement_without_majority_is_refused() {
 
     let c = &mut world();
     let command = recover(c, "t", Some(0), &[], " ");
-    check(c, command, InvalidRequest, "for the record", "give the reason for it");
+    check(c, command, InvalidRequest, "stored in the metadata", "give the reason for it");
     let command = recover(c, "t", None, &[], "why");
-    check(c, command, InvalidRequest, "replica 5 is none of topic `t`", "name a broker that has one: 1, 2, 3");
+    check(c, command, InvalidRequest, "replica 5 does not belong to topic `t`", "name a broker that has one: 1, 2, 3");
     let command = recover(c, "t", Some(0), &[2], "why");
     check(c, command, InvalidRequest, "alive (brokers 1, 2)", "flowstone cluster health");
     let command = recover(c, "single", Some(0), &[], "why");
@@ -302,7 +302,7 @@ fn replacement_without_majority_is_refused() {
     c.fence(1);
     c.try_register(1, 11).expect("another directory");
     let command = recover(c, "single", Some(0), &[], "why");
-    check(c, command, InvalidRequest, "nothing is left of it", "flowstone topic delete single");
+    check(c, command, InvalidRequest, "no other replica is left", "flowstone topic delete single");
 }
 
 #[test]

@@ -105,7 +105,7 @@ pub(super) fn decode(bytes: &[u8]) -> Result<Known, Error> {
 fn producer(state: ProducerState) -> Result<Producer, Error> {
     let batches = state.batches.len();
     if batches > BATCHES_MAX || (batches == 0 && state.ended.is_none()) {
-        return Err(malformed(&format!("has a producer of {batches} batches")));
+        return Err(malformed(&format!("has a producer with {batches} batches")));
     }
     let batches = state.batches.iter().map(|batch| Batch {
         first: Sequence::new(batch.first_sequence),
@@ -148,7 +148,7 @@ fn decode_continuation(stored: ProducerContinuation) -> Result<Continuation, Err
 }
 
 fn epoch(epoch: i32) -> Result<ProducerEpoch, Error> {
-    i16::try_from(epoch).map(ProducerEpoch::new).map_err(|_| malformed("has an epoch too large"))
+    i16::try_from(epoch).map(ProducerEpoch::new).map_err(|_| malformed("has an epoch out of range"))
 }
 
 fn malformed(what: &str) -> Error {

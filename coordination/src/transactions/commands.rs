@@ -169,8 +169,8 @@ fn init(table: &TransactionTable, id: &str, timeout: Duration, fresh: ProducerId
             return Err(Error::new(
                 ErrorCode::Overloaded,
                 format!(
-                    "this coordinator knows {} transactional ids, its limit (transaction.ids_per_partition); use ids again \
-                     rather than new ones, or wait until unused ones are forgotten (transaction.id_expiration)",
+                    "this coordinator knows {} transactional ids, its limit (transaction.ids_per_partition); reuse \
+                     ids, or wait until unused ones expire (transaction.id_expiration)",
                     table.len()
                 ),
             ));
@@ -325,7 +325,7 @@ fn whose(transaction: &Transaction, (producer, epoch): (ProducerId, ProducerEpoc
 fn unknown(id: &str) -> Error {
     Error::new(
         ErrorCode::UnknownTransaction,
-        format!("no producer uses the transactional id `{id}`, or it was not used for long; call InitTransactions"),
+        format!("no producer uses the transactional id `{id}`, or the id has expired; call InitTransactions"),
     )
 }
 
@@ -338,8 +338,8 @@ fn fenced(id: &str, transaction: &Transaction, (producer, epoch): (ProducerId, P
     Error::new(
         ErrorCode::ProducerFenced,
         format!(
-            "producer {producer} with epoch {epoch} does not own the transactional id `{id}` any more: {why}; stop it, or \
-             begin anew with InitTransactions"
+            "producer {producer} with epoch {epoch} does not own the transactional id `{id}` any more: {why}; stop \
+             it, or start again with InitTransactions"
         ),
     )
 }
@@ -386,7 +386,7 @@ fn add(table: &TransactionTable, additions: Vec<Addition>, now: Timestamp) -> De
                 }
                 (Some(place), _) => place,
                 _ => {
-                    let what = "very large transactions are changed at once; try again in a moment";
+                    let what = "too many large transactions are changing at once; try again in a moment";
                     results.push(Err(Error::new(ErrorCode::Overloaded, what)));
                     continue;
                 }
@@ -429,7 +429,7 @@ fn grows(known: &Transaction, addition: &Addition) -> Result<bool, Error> {
     if known.stage.is_preparing() {
         return Err(Error::new(
             ErrorCode::ConcurrentTransactions,
-            format!("the transaction of `{id}` before this one is being ended; try again in a moment"),
+            format!("the previous transaction of `{id}` is being ended; try again in a moment"),
         ));
     }
     let is_full = (!has_partition && known.partitions.len() >= PARTITIONS_MAX)
@@ -480,7 +480,7 @@ fn end(
             (Cut::None, _) => Err(Error::new(
                 ErrorCode::InvalidTransactionState,
                 format!(
-                    "the transaction of `{id}` was {} before; what is decided stays so",
+                    "the transaction of `{id}` was already {}; its outcome cannot be changed",
                     if commit { "aborted" } else { "committed" }
                 ),
             )),
@@ -491,7 +491,7 @@ fn end(
         }
         Whose::Current if known.stage.is_preparing() => Err(Error::new(
             ErrorCode::ConcurrentTransactions,
-            format!("the transaction of `{id}` before this one is being ended; try again in a moment"),
+            format!("the previous transaction of `{id}` is being ended; try again in a moment"),
         )),
         // `Older` gets here only with an injected bug; otherwise it is fenced above.
         Whose::Current | Whose::Older => {
@@ -538,7 +538,7 @@ fn abort(table: &TransactionTable, id: &str, fresh: ProducerId) -> Result<Decide
         Stage::CompleteAbort if known.cut == Cut::Operator => Ok((Vec::new(), TransactionReply::Done)),
         Stage::PrepareCommit => Err(Error::new(
             ErrorCode::InvalidTransactionState,
-            format!("the transaction of `{id}` is committed, and being ended everywhere; what is decided stays so"),
+            format!("the transaction of `{id}` is committed, and its markers are being written; it cannot be aborted"),
         )),
         Stage::Empty | Stage::CompleteCommit | Stage::CompleteAbort => Err(Error::new(
             ErrorCode::InvalidTransactionState,

@@ -95,7 +95,7 @@ impl<M: Machine> Replica<M> {
     ) -> Result<(), Ended> {
         let refusal = self.unavailable().or_else(|| self.handing_over());
         let refusal = refusal.or_else(|| {
-            (self.parked.len() >= PARKED_MAX).then(|| self.overloaded("too many commands wait for their entries"))
+            (self.parked.len() >= PARKED_MAX).then(|| self.overloaded("too many commands are waiting to be committed"))
         });
         if let Some(error) = refusal {
             fx.answers.push(Answer::Command { reply, result: Err(error) });
@@ -103,8 +103,9 @@ impl<M: Machine> Replica<M> {
         }
         let Commanded { batch, reply: answer } = self.machine.command(command, now);
         if let Some(batch) = batch {
-            let header = BatchHeader::parse(&batch)
-                .unwrap_or_else(|error| panic!("the machine of {} made an invalid batch: {error}", self.config.tp));
+            let header = BatchHeader::parse(&batch).unwrap_or_else(|error| {
+                panic!("the state machine of {} built an invalid batch: {error}", self.config.tp)
+            });
             // If the append fails, the machine is unchanged. It must never be ahead of its log.
             if let Err(error) = self.accept(batch, &header) {
                 fx.answers.push(Answer::Command { reply, result: Err(error) });
@@ -141,7 +142,7 @@ impl<M: Machine> Replica<M> {
             return Err(error);
         }
         if self.parked.len() >= PARKED_MAX {
-            return Err(self.overloaded("too much waits to be committed"));
+            return Err(self.overloaded("too many entries are waiting to be committed"));
         }
         match self.machine.admit_marker(marker, now) {
             Admission::Append => {}

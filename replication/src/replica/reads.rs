@@ -30,7 +30,10 @@ impl<M: Machine> Replica<M> {
                 || {
                     Error::new(
                         ErrorCode::NotLeader,
-                        format!("this replica knows of {high_watermark} offsets, and more are committed; try again, or ask for the leader"),
+                        format!(
+                            "this replica is behind: its high watermark is {high_watermark}, but more records are \
+                                 committed; try again, or ask for the leader"
+                        ),
                     )
                     .with_partition(partition)
                 },
@@ -56,7 +59,11 @@ impl<M: Machine> Replica<M> {
             {
                 let result = Err(Error::new(
                     ErrorCode::LogDiverged,
-                    format!("the log was recovered with loss: leader epoch {epoch} ends at offset {epoch_end}, and {} was read in it; decide where to continue", request.from),
+                    format!(
+                        "the log was recovered with loss: leader epoch {epoch} ends at offset {epoch_end}, but \
+                             the reader reached offset {} in that epoch; decide where to continue",
+                        request.from
+                    ),
                 )
                 .with_partition(partition));
                 fx.answers.push(Answer::Read { reply, result });

@@ -33,12 +33,12 @@ pub enum Phase {
     Syncing,
 }
 
-/// [`Phase`] with what it needs.
+/// A [`Phase`] together with its data.
 #[derive(Debug)]
 enum State {
     Stable,
     Joining {
-        /// Time at which the group goes on without those who have not joined.
+        /// Time at which the rebalance continues without the members that have not joined.
         until: Instant,
         first: Option<FirstRound>,
     },
@@ -48,7 +48,7 @@ enum State {
     },
 }
 
-/// Round of a group that was empty before. It ends by time only, so that members that start together join together.
+/// First rebalance of an empty group. It ends by time only, so that members that start together join together.
 #[derive(Clone, Copy, Debug)]
 struct FirstRound {
     /// Time up to which new members can prolong the round.
@@ -57,7 +57,7 @@ struct FirstRound {
     has_grown: bool,
 }
 
-/// What a request to join means for the group.
+/// Kind of member that a join request comes from.
 enum Place {
     /// A new member.
     New(Arc<str>),
@@ -86,7 +86,7 @@ pub struct ClassicGroup<J, S> {
     promised: BTreeMap<Arc<str>, Instant>,
     /// Time at which members are removed that have not asked for their assignment in the current generation.
     sync_until: Option<Instant>,
-    /// Whether the group is stable and was not stored as it is.
+    /// Whether the group is stable and has changes that are not stored yet.
     is_unsaved: bool,
     effects: Effects<J, S>,
 }
@@ -151,7 +151,7 @@ impl<J, S> ClassicGroup<J, S> {
         !self.members.is_empty()
     }
 
-    /// Returns whether the group has nothing that is not stored.
+    /// Returns whether the group is empty and stable, with no pending member ids or unsaved changes.
     pub fn is_idle(&self) -> bool {
         self.members.is_empty() && self.promised.is_empty() && !self.is_unsaved && matches!(self.state, State::Stable)
     }
@@ -304,7 +304,7 @@ impl<J, S> ClassicGroup<J, S> {
         }
         let gone = self.members.ids(|member| member.is_silent(now) || (is_late && member.must_sync));
         for id in &gone {
-            tracing::info!(group = &*self.name, member = &**id, "a silent member is removed from its group");
+            tracing::info!(group = &*self.name, member = &**id, "removing a group member that timed out");
             self.remove(id, &Refusal::UnknownMember);
         }
         if !gone.is_empty() {
@@ -373,7 +373,7 @@ impl<J, S> ClassicGroup<J, S> {
         Ok(())
     }
 
-    /// Finds the place of a member that wants to join.
+    /// Determines whether a joining member is new, known, or replaces a static member.
     fn place(&self, request: &JoinRequest) -> Result<Place, Refusal> {
         let new_id = || Arc::clone(&request.new_id);
         let place = if !request.member.is_empty() {
@@ -474,7 +474,7 @@ impl<J, S> ClassicGroup<J, S> {
         self.complete_if_joined(now);
     }
 
-    /// Gives the place of a static member to its successor, which has the same instance id. A stable group stays so.
+    /// Replaces a static member with a new one that has the same instance id. A stable group stays stable.
     fn succeed(&mut self, before: &Arc<str>, id: &Arc<str>, request: JoinRequest, waiting: J, now: Instant) {
         let can_skip_assignment = request.can_skip_assignment;
         let was_leader = self.leader.as_ref() == Some(before);

@@ -96,8 +96,8 @@ impl<'a> Draft<'a> {
             return Ok(());
         }
         let what = format!(
-            "the names that the members of group `{}` subscribe to, and their own, are more than {WORD_BYTES_MAX} bytes \
-             together, the limit; subscribe by a pattern, or run fewer consumers",
+            "the subscriptions and member metadata of group `{}` exceed the limit of {WORD_BYTES_MAX} bytes; \
+             subscribe by a pattern, or run fewer consumers",
             self.name
         );
         Err(Error::new(ErrorCode::GroupFull, what))

@@ -72,7 +72,8 @@ pub(super) fn commit(table: &GroupTable, commit: Commit, rules: CommitRules, now
         }
         None if !rules.is_admitted && group.is_some_and(|group| !group.members.is_empty()) => {
             let what = format!(
-                "group `{}` has members, and only they commit; stop its consumers first, or commit as one of them",
+                "group `{}` has members, so only members may commit; stop its consumers first, or commit as one of \
+                 them",
                 commit.group
             );
             return Err(Error::new(ErrorCode::GroupNotEmpty, what));
@@ -95,8 +96,8 @@ pub(super) fn commit(table: &GroupTable, commit: Commit, rules: CommitRules, now
             Some(_) if is_injected(Bug::TakeStaleCommits) => None,
             Some((group, member, epoch)) if !may_commit(group, member, epoch, tp) => Some(Error::new(
                 ErrorCode::NotAssigned,
-                "this member does not own the partition: it was given to another one, whose commits count; go on with \
-                 what the newest assignment says",
+                "this member does not own the partition, and only its owner may commit; continue with the newest \
+                 assignment",
             )),
             _ => None,
         });
@@ -164,7 +165,7 @@ fn committed(wanted: NewOffset, at: Timestamp) -> CommittedOffset {
 fn check(wanted: &NewOffset) -> Option<Error> {
     if wanted.metadata.len() > METADATA_BYTES_MAX {
         let what = format!(
-            "metadata of {} bytes, and {METADATA_BYTES_MAX} is the limit; keep what is longer elsewhere",
+            "the offset's metadata has {} bytes, and {METADATA_BYTES_MAX} is the limit; shorten it",
             wanted.metadata.len()
         );
         return Some(Error::new(ErrorCode::OffsetMetadataTooLarge, what));
@@ -178,7 +179,7 @@ fn check(wanted: &NewOffset) -> Option<Error> {
 
 fn too_many(table: &GroupTable) -> Error {
     let what = format!(
-        "the group has {} committed offsets, its limit; remove those that nobody needs, or raise group.offsets",
+        "the group has {} committed offsets, its limit; delete unused offsets, or raise group.offsets",
         table.rules().offsets_max
     );
     Error::new(ErrorCode::GroupFull, what)
@@ -189,8 +190,8 @@ fn too_many(table: &GroupTable) -> Error {
 fn check_transaction(table: &GroupTable, (producer, epoch, number): Owner) -> Result<(), Error> {
     let fenced = || {
         let what = format!(
-            "the transaction under producer epoch {epoch} has ended: the producer was taken over, or its transaction was \
-             timed out; begin anew"
+            "the transaction under producer epoch {epoch} has ended: the producer was fenced, or the transaction \
+             timed out; begin a new transaction"
         );
         Error::new(ErrorCode::ProducerFenced, what)
     };

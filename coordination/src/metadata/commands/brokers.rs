@@ -57,9 +57,9 @@ pub fn maybe_copy(known: &BrokerEntry, peer_address: &str) -> Error {
     let mut error = Error::new(
         ErrorCode::InvalidRequest,
         format!(
-            "broker {} runs at {} with this very data directory, or did a moment ago, and this one is at {peer_address}: \
-             if its directory is a copy, start it with an empty one; else wait until the session of its earlier start \
-             ends (limits.broker_session_timeout)",
+            "broker {} runs at {} with this very data directory, or did a moment ago, and this broker is at \
+             {peer_address}: if its directory is a copy, start it with an empty one; otherwise wait until the \
+             previous session expires (limits.broker_session_timeout)",
             known.id, known.peer_address
         ),
     );
@@ -72,7 +72,7 @@ pub(super) fn register(table: &MetadataTable, registration: Registration) -> Res
     let peer_address = &registration.peer_address;
     let invalid = |text: String| Error::new(ErrorCode::InvalidRequest, text);
     if id.get() < 0 {
-        return Err(invalid(format!("node.id {id} is below 0; give this broker one of 0 and above")));
+        return Err(invalid(format!("node.id {id} is below 0; set it to 0 or higher")));
     }
     let needed = table.feature_level();
     if feature_level < needed {
@@ -83,8 +83,8 @@ pub(super) fn register(table: &MetadataTable, registration: Registration) -> Res
     }
     if let Some(removed) = table.removed(directory) {
         return Err(invalid(format!(
-            "this data directory (id {directory}) was broker {removed}'s, which was decommissioned; to add this broker, \
-             start it with an empty node.data_dir"
+            "this data directory (id {directory}) belonged to broker {removed}, which was decommissioned; to add this \
+             broker, start it with an empty node.data_dir"
         )));
     }
     if let Some(other) = table.brokers().find(|other| other.id != id && other.directory == directory) {
@@ -97,9 +97,9 @@ pub(super) fn register(table: &MetadataTable, registration: Registration) -> Res
     let known = table.broker(id);
     if let Some(known) = known.filter(|known| known.directory != directory && !known.fenced) {
         let mut error = invalid(format!(
-            "node.id {id} is that of a broker at {} with another data directory (id {}), which is alive or was a moment \
-             ago; give this broker a node.id of its own, or, if that one is gone for good, wait until its session ends \
-             (limits.broker_session_timeout)",
+            "node.id {id} is that of a broker at {} with another data directory (id {}), which is alive or was a \
+             moment ago; give this broker a node.id of its own, or, if the other broker is permanently gone, wait \
+             until its session ends (limits.broker_session_timeout)",
             known.peer_address, known.directory
         ));
         // This broker may be the same machine with a new disk, back before its old session has ended.
@@ -201,15 +201,15 @@ pub(super) fn decommission(table: &MetadataTable, broker: BrokerId, validate_onl
             ),
         };
         return refuse(format!(
-            "broker {broker} still holds {left} replica(s), and forgetting it would lose them; {remedy}"
+            "broker {broker} still holds {left} replica(s), and decommissioning it would lose them; {remedy}"
         ));
     }
     // The data directory of a decommissioned broker is never accepted again. A broker that may get replicas at any
     // moment is therefore not removed.
     if known.takes_replicas() {
         return refuse(format!(
-            "broker {broker} holds nothing, but it is alive and may be given replicas at any moment; drain it first: \
-             flowstone broker-admin drain {broker}"
+            "broker {broker} holds no replicas, but it is alive and may be assigned some at any moment; drain it \
+             first: flowstone broker-admin drain {broker}"
         ));
     }
     let records = if validate_only { Vec::new() } else { vec![show_removed(broker, known.directory)] };
@@ -226,7 +226,7 @@ pub(super) fn replace(table: &MetadataTable, replace: &ReplaceBroker) -> Result<
     }
     if !old_broker.fenced {
         return refuse(format!(
-            "broker {old} is alive, or was a moment ago; move its replicas in order: flowstone broker-admin drain {old}"
+            "broker {old} is alive, or was a moment ago; drain it instead: flowstone broker-admin drain {old}"
         ));
     }
     if !new_broker.takes_replicas() {
@@ -261,8 +261,8 @@ pub(super) fn replace(table: &MetadataTable, replace: &ReplaceBroker) -> Result<
         };
         let Some(target) = target else {
             return refuse(format!(
-                "topic `{}` partition {} has a replica on broker {new} already, and no other broker could take that of \
-                 broker {old}; add a broker, or move the partition to fewer replicas",
+                "topic `{}` partition {} has a replica on broker {new} already, and no other broker could take the \
+                 replica of broker {old}; add a broker, or move the partition to fewer replicas",
                 topic.name, tp.partition
             ));
         };

@@ -44,14 +44,14 @@ fn check_heirs(table: &MetadataTable, defaults: &TopicOverrides) -> Result<(), E
         return Err(match name {
             Some(name) => {
                 let text = format!(
-                    "topic `{name}` would inherit what it cannot have: {}; or give it values of its own first: flowstone topic \
-                     alter {name} -c KEY=VALUE",
+                    "topic `{name}` would inherit an invalid configuration: {}; or override the setting for the topic \
+                     first: flowstone topic alter {name} -c KEY=VALUE",
                     error.message
                 );
                 Error::new(ErrorCode::InvalidConfig, text).with_topic(name.as_str())
             }
             None => {
-                let text = format!("new topics would inherit what they cannot have: {}", error.message);
+                let text = format!("new topics would inherit an invalid configuration: {}", error.message);
                 Error::new(ErrorCode::InvalidConfig, text)
             }
         });

@@ -71,7 +71,7 @@ pub(super) fn move_to(table: &MetadataTable, wanted: &MovePartition) -> Result<D
     let in_partition = |error: Error| error.with_topic(topic.name.as_str()).with_partition(tp.partition);
     let refuse = |text: String| Err(in_partition(Error::new(ErrorCode::InvalidRequest, text)));
     if wanted.brokers.is_empty() {
-        return refuse("a partition needs at least one replica; name the brokers that shall hold it".to_owned());
+        return refuse("a partition needs at least one replica; name the brokers that should hold it".to_owned());
     }
     for (order, broker) in wanted.brokers.iter().enumerate() {
         if wanted.brokers[..order].contains(broker) {
@@ -131,11 +131,11 @@ pub(super) fn cancel_move(table: &MetadataTable, name: &str, partition: i32) -> 
             return Ok((vec![show_reassigned(tp, &next)], MetadataReply::Moves { moves, more: false }));
         }
         Err(NotCancelled::AtRest) => {
-            "is not being moved: there is nothing to cancel; see what is under way: flowstone partition list --moving"
+            "is not being moved: there is nothing to cancel; list the current moves: flowstone partition list --moving"
         }
         Err(NotCancelled::PastReturn) => {
-            "is past the point of return: its new replicas have caught up, and old ones are being removed; wait until that \
-             is done, then move it back"
+            "has a move that can no longer be cancelled: its new replicas have caught up, and old ones are being \
+             removed; wait until that is done, then move it back"
         }
     };
     let error = Error::new(ErrorCode::InvalidRequest, format!("topic `{}` partition {partition} {why}", topic.name));
@@ -232,8 +232,9 @@ pub(super) fn replace(
         let error = Error::new(
             ErrorCode::InvalidRequest,
             format!(
-                "topic `{}` partition {}: without the replica on broker {} no majority of its voters is left to decide on \
-                 another one; bring the others back, or go on with what one of them has: flowstone partition recover {} {}",
+                "topic `{}` partition {}: without the replica on broker {} no majority of its voters is left to add a \
+                 replacement; bring the others back, or recover from one replica's log: flowstone partition recover \
+                 {} {}",
                 topic.name, tp.partition, lost.broker, topic.name, tp.partition
             ),
         );
@@ -257,13 +258,15 @@ pub(super) fn recover(table: &MetadataTable, recover: RecoverPartition, now: Tim
         holders.join(", ")
     };
     if reason.trim().is_empty() {
-        return refuse("a recovery may lose records, and is kept for the record; give the reason for it".to_owned());
+        return refuse(
+            "a recovery may lose records, so its reason is stored in the metadata; give the reason for it".to_owned(),
+        );
     }
     // An observer of the metadata has a complete log, too, so it can be the survivor.
     let observer = || table.observers().find(|place| tp == METADATA_PARTITION && place.replica == survivor);
     let Some(survived) = entry.place(survivor).copied().or_else(observer) else {
         return refuse(format!(
-            "replica {survivor} is none of topic `{}` partition {}; name a broker that has one: {}",
+            "replica {survivor} does not belong to topic `{}` partition {}; name a broker that has one: {}",
             topic.name,
             tp.partition,
             holders()
@@ -278,13 +281,13 @@ pub(super) fn recover(table: &MetadataTable, recover: RecoverPartition, now: Tim
             .collect();
         let remedy = match others.is_empty() {
             true => format!(
-                "nothing is left of it: delete the topic and create it again: flowstone topic delete {}",
+                "no other replica is left; delete the topic and create it again: flowstone topic delete {}",
                 topic.name
             ),
             false => format!("name another one of brokers {}", others.join(", ")),
         };
         return refuse(format!(
-            "broker {} has another data directory now, and what that replica had is gone; {remedy}",
+            "broker {} has another data directory now, and the replica's data is lost; {remedy}",
             host.id
         ));
     }
@@ -306,8 +309,8 @@ pub(super) fn recover(table: &MetadataTable, recover: RecoverPartition, now: Tim
     let alive: Vec<String> = voters.iter().filter(alive).map(|voter| voter.broker.to_string()).collect();
     if majority_lives && !is_done {
         return refuse(format!(
-            "a majority of topic `{}` partition {} seems to be alive (brokers {}), and recovering would throw away what it \
-             has acknowledged; wait until it has a leader, and see what keeps it from that: flowstone cluster health",
+            "a majority of topic `{}` partition {} seems to be alive (brokers {}), and recovering would discard \
+             acknowledged records; wait until it has a leader, or find out why it has none: flowstone cluster health",
             topic.name,
             tp.partition,
             alive.join(", ")

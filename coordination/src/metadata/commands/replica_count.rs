@@ -35,8 +35,8 @@ pub(super) fn check_replicas(table: &MetadataTable, asked: i32) -> Result<u32, E
     Err(Error::new(
         ErrorCode::InvalidReplicationFactor,
         format!(
-            "{text} replica(s) cannot be placed: of {all} broker(s) {able} can take one now, each holds at most one of a \
-             partition, and a majority of a partition's replicas has to be there when it begins; {remedy}"
+            "{text} replica(s) cannot be placed: of {all} broker(s) {able} can take one now, each holds at most one \
+             replica of a partition, and a new partition needs a majority of its replicas running; {remedy}"
         ),
     ))
 }

@@ -51,7 +51,7 @@ pub(super) fn create(
     if table.topic(create.topic_id).is_some() {
         return Err(Error::new(
             ErrorCode::InvalidRequest,
-            "request_id is that of another topic's creation; draw one at random for each",
+            "`request_id` was already used to create another topic; use a new random id for each topic",
         )
         .with_topic(name.as_str()));
     }
