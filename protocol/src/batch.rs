@@ -93,8 +93,7 @@ impl Attributes {
         self.0 & Self::CONTROL != 0
     }
 
-    /// Returns whether this is an internal control batch, such as a Raft no-op. Transaction markers are not: they have
-    /// more attribute bits set.
+    /// Returns whether this is an internal control batch, such as a Raft no-op. Returns false for transaction markers.
     pub const fn is_own_control(self) -> bool {
         self.is_control() && !self.is_transactional()
     }
@@ -341,9 +340,9 @@ impl ValidationLimits {
     /// Default limit for timestamps in the future.
     pub const TIMESTAMP_AHEAD: Duration = Duration::from_secs(60 * 60);
 
-    /// Returns the limits for a topic with this `max.message.bytes`. Records may take 64 MiB when decompressed, or
-    /// `max_bytes` if that is more. Their number is not limited, and they need no keys. Each needs a timestamp that is
-    /// at most an hour after `now`.
+    /// Returns the default limits for a topic whose `max.message.bytes` is `max_bytes`. A batch may decompress to 64
+    /// MiB or `max_bytes`, whichever is larger. The record count is unlimited and keys are optional. Each record needs
+    /// a timestamp no more than an hour after `now`.
     pub fn new(max_bytes: usize, now: Timestamp) -> Self {
         Self {
             max_bytes,
@@ -431,7 +430,7 @@ pub fn validate_produced(batch: &[u8], limits: &ValidationLimits) -> Result<Batc
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum BatchError {
-    /// The batch or its header is incomplete. In a stream, read at least this many bytes and try again.
+    /// The batch or its header is incomplete. Retry once at least `bytes` bytes are available.
     #[error("the record batch is truncated: {bytes} bytes are needed")]
     NeedMore {
         /// Number of bytes that are needed, from the start of the batch.

@@ -70,7 +70,7 @@ const XERIAL_MAGIC: [u8; 8] = [0x82, b'S', b'N', b'A', b'P', b'P', b'Y', 0];
 /// Header of xerial's framing: magic, version and lowest compatible version (both 1).
 const XERIAL_HEADER: [u8; 16] = [0x82, b'S', b'N', b'A', b'P', b'P', b'Y', 0, 0, 0, 0, 1, 0, 0, 0, 1];
 const XERIAL_BLOCK_BYTES: usize = 32 * 1024;
-/// Upper bound for the growth of a snappy block: an element of 3 bytes produces at most 64 bytes.
+/// Upper bound on snappy's decompression ratio: 3 compressed bytes expand to at most 64.
 const SNAPPY_RATIO_MAX: usize = 22;
 const LZ4_MAGIC: [u8; 4] = 0x184d_2204_u32.to_le_bytes();
 
@@ -101,7 +101,7 @@ impl Compression {
         })
     }
 
-    /// Returns the codec's name, as configurations contain it.
+    /// Returns the codec's name as written in configuration.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::None => "none",

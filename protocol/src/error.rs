@@ -1,4 +1,5 @@
-//! Errors as every service returns them: a stable code, its kind (what the caller may do), and a message for people.
+//! The error type shared by all gRPC services: a stable code, a kind (retriable, abortable or fatal) and a readable
+//! message.
 
 use std::fmt;
 
@@ -23,7 +24,7 @@ pub const STATUS_NAME_BYTES_MAX: usize = 512;
 const CUT_MARK: &str = "...";
 /// Type URL of the error detail in a `google.rpc.Status`.
 const DETAIL_TYPE: &str = "type.googleapis.com/flowstone.v1.ErrorDetail";
-/// Maximum size of the rest of a gRPC status, in bytes: header names, numbers, [`DETAIL_TYPE`].
+/// Bytes allowed for the fixed parts of a gRPC status: header names, numeric fields and [`DETAIL_TYPE`].
 const STATUS_OVERHEAD_BYTES: usize = 512;
 
 const _: () = assert!(
@@ -36,10 +37,10 @@ const _: () = assert!(
 /// What a caller may do about an error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum ErrorKind {
-    /// The same request may succeed later, here or at the leader that the error names.
+    /// The same request may succeed later, on this broker or on the leader named in the error.
     Retriable,
-    /// The transaction or the membership is lost, but the caller can continue: abort the transaction, or join the group
-    /// again.
+    /// The current transaction or consumer group membership is no longer valid. The client can recover by aborting the
+    /// transaction or rejoining the group.
     Abortable,
     /// The same request can never succeed.
     Fatal,
@@ -72,7 +73,7 @@ impl fmt::Display for ErrorKind {
 }
 
 impl ErrorCode {
-    /// Returns what a caller may do about an error with this code.
+    /// Returns whether errors with this code are retriable, abortable or fatal.
     pub const fn kind(self) -> ErrorKind {
         match self {
             Self::NotLeader
@@ -245,7 +246,7 @@ impl Error {
         self
     }
 
-    /// Returns what a caller may do about the error.
+    /// Returns whether the error is retriable, abortable or fatal.
     pub const fn kind(&self) -> ErrorKind {
         self.kind
     }
@@ -255,7 +256,7 @@ impl Error {
         self.kind == ErrorKind::Retriable
     }
 
-    /// Converts the error into the detail of a response.
+    /// Converts the error into the protobuf `ErrorDetail` that responses carry.
     pub fn to_detail(&self) -> pb::ErrorDetail {
         pb::ErrorDetail {
             code: self.code.into(),
@@ -270,8 +271,8 @@ impl Error {
         }
     }
 
-    /// Converts the detail of a response into an error. An unknown code becomes [`ErrorCode::Unspecified`] and keeps
-    /// the kind that its sender gave.
+    /// Converts a protobuf `ErrorDetail` into an error. An unknown code becomes [`ErrorCode::Unspecified`], but the
+    /// sender's error kind is preserved.
     pub fn from_detail(detail: &pb::ErrorDetail) -> Self {
         let code = detail.code();
         let kind = match detail.kind() {
@@ -312,8 +313,9 @@ impl Error {
         Status::with_details(code, detail.message, status.encode_to_vec().into())
     }
 
-    /// Converts a gRPC status into an error. Returns `None` if the status has no [`pb::ErrorDetail`], because gRPC
-    /// itself or a proxy created it. Accepts the details of [`Self::to_status`] and those of [`bare_details`].
+    /// Converts a gRPC status into an error. Returns `None` if it has no [`pb::ErrorDetail`], as when gRPC or a proxy
+    /// created it. The detail may be wrapped in a `google.rpc.Status` ([`Self::to_status`]) or unwrapped
+    /// ([`bare_details`]).
     pub fn from_status(status: &Status) -> Option<Self> {
         if status.details().is_empty() {
             return None;
@@ -326,8 +328,8 @@ impl Error {
     }
 }
 
-/// Extracts the encoded [`pb::ErrorDetail`] from the details that [`Error::to_status`] creates. Clients and brokers of
-/// the first release understand only this form. Returns `None` for other details.
+/// Unwraps the encoded [`pb::ErrorDetail`] from a `google.rpc.Status` made by [`Error::to_status`]. Returns `None` for
+/// any other input. Clients and brokers of the first release understand only the unwrapped form.
 pub fn bare_details(details: &[u8]) -> Option<Bytes> {
     let status = RpcStatus::decode(details).ok()?;
     status.details.into_iter().find(|detail| detail.type_url == DETAIL_TYPE).map(|detail| detail.value.into())

@@ -45,7 +45,7 @@ fn limits() -> ValidationLimits {
     }
 }
 
-/// Parses arbitrary bytes as a record batch. Nearly all inputs fail early, at the latest at the CRC check.
+/// Parses arbitrary bytes as a record batch. Almost no input gets past the CRC check.
 pub fn batch(data: &[u8]) {
     let _ = BatchHeader::parse(data);
     let _ = verify_crc(data);
@@ -120,7 +120,7 @@ macro_rules! requests {
     };
 }
 
-/// Request types of all services, by name. A test compares this list with `proto/`.
+/// Name and decoder of every gRPC request type. A test compares this list with `proto/`.
 pub const REQUESTS: &[(&str, Decode)] = requests! {
     pb {
         // Log

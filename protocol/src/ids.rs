@@ -71,7 +71,7 @@ macro_rules! uuid_id {
                 Self(u128::from_be_bytes(bytes))
             }
 
-            /// Creates the id from a field of a message. Returns `None` unless it has 16 bytes.
+            /// Creates the id from a byte slice. Returns `None` unless the slice is 16 bytes long.
             pub fn from_slice(bytes: &[u8]) -> Option<Self> {
                 bytes.try_into().ok().map(Self::from_bytes)
             }
@@ -174,15 +174,15 @@ uuid_id! {
     ClusterId
 }
 
-/// Number of a transaction whose producer keeps its epoch from one transaction to the next. The coordinator counts
-/// these transactions for each transactional id, from 1. Messages have 0 for a transaction without a number.
+/// Sequence number that tells a producer's transactions apart when its epoch is not bumped between them. The
+/// coordinator counts from 1 for each transactional id. On the wire, 0 means that the transaction has no number.
 pub type TransactionNumber = std::num::NonZeroU64;
 
 impl Offset {
     /// The first offset of a log.
     pub const ZERO: Self = Self(0);
 
-    /// Returns the offset after this many records, but at most the largest offset.
+    /// Adds `records` to the offset, saturating on overflow.
     #[must_use]
     pub const fn plus(self, records: i64) -> Self {
         Self(self.0.saturating_add(records))
@@ -196,7 +196,7 @@ impl Offset {
 }
 
 impl RaftIndex {
-    /// Returns the index after this many entries.
+    /// Adds `entries` to the index, saturating on overflow.
     #[must_use]
     pub const fn plus(self, entries: u64) -> Self {
         Self(self.0.saturating_add(entries))
@@ -257,13 +257,13 @@ impl Timestamp {
     /// Stands for a missing timestamp.
     pub const NONE: Self = Self(-1);
 
-    /// Returns the timestamp that is later by `by`, but at most the largest one.
+    /// Adds a duration to the timestamp, saturating on overflow.
     #[must_use]
     pub fn after(self, by: std::time::Duration) -> Self {
         Self(self.0.saturating_add(i64::try_from(by.as_millis()).unwrap_or(i64::MAX)))
     }
 
-    /// Returns the timestamp that is earlier by `by`, but at least the smallest one.
+    /// Subtracts a duration from the timestamp, saturating on overflow.
     #[must_use]
     pub fn before(self, by: std::time::Duration) -> Self {
         Self(self.0.saturating_sub(i64::try_from(by.as_millis()).unwrap_or(i64::MAX)))
@@ -328,8 +328,8 @@ impl TopicName {
         &self.0
     }
 
-    /// Returns whether the name is reserved for one of the cluster's internal topics. Users can read these topics, but
-    /// not write to them or delete them. Other names may begin with `__`, as those of some tools do.
+    /// Returns whether the name belongs to an internal topic, which users can read but not write to or delete. The
+    /// prefix `__` alone does not reserve a name, because some tools use it for their topics.
     pub fn is_reserved(name: &str) -> bool {
         const RESERVED: [&str; 5] =
             ["__cluster_metadata", "__consumer_offsets", "__transaction_state", "__share_group_state", "__audit"];

@@ -36,13 +36,13 @@ const WALK_WINDOW_BYTES: usize = 32 * 1024;
 pub struct Record {
     /// Offset of the record in its partition.
     pub offset: Offset,
-    /// Timestamp that the producer set, or the leader if the topic is configured so.
+    /// Timestamp set by the producer, or by the leader if the topic uses `LogAppendTime`.
     pub timestamp: Timestamp,
     /// Key of the record; `None` if it is null.
     pub key: Option<Bytes>,
     /// Value of the record. `None` stands for null, which is a tombstone in a compacted topic.
     pub value: Option<Bytes>,
-    /// Headers of the record, in order, with duplicates.
+    /// Headers of the record, in order. Keys may repeat.
     pub headers: Vec<(Bytes, Option<Bytes>)>,
 }
 
@@ -141,8 +141,8 @@ impl RecordBatchBuilder {
         self
     }
 
-    /// Like [`Self::producer`], for a batch that already has records. Often the sequence number is known only when the
-    /// batch is complete.
+    /// Sets the producer id, epoch and base sequence in place, unlike [`Self::producer`]. Useful when the sequence
+    /// number is known only after the records were added.
     pub fn set_producer(&mut self, id: ProducerId, epoch: ProducerEpoch, base_sequence: Sequence) {
         self.producer_id = id;
         self.producer_epoch = epoch;
@@ -654,7 +654,7 @@ pub struct RecordIter {
     next: i32,
 }
 
-/// One record, borrowed from its batch. It is for readers that need the record only until they read the next one.
+/// A record borrowed from its batch, valid until the next record is read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RecordView<'a> {
     /// Offset of the record in its partition.
@@ -685,8 +685,8 @@ pub struct RecordLayout {
     pub header_count: usize,
 }
 
-/// Returns the headers of a record, in order, with duplicates. Position and count come from its [`RecordLayout`]. Ends
-/// early if `record_bytes` is not the data from which the layout was made.
+/// Iterates over a record's headers in order, including repeated keys. Take `headers_at` and `header_count` from the
+/// record's [`RecordLayout`]. Iteration may end early if `record_bytes` belongs to another batch.
 pub fn headers_at(
     record_bytes: &[u8],
     headers_at: usize,

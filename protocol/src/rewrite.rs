@@ -1,5 +1,4 @@
-//! Changes to a batch before it is stored: by its producer, or by the leader if the topic requires it. A stored batch
-//! is not changed here.
+//! Rewrites a batch before it is stored: in the producer for a resend, or in the leader to apply topic settings.
 
 use bytes::Bytes;
 
@@ -21,8 +20,8 @@ pub fn with_producer(
     Ok(seal(batch.to_vec(), &BatchHeader { producer_id, producer_epoch, base_sequence, ..header }))
 }
 
-/// Returns the batch with the right maximum timestamp, which [`validate_produced`](crate::batch::validate_produced)
-/// finds. Returns `None` if the batch already has it.
+/// Returns a copy of the batch with its header's maximum timestamp corrected, or `None` if it is already correct.
+/// [`validate_produced`](crate::batch::validate_produced) computes the correct value.
 ///
 /// `batch` must start with one whole batch.
 pub fn with_max_timestamp(batch: &[u8], max_timestamp: Timestamp) -> Result<Option<Bytes>, BatchError> {
@@ -31,7 +30,7 @@ pub fn with_max_timestamp(batch: &[u8], max_timestamp: Timestamp) -> Result<Opti
     Ok(is_wrong.then(|| seal(batch.to_vec(), &BatchHeader { max_timestamp, ..header })))
 }
 
-/// Returns the batch with the leader's time for all its records (`message.timestamp.type=LogAppendTime`).
+/// Returns a copy of the batch in which all records have the timestamp `now` (`message.timestamp.type=LogAppendTime`).
 ///
 /// `batch` must start with one whole batch.
 pub fn with_log_append_time(batch: &[u8], now: Timestamp) -> Result<Bytes, BatchError> {

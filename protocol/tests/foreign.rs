@@ -260,8 +260,8 @@ fn lz4_frames_have_the_flags_kafka_requires() {
     assert_eq!(block, 4 << 4, "64 KiB");
 }
 
-/// Without a limit, the highest levels would use windows that this crate, and other readers that follow RFC 8878,
-/// refuse.
+/// The highest zstd levels default to windows larger than RFC 8878 requires decoders to accept, so the encoder must cap
+/// the window.
 #[test]
 fn zstd_of_the_highest_level_is_read() {
     let input: Vec<u8> = (0..9 << 20).map(|at: u32| (at >> 12) as u8).collect();

@@ -1,4 +1,5 @@
-//! Compares the log with a simple model of it, in the requested number of random operations:
+//! Runs a given number of random operations on the log and on a simple model, and compares the results.
+//!
 //! `cargo run --release -p flowstone-storage --example log_model -- --operations 10000000 --seed 1`
 // The program prints its results.
 #![allow(clippy::print_stdout, reason = "the program prints measurements")]

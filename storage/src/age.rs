@@ -1,12 +1,11 @@
-//! Age of old records, which retention and compaction use even if clocks are wrong.
+//! Computes the age of records for retention and compaction, in a way that tolerates wrong clocks.
 //!
-//! A record's age is the time since its timestamp. A timestamp may lie in the future, because the producer's clock was
-//! ahead or the local clock was set back. Then it is unknown when the record was written, and the segment's age is the
-//! time for which the timestamp has been seen in the future. Otherwise retention would keep the segment, and all after
-//! it, until that time comes. The same holds for a segment whose records have no timestamps.
+//! A record's age is normally the time since its timestamp. The timestamp may be in the future if the producer's clock
+//! was ahead or the local clock was set back. The segment's age is then the time since the log first noticed this.
+//! Otherwise retention would keep that segment and all later ones until the timestamp has passed. Segments whose
+//! records have no timestamps age in the same way.
 //!
-//! Only time that passed under a steady clock counts. A clock that jumps, forwards or backwards, does not make records
-//! older.
+//! While this time is measured, backward jumps of the clock are ignored and forward jumps are capped.
 
 use std::path::Path;
 use std::time::Duration;
@@ -57,8 +56,8 @@ pub(crate) struct Ahead {
 }
 
 impl Log {
-    /// Determines which segments have timestamps in the future, and stores for how long. Call this regularly, and
-    /// before any function that uses the age of records.
+    /// Advances the age of segments whose timestamps are missing or in the future. Call this regularly, and before any
+    /// function that uses the age of records.
     pub fn note_time(&mut self, now: Timestamp) {
         // The clock may have been set back.
         self.active.written_at = self.active.written_at.min(now);

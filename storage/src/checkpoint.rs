@@ -16,7 +16,7 @@ use crate::disk::Disk;
 use crate::error::{OpenError, ReadError, StorageError};
 use crate::small_file::{self, Fields, FrameError};
 
-/// Name of the manifest.
+/// Name of the manifest, the file that stores a replica's identity.
 pub(crate) const MANIFEST_NAME: &str = "replica";
 const MANIFEST_MAGIC: [u8; 8] = *b"FLOWREPL";
 /// Newest format version of a replica's directory: its manifest, segments and index files. Version 2 is written only
@@ -30,9 +30,9 @@ pub const CHECKPOINT_FORMAT_VERSION: u32 = 1;
 /// Suffix of a checkpoint's file name.
 pub(crate) const CHECKPOINT_SUFFIX: &str = ".state";
 
-/// Raft index of the creation of a Raft group. No log contains this entry.
+/// Raft index at which a new Raft group starts. No log stores an entry for this index.
 pub const CREATION_INDEX: RaftIndex = RaftIndex::new(1);
-/// Raft term of the creation of a Raft group.
+/// Raft term in which a new Raft group starts.
 pub const CREATION_TERM: Term = Term::new(1);
 
 /// Identity of a replica, written to its directory once when the replica is created.
@@ -50,8 +50,8 @@ pub struct ReplicaIdentity {
 }
 
 impl ReplicaIdentity {
-    /// Returns the format version of files that contain this identity. Version 2 only says that control batches take no
-    /// offset, and has the same fields as version 1.
+    /// Returns the format version in which this identity must be stored: 2 if control batches take no offset,
+    /// otherwise 1. Both versions have the same fields.
     pub(crate) fn file_version(&self) -> u32 {
         match self.control_format {
             ControlFormat::WithOffset => 1,
@@ -145,7 +145,7 @@ pub struct Checkpoint {
     pub end_offset_at_applied: Offset,
     /// Members of the Raft group, as the replication crate encodes them.
     pub membership: Bytes,
-    /// State of the replica's state machine, as the machine encodes itself.
+    /// Serialized state of the replica's state machine.
     pub machine: Bytes,
     /// Leader epochs up to `applied`, oldest first. The last one is the epoch of `applied`. Empty only in the first
     /// checkpoint of a Raft group.
@@ -293,8 +293,8 @@ impl CheckpointJob {
     }
 }
 
-/// Reads and checks a whole checkpoint file ([`Log::newest_checkpoint_file`](crate::log::Log::newest_checkpoint_file)).
-/// Run it on a thread pool.
+/// Reads and validates a checkpoint file, whose path comes from
+/// [`Log::newest_checkpoint_file`](crate::log::Log::newest_checkpoint_file). Blocks on disk I/O.
 ///
 /// Fails with [`ReadError::Io`] of kind `NotFound` if newer checkpoints have replaced the file. Then get the path from
 /// the log again.

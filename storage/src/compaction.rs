@@ -109,14 +109,14 @@ impl Settled {
 /// Limits of a compaction pass.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CompactionLimits {
-    /// Index of the last entry that may be compacted. Followers may need later entries unchanged.
+    /// Index of the last Raft entry that may be compacted. Later entries may still have to be sent to followers.
     pub up_to: RaftIndex,
-    /// Maximum memory for the newest offset of each key, in bytes. A key needs 24 bytes, and a quarter of the memory
-    /// stays free.
+    /// Memory limit in bytes for the map from keys to their newest offsets. Each key takes 24 bytes, and the map is
+    /// filled to at most three quarters.
     pub memory_bytes: u64,
     /// Seed for hashing the records' keys.
     pub seed: u64,
-    /// Current time, for the age of records.
+    /// Current time, used to compute the age of records.
     pub now: Timestamp,
 }
 
@@ -156,8 +156,7 @@ struct Input {
     epoch_before: Option<LeaderEpoch>,
 }
 
-/// Cleaned segments that a compaction pass has written (at least one), and the segments that they replace. Neither list
-/// has gaps.
+/// Replacement of consecutive old segments by one or more consecutive, newly compacted segments.
 #[derive(Debug)]
 pub(crate) struct Swap {
     pub(crate) replaced: Vec<SegmentName>,
@@ -177,7 +176,7 @@ pub struct Compaction {
     limits: CompactionLimits,
     settled: Settled,
     inputs: Vec<Input>,
-    /// List of cleaned segments and compaction progress, including this pass's changes.
+    /// List of compacted segments and compaction progress, including this pass's changes.
     cleaning: Cleaning,
     control_format: ControlFormat,
     keys: OffsetMap,
@@ -188,7 +187,8 @@ pub struct Compaction {
     at: usize,
     walker: Option<Walker>,
     output: Option<Output>,
-    /// Producers whose current transaction has surviving records, so that compaction must keep its marker.
+    /// Producers whose current transaction still has records after compaction. The commit markers of these transactions
+    /// must be kept.
     with_data: HashSet<ProducerId>,
     /// Offset below which this or an earlier compaction pass has removed expired tombstones or transaction markers.
     dropped_to: Offset,
@@ -228,7 +228,7 @@ pub struct CompactionStep {
 pub struct CompactionTotals {
     /// Size of the segments before they were cleaned, in bytes.
     pub bytes_before: u64,
-    /// Size of the cleaned segments, in bytes.
+    /// Size of the compacted segments, in bytes.
     pub bytes_after: u64,
     /// Number of times that the pass has replaced old files by new ones.
     pub swaps: u64,
@@ -277,8 +277,8 @@ impl Log {
         self.due(last_stable, limits).is_some()
     }
 
-    /// Returns whether a compaction pass would be due if there were a checkpoint of all committed entries. A log with
-    /// few writes would not get a new checkpoint by itself.
+    /// Returns whether compaction is blocked only because the newest checkpoint is too old. The caller should then
+    /// write a checkpoint, since a log with little traffic does not trigger one.
     pub fn awaits_checkpoint(&self, last_stable: Offset, limits: &CompactionLimits) -> bool {
         self.checkpoint.applied < self.committed
             && self.due(last_stable, limits).is_none()
@@ -290,8 +290,8 @@ impl Log {
         self.due_at(self.checkpoint.applied, last_stable, limits)
     }
 
-    /// Returns the segments that a compaction pass would read if the newest checkpoint were that of the entry
-    /// `applied`. `None` if no pass would be due.
+    /// Returns the settings and input segments for a compaction pass, assuming that the newest checkpoint is at index
+    /// `applied`. Returns `None` if no pass would be due.
     fn due_at(
         &self,
         applied: RaftIndex,
@@ -324,12 +324,12 @@ impl Log {
         (is_overdue || is_much || are_tombstones_due || is_wanted).then_some((config, inputs))
     }
 
-    /// Returns whether a compaction pass is running, or a repair that rewrites compacted segments.
+    /// Returns whether compacted segments are being written, either by a compaction pass or by a repair.
     pub fn is_compacting(&self) -> bool {
         Arc::strong_count(&self.compaction.busy) > 1
     }
 
-    /// Returns whether `compaction` was begun since the log was last opened.
+    /// Returns whether this `Log` instance started `compaction`. False if the log has been reopened since.
     pub fn has_begun(&self, compaction: &Compaction) -> bool {
         Arc::ptr_eq(&self.compaction.busy, &compaction.busy)
     }
@@ -346,13 +346,13 @@ impl Log {
         (dirty.map(|segment| segment.bytes).sum(), self.sealed.iter().map(|segment| segment.bytes).sum())
     }
 
-    /// Returns the offset below which each key occurs only once, as compaction passes have established.
+    /// Returns the offset up to which the log is compacted. Below it, each key occurs only once.
     pub fn clean_to(&self) -> Offset {
         self.compaction.cleaning.clean_to
     }
 
-    /// Requests a compaction pass up to `offset`, because another replica waits for it. The pass is then due even if it
-    /// has little to clean.
+    /// Records that another replica needs this log compacted up to `offset` before copying from it. This makes a
+    /// compaction pass due regardless of the dirty ratio.
     pub fn want_clean_to(&mut self, offset: Offset) {
         self.compaction.wanted_to = self.compaction.wanted_to.max(offset);
     }
@@ -383,8 +383,8 @@ impl Log {
             .collect()
     }
 
-    /// Makes the log use the cleaned segments that the last step has finished, if any. Cleaned segments have no Raft
-    /// entries, so the log's first index moves above them.
+    /// Switches the log to any segments that the latest step of `compaction` completed. Compacted segments are not part
+    /// of the Raft log, so the first Raft index advances past them.
     pub fn compacted(&mut self, compaction: &mut Compaction) {
         if let Some(swap) = compaction.swap.take() {
             self.swap_in(swap, &compaction.cleaning);
@@ -428,7 +428,7 @@ impl Log {
         self.remove_replaced();
     }
 
-    /// Removes replaced segment files that no reader uses any more.
+    /// Deletes the segment files that compaction has replaced, except those that are still being read.
     pub fn remove_replaced(&mut self) {
         let Self { disk, dir, compaction, .. } = self;
         compaction.replaced.retain(|files| {
@@ -442,7 +442,7 @@ impl Log {
     }
 }
 
-/// Returns the maximum memory of a map with this many keys, in bytes.
+/// Returns how many bytes a key-to-offset map needs at most to hold `keys` keys.
 fn map_bytes(keys: u64) -> u64 {
     (keys.saturating_add(keys / 2).saturating_add(4)).saturating_mul(offset_map::ENTRY_BYTES as u64)
 }
@@ -463,11 +463,11 @@ enum Fate {
 }
 
 impl Compaction {
-    /// Reads and writes about `bytes_max` bytes, at least one batch. Blocks on disk I/O. [`Log::compacted`] must be
-    /// called before the next step.
+    /// Advances the compaction pass by about `bytes_max` bytes of blocking I/O, and by at least one batch. Call
+    /// [`Log::compacted`] before the next step.
     ///
-    /// After a failure, drop the compaction pass: the log is unchanged, or partly cleaned. An unfinished file remains
-    /// until the next opening, or until the next pass uses its name.
+    /// After a failure, drop the pass: the log is either unchanged or partly compacted. An unfinished file remains
+    /// until the log is reopened or the next pass reuses the file name.
     pub fn step(&mut self, bytes_max: u64) -> Result<CompactionStep, StorageError> {
         assert!(self.swap.is_none(), "the log in {} has not applied the previous segment swap", self.dir.display());
         let mut bytes = 0;
@@ -813,8 +813,8 @@ impl Compaction {
     }
 }
 
-/// Adds a batch's keys from offset `from` on to the map. If the memory is full, returns the offset of the first record
-/// that did not fit.
+/// Adds the keys of the batch's records at or after offset `from` to `keys`. If the map fills up, the inner `Err` holds
+/// the offset of the first record that did not fit.
 fn note_keys(keys: &mut OffsetMap, batch: Bytes, from: Offset) -> Result<Result<(), Offset>, BatchError> {
     let mut records = records(batch, DECOMPRESSED_BYTES_MAX)?;
     while let Some(record) = records.next_view() {

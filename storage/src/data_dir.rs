@@ -37,7 +37,7 @@ const RUNNING_NAME: &str = "running";
 const MANIFEST_MAGIC: [u8; 8] = *b"FLOWDATA";
 /// Newest format version of a data directory.
 pub const DATA_DIR_FORMAT_VERSION: u32 = 1;
-/// Feature level in the manifest of a new data directory. The levels for other stored data are in
+/// Feature level written to the manifest of a new data directory. Cluster-wide levels are defined in
 /// [`feature_level`](crate::feature_level).
 pub const FEATURE_LEVEL: u32 = 1;
 /// Maximum number of hard-state files. A manifest with a higher number is damaged.
@@ -147,8 +147,8 @@ impl DataDir {
         Ok(Self { disk, path: path.to_owned(), manifest, _lock: lock })
     }
 
-    /// Creates the files of a data directory. The manifest comes last: if it is missing, the next opening creates all
-    /// files again.
+    /// Creates the files of a data directory. The manifest is written last, so an interrupted creation starts over the
+    /// next time the directory is opened.
     fn create(disk: &Arc<dyn Disk>, path: &Path, manifest: &Manifest) -> Result<(), DataDirError> {
         let names = disk.read_dir(path).map_err(DataDirError::io(path))?;
         let is_ours = |name: &str| {
@@ -241,7 +241,7 @@ impl DataDir {
         self.manifest.hard_state_files
     }
 
-    /// Returns the number of the hard-state file that has the hard state of a partition's replica. It never changes.
+    /// Returns which hard-state file stores the term and vote for this partition. The mapping never changes.
     pub fn hard_state_file_of(&self, topic_partition: TopicPartition) -> u32 {
         // Use CRC-32: unlike the hashers of the standard library it never changes.
         let mut hasher = crc32fast::Hasher::new();
@@ -271,8 +271,8 @@ impl DataDir {
         topic.join(topic_partition.partition.to_string())
     }
 
-    /// Returns the partitions that have a replica's directory here, sorted. The replica may be incomplete, or may only
-    /// be in the process of being copied from another broker.
+    /// Returns the partitions that have a replica directory on disk, sorted. Includes replicas that are partly created
+    /// or are still being copied from another broker.
     pub fn replicas(&self) -> Result<Vec<TopicPartition>, DataDirError> {
         let topics = self.path.join(TOPICS_NAME);
         let mut found = Vec::new();
@@ -290,9 +290,9 @@ impl DataDir {
         Ok(found)
     }
 
-    /// Replaces a damaged hard-state file, so that new replicas can use it. The new file has the state
-    /// [`HardState::LOST`] for each replica that has a directory here or occurs in a readable part of the old file,
-    /// because its votes are unknown. Returns the ids of these replicas.
+    /// Replaces a damaged hard-state file, so that new replicas can use it. The votes in the old file are unknown, so
+    /// every replica that used it is marked [`HardState::LOST`]. These replicas are found through their directories and
+    /// through the readable parts of the old file. Returns their ids.
     ///
     /// The new file is durable on return. A crash leaves either the damaged file or the new one.
     pub fn renew_hard_states(&self, file_number: u32) -> Result<Vec<ReplicaId>, DataDirError> {
@@ -322,8 +322,8 @@ impl DataDir {
         Ok(lost)
     }
 
-    /// Removes the directory of a partition's replica, and an unfinished copy of the replica. Succeeds if there is
-    /// neither. The removal is durable on return.
+    /// Durably deletes a partition's replica directory and any snapshot being received for it. Succeeds if neither
+    /// exists.
     pub fn remove_replica(&self, topic_partition: TopicPartition) -> Result<(), DataDirError> {
         let dir = self.replica_dir(topic_partition);
         let mut removed_any = false;

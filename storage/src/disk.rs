@@ -42,7 +42,7 @@ pub trait Disk: Send + Sync + Debug {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>>;
     /// Creates a directory and its parents. Succeeds if the directory exists.
     fn create_dir_all(&self, path: &Path) -> io::Result<()>;
-    /// Removes the permissions of everybody but the owner from a directory and its content.
+    /// Makes a directory and its contents accessible to their owner only.
     fn protect(&self, path: &Path) -> io::Result<()> {
         let _ = path;
         Ok(())
@@ -71,7 +71,7 @@ pub trait Disk: Send + Sync + Debug {
     }
     /// Returns the number of available bytes on the file system that contains `path`.
     fn available_bytes(&self, path: &Path) -> io::Result<u64>;
-    /// Returns the number of logs that are open on this disk. The reserve of disk space grows with this number.
+    /// Returns the shared counter of logs open on this disk. The more logs are open, the more disk space is kept free.
     fn open_logs(&self) -> &Arc<AtomicUsize>;
     /// Locks the file at `path` for this process, creating it if needed. Returns `None` if another process holds the
     /// lock.
@@ -126,11 +126,11 @@ pub trait DiskFile: Send + Sync + Debug {
     /// are durable.
     fn sync_data(&self) -> io::Result<()>;
 
-    /// Returns the first `len` bytes of the file, read-only, without copying them if the disk supports that. These
-    /// bytes of the file must neither change nor be truncated later: see the contract in `mmap.rs`.
+    /// Memory-maps the first `len` bytes of the file read-only, or copies them if the disk cannot map files. The caller
+    /// must not modify or truncate these bytes afterwards: see `mmap.rs`.
     fn map(&self, len: u64) -> io::Result<Bytes>;
 
-    /// Returns whether bytes that are written later become visible in existing maps of the file.
+    /// Returns whether later writes to the file are visible through its existing memory maps.
     fn map_is_live(&self) -> bool;
 }
 
@@ -186,7 +186,7 @@ impl Default for RealDisk {
 #[derive(Debug)]
 struct OpenFiles {
     open_files_max: usize,
-    /// Number of files with a descriptor.
+    /// Number of files that currently have an open descriptor.
     open: AtomicUsize,
     /// Number of open files that triggers the next eviction. This is `open_files_max`, or more if the last eviction
     /// could close only a few files.
@@ -208,8 +208,8 @@ impl OpenFiles {
         files.push(Arc::downgrade(file));
     }
 
-    /// Closes the least recently used files if the limit is reached. It closes an eighth of the limit at once, so that
-    /// this is rare.
+    /// Closes the least recently used files if the open-file limit is reached. Frees an eighth of the allowed
+    /// descriptors at once, so that eviction is rare.
     fn close_files_at_limit(&self) {
         let open = self.open.load(Ordering::Relaxed);
         if open < self.close_files_at.load(Ordering::Relaxed) {
@@ -294,7 +294,7 @@ impl RealFile {
         Ok(file)
     }
 
-    /// Runs an operation that changes the file.
+    /// Runs an operation that modifies the file, and marks the file as having unflushed writes.
     fn change(&self, change: impl FnOnce(&File) -> io::Result<()>) -> io::Result<()> {
         let file = self.file()?;
         self.dirty.store(true, Ordering::Release);

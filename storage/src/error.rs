@@ -28,7 +28,7 @@ pub enum StorageError {
     DiskFull {
         /// Directory of the replica.
         path: PathBuf,
-        /// Number of bytes needed, including those that are kept free.
+        /// Number of bytes needed for the write plus the headroom that must stay free.
         needed_bytes: u64,
         /// Number of available bytes on the file system.
         available_bytes: u64,
@@ -48,12 +48,12 @@ pub enum StorageError {
         segment: String,
         /// Byte position of the damage within the file.
         position: u64,
-        /// Offset of the record batch at that position.
+        /// Offset of the damaged record batch.
         offset: Offset,
         /// Description of the damage.
         detail: String,
     },
-    /// An entry cannot be part of this log. Nothing was written.
+    /// The log rejected an entry as invalid or out of sequence. Nothing was written.
     #[error("entry {index} refused: {detail}")]
     Refused {
         /// Index of the entry.
@@ -74,12 +74,12 @@ pub enum StorageError {
         /// Unknown type of the control batch.
         ctype: i16,
     },
-    /// The copied data cannot become a replica. The existing content of the directory is unchanged.
+    /// A snapshot received from another replica is incomplete or inconsistent. The local replica is unchanged.
     #[error("cannot install a replica in {}: {detail}; copy it from another replica", path.display())]
     NotInstallable {
         /// Directory of the new replica.
         path: PathBuf,
-        /// What is wrong with the copied data.
+        /// What is wrong with the received snapshot.
         detail: String,
     },
     /// The log has no entry with this index, or no longer has it.
@@ -129,7 +129,8 @@ pub enum OpenError {
         /// Error of the operating system.
         source: io::Error,
     },
-    /// Entries that this replica acknowledged are missing or unreadable. The files are unchanged.
+    /// The replica must stay offline because entries that it acknowledged are missing or unreadable. Its files are left
+    /// untouched.
     #[error("replica in {} is quarantined at offset {offset}: {detail}; {remedy}", path.display())]
     Quarantine {
         /// Directory of the replica.
@@ -160,7 +161,7 @@ impl OpenError {
 }
 
 impl OpenError {
-    /// Converts an error that occurred while a log was opened. Opening again may succeed.
+    /// Converts a `StorageError` that occurred while opening a log into a retryable I/O error.
     pub(crate) fn of_storage(error: StorageError) -> Self {
         match error {
             StorageError::Io { action, path, source } => Self::Io { action, path, source },

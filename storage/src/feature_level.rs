@@ -1,18 +1,17 @@
-//! Feature levels: which data a cluster may store only when all of its brokers can read it.
+//! Feature levels, which keep a cluster from writing new data formats until all its brokers can read them.
 //!
-//! The feature level of a cluster is the newest one that every registered broker knows. New stored data waits for its
-//! level, and so do new messages that an older broker would misunderstand. Reading needs no level: a release reads
-//! everything up to [`NEWEST`].
+//! A cluster's feature level is the highest one that every registered broker supports. A new stored format, or a
+//! message that older brokers would misinterpret, is used only once the cluster reaches its level. Reading is not
+//! gated: a release reads everything up to [`NEWEST`].
 //!
-//! To add stored data: add a constant below, with the level that the next release brings, and check for that level
-//! where the data is written.
+//! To add a format, define a constant below with the next release's level, and check it where the data is written.
 
 /// Newest level that this release knows.
 pub const NEWEST: u32 = 2;
 
-/// Feature level from which a log-start control batch also stores the end offset of the deleted records
-/// ([`LogStart::records_end`](crate::LogStart::records_end)). Below it, retention neither rolls nor empties an active
-/// segment because its records are old: caught-up readers could not continue.
+/// Minimum feature level for recording where the deleted records ended
+/// ([`LogStart::records_end`](crate::LogStart::records_end)) when the log start advances. At lower levels, retention
+/// does not roll or empty an expired active segment, because caught-up consumers would end up out of range.
 pub const RECORDS_END: u32 = 2;
 
 /// From this level on, client topics may be created with control batches that take no offset
@@ -20,17 +19,17 @@ pub const RECORDS_END: u32 = 2;
 /// read such logs.
 pub const CONTROL_WITHOUT_OFFSET: u32 = 2;
 
-/// From this level on, names of client topics may begin with `__`, if the cluster has not reserved them. Older brokers
-/// take such topics for the cluster's own.
+/// Minimum feature level for user topics whose names begin with `__` (reserved names excepted). Older brokers would
+/// treat them as internal topics.
 pub const UNDERSCORE_NAMES: u32 = 2;
 
-/// From this level on, records may have no timestamp (-1). Older brokers would take them for very old records and
-/// delete them soon.
+/// Minimum feature level for records without a timestamp (-1). Older brokers would treat them as very old and delete
+/// them.
 pub const MISSING_TIMESTAMPS: u32 = 2;
 
 /// From this level on, `segment.bytes` may be below `max.message.bytes`. Older brokers refuse replicas of such a topic.
 pub const SMALL_SEGMENTS: u32 = 2;
 
-/// From this level on, brokers serve clients that speak Kafka's protocol. These clients store data that older brokers
-/// do not know: groups whose members assign the partitions, and transactions that keep their producer's epoch.
+/// Minimum feature level for serving Kafka clients. These clients create state that older brokers cannot read: groups
+/// with client-side partition assignment, and transactions that do not bump the producer epoch.
 pub const KAFKA_CLIENTS: u32 = 2;

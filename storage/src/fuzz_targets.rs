@@ -23,7 +23,7 @@ use crate::sim_disk::SimDisk;
 /// A function that the fuzzer calls with any bytes. It panics if they reveal a bug.
 pub type Target = fn(&[u8]);
 
-/// All functions for the fuzzer by name. The name is also that of the directory with the function's corpus.
+/// All fuzz targets with their names. Each target's corpus directory has the same name.
 pub const TARGETS: [(&str, Target); 6] = [
     ("recover_log", recover_log),
     ("read_index", read_index),
@@ -45,8 +45,8 @@ fn identity() -> ReplicaIdentity {
     }
 }
 
-/// Opens a log whose only segment contains `bytes`, and of which no entry is known to be flushed. Opening must truncate
-/// bytes that are not a valid batch. The rest must be readable, and opening again must give the same log.
+/// Opens a log whose only segment holds arbitrary, unflushed bytes. Checks that recovery truncates invalid data, that
+/// the rest is readable, and that reopening gives the same log.
 pub fn recover_log(bytes: &[u8]) {
     let sim = SimDisk::new(1);
     let disk: Arc<dyn Disk> = Arc::new(sim.clone());
@@ -84,13 +84,13 @@ pub fn recover_log(bytes: &[u8]) {
     assert_eq!((again.last_index(), again.end_offset(), again.last_term()), found, "recovery is idempotent");
 }
 
-/// Reads an index file with these bytes.
+/// Parses `bytes` as a segment index file.
 pub fn read_index(bytes: &[u8]) {
     let slots = batch_index::valid_prefix(FIRST, bytes);
     assert!(slots.len() * batch_index::SLOT_BYTES <= bytes.len(), "more slots than the input can hold");
 }
 
-/// Opens a hard-state file with these bytes twice. Both times must give the same states.
+/// Opens `bytes` as a hard-state file twice and checks that both results are equal.
 pub fn read_hard_state(bytes: &[u8]) {
     let _ = hard_state::read_sectors(0, bytes);
     let sim = SimDisk::new(1);
@@ -104,7 +104,7 @@ pub fn read_hard_state(bytes: &[u8]) {
     }
 }
 
-/// Decodes a checkpoint file with these bytes. A valid checkpoint must encode to the same bytes.
+/// Decodes `bytes` as a checkpoint file. If that succeeds, checks that encoding reproduces the input.
 pub fn read_checkpoint(bytes: &[u8]) {
     let file = Bytes::copy_from_slice(bytes);
     if let Ok(checkpoint) = Checkpoint::decode(&file) {
@@ -112,8 +112,8 @@ pub fn read_checkpoint(bytes: &[u8]) {
     }
 }
 
-/// Appends batches as another replica may have sent them. The log must either refuse them without writing, or store
-/// them byte for byte.
+/// Appends `bytes` to a log as if they were batches from another replica. Checks that the log either rejects them
+/// without writing or stores them unchanged.
 pub fn pull_range(bytes: &[u8]) {
     let range = Bytes::copy_from_slice(bytes);
     let disk = SimDisk::new(1).shared();
@@ -139,9 +139,9 @@ pub fn pull_range(bytes: &[u8]) {
     }
 }
 
-/// Resumes the copying of a replica with any bytes as its progress file, its checkpoint (of entry 9) and its segment.
-/// The copying must continue or be given up, and must not create a replica. The input begins with the lengths of the
-/// first two files, `u16` each.
+/// Resumes a snapshot install from arbitrary files, and checks that an incomplete install never creates a replica.
+/// `bytes` holds two `u16` lengths, a progress file and a checkpoint file (for index 9) of those lengths, and a
+/// segment.
 pub fn resume_install(bytes: &[u8]) {
     let sim = SimDisk::new(1);
     let disk: Arc<dyn Disk> = Arc::new(sim.clone());

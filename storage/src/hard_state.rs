@@ -48,13 +48,13 @@ const CRC_AT: usize = 28;
 
 /// Minimum size of a new hard-state file: enough for 64 flushes.
 const FILE_BYTES_MIN: u64 = 256 << 10;
-/// Capacity of a new hard-state file as a multiple of its first content.
+/// A new hard-state file is preallocated to this many times the size of its initial entries.
 const FILE_GROWTH: u64 = 16;
 /// Maximum size of a hard-state file in bytes. A longer file is damaged.
 const FILE_BYTES_MAX: u64 = 256 << 20;
 
-/// A hard-state file is replaced when less than `1 / SPARE_PART` of it is free. The rest takes the states that are
-/// written while the new file is created.
+/// A hard-state file is replaced when less than `1 / SPARE_PART` of it is free. The remaining space absorbs writes
+/// until the replacement starts.
 const SPARE_PART: u64 = 4;
 
 /// Tombstone for the hard state of a removed replica. No live replica has term 0, since a Raft group begins with term
@@ -73,8 +73,8 @@ pub struct HardState {
 }
 
 impl HardState {
-    /// State of a replica whose entry in the hard-state file is unreadable. The replica may have voted for any
-    /// candidate in any term, so it must not take part in its Raft group again under its id.
+    /// Marker for a replica whose stored term and vote were lost to disk damage. The replica could vote twice in one
+    /// term, so it may rejoin its Raft group only with a new replica id.
     pub const LOST: Self = Self { term: Term::new(u64::MAX), vote: None, flushed: RaftIndex::new(u64::MAX) };
 
     /// Returns whether the replica's hard state was lost.
@@ -83,8 +83,8 @@ impl HardState {
     }
 }
 
-/// Unreadable part of a hard-state file. The votes of the replicas in this file may be lost, so none of these replicas
-/// may vote again under its id.
+/// Damage found in a hard-state file. The replicas that use the file may have lost their votes. To avoid voting twice
+/// in one term, they need new replica ids before they vote again.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HardStateDamage {
     /// Byte position of the first unreadable sector.
@@ -103,12 +103,11 @@ pub struct HardStateFile {
     file_number: u32,
     /// The open file; `None` if it is missing, which counts as damage.
     file: Option<Arc<dyn DiskFile>>,
-    /// Number of sectors in the file, without those of the header's block.
+    /// Capacity of the file in sectors, excluding the header block.
     sectors_max: u64,
-    /// First sector of the hard-state file that may still be written. Earlier sectors are flushed, or a flush covers
-    /// them.
+    /// Number of leading sectors that must not be rewritten, because they are flushed or being flushed.
     closed: u64,
-    /// Hard states in the sectors that no flush covers yet. These sectors may be rewritten with more entries.
+    /// Entries of each sector written since the last flush began. These sectors may be rewritten to add entries.
     open: Vec<Vec<(ReplicaId, HardState)>>,
     /// Location of each replica's newest hard state in the unflushed sectors (`open`): sector and position.
     open_at: HashMap<ReplicaId, (usize, usize)>,
@@ -117,11 +116,12 @@ pub struct HardStateFile {
     flush_in_flight: bool,
     /// Number of sectors that the flush in progress makes durable.
     in_flight_to: u64,
-    /// States that arrived since a job began to replace the file. They are written to the new file as well.
+    /// Hard states appended while a background job is replacing the full file. They are written to the new file once it
+    /// is ready. `None` if no replacement is running.
     late: Option<BTreeMap<ReplicaId, HardState>>,
     /// Newest state of every replica. A new file begins with these states.
     states: HashMap<ReplicaId, HardState>,
-    /// Removed replicas whose removal is written with the next append.
+    /// Deleted replicas whose tombstones will be written by the next append.
     forgotten: Vec<ReplicaId>,
     /// Message of the first failed write or flush, or description of the damage that was found. Once it is set, the
     /// file accepts no writes.
@@ -158,11 +158,11 @@ impl HardStateFlushJob {
 /// Result of a [`HardStateFlushJob`], for [`HardStateFile::flush_done`].
 #[derive(Debug)]
 pub struct HardStateFlushDone {
-    /// The new file, if the job has replaced the file.
+    /// Outcome of the flush. Holds the new hard-state file if the job replaced a nearly full one.
     flushed: Result<Option<NewFile>, StorageError>,
 }
 
-/// A new hard-state file that has replaced another one, with its number of sectors and the number of sectors in use.
+/// A newly written hard-state file, with its capacity and used size in sectors.
 #[derive(Debug)]
 struct NewFile {
     file: Arc<dyn DiskFile>,
@@ -274,9 +274,9 @@ impl HardStateFile {
         Ok(entries.flat_map(|(_, entries)| entries).map(|(replica, _)| replica).collect())
     }
 
-    /// Writes and flushes all sectors again that are not known to be flushed. After a failed flush they may exist only
-    /// in the page cache, which no longer writes them to the disk. Sectors that were lost or never used are written
-    /// without entries.
+    /// Rewrites and flushes every sector that is not known to be durable, using the file contents in `bytes`. After a
+    /// failed flush such sectors may exist only in the page cache, and the kernel does not retry them. Zeroed sectors
+    /// are rewritten as valid sectors without entries.
     fn write_again(&mut self, bytes: &[u8]) -> io::Result<()> {
         let Some(file) = &self.file else { return Ok(()) };
         for number in self.durable..self.closed {
@@ -295,8 +295,8 @@ impl HardStateFile {
         Ok(())
     }
 
-    /// Writes new hard states without a flush. The newest state of each replica counts. After any failure the file
-    /// accepts no more writes.
+    /// Writes hard states without flushing. Each one supersedes the replica's previous state. After any failure the
+    /// file accepts no more writes.
     ///
     /// States that do not fit into a full file are kept in memory until the next flush, which creates a new file.
     /// States that arrive while the new file is being created are written to it afterwards.
@@ -363,13 +363,14 @@ impl HardStateFile {
         }
     }
 
-    /// Returns whether the file is almost full. The next flush then creates a new file, and should come soon.
+    /// Returns whether the file is almost full. If so, the caller should flush soon, which replaces the file with a new
+    /// one.
     pub fn is_almost_full(&self) -> bool {
         self.closed + self.open.len() as u64 > self.sectors_max - self.sectors_max / SPARE_PART
     }
 
-    /// Returns a flush of all states appended so far. Returns `None` if they are all durable, or if a flush is in
-    /// progress.
+    /// Returns a job that flushes all hard states appended so far. Returns `None` if they are already durable or a
+    /// flush is in progress.
     pub fn flush_job(&mut self) -> Option<HardStateFlushJob> {
         let is_almost_full = self.is_almost_full();
         if (self.open.is_empty() && !is_almost_full) || self.flush_in_flight {

@@ -1,5 +1,5 @@
-//! The directory in which a copy of a replica is received, beside the replica's own directory. The complete copy
-//! replaces the replica.
+//! Manages the staging directory that receives a snapshot from another replica. Once the snapshot is complete, this
+//! directory replaces the local replica's directory.
 
 use std::io;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! Reads a segment file batch by batch, for tools with which people inspect the file.
+//! Reads a segment file batch by batch, for diagnostic tools.
 
 use std::io;
 use std::path::Path;
@@ -24,10 +24,10 @@ pub struct InspectedBatch {
     pub control: Option<ControlType>,
 }
 
-/// How the batches of an inspected segment file end.
+/// What follows the last valid batch of a segment file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum InspectedEnd {
-    /// The batches end at the file's end, or zeros follow up to there.
+    /// The last batch is followed by nothing, or only by zeros.
     Clean {
         /// Byte position after the last batch.
         position: u64,
@@ -52,8 +52,8 @@ pub struct SegmentInspector {
 }
 
 impl SegmentInspector {
-    /// Opens a segment file for reading. The name of the file must be that of a segment, as it contains the first
-    /// offset and index.
+    /// Opens a segment file for reading. The file must have its original name, which encodes the base offset and first
+    /// Raft index.
     pub fn open(disk: &Arc<dyn Disk>, path: &Path) -> io::Result<Self> {
         let name = path.file_name().and_then(|name| name.to_str()).and_then(SegmentName::of_log_file);
         let Some(name) = name else {
@@ -76,7 +76,7 @@ impl SegmentInspector {
         self.name
     }
 
-    /// Returns how the batches end; `None` as long as the last batch has not been read.
+    /// Returns what follows the last valid batch, or `None` if iteration has not finished.
     pub fn end(&self) -> Option<&InspectedEnd> {
         self.end.as_ref()
     }

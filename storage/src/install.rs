@@ -41,7 +41,8 @@ pub(crate) const PROGRESS_NAME: &str = "incoming";
 const PROGRESS_MAGIC: [u8; 8] = *b"FLOWINCO";
 /// Newest format version of the progress file of a snapshot install.
 pub const INSTALL_FORMAT_VERSION: u32 = 2;
-/// A replica that is being copied from other replicas. It is used only after [`Install::finish`].
+/// A snapshot install in progress: builds a local replica from another replica's checkpoint and log. The new replica is
+/// usable only after [`Install::finish`].
 #[derive(Debug)]
 pub struct Install {
     disk: Arc<dyn Disk>,
@@ -49,11 +50,11 @@ pub struct Install {
     incoming: PathBuf,
     first: Place,
     target: Checkpoint,
-    /// Log of the entries received so far. Its checkpoint is at the entry before the first one, or at a later flushed
-    /// entry.
+    /// Temporary log that holds the entries received so far. It is opened from a synthetic checkpoint at the end of the
+    /// flushed entries.
     log: Log,
-    /// State of a transfer by offset, used if the source has compacted its log. All data is then copied this way, and
-    /// `log` is empty.
+    /// Transfer state if the sender's log is compacted. Data is then requested by offset instead of by Raft index, and
+    /// `log` stays empty.
     copying: Option<Copying>,
 }
 
@@ -100,11 +101,11 @@ impl Progress {
 }
 
 impl Install {
-    /// Begins to install a copy of a replica into `dir`. `checkpoint` is the content of a received checkpoint file. The
-    /// caller must then append the entries from `first_index`, which begins at `first_offset`, up to the checkpoint's
-    /// index. An unfinished earlier install is removed. The content of `dir` is unchanged until [`Self::finish`].
+    /// Starts a snapshot install into `dir` from the received checkpoint file `checkpoint`. The caller must then append
+    /// the entries from `first_index` (at offset `first_offset`) through the checkpoint's index. Any unfinished earlier
+    /// install is discarded. `dir` is unchanged until [`Self::finish`].
     ///
-    /// Fails with [`StorageError::NotInstallable`] if the checkpoint is damaged, or if the log would not reach it.
+    /// Fails with [`StorageError::NotInstallable`] if the checkpoint is damaged or inconsistent with that first entry.
     pub fn begin(
         disk: &Arc<dyn Disk>,
         dir: &Path,
@@ -119,9 +120,9 @@ impl Install {
         Self::begin_at(disk, dir, identity, checkpoint, (target, first), None, config)
     }
 
-    /// Begins a snapshot install like [`Self::begin`], from a source that has compacted the entries. The caller must
-    /// append all data up to the checkpoint by offset ([`Self::wanted_offsets`]), beginning at `start`, an offset with
-    /// its index. These batches are not Raft entries, so the Raft log begins after the checkpoint.
+    /// Starts a snapshot install like [`Self::begin`], for a sender whose log is compacted. `start` is the first offset
+    /// to copy and its Raft index. The caller must then append the offsets that [`Self::wanted_offsets`] reports.
+    /// Compacted batches are not Raft entries, so the new Raft log begins after the checkpoint.
     pub fn begin_by_offset(
         disk: &Arc<dyn Disk>,
         dir: &Path,
@@ -176,9 +177,10 @@ impl Install {
             .map_err(|error| not_installable(dir, error.to_string()))
     }
 
-    /// Continues a snapshot install into `dir` after the last data that an earlier process flushed. Returns `None` if
-    /// there is no install. Also returns `None` if the install was complete: it then replaces the replica now, and
-    /// `dir` can be opened. An install that cannot continue (damage, a newer format) is removed.
+    /// Resumes an interrupted snapshot install into `dir` from its last flushed data.
+    ///
+    /// Returns `None` if there is nothing to resume. That includes a complete install, which this call moves into
+    /// `dir`, and one that is damaged or in a newer format, which this call deletes.
     pub fn resume(disk: &Arc<dyn Disk>, dir: &Path, config: LogConfig) -> Result<Option<Self>, StorageError> {
         if swap_in(disk, dir)? {
             return Ok(None);
@@ -297,14 +299,14 @@ impl Install {
         self.next_index() > self.target.applied && self.wanted_offsets().is_none()
     }
 
-    /// Returns the range of offsets that are still missing, with an exclusive end. Returns `None` if the install needs
-    /// entries by index instead, or if nothing is missing.
+    /// Returns the offset range (end exclusive) still to be copied from a compacted log. Returns `None` if nothing is
+    /// missing, or if this install copies uncompacted Raft entries.
     pub fn wanted_offsets(&self) -> Option<(Offset, Offset)> {
         self.copying.as_ref()?.wanted()
     }
 
-    /// Returns the compaction progress of the data copied by offset. The source replica needs it to check that the rest
-    /// cannot bring deleted records back.
+    /// Returns the compaction progress of the data received so far, or `None` if this install copies uncompacted Raft
+    /// entries. The sender uses it to check that further data cannot resurrect deleted records.
     pub fn held_offsets(&self) -> Option<Cleanness> {
         self.copying.as_ref().map(Copying::held)
     }
@@ -432,8 +434,8 @@ fn check_start(target: &Checkpoint, first: Place) -> Result<(), String> {
     }
 }
 
-/// Returns a checkpoint from which the received log can be opened. The log begins at `first`, and `flushed_to` is the
-/// end of its flushed part.
+/// Builds a synthetic checkpoint for opening a partly received log, using the leader epochs of `target`. The log begins
+/// at `first`, and its flushed part ends at `flushed_to`.
 fn checkpoint_before(target: &Checkpoint, first: Place, flushed_to: Place) -> Checkpoint {
     let applied = RaftIndex::new(flushed_to.index.get() - 1);
     let epochs: Vec<EpochStart> = target.epochs.iter().copied().filter(|start| start.index <= applied).collect();

@@ -49,7 +49,8 @@ use crate::incoming;
 use crate::segment::{Active, Sealed};
 use crate::segment_name::SegmentName;
 
-/// Largest capacity, in entries, at which an idle log still shrinks the in-memory index of its active segment.
+/// An idle log shrinks its active segment's in-memory index to fit, unless the index has capacity for more than this
+/// many entries.
 const SLOTS_SHED_MAX: usize = BLOCK_SLOTS;
 
 /// The log of one replica, in its own directory.
@@ -63,12 +64,12 @@ pub struct Log {
     pub(crate) feature_level: u32,
     /// Newest durable checkpoint.
     pub(crate) checkpoint: Checkpoint,
-    /// Applied index of the checkpoint before the newest one. The log is opened from this checkpoint if the newest one
-    /// is damaged. It has the same members, and the log still has all entries after it.
+    /// Applied index of the previous checkpoint, kept as a fallback in case the newest one is damaged. It is kept only
+    /// if both have the same Raft membership and the log still has all later entries.
     pub(crate) spare_checkpoint: Option<RaftIndex>,
-    /// Closed segments, oldest first. The last one is the segment before `active`.
+    /// Sealed segments, oldest first. The last one is the segment before `active`.
     pub(crate) sealed: VecDeque<Sealed>,
-    /// State of compaction. The first `cleaned_segments` of `sealed` are cleaned.
+    /// Compaction state, including how many of the sealed segments are compacted.
     pub(crate) compaction: LogCompaction,
     pub(crate) active: Active,
     pub(crate) epochs: Epochs,
@@ -84,7 +85,7 @@ pub struct Log {
     pub(crate) repairing: Arc<()>,
     /// Number of bytes that were reserved with [`Log::reserve`] and not appended yet.
     pub(crate) reserved_bytes: u64,
-    /// Whether the last attempt to start a new segment failed, so that the failure is logged only once.
+    /// Whether the last attempt to roll the active segment failed. Used to log repeated failures only once.
     pub(crate) is_roll_overdue: bool,
     /// Message of the first failed write or flush. Once it is set, the log accepts no writes.
     pub(crate) poison: Option<String>,
@@ -135,14 +136,14 @@ impl Log {
         identity.write(disk, dir)
     }
 
-    /// Returns whether `dir` has a completely created replica, or a complete copy that only has to be moved there.
+    /// Returns whether `dir` holds a fully created replica, or a fully received snapshot is waiting to be moved there.
     pub fn exists(disk: &Arc<dyn Disk>, dir: &Path) -> io::Result<bool> {
         Ok(disk.exists(&dir.join(MANIFEST_NAME))? || incoming::is_whole(disk, dir)?)
     }
 
-    /// Closes the log cleanly: flushes all entries, removes the zeros at the end of the active segment and completes
-    /// its index file. Returns the last index, which is flushed. If the caller writes this index to the hard state, the
-    /// next opening does not have to write entries again.
+    /// Closes the log cleanly: flushes all entries, trims the active segment's trailing zeros and completes its index
+    /// file. Returns the last Raft index. Storing it as the flushed index in the hard state saves recovery work when
+    /// the log is reopened.
     pub fn close(mut self) -> Result<RaftIndex, StorageError> {
         self.check_writable()?;
         let path = self.active.name.log_path(&self.dir);
@@ -207,8 +208,8 @@ impl Log {
         self.end_offset
     }
 
-    /// Returns the index of the first Raft entry in the log; the index after the last entry if there is none. Cleaned
-    /// segments lie below this index, as they have no Raft entries.
+    /// Returns the index of the first Raft entry in the log, or the next index to append if there is none. Compacted
+    /// segments do not count as Raft entries.
     pub fn first_index(&self) -> RaftIndex {
         self.first_raft_segment().first_index
     }
@@ -218,7 +219,7 @@ impl Log {
         self.sealed.get(self.compaction.cleaned_segments).map_or(self.active.name, |segment| segment.name)
     }
 
-    /// Returns the oldest segment, compacted or not. Offsets and epochs are known from its start on.
+    /// Returns the name of the oldest segment, compacted or not.
     pub(crate) fn oldest_segment(&self) -> SegmentName {
         self.sealed.front().map_or(self.active.name, |segment| segment.name)
     }
@@ -255,8 +256,8 @@ impl Log {
         &self.epochs
     }
 
-    /// Returns the offset at which the newest epoch up to `epoch` ends. Returns `None` if the log has no such epoch, or
-    /// if `epoch` is above the newest one.
+    /// Returns the end offset of the largest leader epoch that is at most `epoch`. Returns `None` if there is no such
+    /// epoch, or if `epoch` is newer than the log's latest.
     pub fn epoch_end(&self, epoch: LeaderEpoch) -> Option<Offset> {
         self.epochs.end_of(epoch, self.end_offset)
     }
@@ -266,14 +267,13 @@ impl Log {
         self.sealed.iter().map(|segment| segment.bytes).sum::<u64>() + self.active.end
     }
 
-    /// Returns the size of all batches that are Raft entries, which excludes cleaned segments.
+    /// Returns the size of all batches that are Raft entries, which excludes compacted segments.
     pub fn raft_bytes(&self) -> u64 {
         self.sealed.iter().skip(self.compaction.cleaned_segments).map(|segment| segment.bytes).sum::<u64>()
             + self.active.end
     }
 
-    /// Returns the message of the first failure after which the log refuses all writes; `None` if there was no such
-    /// failure.
+    /// Returns the message of the failure that made the log refuse all writes, or `None` if the log is writable.
     pub fn poisoned(&self) -> Option<&str> {
         self.poison.as_deref()
     }
@@ -290,8 +290,8 @@ impl Log {
         }
     }
 
-    /// Stores the message of the first failure. After a failure it is unknown what the files contain, so the log
-    /// accepts no more writes.
+    /// Makes the log refuse further writes, because its file contents are uncertain after `error`. Remembers the first
+    /// such error's message and returns `error`.
     fn poisoned_by(&mut self, error: StorageError) -> StorageError {
         if self.poison.is_none() {
             tracing::error!(dir = %self.dir.display(), %error, "the log accepts no more writes");
@@ -318,8 +318,8 @@ impl Log {
         );
     }
 
-    /// Frees memory that only a log with regular writes needs. Call this for an idle log. Large buffers are kept,
-    /// because the next write would have to copy them.
+    /// Releases an idle log's spare buffer capacity and memory maps. A large in-memory index is not shrunk, because the
+    /// next write would have to reallocate it.
     pub fn shrink_memory(&mut self) {
         self.tail.shrink_memory();
         self.epochs.shrink_memory();

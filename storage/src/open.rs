@@ -38,7 +38,7 @@ use crate::walk::{Step, Walker};
 
 /// Chunk size in bytes for rewriting possibly unflushed batches when a log is opened.
 const REWRITE_BYTES: u64 = 1 << 20;
-/// How far in the future a timestamp may be because of different clocks. Topics accept the same difference by default.
+/// Allowed clock skew: how far in the future a record's timestamp may be. Equals the default limit for topics.
 const AHEAD_TOLERATED: Duration = Duration::from_secs(60 * 60);
 
 impl Log {
@@ -79,8 +79,8 @@ impl Log {
         Ok(log)
     }
 
-    /// Opens a log from the files that were found in its directory, beginning with `checkpoint`. All entries that the
-    /// replica has acknowledged (`answered`) must exist.
+    /// Recovers a log from the files in `found`, starting at `checkpoint`. Fails if any entry that the replica has
+    /// acknowledged (`answered`) is missing.
     #[allow(clippy::too_many_arguments, reason = "the arguments are independent, and there are only two callers")]
     pub(crate) fn open_from(
         disk: Arc<dyn Disk>,
@@ -196,15 +196,14 @@ impl Log {
     }
 }
 
-/// Files of a replica's directory, by kind.
+/// The files in a replica's directory, grouped by kind.
 #[derive(Debug, Default)]
 pub(crate) struct FoundFiles {
     /// Segments of the Raft log, in ascending order.
     segments: Vec<SegmentName>,
-    /// List of the cleaned segments that are in use.
+    /// List of the compacted segments that are in use.
     cleaning: Cleaning,
-    /// Segments to remove: cleaned segments that were replaced or never used, and segments of the Raft log that were
-    /// replaced by cleaned ones.
+    /// Obsolete segments to delete: those that compaction replaced, and compaction output that was never put to use.
     superseded: Vec<SegmentName>,
     index_files: Vec<SegmentName>,
     /// Applied indexes of the checkpoints, in descending order.
@@ -247,7 +246,7 @@ impl FoundFiles {
         Ok(found)
     }
 
-    /// Returns the newest valid checkpoint, from which the log is opened. Entries up to `durable` were flushed.
+    /// Returns the newest valid checkpoint to open the log from. `durable` is the last Raft index known to be flushed.
     fn checkpoint(&self, disk: &Arc<dyn Disk>, dir: &Path, durable: RaftIndex) -> Result<Checkpoint, OpenError> {
         let mut facts = Vec::with_capacity(1);
         let mut newest = None;
@@ -318,8 +317,8 @@ impl FoundFiles {
         self.cleaning = Cleaning::nothing();
     }
 
-    /// Returns the cleaned segments with records at or above the log start. The Raft log continues where these segments
-    /// end.
+    /// Returns the compacted segments that extend past the log start. Fails if one is missing or too short. The Raft
+    /// log begins where they end.
     fn cleaned_segments(
         &self,
         disk: &Arc<dyn Disk>,
@@ -404,7 +403,7 @@ struct WalkedSegment {
     end_index: RaftIndex,
     /// Length of the segment's log file.
     file_bytes: u64,
-    /// Number of correct entries in the segment's index file; 0 if the file also contains anything else.
+    /// Number of entries in the segment's index file if all of them are correct, otherwise 0.
     index_slots: usize,
     /// Number of blocks in the index file, including a partial one.
     index_blocks: usize,
@@ -448,13 +447,14 @@ impl WalkedSegment {
         }
     }
 
-    /// Returns whether the index file contains exactly the full blocks of the segment's index entries.
+    /// Returns whether the index file can be kept as it is: it has every full block of index entries and no stale
+    /// blocks.
     fn index_is_right(&self) -> bool {
         self.index_slots / BLOCK_SLOTS == self.slots.len() / BLOCK_SLOTS
             && self.index_blocks == blocks_of(self.index_slots)
     }
 
-    /// Prepares the log's last segment for appends. Bytes after its last batch are truncated unless they are zeros.
+    /// Makes this segment the active one. If `garbage` is set, truncates the invalid bytes after its last batch.
     fn into_active(self, disk: &Arc<dyn Disk>, dir: &Path, garbage: bool, now: Timestamp) -> Result<Active, OpenError> {
         let end = self.end();
         let path = self.name.log_path(dir);
@@ -512,8 +512,8 @@ impl WalkedSegment {
         })
     }
 
-    /// Writes and flushes the segment's batches above `durable` again. Some of them may exist only in the page cache,
-    /// which no longer writes them to the disk because an earlier flush failed.
+    /// Rewrites and flushes the batches after Raft index `durable`. After a failed flush they may exist only in the
+    /// page cache, and the kernel does not retry writing them.
     fn write_again(&self, dir: &Path, durable: RaftIndex) -> Result<(), OpenError> {
         let path = self.name.log_path(dir);
         let io = |error| OpenError::io("rewrite", &path)(error);
@@ -550,7 +550,7 @@ struct LogWalk<'a> {
     disk: &'a Arc<dyn Disk>,
     dir: &'a Path,
     durable: RaftIndex,
-    /// Whether the replica also acknowledged unflushed entries, see [`Answered::written`].
+    /// Whether the replica acknowledged entries before flushing them; see [`Answered::written`].
     written: bool,
     checkpoint: &'a Checkpoint,
     /// Leader epochs found so far, beginning with those of the checkpoint.
@@ -607,9 +607,8 @@ impl LogWalk<'_> {
         Ok(false)
     }
 
-    /// Recovers a sealed segment from its index alone; returns `None` if its batches must be read. The index suffices
-    /// if the checkpoint covers the whole segment, another segment follows, and the last index block and the file
-    /// length agree with that.
+    /// Recovers a sealed segment from its index without reading its batches. Returns `None` unless the checkpoint
+    /// covers the whole segment and the last index block is consistent with the file length and the `next` segment.
     fn sealed_by_its_index(&self, name: SegmentName, next: SegmentName) -> Result<Option<WalkedSegment>, OpenError> {
         if next.first_index > self.checkpoint.applied.next() || next.first_index <= name.first_index {
             return Ok(None);
@@ -641,8 +640,8 @@ impl LogWalk<'_> {
         }))
     }
 
-    /// Reads a segment, beginning with the last index entry that can be trusted. Also returns how the reading ended,
-    /// and why.
+    /// Scans a segment's batches, starting at the last trusted index entry. Returns the segment, how the scan ended,
+    /// and a description for error messages.
     fn walk_segment(
         &mut self,
         name: SegmentName,

@@ -12,8 +12,8 @@ pub(crate) const DIR_MODE: u32 = 0o700;
 /// Permission bits of the group and of all other users.
 const OF_OTHERS: u32 = 0o077;
 
-/// Removes the permissions of the group and of other users from a directory and its content, as older releases created
-/// them. Does nothing if the directory itself has no such permissions, as it is changed last.
+/// Recursively removes group and other permissions, which older releases granted. The directory itself is changed last,
+/// so a directory that is already private is skipped.
 pub(crate) fn protect(dir: &Path) -> io::Result<()> {
     // The directory may be named by a symbolic link. Links inside it are not followed.
     let found = fs::metadata(dir)?;

@@ -1,4 +1,4 @@
-//! Ranges of log entries, as one replica sends them to another that is behind.
+//! Reads and decodes ranges of log entries that are sent to a lagging replica.
 //!
 //! One entry is exactly one stored batch, and its bytes are the same on every replica. So a range is sent as it is
 //! stored in the file. The sender checks it first, so that damage does not spread, and the receiver checks it again.
@@ -17,7 +17,7 @@ use crate::lookup::Which;
 use crate::read::Source;
 use crate::slots::{ActiveSlots, SealedFiles, Slots, View, WaitingSlots};
 
-/// Whole stored batches with verified CRCs. Each batch is one log entry.
+/// Consecutive Raft entries read from a log, each as one CRC-checked record batch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Range {
     /// Index of the first entry.
@@ -28,8 +28,8 @@ pub struct Range {
     pub next: RaftIndex,
 }
 
-/// Deferred read of a range of log entries, to run on a thread pool. It stays safe to run however the log changes. If
-/// the entries were deleted or truncated meanwhile, reading fails, even if other entries have replaced them.
+/// Deferred read of a range of log entries, to run on a thread pool. It is safe to run after the log has changed: if
+/// the entries were deleted or overwritten, the read fails.
 #[derive(Debug)]
 pub struct RangeTicket {
     place: RangePlace,
@@ -40,8 +40,7 @@ pub struct RangeTicket {
 
 #[derive(Debug)]
 enum RangePlace {
-    /// The batches are in a sealed segment. They are found through the index when the read runs, since that may wait
-    /// for the disk.
+    /// The batches are in a sealed segment. The index lookup may block, so it is deferred until the read runs.
     Sealed { files: Arc<SealedFiles>, view: View, numbers: std::ops::Range<usize>, bytes_max: usize },
     /// The batches are in the active segment. Their position was determined when the read was prepared, since the
     /// segment may change meanwhile.
@@ -58,7 +57,8 @@ struct RangeExtent {
 }
 
 impl RangeExtent {
-    /// Returns the file range of as many of the given batches as fit in `bytes_max`, and of at least one.
+    /// Locates the batches `numbers` (counted from the segment's start) in the file. Includes as many as fit in
+    /// `bytes_max`, but at least one.
     fn find(
         slots: &mut dyn Slots,
         view: &View,
@@ -76,9 +76,8 @@ impl RangeExtent {
 }
 
 impl Log {
-    /// Returns a deferred read of the stored batches of the entries `first` to `last`, both inclusive. It covers at
-    /// least one batch, and as many as fit in `max_bytes` and are in one segment. The next range begins at
-    /// [`Range::next`]. Does not access the disk.
+    /// Prepares a deferred read of the entries `first..=last`, without accessing the disk. The read returns at least
+    /// one batch and stops at `max_bytes` or at the end of the segment. Continue at [`Range::next`].
     ///
     /// Only a leader may send entries above [`Self::committed_index`]; other replicas may send only committed ones.
     /// Fails with [`StorageError::NoEntry`] if `first` is not in the log (any more), or if `last` is not written yet.
@@ -105,8 +104,8 @@ impl Log {
         Ok(RangeTicket { place, first, epochs })
     }
 
-    /// Appends batches as another replica has stored them ([`RangeTicket::run`]), after the last entry. Apart from
-    /// that, does the same as [`Self::append_stamped`].
+    /// Appends raw batches read from another replica's log by [`RangeTicket::run`]. Decodes them and passes them to
+    /// [`Self::append_stamped`].
     ///
     /// Fails with [`StorageError::Refused`] if a batch has an unexpected offset or a wrong CRC, or is incomplete.
     /// Nothing is written in that case.
@@ -144,8 +143,8 @@ impl RangeTicket {
         Ok(range)
     }
 
-    /// Reads and checks the whole range, and decodes its batches to entries for the leader's messages. Blocks on disk
-    /// I/O.
+    /// Reads and validates the range, and returns it as Raft entries for the leader to send to a follower. Blocks on
+    /// disk I/O.
     pub fn run_entries(self) -> Result<Vec<LogEntry>, ReadError> {
         let range = self.run()?;
         // The bytes were checked just now. If they are no entries, a newer version wrote them, or there is a bug.

@@ -18,9 +18,8 @@ use crate::segment_name::SegmentName;
 pub struct Answered {
     /// Index up to which the entries were flushed.
     pub flushed: RaftIndex,
-    /// Whether the replica also acknowledged unflushed entries, and the machine has not restarted since. If so, all
-    /// written entries must still exist. Only the end of the last segment may be incomplete, if the process was killed
-    /// during a write.
+    /// Whether unflushed entries must be present too. True if the replica acknowledged entries before flushing them and
+    /// the operating system has not restarted since. Only the final write may then be torn, by a killed process.
     pub written: bool,
 }
 
@@ -40,15 +39,15 @@ pub struct CheckpointFact {
     pub valid: bool,
 }
 
-/// Checkpoint from which a log is opened.
+/// Which checkpoint to open a log from, or why none is usable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CheckpointDecision {
     /// Open the log from the checkpoint with this index.
     Use(RaftIndex),
-    /// Quarantine the replica, as no checkpoint is valid.
+    /// Keep the replica offline because it has no valid checkpoint.
     QuarantineNone,
-    /// Quarantine the replica, as entries are missing: the log begins after the end of the newest valid checkpoint,
-    /// which has this index.
+    /// Keep the replica offline because entries are missing between the newest valid checkpoint and the first segment.
+    /// Holds the checkpoint's index.
     QuarantineGap(RaftIndex),
 }
 
@@ -113,7 +112,7 @@ pub enum WalkEnd {
     Bad,
 }
 
-/// Facts about one segment, from which recovery decides to keep it, truncate it or quarantine the replica.
+/// Results of scanning one segment. Recovery uses them to keep the segment, truncate it, or take the replica offline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SegmentFacts {
     /// Index of the last complete entry, in this segment or in an earlier one.
@@ -138,7 +137,7 @@ pub enum SegmentDecision {
     /// Keep the valid part of the segment, truncate the rest and remove later segments. The replica has acknowledged
     /// none of the removed entries.
     Cut,
-    /// Quarantine the replica, as entries are missing that it has acknowledged.
+    /// Keep the replica offline because entries that it acknowledged are missing.
     Quarantine,
 }
 
@@ -163,8 +162,8 @@ pub fn decide_segment(facts: SegmentFacts) -> SegmentDecision {
     }
 }
 
-/// Returns the position of the first segment to keep. Earlier segments are below the checkpoint's log start, and the
-/// checkpoint covers them. They are left from an interrupted deletion.
+/// Returns the position in `segments` of the first one to keep, given the checkpoint's `log_start` and `applied` index.
+/// Earlier segments are leftovers of an interrupted deletion.
 pub fn first_needed(segments: &[SegmentName], log_start: Offset, applied: RaftIndex) -> usize {
     let covers = |segment: &SegmentName| segment.base_offset <= log_start && segment.first_index <= applied.next();
     segments.iter().rposition(covers).unwrap_or(0)

@@ -1,4 +1,4 @@
-//! Opens the log of one replica under the id of another.
+//! Assigns a new replica id to an existing log.
 
 use std::path::Path;
 use std::sync::Arc;

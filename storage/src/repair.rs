@@ -66,10 +66,11 @@ pub enum NoRepair {
     Gone,
     /// The log is being compacted, or another repair is in progress. Try again later.
     Busy,
-    /// A newer checkpoint is needed first. Either a restart would still replay the segment's entries, or the checkpoint
-    /// lacks the current log start.
+    /// A new checkpoint must be written before the repair. The current one does not cover the segment's entries, or has
+    /// an outdated log start.
     NoCheckpoint,
-    /// This replica still needs records that the other replicas have deleted. Try again later.
+    /// The other replicas have already deleted records above this replica's log start, so they cannot supply them.
+    /// Retry once the local log start has advanced.
     NotTrimmed,
 }
 
@@ -114,8 +115,8 @@ impl Log {
         })
     }
 
-    /// Makes the log use the repaired file. Returns whether the whole segment is valid now. If it is not, other parts
-    /// of it are damaged too: scrub it again.
+    /// Switches the log to the repaired segment file. Returns false if the segment has further damage and must be
+    /// scrubbed again.
     ///
     /// A failed repair leaves the log unchanged, and the log still accepts writes.
     pub fn repaired(&mut self, done: RepairDone) -> Result<bool, StorageError> {
@@ -196,7 +197,8 @@ impl Repair {
         RepairDone { segment: self.rotten.segment, repaired }
     }
 
-    /// Returns the new file. The first call creates the file and copies all batches before the damaged ones.
+    /// Returns the temporary file that will replace the damaged segment. The first call creates it and copies the
+    /// batches before the damage.
     fn new_file(&mut self) -> Result<Arc<dyn DiskFile>, StorageError> {
         if let Some(file) = &self.new {
             return Ok(Arc::clone(file));
@@ -278,7 +280,8 @@ impl Repair {
         Ok(Outcome::Replaced { is_whole })
     }
 
-    /// Reads the whole new file again. Fails if a received batch is wrong. Returns whether all other batches are valid.
+    /// Reads back the repaired file. Fails if a batch received from another replica is invalid. Returns whether the
+    /// batches copied from the old file are valid too.
     fn check(&self, file: &Arc<dyn DiskFile>) -> Result<bool, StorageError> {
         let path = temporary_path(&self.files.log_path());
         let DamagedRange { segment: name, first_index, position, first_offset, .. } = self.rotten;

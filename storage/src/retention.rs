@@ -11,9 +11,8 @@ use crate::error::StorageError;
 use crate::feature_level::RECORDS_END;
 use crate::log::Log;
 
-/// Minimum time for which the last records of a log can be read, unless the retention time is shorter. This matters for
-/// records that are already old when they are written, as in an import of history. Kafka's brokers check retention at
-/// the same interval.
+/// Grace period after the last append before retention may expire the active segment, capped by the retention time. It
+/// lets consumers read records that were produced with old timestamps. Equals Kafka's retention check interval.
 const READABLE_FOR_MIN: Duration = Duration::from_secs(5 * 60);
 
 /// Retention limits of a topic. A limit that is `None` does not apply.
@@ -22,8 +21,7 @@ pub struct RetentionConfig {
     /// Age after which records may be deleted. It is counted from the records' timestamps, and only whole segments are
     /// deleted.
     pub time: Option<Duration>,
-    /// Size of the log that must remain, in bytes: the oldest segments may be deleted if the other ones have at least
-    /// this size.
+    /// Retention size in bytes. The oldest segment may be deleted if the rest of the log is at least this large.
     pub bytes: Option<u64>,
 }
 
@@ -68,10 +66,10 @@ impl Log {
         if is_spent && self.end_offset > self.log_start { Some(self.end_offset) } else { target }
     }
 
-    /// Returns whether retention could delete records now, or whether the active segment could be closed for its age. A
-    /// log with a single segment has nothing to delete until then.
+    /// Returns whether it is worth running retention: the log has sealed segments, or its active segment may be due to
+    /// roll or expire.
     ///
-    /// The result does not depend on the feature level: an idle log learns of a new level only when retention runs.
+    /// Ignores the feature level, because an idle log's level is updated only when retention runs.
     pub fn may_retain(&self, retention: &RetentionConfig, now: Timestamp) -> bool {
         let is_due = |born: Timestamp| {
             // If the clock was ahead, closing the segment corrects `born`.
@@ -84,8 +82,8 @@ impl Log {
             || self.is_active_spent()
     }
 
-    /// Returns whether all records of the active segment are older than the retention time, and have been readable for
-    /// the minimum time.
+    /// Returns whether all records in the active segment are past the retention time, and the grace period since the
+    /// last append (`READABLE_FOR_MIN`) is over.
     pub(crate) fn is_active_expired(&self, retention: &RetentionConfig, now: Timestamp) -> bool {
         let ahead_for = self.ahead.as_ref().and_then(|ahead| ahead.active_for);
         let record_age = age(self.active.max_timestamp(), ahead_for, now);
@@ -106,10 +104,9 @@ impl Log {
         self.log_start = self.log_start.max(offset.min(self.high_watermark));
     }
 
-    /// Deletes the segments that the newest durable checkpoint does not need. All their records are below the
-    /// checkpoint's log start, and the checkpoint covers all their entries. The older fallback checkpoint is removed if
-    /// it would need these segments, because disk space is more valuable than a fallback. Returns the number of deleted
-    /// segments. After a failure the next call deletes the rest.
+    /// Deletes the segments that lie below both the log start and the applied index of the newest durable checkpoint.
+    /// Returns how many were deleted. If the older fallback checkpoint depends on them, it is deleted too. After a
+    /// failure, the next call deletes the rest.
     pub fn delete_segments_below_checkpoint(&mut self) -> Result<usize, StorageError> {
         let mut removed = 0;
         while let Some(segment) = self.sealed.front() {

@@ -1,4 +1,4 @@
-//! Reads the valid batches of a damaged log. A new replica copies these batches, and gets the others from other
+//! Salvages the intact batches of a damaged log, so that a replacement replica has to fetch only the rest from other
 //! replicas.
 //!
 //! The files are not trusted. Every CRC is checked here, and the caller compares each batch's index, offset and epoch
@@ -17,7 +17,7 @@ use crate::segment_name::SegmentName;
 use crate::small_file;
 use crate::walk::{Step, Walker};
 
-/// Segments in a replica's directory, which may be damaged. They are only read, never changed.
+/// Read-only view of a damaged replica's segments, which are kept so that intact batches can be salvaged.
 #[derive(Debug)]
 pub struct KeptLog {
     disk: Arc<dyn Disk>,
@@ -40,7 +40,7 @@ struct OpenSegment {
 }
 
 impl KeptLog {
-    /// Finds the segments in `dir`. Returns `None` if there is no segment of a Raft log.
+    /// Lists the uncompacted segments in `dir`. Returns `None` if there are none.
     ///
     /// # Errors
     /// The directory cannot be read.
@@ -99,7 +99,8 @@ impl OpenSegment {
         Some(Self { name, file, file_bytes, slots, walker: None })
     }
 
-    /// Returns a reader at the entry `index`, or at an earlier entry if the index file ends before.
+    /// Returns a reader positioned at Raft index `index`. If the segment's index file does not reach that far, the
+    /// reader starts at an earlier entry.
     fn walk_to(&self, index: RaftIndex) -> Walker {
         let number = (index.get() - self.name.first_index.get()) as usize;
         let number = number.min(self.slots.len().saturating_sub(1));

@@ -61,14 +61,13 @@ pub struct DamagedRange {
 pub struct Scrubbed {
     /// Number of bytes read and checked.
     pub bytes: u64,
-    /// Position at which the next job begins; `None` at the end of the sealed segments. Scrubbing then begins again
-    /// some time later.
+    /// Position at which the next scrub job should start; `None` if this job reached the end of the sealed segments.
     pub next: Option<ScrubPosition>,
     /// The first damaged batches that the job found, if any. The next job begins after them.
     pub rotten: Option<DamagedRange>,
 }
 
-/// One step of scrubbing, to run on a thread pool.
+/// A job that checks part of a sealed segment for corruption. Run it on a thread pool.
 #[derive(Debug)]
 pub struct ScrubJob {
     files: Arc<SealedFiles>,
@@ -77,8 +76,8 @@ pub struct ScrubJob {
     bytes_max: u64,
     /// Index of the first entry in the next segment, if that segment can be scrubbed too.
     behind: Option<RaftIndex>,
-    /// Follow-up scrub job, if the next segment also has batches at the offset being checked. It runs only if this job
-    /// finds no damage.
+    /// Job for the next segment, used when the offset to check lies on the boundary between two segments. It runs only
+    /// if this job finds no damage.
     then: Option<Box<ScrubJob>>,
 }
 
@@ -92,8 +91,8 @@ enum From {
 }
 
 impl Log {
-    /// Returns the next scrub job. It covers about `max_bytes` of one sealed segment with committed entries, but at
-    /// least one batch. Returns `None` if there is no such segment from `from` on: all segments are checked.
+    /// Returns a job that checks about `max_bytes` (at least one batch) of one sealed, committed segment, starting at
+    /// `from`. Returns `None` if no such segment is left.
     pub fn scrub_job(&self, from: ScrubPosition, max_bytes: u64) -> Option<ScrubJob> {
         let at = self.sealed.partition_point(|segment| segment.end_index <= from.0);
         let first = self.sealed.get(at)?.name.first_index;
@@ -140,8 +139,8 @@ impl Log {
         })
     }
 
-    /// Returns whether a segment that ends before `end_index` can be scrubbed. Its entries must be committed: others
-    /// may be truncated, and other replicas may not have them.
+    /// Returns whether a segment ending before `end_index` is fully committed, which scrubbing requires. Uncommitted
+    /// entries may still be truncated, and other replicas may not have them.
     fn is_scrubbable(&self, end_index: RaftIndex) -> bool {
         end_index <= self.committed.next()
     }
@@ -189,7 +188,7 @@ impl ScrubJob {
         }
     }
 
-    /// Checks batch by batch, at the positions that the segment's index contains.
+    /// Checks the batches one by one, using the segment's index to locate them.
     fn by_index(&self, reader: &mut BatchReader) -> Result<Scrubbed, NoSlot> {
         let slots = &mut WaitingSlots::of(&self.files);
         let mut number = match self.from {

@@ -27,8 +27,8 @@ pub(crate) enum IndexFile {
 #[derive(Debug)]
 pub(crate) struct SegmentMap {
     pub(crate) bytes: Bytes,
-    /// End of the bytes that were written before the file was mapped. Later bytes are visible only if
-    /// [`DiskFile::map_is_live`].
+    /// End of the data at the time the file was mapped. Later writes are visible in the map only if
+    /// [`DiskFile::map_is_live`] returns true.
     pub(crate) current_to: u64,
 }
 
@@ -52,10 +52,10 @@ pub(crate) struct Active {
     pub(crate) zeroed_to: u64,
     /// Position up to which disk space is allocated.
     pub(crate) allocated_to: u64,
-    /// Time at which the first records were appended, as far as known. The segment is closed when this is too long ago.
-    /// `None` if it has no records: a segment is not closed for control batches alone.
+    /// Approximate time of the first record's append, used to roll the segment by age. `None` while the segment has no
+    /// records other than control batches.
     pub(crate) born: Option<Timestamp>,
-    /// Time at which the last records were appended; time of the opening if no records were appended since.
+    /// Time at which records were last appended, or at which the log was opened if none were appended since.
     pub(crate) written_at: Timestamp,
     /// File position from which all bytes were appended by the current process. Only these bytes may be read through a
     /// memory map.
@@ -85,7 +85,7 @@ impl Active {
     }
 }
 
-/// Returns the timestamp of a segment's first records, which is the latest timestamp in their batch.
+/// Returns the maximum timestamp of the segment's first batch that has timestamps.
 pub(crate) fn first_timestamp(slots: &[Slot]) -> Option<Timestamp> {
     slots.iter().map(|slot| slot.max_timestamp).find(|timestamp| *timestamp != Timestamp::NONE)
 }
@@ -103,9 +103,8 @@ pub(crate) struct Sealed {
     pub(crate) batches: usize,
     pub(crate) records: u64,
     pub(crate) max_timestamp: Timestamp,
-    /// Offset after the last record; `None` if there is none. Control records do not count. Read from the index at
-    /// first use, unless this process closed the segment: the index of such a segment may be missing, and would have to
-    /// be rebuilt.
+    /// Cached offset after the last non-control record; `None` if there is none. Set when the segment is sealed, which
+    /// avoids rebuilding a missing index. After a restart it is read from the index on first use.
     pub(crate) records_end: OnceLock<Option<Offset>>,
     /// Timestamp of the segment's first records, see [`first_timestamp`]. Read from the disk at first use.
     pub(crate) first_timestamp: OnceLock<Timestamp>,

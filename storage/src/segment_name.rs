@@ -9,21 +9,21 @@ const INDEX_SUFFIX: &str = ".index";
 const DIGITS: usize = 20;
 
 /// Name of a segment: `<base offset, 20 digits>-<first Raft index, 20 digits>`. These two numbers are enough to rebuild
-/// the segment's index from the log file alone. The name of a cleaned segment has a third part, the number of the
+/// the segment's index from the log file alone. The name of a compacted segment has a third part, the number of the
 /// compaction that wrote it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SegmentName {
     /// Offset of the segment's first record.
     pub base_offset: Offset,
-    /// Raft index of the segment's first batch. For a cleaned segment: first index of the entries that it replaces.
+    /// Raft index of the segment's first batch. For a compacted segment: first index of the entries that it replaces.
     pub first_index: RaftIndex,
-    /// Compaction generation of the segment; 0 if it is uncompacted. It distinguishes compacted segments with the same
-    /// start. Their batches are no longer Raft entries.
+    /// Compaction generation, which distinguishes successive rewrites of the same offsets. 0 for an uncompacted
+    /// segment. Only uncompacted segments hold Raft entries.
     pub cleaned: u64,
 }
 
 impl SegmentName {
-    /// Returns the name of a segment of the Raft log.
+    /// Returns the name of an uncompacted segment, whose batches are Raft entries.
     pub const fn of_raft(base_offset: Offset, first_index: RaftIndex) -> Self {
         Self { base_offset, first_index, cleaned: 0 }
     }

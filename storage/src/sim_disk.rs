@@ -50,7 +50,7 @@ pub enum Operation {
     Write,
     /// Truncating or extending (fails with EIO).
     SetLen,
-    /// Flushing a file (fails with EIO). Afterwards the unflushed bytes count as clean.
+    /// Flushing a file (fails with EIO). As on Linux, later flushes do not retry the affected bytes.
     Sync,
     /// Flushing a directory (fails with EIO).
     SyncDir,
@@ -63,13 +63,13 @@ pub enum Operation {
 /// Counters of a simulated disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SimCounts {
-    /// Number of operations that changed something.
+    /// Number of operations that modified the disk.
     pub operations: u64,
     /// Number of crashes, in the middle of an operation or between two.
     pub crashes: u64,
     /// Number of crashes that were power failures.
     pub power_failures: u64,
-    /// Number of files of which a power failure kept some unflushed sectors and lost others.
+    /// Number of files torn by a power failure: some of their unflushed sectors survived and others were lost.
     pub torn_files: u64,
     /// Number of unflushed sectors that power failures lost.
     pub sectors_lost: u64,
@@ -77,9 +77,9 @@ pub struct SimCounts {
     pub sectors_kept: u64,
     /// Number of lost directory changes, such as the creation or renaming of a file.
     pub names_lost: u64,
-    /// Number of lost directories, with everything in them.
+    /// Number of whole directories lost in power failures.
     pub dirs_lost: u64,
-    /// Number of operations that failed on purpose.
+    /// Number of operations that failed because of an injected fault.
     pub faults: u64,
 }
 
@@ -90,7 +90,7 @@ pub struct SimDisk {
     open_logs: Arc<AtomicUsize>,
 }
 
-/// Files by their full path. Paths are compared by bytes, as they are all normalized.
+/// Map from full path to inode number. Paths are normalized, so they can be compared bytewise.
 type Names = BTreeMap<OsString, u64>;
 
 #[derive(Debug)]
@@ -101,9 +101,9 @@ struct State {
     /// its content.
     new_dirs: BTreeSet<OsString>,
     loses_dirs: bool,
-    /// Files by name, as programs see them.
+    /// Map from path to inode number, including unflushed directory changes.
     names: Names,
-    /// Files by name, as they would be after a power failure.
+    /// Map from path to inode number, reflecting only flushed directory changes.
     durable_names: Names,
     /// Directory changes that are not flushed yet, in order. They turn `durable_names` into `names`.
     name_changes: Vec<NameChange>,
@@ -112,20 +112,20 @@ struct State {
     dir_renames: Vec<(PathBuf, PathBuf)>,
     files: BTreeMap<u64, File>,
     next_file: u64,
-    /// Generation of the simulated process. Files that earlier processes opened cannot be used.
+    /// Number of simulated restarts so far. File handles from before the last restart are invalid.
     life: u64,
     /// Number of operations until the planned crash.
     crash_in: Option<u64>,
     crashed: bool,
     bytes_max: Option<u64>,
-    /// Planned failures: the operation, and how many operations of the same kind succeed before.
+    /// Pending injected faults: the kind of operation to fail, and how many of that kind succeed first.
     faults: Vec<(Operation, u64)>,
     /// Unreadable byte ranges of files. Reading them fails with EIO.
     unreadable: Vec<(u64, Range<u64>)>,
     /// Whether non-blocking reads return no data, as if the page cache were empty.
     cold: bool,
-    /// Range of operation numbers, (exclusive, inclusive), whose writes a flush does not make durable. Simulates writes
-    /// that happen while the flush runs.
+    /// Sequence numbers of the disk operations at which a simulated flush began and ended. The flush misses writes
+    /// after the first number, up to and including the second.
     flush_horizon: Option<(u64, u64)>,
     read_only: bool,
     locks: BTreeSet<OsString>,
@@ -179,7 +179,7 @@ struct File {
     durable: Vec<u8>,
     /// Sectors with unflushed writes, each with the number of the operation that first changed it since the last flush.
     dirty: BTreeMap<u64, u64>,
-    /// Number of the operation that is changing the file.
+    /// Sequence number of the disk operation that is modifying the file.
     operation: u64,
     /// Position up to which disk space is allocated.
     allocated: u64,
@@ -340,8 +340,8 @@ impl SimDisk {
         counts.faults += earlier.faults;
     }
 
-    /// Plans a crash: the `operations`th change from now on is the last one, and is done partly or not at all. After it
-    /// all operations fail until [`Self::restart`].
+    /// Schedules a crash. The next `operations` modifications succeed, and the one after them is interrupted. All
+    /// operations then fail until [`Self::restart`].
     pub fn crash_after(&self, operations: u64) {
         self.lock().crash_in = Some(operations);
     }
@@ -413,8 +413,8 @@ impl SimDisk {
         self.lock().loses_dirs = loses_dirs;
     }
 
-    /// Simulates flushes that began at `operation` (see [`SimCounts::operations`]) and complete now: they do not cover
-    /// the writes between then and now. `None` makes flushes cover all writes again.
+    /// Makes flushes miss the writes made between disk operation number `operation` (see [`SimCounts::operations`]) and
+    /// this call. This simulates writes that race with a flush. `None` makes flushes cover all writes again.
     pub fn set_flush_horizon(&self, operation: Option<u64>) {
         let mut state = self.lock();
         state.flush_horizon = operation.map(|operation| (operation, state.counts.operations));
@@ -488,7 +488,8 @@ impl State {
         number
     }
 
-    /// Returns whether a planned failure of this kind is due. If not, counts the operation.
+    /// Returns whether this operation must fail with an injected fault. Otherwise counts down to the next fault of this
+    /// kind.
     fn is_faulty(&mut self, operation: Operation) -> bool {
         let Some(at) = self.faults.iter().position(|(planned, _)| *planned == operation) else { return false };
         if self.faults[at].1 > 0 {
@@ -581,7 +582,7 @@ impl State {
         self.names.clone_from(&self.durable_names);
     }
 
-    /// Renames a directory with its content, both as programs see it and as it would be after a power failure.
+    /// Renames a directory and its contents in both the cached and the durable state of the disk.
     fn move_dir(&mut self, from: &Path, to: &Path) {
         let move_one = |path: OsString| moved(path.into(), from, to).into_os_string();
         let move_all = |names: &mut Names| {

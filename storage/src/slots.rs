@@ -75,7 +75,7 @@ pub(crate) struct View {
     pub(crate) has_holes: bool,
 }
 
-/// Position in the file, and offsets, of the batches that a read returns.
+/// Byte range and offset range of the batches that a read returns.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Extent {
     pub(crate) position: u64,
@@ -135,9 +135,8 @@ impl View {
         if self.readable < self.batches { Ok(u64::from(slots.slot(self.readable)?.position)) } else { Ok(self.end) }
     }
 
-    /// Returns the committed batches to read, beginning with the one that contains `from`: as many as begin before
-    /// `below` and fit in `bytes_max`, but at least one. The last one takes offsets; control batches without an offset
-    /// may be between them.
+    /// Locates the committed batches to read, starting with the one that contains offset `from`. Stops at offset
+    /// `below` or at `bytes_max`, but includes at least one batch. Omits trailing control batches that take no offset.
     pub(crate) fn extent(
         &self,
         slots: &mut dyn Slots,
@@ -180,9 +179,8 @@ impl View {
         Ok(Some((u64::from(slot.position), slot.base_offset(self.base_offset))))
     }
 
-    /// Returns the number of records in the segment before `offset`, without control records. `offset` must be in the
-    /// segment. If the index is not enough, the batch is read from `files`; if `files` is `None`, this fails with
-    /// [`NoSlot::NotCached`].
+    /// Counts the segment's non-control records before `offset`, which must be in the segment. A partly compacted batch
+    /// has to be read from `files`; if `files` is `None`, that case fails with [`NoSlot::NotCached`].
     pub(crate) fn records_before(
         &self,
         slots: &mut dyn Slots,
@@ -211,8 +209,8 @@ impl View {
         Ok(self.has_holes && records < offsets as u64)
     }
 
-    /// Returns the offset of the record at the 0-based position `before` in the segment. Control records are not
-    /// counted. The record's batch may have to be read, as for [`Self::records_before`].
+    /// Returns the offset of the record that has `before` non-control records ahead of it in the segment. A partly
+    /// compacted batch has to be read from `files`, as in [`Self::records_before`].
     pub(crate) fn offset_of_record(
         &self,
         slots: &mut dyn Slots,
@@ -269,7 +267,7 @@ impl Slots for ActiveSlots<'_> {
     }
 }
 
-/// Index entries of a sealed segment, read through the blocks that its log keeps in memory.
+/// Reads a sealed segment's index entries through the log's cache of index blocks.
 pub(crate) struct KeptSlots<'a> {
     pub(crate) kept: &'a mut VecDeque<IndexBlock>,
     pub(crate) files: &'a SealedFiles,
@@ -303,7 +301,7 @@ impl Slots for KeptSlots<'_> {
     }
 }
 
-/// Index entries of a sealed segment, for use on a thread pool. Blocks on disk I/O, and keeps the last used block.
+/// Reads a sealed segment's index entries with blocking I/O, caching the last block. For use on a thread pool.
 pub(crate) struct WaitingSlots<'a> {
     files: &'a SealedFiles,
     block: Option<(u32, Box<[Slot]>)>,
@@ -352,8 +350,8 @@ struct FilesState {
     index: Option<Arc<dyn DiskFile>>,
     /// A rebuilt index that could not be written to its file.
     rebuilt: Option<Box<[Slot]>>,
-    /// Damage that was found when the index could not be rebuilt. It is kept so that the next lookup does not read the
-    /// segment again.
+    /// Position, offset and description of the corruption that made an index rebuild fail. Cached so that later lookups
+    /// do not scan the segment again.
     rot: Option<(u64, Offset, String)>,
     /// Whether the segment was deleted or has become active again after a truncation. If so, its files must not be
     /// written any more.
@@ -548,7 +546,8 @@ impl SealedFiles {
         Ok(slots)
     }
 
-    /// Returns a reader of the segment's batches. It begins with the batch at `position`, which has this offset.
+    /// Returns a batch reader that starts at byte `position` and expects base offset `offset` there. `epoch` is the
+    /// leader epoch of the preceding batch, if known.
     pub(crate) fn walker(
         &self,
         position: u64,
@@ -563,8 +562,7 @@ impl SealedFiles {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns the state of the files; `None` if it is locked, as the thread that holds the lock may be waiting for the
-    /// disk.
+    /// Tries to lock the file state. Returns `None` instead of waiting, because the holder may be blocked on disk I/O.
     fn state_now(&self) -> Option<MutexGuard<'_, FilesState>> {
         match self.state.try_lock() {
             Ok(state) => Some(state),

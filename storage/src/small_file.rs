@@ -121,7 +121,8 @@ pub(crate) fn replace_file(disk: &Arc<dyn Disk>, path: &Path, bytes: &[u8]) -> i
     disk.open(path, OpenMode::ReadWrite)
 }
 
-/// Returns the name that a file has while it is being written. The next opening removes files with such names.
+/// Returns the temporary path under which a file is written before being renamed to `path`. Leftover temporary files
+/// are deleted when the log is opened.
 pub(crate) fn temporary_path(path: &Path) -> PathBuf {
     let mut name = path.file_name().unwrap_or_default().to_owned();
     name.push(TEMPORARY_SUFFIX);

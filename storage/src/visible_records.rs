@@ -21,8 +21,8 @@ use crate::lookup::Which;
 use crate::read::{DECOMPRESSED_BYTES_MAX, FoundRecord, Lookup, Source};
 use crate::slots::{ActiveSlots, SealedFiles, Slots, View, WaitingSlots};
 
-/// Maximum number of batch headers read to count the records of aborted transactions. This takes some tenths of a
-/// second on the thread pool, which consumers and followers need too.
+/// Maximum number of batch headers read to count aborted records. Reading this many occupies a pool thread, shared with
+/// consumer and follower reads, for a few tenths of a second.
 pub const WALKED_BATCHES_MAX: usize = 100_000;
 
 /// Maximum number of separate offset ranges scanned to count aborted records. More ranges are merged into one.
@@ -54,7 +54,7 @@ struct Batches {
     /// First offset of the range that is counted. `to` is its exclusive end.
     from: Offset,
     to: Offset,
-    /// Whether these are all of the segment's batches in the offset range, and not only the last ones.
+    /// Whether these batches cover the whole offset range. False if older ones were left out to limit the scan.
     is_all: bool,
 }
 
@@ -74,15 +74,15 @@ pub struct VisibleFromEnd {
     /// Offset to return if the log has fewer records than requested.
     start: Offset,
     all: AbortedRecords,
-    /// Whether the search omits older batches of the active segment.
+    /// Whether older batches of the active segment were left out to keep the search within its batch limit.
     is_cut: bool,
     /// Fallback lookup that uses only the index, for when too many batches would have to be read.
     by_index: Lookup,
 }
 
 impl Log {
-    /// Returns a job that counts the records of `aborted` transactions between two offsets. The count is 0 if more than
-    /// `batches_max` batches would have to be read, which is certain if there are more transactions than that.
+    /// Returns a job that counts the records of the `aborted` transactions in `from..to`. The job gives up and returns
+    /// 0 if there are more than `batches_max` transactions or batches to read.
     pub fn aborted_records(
         &self,
         from: Offset,
@@ -140,9 +140,8 @@ impl Log {
         Ok(VisibleFromEnd { n, start: self.log_start(), all, is_cut: cut.is_some(), by_index })
     }
 
-    /// Returns the start of a batch with at least `n` records between it and `end`; the log start if there are fewer.
-    /// Control records are not counted. As this never waits for the disk, an earlier batch than necessary may be
-    /// returned outside of the active segment.
+    /// Returns a batch boundary at least `n` non-control records before `end`, or the log start if there are fewer
+    /// records. To avoid disk I/O, a result in a sealed segment is rounded down to a segment start.
     pub fn offset_before_records(&self, n: u64, end: Offset) -> Offset {
         let mut records = 0;
         if end > self.active.name.base_offset {
@@ -199,8 +198,8 @@ impl Log {
 }
 
 impl Stretch {
-    /// Looks up the last `count_max` batches of this range. Returns `None` if the active segment has more batches,
-    /// because its index is not available on the thread pool.
+    /// Locates the last `count_max` batches of this range. Returns `None` if the range is in the active segment and
+    /// exceeds `count_max`: shortening it needs that segment's index, which pool threads cannot access.
     fn last_batches(self, count_max: usize) -> Result<Option<Batches>, ReadError> {
         let Self { place, from, to } = self;
         match place {
@@ -227,7 +226,8 @@ impl Stretch {
     }
 }
 
-/// Looks up the last `count_max` batches of all ranges, oldest first. Also returns whether these are all batches.
+/// Locates the newest `count_max` batches across `stretches` and returns them oldest first. The flag is true if no
+/// batch was left out.
 fn last_batches(stretches: Vec<Stretch>, count_max: usize) -> Result<(Vec<Batches>, bool), ReadError> {
     let mut found = Vec::new();
     let mut left = count_max;
@@ -248,7 +248,7 @@ fn last_batches(stretches: Vec<Stretch>, count_max: usize) -> Result<(Vec<Batche
 }
 
 impl Batches {
-    /// Reads the header of every batch, and calls `give` with it and its position.
+    /// Calls `give` with the file, byte position and header of each batch.
     fn walk(self, mut give: impl FnMut(&Source, u64, &BatchHeader) -> Result<(), ReadError>) -> Result<(), ReadError> {
         let Self { source, mut position, mut offset, to, .. } = self;
         let file = source.file()?;
@@ -305,7 +305,7 @@ impl AbortedRecords {
 }
 
 impl VisibleFromEnd {
-    /// Runs the search, which waits for the disk.
+    /// Finds the `n`th record from the end, skipping control records and aborted transactions. Blocks on disk I/O.
     pub fn run(self) -> Result<Option<FoundRecord>, ReadError> {
         let Self { n, start, all: AbortedRecords { stretches, aborted, end, batches_max }, is_cut, by_index } = self;
         let (found, is_all) = last_batches(stretches, batches_max)?;

@@ -39,7 +39,7 @@ pub(crate) struct Walker {
     pub(crate) index: RaftIndex,
     /// Leader epoch of the previous batch; `None` at the beginning of a log whose earlier entries were deleted.
     pub(crate) epoch: Option<LeaderEpoch>,
-    /// Whether each batch is an entry of the Raft log, with its own index.
+    /// Whether the segment is uncompacted, so that each batch is a Raft entry whose index can be checked.
     is_raft: bool,
     window: Vec<u8>,
     window_at: u64,
@@ -158,11 +158,11 @@ impl Wrong {
     }
 }
 
-/// Checks that `batch` is valid at this offset and index, after a batch of `epoch`. Returns its control type if it is
-/// an internal control batch.
+/// Validates `batch` against the expected offset and Raft index, and the preceding batch's leader `epoch`. Returns the
+/// control type if it is an internal control batch.
 ///
-/// Offset and epoch are not covered by the CRC. The offset must be the next one. The epoch may change only at a no-op,
-/// which repeats it inside its CRC. So a flipped bit never looks like a higher term.
+/// The CRC does not cover offset and epoch, so both are checked separately. The epoch may change only at a Raft no-op,
+/// which stores a CRC-protected copy of it. A flipped bit therefore never looks like a higher term.
 pub(crate) fn check(
     batch: &[u8],
     header: &BatchHeader,

@@ -18,8 +18,8 @@ use flowstone_storage::{Checkpoint, Disk, HardState, HardStateFile, SimDisk};
 use rand::rngs::StdRng;
 use rand::{Rng, RngCore, SeedableRng};
 
-/// Calls `target` with random bytes, with `whole`, and with changed copies of `whole`: truncated, extended, or with
-/// other bytes.
+/// Calls `target` with random bytes, with the valid input `whole`, and with truncated, extended or corrupted copies of
+/// `whole`.
 fn check(target: fn(&[u8]), whole: &[u8], rounds: u64) {
     target(&[]);
     target(whole);

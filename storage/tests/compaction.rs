@@ -76,7 +76,7 @@ struct Run {
     open: HashMap<i64, usize>,
     /// Finished compaction passes: offset up to which each pass cleaned the log, and time at which it began.
     passes: Vec<(i64, i64)>,
-    /// All compaction passes that were begun: offset below which each pass may have read, and time at which it began.
+    /// For each compaction pass started: the end offset of the data that it may have read, and its start time.
     first_looks: Vec<(i64, i64)>,
     checkpoint: (u64, Bytes),
     log_start: i64,
@@ -319,7 +319,7 @@ impl Run {
         self.counts.parts += u64::from(self.memory_bytes < 1_000 && now_clean > clean_to);
     }
 
-    /// Returns whether there is any reason for which the record may be missing.
+    /// Returns whether compaction was allowed to remove the record.
     fn may_be_gone(&self, offset: i64, record: &Written) -> bool {
         let superseded = || {
             let key = record.key.as_ref();
@@ -341,8 +341,7 @@ impl Run {
         record.transaction.is_none_or(|at| self.transactions[at].ended.is_some())
     }
 
-    /// Returns whether the record must be missing: a finished compaction pass covered it, and there was a reason to
-    /// remove it.
+    /// Returns whether compaction must have removed the record: it was removable, and a finished pass covered it.
     fn must_be_gone(&self, offset: i64, record: &Written) -> bool {
         let (clean_to, _) = self.passes.last().copied().unwrap_or((0, 0));
         if offset >= clean_to {

@@ -1,5 +1,5 @@
 //! Copies compacted logs by offset. The copying replica crashes, and the source is compacted meanwhile. Other tests
-//! repair damaged parts with data of another replica: a single cleaned segment, or everything up to the damage if the
+//! repair damaged parts with data of another replica: a single compacted segment, or everything up to the damage if the
 //! other replicas have compacted it.
 
 mod source;
@@ -425,8 +425,8 @@ fn damaged_segment_waits_for_source_that_is_clean_enough() {
     assert!(refused >= 6 && given >= 24, "{refused} refused, {given} given");
 }
 
-/// Returns the names of the log's segment files, beginning with the oldest: either those of cleaned segments or the
-/// others.
+/// Returns the file names of the compacted segments if `are_cleaned` is set, otherwise of the uncompacted ones. Oldest
+/// first.
 fn segments(sim: &SimDisk, are_cleaned: bool) -> Vec<String> {
     let names = sim.shared().read_dir(Path::new(DIR)).expect("a folder");
     let is_one = |name: &String| name.ends_with(".log") && (name.matches('-').count() == 2) == are_cleaned;
@@ -435,7 +435,7 @@ fn segments(sim: &SimDisk, are_cleaned: bool) -> Vec<String> {
     names
 }
 
-/// Damages the first cleaned segment. Returns the damage that scrubbing finds.
+/// Damages the first compacted segment. Returns the damage that scrubbing finds.
 fn rot(sim: &SimDisk, log: &Log) -> DamagedRange {
     damage_segment(sim, log, &segments(sim, true)[0])
 }

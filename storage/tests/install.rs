@@ -14,7 +14,7 @@ use flowstone_storage::{
 };
 use source::{DIR, NOW, Random, batches, config, created, filled, identity, open, range, trim};
 
-/// Returns the data with which a copy begins: the bytes of the checkpoint, and index and offset of the first entry.
+/// Returns the inputs for a snapshot install: the checkpoint file, and the index and offset of the log's first entry.
 fn start(sim: &SimDisk, log: &Log) -> (Bytes, RaftIndex, Offset) {
     let file = checkpoint::read_file(&sim.shared(), &log.newest_checkpoint_file().1).expect("a checkpoint");
     (file, log.first_index(), log.first_offset())
@@ -355,8 +355,7 @@ struct Seen {
     power_failures: u64,
 }
 
-/// Installs a copy until it is complete, with random pieces, flushes, damaged pieces, and crashes at any disk
-/// operation.
+/// Runs a snapshot install to completion despite random chunk sizes, flushes, corrupt chunks and crashes.
 fn install_through_crashes(seed: u64, seen: &mut Seen) {
     let mut random = Random(seed);
     let segment_bytes = 500 + random.below(4_000);
@@ -416,8 +415,8 @@ fn install_through_crashes(seed: u64, seen: &mut Seen) {
     check_copy(&disk, &mut log, 2);
 }
 
-/// Runs one process that installs the copy. Returns whether the copy is complete at the end. `flushed` is the last
-/// index that the install has flushed, and later processes must find that entry.
+/// Runs a snapshot install for one simulated process lifetime, and returns whether it completed. `flushed` tracks the
+/// last flushed index, which must survive a restart.
 fn one_life(
     disk: &Arc<dyn Disk>,
     source: &SimDisk,

@@ -1,5 +1,4 @@
-//! Compares the log with its model in a small number of operations. `examples/log_model.rs` runs as many operations as
-//! requested.
+//! Runs a short randomized comparison of the log with its model. Use `examples/log_model.rs` for longer runs.
 
 mod model;
 

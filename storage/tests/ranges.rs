@@ -106,8 +106,7 @@ fn wrong_range_is_refused_and_nothing_is_written() {
     copy.append_copied(whole, NOW).expect("valid batches are still accepted");
 }
 
-/// Returns a log with a no-op, one batch for each element of `records`, and a control batch. `records` has the numbers
-/// of records.
+/// Returns a log with a no-op, data batches whose record counts are given by `records`, and a control batch.
 fn log_of(replica: u64, records: &[usize]) -> (flowstone_storage::SimDisk, Log) {
     let (sim, mut log) = created(replica, 100_000);
     let no_op = EntryBody::Control { ctype: ControlType::NoOp, payload: Bytes::new() };

@@ -50,8 +50,8 @@ struct Given {
 pub(crate) enum EpochCheck {
     /// Require a Raft no-op before the first batch of each leader epoch.
     ByNoOps,
-    /// The epochs are compared with the given list of the log's epochs. The received batches have no no-ops, as no-ops
-    /// take no offset in this log.
+    /// Compare each batch's leader epoch with this list of epoch start offsets. Used for logs whose Raft no-ops take no
+    /// offset and are therefore not sent.
     ByStarts(Vec<EpochStart>),
 }
 
@@ -71,8 +71,8 @@ impl EpochCheck {
     }
 }
 
-/// Checks received batches. Each batch must follow the one before, and the first must follow a batch of the leader
-/// epoch `epoch`.
+/// Splits bytes received from another replica into batches and validates them. The batches must be consecutive, start
+/// at `wanted.start` and stay within `wanted`. `epoch` is the leader epoch of the preceding batch.
 ///
 /// # Errors
 /// A description of the first wrong batch.
@@ -103,18 +103,18 @@ fn given(
     if all.is_empty() { Err("received no batches".to_owned()) } else { Ok(all) }
 }
 
-/// Batches of an offset range, whose CRCs are verified.
+/// CRC-checked batches of an offset range, read to be sent to another replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OffsetRange {
     /// The batches, one after the other, with their offsets and epochs. There is at least one.
     pub bytes: Bytes,
     /// Offset after the last batch, at which the next range begins.
     pub next: Offset,
-    /// How far the log from which the batches come is compacted.
+    /// Compaction progress of the log that the batches were read from.
     pub cleanness: Cleanness,
 }
 
-/// Deferred read of an offset range, to run on a thread pool. It stays safe to run however the log changes.
+/// Deferred read of an offset range, to run on a thread pool. It is safe to run even if the log has changed since.
 #[derive(Debug)]
 pub struct OffsetRangeTicket {
     read: ReadTicket,
@@ -124,9 +124,9 @@ pub struct OffsetRangeTicket {
 }
 
 impl Log {
-    /// Returns a deferred read of the committed batches from `from` up to, but not including, `to`. It covers at least
-    /// one batch, and as many as fit in `max_bytes` and are in one segment. Both offsets must be boundaries of
-    /// originally written batches. They may be below the log start.
+    /// Prepares a deferred read of the committed batches in `from..to`. The read returns at least one batch and stops
+    /// at `max_bytes` or at the end of the segment. Both offsets must have been batch boundaries before compaction.
+    /// They may be below the log start.
     ///
     /// Fails with [`ReadError::OutOfRange`] if the log's files begin after `from`, or if `to` is not committed here.
     pub fn offset_range(&self, from: Offset, to: Offset, max_bytes: usize) -> Result<OffsetRangeTicket, ReadError> {
@@ -154,9 +154,8 @@ impl Log {
         self.compaction.cleaning.cleanness()
     }
 
-    /// Returns whether another replica can add this log's records in `from..to` to its own without bringing deleted
-    /// records back. `held` is the compaction progress of that replica's data, which covers the offsets below `from`
-    /// and perhaps those above `to`.
+    /// Returns whether another replica can copy the offsets `from..to` from this log without resurrecting deleted
+    /// records. `held` is the compaction progress of the data that the other replica already has outside that range.
     pub fn is_compatible_with(&self, held: Cleanness, from: Offset, to: Offset) -> bool {
         let own = self.cleanness();
         // What was removed here before `from` does not matter: the other replica copied that part as it is here.
@@ -204,7 +203,7 @@ impl SegmentsMax {
     }
 }
 
-/// Cleaned segments that are being written from the received batches of an offset range.
+/// Compacted segments that are being written from the received batches of an offset range.
 #[derive(Debug)]
 struct Outputs {
     disk: Arc<dyn Disk>,
@@ -220,9 +219,9 @@ struct Outputs {
     next_index: RaftIndex,
     epoch: Option<LeaderEpoch>,
     epochs: EpochCheck,
-    /// Offset after the last record of the range.
+    /// End offset (exclusive) of the range being copied.
     end: Offset,
-    /// Index of the entry after the range.
+    /// Raft index of the first entry after the range being copied.
     end_index: RaftIndex,
 }
 
@@ -260,8 +259,7 @@ impl Outputs {
         Ok(closed)
     }
 
-    /// Closes and returns the current segment, if there is one. The segment's bytes are durable, but its name in the
-    /// directory is not.
+    /// Closes, flushes and returns the current segment, if there is one. Does not flush the directory.
     fn close(&mut self) -> Result<Option<CleanedSegment>, StorageError> {
         let Some(writer) = self.writer.take() else { return Ok(None) };
         let name = writer.name();
@@ -294,8 +292,8 @@ impl Outputs {
     }
 }
 
-/// Part of a log that is being copied from other replicas into a directory of its own. It is written as cleaned
-/// segments.
+/// Receiving side of a snapshot transfer of a compacted log. Writes the received batches as compacted segments in a
+/// separate directory.
 #[derive(Debug)]
 pub(crate) struct Copying {
     outputs: Outputs,
@@ -303,7 +301,8 @@ pub(crate) struct Copying {
 }
 
 impl Copying {
-    /// Begins a copy into the directory `dir`. `start` is the first offset to copy and the index of the entry there.
+    /// Starts receiving a compacted log into `dir`. `start` and `end` (exclusive) bound the range to copy, each as an
+    /// offset and its Raft index.
     pub(crate) fn begin(
         disk: &Arc<dyn Disk>,
         dir: &Path,
@@ -345,8 +344,8 @@ impl Copying {
         Self { outputs, cleaning }
     }
 
-    /// Continues a copy after the last data that an earlier process flushed. Returns `None` if no data was copied by
-    /// offset. Returns `Err` if a copy was begun but none of its data was flushed: begin it again.
+    /// Resumes receiving a compacted log after a restart, from the last flushed segment. Returns `None` if no such
+    /// transfer was started. Returns `Err` if the transfer must start over, for example because nothing was flushed.
     pub(crate) fn resume(
         disk: &Arc<dyn Disk>,
         dir: &Path,
@@ -416,17 +415,17 @@ impl Copying {
     }
 }
 
-/// Repair that replaces damaged segments with another replica's data for the same offsets, written as compacted
-/// segments. Compaction resumes afterwards. Dropping it unfinished removes its files.
+/// Repair that replaces damaged segments with compacted segments built from another replica's data for the same
+/// offsets. Compaction is paused while it runs. Dropping an unfinished repair deletes the new files.
 #[derive(Debug)]
 pub struct OffsetCopy {
     outputs: Outputs,
-    /// Segments that the copy replaces.
+    /// Local segments that the repair replaces.
     replaced: Vec<SegmentName>,
     headroom_bytes: u64,
     /// Segments that are completely written.
     written: Vec<CleanedSegment>,
-    /// List of cleaned segments and compaction progress, as they will be after the repair.
+    /// List of compacted segments and compaction progress, as they will be after the repair.
     cleaning: Cleaning,
     /// Offset below which all records were deleted.
     oldest: Offset,
@@ -449,7 +448,7 @@ struct CopyExtent {
 }
 
 impl Log {
-    /// Begins to replace a damaged cleaned segment by a copy of another replica's data.
+    /// Begins to replace a damaged compacted segment by a copy of another replica's data.
     pub fn copy_segment(&self, segment: SegmentName) -> Result<OffsetCopy, NoRepair> {
         let at = self.sealed.iter().position(|other| other.name == segment && segment.is_cleaned());
         let at = at.ok_or(NoRepair::Gone)?;
@@ -458,9 +457,9 @@ impl Log {
         self.copy(at..at + 1, CopyExtent { start, oldest, held: self.cleanness(), segments_max: SegmentsMax::ONE })
     }
 
-    /// Begins to replace all data from `start` to the end of a damaged segment. `start` is the offset at which the
-    /// other replicas' logs begin. This includes all cleaned segments, so no old data is left that could conflict with
-    /// the copy. The replaced entries are not Raft entries afterwards, as if the log had been compacted up to there.
+    /// Starts a repair that copies everything up to the end of the damaged `segment` from another replica, whose log
+    /// begins at offset `start`. All local compacted segments are replaced too, so that no old data can conflict with
+    /// the copy. Afterwards the replaced range counts as compacted and is no longer part of the Raft log.
     pub fn copy_all_to(&self, segment: SegmentName, start: Offset) -> Result<OffsetCopy, NoRepair> {
         let at = self.sealed.iter().position(|other| other.name == segment).ok_or(NoRepair::Gone)?;
         let count = (at + 1).max(self.compaction.cleaned_segments);
@@ -517,7 +516,7 @@ impl Log {
         })
     }
 
-    /// Makes the log use the new files that `copy` has completed.
+    /// Switches the log to the segments written by the repair `copy`. Does nothing if the repair is unfinished.
     pub fn copied(&mut self, copy: &mut OffsetCopy) {
         if let Some(swap) = copy.swap.take().filter(|_| Arc::ptr_eq(&copy.busy, &self.compaction.busy)) {
             self.swap_in(swap, &copy.cleaning);
@@ -531,8 +530,8 @@ impl OffsetCopy {
         self.outputs.wanted()
     }
 
-    /// Returns this log's compaction progress. The source replica needs it to check that its data cannot bring deleted
-    /// records back.
+    /// Returns the compaction progress of the log under repair. The sending replica uses it to check that the transfer
+    /// cannot resurrect deleted records.
     pub fn held(&self) -> Cleanness {
         self.held
     }

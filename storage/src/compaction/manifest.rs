@@ -16,12 +16,12 @@ use crate::error::{OpenError, StorageError};
 use crate::segment_name::SegmentName;
 use crate::small_file::{self, Fields, FrameError};
 
-/// Name of the file that lists a log's cleaned segments.
+/// Name of the file that lists a log's compacted segments.
 pub(crate) const COMPACTED_NAME: &str = "compacted";
 const COMPACTED_MAGIC: [u8; 8] = *b"FLOWCOMP";
-/// Newest format version of the file `compacted` and of cleaned segments.
+/// Newest format version of the file `compacted` and of compacted segments.
 pub const COMPACTED_FORMAT_VERSION: u32 = 1;
-/// Size in bytes of one entry in the stored list of cleaned segments.
+/// Size in bytes of one entry in the stored list of compacted segments.
 const ENTRY_BYTES: usize = 76;
 
 /// A segment that compaction has written, as listed in the file `compacted`.
@@ -44,9 +44,9 @@ pub(crate) struct CleanedSegment {
 
 /// How far a log, or a part of a log, is compacted.
 ///
-/// When parts of different logs are combined, a deleted record could come back: one part may still have the record,
-/// while the other part no longer has its tombstone. This cannot happen if all tombstones and markers that one part has
-/// removed for their age (`dropped_to`) are below the offset up to which the other part is clean (`clean_to`).
+/// Combining parts of two replicas' logs could resurrect a deleted record: one part still has the record, while the
+/// other has already dropped its tombstone. Combining is safe if each part's `dropped_to` is at most the other part's
+/// `clean_to`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Cleanness {
     /// Offset below which the log has no outdated or deleted records.
@@ -67,7 +67,7 @@ impl Cleanness {
     }
 }
 
-/// A log's list of cleaned segments and its compaction progress, as stored in the file `compacted`.
+/// A log's list of compacted segments and its compaction progress, as stored in the file `compacted`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Cleaning {
     /// Generation number for the file name of the next compacted segment. Each number is used only once.
@@ -79,13 +79,13 @@ pub(crate) struct Cleaning {
     pub(crate) dropped_to: Offset,
     /// Time from which all remaining tombstones and transaction markers may be removed; -1 if there are none.
     pub(crate) horizon: Timestamp,
-    /// Cleaned segments, oldest first, without gaps.
+    /// Compacted segments, oldest first, without gaps.
     pub(crate) segments: Vec<CleanedSegment>,
 }
 
 impl Cleaning {
-    /// Returns the offset and index after the last cleaned segment, where the Raft log begins; `None` if there is no
-    /// cleaned segment.
+    /// Returns the offset and index after the last compacted segment, where the Raft log begins; `None` if there is no
+    /// compacted segment.
     pub(crate) fn end(&self) -> Option<(Offset, RaftIndex)> {
         self.segments.last().map(|last| (last.end_offset, last.end_index))
     }
@@ -177,7 +177,7 @@ impl Cleaning {
         Ok(Self { next_number, clean_to, dropped_to, horizon, segments })
     }
 
-    /// Reads the list of cleaned segments from the file `compacted` in `dir`. If there is no such file, the log has
+    /// Reads the list of compacted segments from the file `compacted` in `dir`. If there is no such file, the log has
     /// none.
     pub(crate) fn read(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Self, OpenError> {
         let path = dir.join(COMPACTED_NAME);
@@ -207,7 +207,7 @@ impl Cleaning {
         Self { next_number: 1, horizon: Timestamp::NONE, ..Self::default() }
     }
 
-    /// Writes the list of cleaned segments to the file `compacted` in `dir`. On return the file is durable, together
+    /// Writes the list of compacted segments to the file `compacted` in `dir`. On return the file is durable, together
     /// with all earlier changes in the directory.
     pub(crate) fn write(&self, disk: &Arc<dyn Disk>, dir: &Path) -> Result<(), StorageError> {
         let path = dir.join(COMPACTED_NAME);

@@ -10,8 +10,7 @@ use flowstone_protocol::Offset;
 /// Size of a map entry in bytes.
 pub(crate) const ENTRY_BYTES: usize = 24;
 const _: () = assert!(size_of::<Entry>() == ENTRY_BYTES);
-/// Share of free entries: at least one entry in this many stays free. With fewer free entries, looking up a missing key
-/// would be slow.
+/// At least `1 / FREE_SHARE` of the hash table stays empty, so that looking up a missing key stays fast.
 const FREE_SHARE: usize = 4;
 
 #[derive(Clone, Copy, Debug)]
@@ -32,7 +31,8 @@ pub(crate) struct OffsetMap {
 }
 
 impl OffsetMap {
-    /// Creates a map for at most `keys` keys, or for as many as fit in `memory_bytes`, but for at least one.
+    /// Creates a map with capacity for `keys` keys, or fewer if `memory_bytes` is too small. At least one key always
+    /// fits.
     pub(crate) fn new(keys: u64, memory_bytes: u64, seed: u64) -> Self {
         let fit = usize::try_from(memory_bytes).unwrap_or(usize::MAX) / ENTRY_BYTES;
         let keys = usize::try_from(keys).unwrap_or(usize::MAX);

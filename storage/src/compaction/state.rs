@@ -20,8 +20,8 @@ pub struct CompactionConfig {
     pub tombstones_kept: Duration,
     /// Minimum age of all records in a segment before the segment is compacted.
     pub lag_min: Duration,
-    /// Age of not yet compacted records after which a compaction pass begins, even if there is little to compact.
-    /// `None` for no limit.
+    /// Maximum compaction lag: uncompacted records of this age trigger a pass regardless of the dirty ratio. `None`
+    /// means no limit.
     pub lag_max: Option<Duration>,
     /// Minimum dirty ratio that triggers a compaction pass, in thousandths of the size of all segments that may be
     /// compacted.
@@ -42,7 +42,7 @@ impl Default for CompactionConfig {
 /// State of a log's compaction between passes.
 #[derive(Debug)]
 pub(crate) struct LogCompaction {
-    /// Number of cleaned segments, which are the first ones of the log's sealed segments.
+    /// Number of compacted segments. They come first in the log's list of sealed segments.
     pub(crate) cleaned_segments: usize,
     pub(crate) cleaning: Cleaning,
     /// Shared with the running compaction pass or repair. The reference count shows whether one is running.
@@ -60,16 +60,16 @@ impl LogCompaction {
     }
 }
 
-/// State that a log shares with the compaction pass or repair that changes its cleaned segments.
+/// State that a log shares with the compaction pass or repair that changes its compacted segments.
 #[derive(Debug, Default)]
 pub(crate) struct Busy {
-    /// Whether the stored list of cleaned segments may differ from the one in memory. True if writing it failed, or if
-    /// the log has not switched to the new list yet.
+    /// Whether the stored list of compacted segments may differ from the one in memory. True if writing it failed, or
+    /// if the log has not switched to the new list yet.
     is_unsure: AtomicBool,
 }
 
 impl Busy {
-    /// Stores a new list of cleaned segments. Afterwards the log must switch to the new state and call
+    /// Stores a new list of compacted segments. Afterwards the log must switch to the new state and call
     /// [`Self::mark_applied`].
     pub(super) fn write(&self, cleaning: &Cleaning, disk: &Arc<dyn Disk>, dir: &Path) -> Result<(), StorageError> {
         self.is_unsure.store(true, Ordering::Relaxed);
@@ -80,13 +80,13 @@ impl Busy {
         self.is_unsure.store(false, Ordering::Relaxed);
     }
 
-    /// Returns whether the stored list of cleaned segments may differ from the one in memory.
+    /// Returns whether the stored list of compacted segments may differ from the one in memory.
     pub(super) fn is_unsure(&self) -> bool {
         self.is_unsure.load(Ordering::Relaxed)
     }
 
-    /// Rewrites the stored list of cleaned segments if it may differ from `known`. Otherwise a segment file that it
-    /// already lists could be overwritten.
+    /// Writes `known`, the in-memory list of compacted segments, to disk if the stored list may differ. Call this
+    /// before creating a segment, which could otherwise overwrite a file that the stored list refers to.
     pub(super) fn rewrite_if_unsure(
         &self,
         known: &Cleaning,

@@ -1,4 +1,4 @@
-//! [`Writer`]: writes the cleaned segments of a log. The offsets of a segment's batches follow each other without a
+//! [`Writer`]: writes the compacted segments of a log. The offsets of a segment's batches follow each other without a
 //! gap.
 
 use std::io;
@@ -18,10 +18,10 @@ use crate::segment_name::SegmentName;
 use crate::slots::replace_index_file;
 use crate::walk::{Step, Walker};
 
-/// Number of bytes that are written to a cleaned segment at once.
+/// Number of bytes that are written to a compacted segment at once.
 const WRITE_BYTES: usize = 1 << 20;
 
-/// A cleaned segment that is being written.
+/// A compacted segment that is being written.
 #[derive(Debug)]
 pub(crate) struct Writer {
     disk: Arc<dyn Disk>,
@@ -91,10 +91,10 @@ impl Writer {
         self.name
     }
 
-    /// Appends a batch that takes offsets. `control` is the type of the control batch if the log itself wrote it.
+    /// Appends a batch that occupies at least one offset. `control` is its type if it is an internal control batch.
     ///
-    /// Where a leader epoch begins, a no-op without an offset is added. So the no-ops of a log need not be copied, and
-    /// the batches at an offset do not depend on where a copy was interrupted.
+    /// If Raft no-ops take no offset in this log, the writer inserts one at the start of each leader epoch. No-ops
+    /// therefore need not be copied, and the output does not depend on where a transfer was interrupted.
     pub(crate) fn put(&mut self, header: &BatchHeader, control: Option<i16>, batch: &[u8]) -> Result<(), StorageError> {
         assert_eq!(header.base_offset, self.next, "offsets of {} are contiguous", self.name.log_file());
         self.close_gap()?;
@@ -182,7 +182,7 @@ impl Writer {
     }
 }
 
-/// A cleaned segment that is completely written and is being checked.
+/// A compacted segment that is completely written and is being checked.
 #[derive(Debug)]
 pub(crate) struct Written {
     disk: Arc<dyn Disk>,
@@ -194,8 +194,8 @@ pub(crate) struct Written {
 }
 
 impl Written {
-    /// Reads about `bytes_max` bytes of the file again and checks them. Returns the number of bytes, and whether the
-    /// whole file is checked now.
+    /// Reads back and validates about `bytes_max` more bytes of the new segment. Returns the number of bytes read, and
+    /// whether the end of the file was reached.
     pub(crate) fn verify(&mut self, bytes_max: u64) -> Result<(u64, bool), StorageError> {
         let path = self.segment.name.log_path(&self.dir);
         let from = self.walker.position;
@@ -218,7 +218,7 @@ impl Written {
         Ok((self.walker.position - from, is_all))
     }
 
-    /// Flushes the segment file. Its name in the directory is not durable yet.
+    /// Flushes the segment file and writes its index. Does not flush the directory.
     pub(crate) fn flush(self) -> Result<CleanedSegment, StorageError> {
         let path = self.segment.name.log_path(&self.dir);
         self.file.sync_data().map_err(StorageError::io("flush", &path))?;

@@ -23,7 +23,7 @@ const LARGE_GROUP_BYTES: u64 = 128 << 10;
 /// An entry whose offset and leader epoch are set, ready to be written.
 struct Stamped {
     prefix: [u8; 16],
-    /// The whole batch. Its first 16 bytes are not written: `prefix` is written instead.
+    /// The whole batch. On disk, `prefix` replaces its first 16 bytes to set the base offset and leader epoch.
     batch: Bytes,
     header: BatchHeader,
     control: Option<i16>,
@@ -57,8 +57,8 @@ impl Log {
         self.append_entries(entries, now, false)
     }
 
-    /// Appends batches that already have offsets and epochs from another replica. These must be the offsets and epochs
-    /// that this log would set.
+    /// Appends entries whose offsets and leader epochs were already assigned by another replica. Fails if this log
+    /// would assign different ones.
     pub fn append_stamped(&mut self, entries: &[LogEntry], now: Timestamp) -> Result<Vec<Appended>, StorageError> {
         self.append_entries(entries, now, true)
     }
@@ -207,7 +207,8 @@ impl Log {
     }
 }
 
-/// Sets offset and leader epoch of an entry that follows an entry of `last_term`. Fails if the entry cannot follow it.
+/// Assigns `offset` and a leader epoch to an entry. Fails if the entry is invalid or cannot follow an entry of
+/// `last_term`. With `must_agree`, the batch must already carry the assigned values.
 fn stamp(
     entry: &LogEntry,
     last_term: Term,

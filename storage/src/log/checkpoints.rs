@@ -16,21 +16,20 @@ impl Log {
         &self.checkpoint
     }
 
-    /// Returns the newest durable checkpoint and the path of its file, to be read with
-    /// [`checkpoint::read_file`](crate::checkpoint::read_file). Another replica can start from this checkpoint and the
-    /// entries from [`Self::first_index`] on, if both are taken at the same moment.
+    /// Returns the newest durable checkpoint and its file path, for
+    /// [`checkpoint::read_file`](crate::checkpoint::read_file). Together with the entries from the current
+    /// [`Self::first_index`] on, the checkpoint forms a snapshot for another replica.
     pub fn newest_checkpoint_file(&self) -> (&Checkpoint, PathBuf) {
         (&self.checkpoint, self.dir.join(Checkpoint::file_name(self.checkpoint.applied)))
     }
 
-    /// Returns the offset of the first Raft entry in the log; the end offset if there is none. Cleaned segments may be
-    /// below this offset.
+    /// Returns the offset of the first Raft entry in the log; the end offset if there is none. Compacted segments may
+    /// be below this offset.
     pub fn first_offset(&self) -> Offset {
         self.first_raft_segment().base_offset
     }
 
-    /// Returns the first offset in the log's files, compacted or not, and the index of the first entry that was stored
-    /// there.
+    /// Returns the base offset and first Raft index of the oldest segment, compacted or not.
     pub fn local_start(&self) -> (Offset, RaftIndex) {
         let oldest = self.oldest_segment();
         (oldest.base_offset, oldest.first_index)
@@ -97,12 +96,11 @@ impl Log {
         CheckpointJob { disk: Arc::clone(&self.disk), dir: self.dir.to_path_buf(), checkpoint, is_new }
     }
 
-    /// Handles a written checkpoint. Removes older checkpoints except the last one before it, from which the log is
-    /// opened if the new file is damaged. After a failure the older checkpoint stays valid, and the log still accepts
-    /// writes.
+    /// Handles the result of a checkpoint job. Keeps the previous checkpoint as a fallback and deletes older ones. If
+    /// the job failed, the previous checkpoint stays current and the log stays writable.
     ///
-    /// An older checkpoint with other members is not kept: a replica that starts from it could begin an election among
-    /// former members.
+    /// The previous checkpoint is deleted too if the Raft membership has changed: a replica that restarts from it could
+    /// hold an election among former members.
     pub fn checkpoint_done(&mut self, done: CheckpointDone) -> Result<(), StorageError> {
         done.written?;
         if done.checkpoint.applied <= self.checkpoint.applied {

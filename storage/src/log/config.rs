@@ -13,7 +13,7 @@ pub struct LogConfig {
     /// Maximum size of a segment in bytes. The segment is closed before a batch would exceed it. A larger batch gets a
     /// segment of its own. At most [`LogConfig::SEGMENT_BYTES_MAX`].
     pub segment_bytes: u64,
-    /// Maximum age of a segment's first records. An older segment is closed.
+    /// The active segment is rolled once its first records reach this age. `None` disables time-based rolling.
     pub segment_age: Option<Duration>,
     /// Maximum number of bytes that are pre-filled with zeros after a small append, for the next appends to overwrite.
     /// Fewer in small segments, and none after large appends.
@@ -33,9 +33,8 @@ impl LogConfig {
     /// Maximum size of a segment in bytes, as positions in a segment are 32 bits wide.
     pub const SEGMENT_BYTES_MAX: u64 = 1 << 31;
 
-    /// Returns the disk space to leave free on `disk`, in bytes. It grows with the number of logs that are open there.
-    /// Each log needs some blocks to free space on a full disk (for a control batch, and for a checkpoint beside the
-    /// older ones), so a fixed reserve would not be enough for thousands of logs.
+    /// Returns how many bytes to leave free on `disk`. The amount grows with the number of open logs, because each log
+    /// must write a control batch and a checkpoint before it can delete data from a full disk.
     pub fn headroom_on(&self, disk: &dyn Disk) -> u64 {
         let logs = disk.open_logs().load(Ordering::Relaxed) as u64;
         self.headroom_bytes.saturating_mul(logs.div_ceil(LOGS_PER_HEADROOM).max(1))

@@ -17,7 +17,7 @@ pub struct FlushJob {
     disk: Arc<dyn Disk>,
     dir: Arc<Path>,
     files: Vec<(SegmentName, Arc<dyn DiskFile>)>,
-    /// Whether to flush the directory too, as a segment was created or removed since the last flush.
+    /// Whether the directory must be flushed too. True if a segment was created or removed since the last flush.
     sync_dir: bool,
     covers: RaftIndex,
 }
@@ -70,11 +70,11 @@ pub(crate) struct Flushes {
 /// Writes to a log that no flush covers yet.
 #[derive(Debug, Default)]
 struct Dirty {
-    /// Closed segments with unflushed writes, oldest first.
+    /// Sealed segments with unflushed writes, oldest first.
     sealed: Vec<(SegmentName, Arc<dyn DiskFile>)>,
     /// Number of unflushed bytes in the active segment.
     active_bytes: u64,
-    /// Whether the directory has unflushed changes, as segments were created or removed.
+    /// Whether segment files were created or removed since the directory was last flushed.
     dir: bool,
 }
 
@@ -82,7 +82,7 @@ struct Dirty {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Running {
     No,
-    /// The flush covers all entries that were written before it began.
+    /// A flush is running, and the log has not been truncated since it began.
     Whole,
     /// The log was truncated after the flush began. `from` is the first entry that the last truncation removed. The
     /// flush does not cover entries that were appended after that.
@@ -97,13 +97,13 @@ impl Flushes {
         Self { flushed, dirty: Dirty::default(), running: Running::No }
     }
 
-    /// Returns whether a closed segment has writes that no flush covers yet.
+    /// Returns whether the sealed `segment` still needs to be flushed.
     pub(crate) fn needs(&self, segment: SegmentName) -> bool {
         self.written(segment).is_some()
     }
 
-    /// Returns the file handle through which a sealed segment was written; `None` if flushes cover all its writes. The
-    /// system reports failed writes only to this handle.
+    /// Returns the handle that a sealed segment was written through, or `None` if the segment needs no flush. The
+    /// operating system reports write errors only on this handle.
     pub(super) fn written(&self, segment: SegmentName) -> Option<&Arc<dyn DiskFile>> {
         self.dirty.sealed.iter().find(|(name, _)| *name == segment).map(|(_, file)| file)
     }
@@ -129,20 +129,21 @@ impl Flushes {
         self.dirty.dir = true;
     }
 
-    /// Adds a closed segment to the files that must be flushed. This is necessary even if all its batches are durable:
-    /// its truncation is not, and after a power failure the file must not be longer than its batches.
+    /// Queues a newly sealed segment for the next flush. Even if its batches are durable, the trimming of its trailing
+    /// zeros must be flushed to survive a power failure.
     pub(super) fn note_sealed(&mut self, segment: SegmentName, file: Arc<dyn DiskFile>) {
         self.dirty.sealed.push((segment, file));
         self.dirty.active_bytes = 0;
         self.dirty.dir = true;
     }
 
-    /// Removes sealed segments from the list of files to flush, if they were replaced or have become active again.
+    /// Removes the segments matching `is_gone` from the list of sealed segments to flush. Used when a segment is
+    /// replaced or becomes active again.
     pub(crate) fn forget(&mut self, is_gone: impl Fn(SegmentName) -> bool) {
         self.dirty.sealed.retain(|(name, _)| !is_gone(*name));
     }
 
-    /// Flushes the closed segments whose writes no flush covers yet.
+    /// Flushes the sealed segments whose writes no flush covers yet.
     pub(super) fn flush_sealed(&mut self, dir: &Path) -> Result<(), StorageError> {
         for (name, file) in std::mem::take(&mut self.dirty.sealed) {
             file.sync_data().map_err(StorageError::io_at("flush", || name.log_path(dir)))?;
@@ -159,7 +160,7 @@ impl Flushes {
         Ok(())
     }
 
-    /// Handles a truncation of the log from the entry `from` on, after which all earlier entries are flushed.
+    /// Updates the flush state after the entries from index `from` on were truncated and the truncation was flushed.
     pub(super) fn note_truncated(&mut self, from: RaftIndex) {
         let before = RaftIndex::new(from.get() - 1);
         self.dirty.active_bytes = 0;
@@ -174,8 +175,8 @@ impl Flushes {
 }
 
 impl Log {
-    /// Returns a flush of all entries written so far. Returns `None` if all of them are durable, or if a flush is
-    /// running. The next flush then covers the later writes together.
+    /// Returns a job that flushes all entries written so far. Returns `None` if they are already durable or a flush is
+    /// running.
     pub fn flush_job(&mut self) -> Option<FlushJob> {
         if !self.is_flush_due() {
             return None;
@@ -189,8 +190,8 @@ impl Log {
         Some(FlushJob { disk, dir, files, sync_dir, covers })
     }
 
-    /// Returns whether [`Self::flush_job`] would return a job. It may also do so without new writes, after a segment
-    /// was closed.
+    /// Returns whether a flush should start: the log is writable, has unflushed changes, and no flush is running.
+    /// Rolling a segment counts as a change.
     pub fn is_flush_due(&self) -> bool {
         let Dirty { sealed, active_bytes, dir } = &self.flushes.dirty;
         let is_dirty = *active_bytes > 0 || !sealed.is_empty() || *dir;

@@ -23,10 +23,9 @@ impl Log {
         self.config.segment_age.is_some_and(|age| !self.active.slots.is_empty() && born.after(age) <= now)
     }
 
-    /// Rolls the active segment if it is older than `LogConfig::segment_age`, or if retention may delete all its
-    /// records. So retention works even if no records are appended. Below the feature level [`RECORDS_END`] only the
-    /// age counts. Returns whether the segment was closed. If that failed, for example on a full disk, the next call
-    /// tries again.
+    /// Rolls the active segment if it is older than `LogConfig::segment_age`, so that retention works on an idle log.
+    /// From feature level [`RECORDS_END`] on, also rolls it if all its records have expired. Returns whether it rolled.
+    /// A failed roll, for example on a full disk, is retried by the next call.
     pub fn roll_if_due(&mut self, retention: &RetentionConfig, now: Timestamp) -> Result<bool, StorageError> {
         self.check_writable()?;
         let may_empty = self.feature_level >= RECORDS_END;
@@ -49,8 +48,8 @@ impl Log {
         self.roll_unless_it_fails(0)
     }
 
-    /// Begins a new segment if possible; otherwise the old one stays in use. Returns whether a new segment was begun.
-    /// Fails only if the log accepts no more writes after the failure.
+    /// Tries to roll to a new segment with `bytes` preallocated, and returns whether it did. If not, the old segment
+    /// stays active. Returns an error only if the failure left the log unwritable.
     pub(super) fn roll_unless_it_fails(&mut self, bytes: u64) -> Result<bool, StorageError> {
         let Err(error) = self.roll(bytes) else {
             self.is_roll_overdue = false;
@@ -66,9 +65,8 @@ impl Log {
         Ok(false)
     }
 
-    /// Begins a new segment after the active one, and allocates `bytes` of disk space for it, which may have been
-    /// reserved in the old segment. After a failure the log is unchanged. If a file of the new segment may be left, the
-    /// log accepts no more writes.
+    /// Seals the active segment and starts a new one, preallocating `bytes` for pending appends. A failure leaves the
+    /// log unchanged. If the new file cannot be removed after a failure, the log refuses further writes.
     pub(super) fn roll(&mut self, bytes: u64) -> Result<(), StorageError> {
         if self.active.zeroed_to > self.active.end || self.active.allocated_to > self.active.end {
             let path = self.active.name.log_path(&self.dir);

@@ -1,5 +1,5 @@
-//! Entries above the commit index, which are kept in memory. They are read from here, because they may still be
-//! truncated in the files.
+//! In-memory buffer of a log's uncommitted entries. Reads use this buffer because the copies on disk may still be
+//! truncated.
 
 use std::collections::VecDeque;
 

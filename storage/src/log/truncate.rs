@@ -103,8 +103,8 @@ impl Log {
         Ok(())
     }
 
-    /// Truncates the active segment's index file to the full blocks of its first `keep` slots, and flushes the file.
-    /// Otherwise a later opening would trust a block that was written before the truncation.
+    /// Truncates the active segment's index file to its first `keep` entries, rounded down to whole blocks, and flushes
+    /// it. Otherwise recovery would trust index entries for batches that were truncated.
     fn cut_index(&mut self, keep: usize) -> Result<(), StorageError> {
         let path = self.active.name.index_path(&self.dir);
         self.active.index_file = match self.disk.open(&path, OpenMode::ReadWrite) {

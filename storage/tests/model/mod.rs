@@ -158,7 +158,7 @@ fn identity(control_format: ControlFormat) -> ReplicaIdentity {
     }
 }
 
-/// Creates the replica, with crashes meanwhile. Once it is created, it must survive with all its parent directories.
+/// Creates the replica while injecting crashes. Once created, it and its parent directories must survive any crash.
 fn create(disk: &SimDisk, dir: &Path, format: ControlFormat, random: &mut Random) {
     for _ in 0..100 {
         let power = if random.one_in(2) { Crash::Power } else { Crash::Process };
@@ -299,7 +299,7 @@ impl Run {
         assert_eq!((log.committed_index().get(), log.last_index().get(), log.high_watermark().get()), model);
     }
 
-    /// Records the state before each of the last operations. It is printed if log and model differ.
+    /// Adds the current state to a trace of recent operations, which is printed if log and model differ.
     fn note(&mut self, choice: u64) {
         let Model { committed, flushed, hard_state, log_start, .. } = self.model;
         let line = (
@@ -874,7 +874,7 @@ impl Run {
         self.log = None;
     }
 
-    /// Ends the process in any of several ways, and opens the log until that succeeds.
+    /// Simulates a process restart of a random kind, and retries opening the log until it succeeds.
     fn recover(&mut self) {
         loop {
             if self.disk.is_crashed() {
