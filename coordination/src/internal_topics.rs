@@ -1,11 +1,11 @@
-//! Internal topics of the coordinators: their names and settings, and the partition of each key.
+//! Names and settings of the internal topics that store coordinator state, and the mapping of keys to their partitions.
 
 use flowstone_protocol::murmur2::partition_for_key;
 use flowstone_protocol::{PartitionId, pb};
 
 use crate::config::topic::TopicOverrides;
 
-/// Size at which a segment is closed. It is small, because only closed segments are compacted.
+/// Segment size of internal topics. It is small because the active segment is never compacted.
 const SEGMENT_BYTES: &str = "33554432";
 
 /// An internal topic that stores coordinator state. The leader of each partition is a coordinator.
@@ -41,13 +41,14 @@ impl InternalTopic {
         }
     }
 
-    /// Returns the partition whose leader coordinates `key`, in a topic with this number of partitions.
+    /// Maps a group id or transactional id to one of the internal topic's `partitions`. That partition's leader is the
+    /// key's coordinator.
     pub fn partition_of(key: &str, partitions: usize) -> PartitionId {
         partition_for_key(key.as_bytes(), i32::try_from(partitions.max(1)).unwrap_or(i32::MAX))
     }
 
-    /// Returns the settings that the topic overrides. All other settings have the built-in defaults. The cluster's
-    /// defaults do not apply: they are for users' topics, and relaxing them must not risk committed transactions.
+    /// Returns the settings in which this internal topic differs from the built-in defaults. Cluster-wide topic
+    /// defaults are ignored, so that weakening them cannot endanger committed transactions.
     pub fn overrides(self) -> TopicOverrides {
         let settings = [("cleanup.policy", "compact"), ("retention.ms", "-1"), ("segment.bytes", SEGMENT_BYTES)];
         settings.into_iter().map(|(key, value)| (key.to_owned(), value.to_owned())).collect()

@@ -206,8 +206,8 @@ fn idle(path: &Path) {
     );
 }
 
-/// Returns the number of bytes per second that `partitions` partitions accept together. Each batch has `bytes` bytes,
-/// and each partition has `in_flight` unanswered batches.
+/// Measures the total produce throughput of `partitions` partitions, in bytes per second. Batches are `bytes` long, and
+/// each partition has `in_flight` of them outstanding.
 fn bulk(path: &Path, partitions: i32, bytes: usize, in_flight: usize, total: usize) -> f64 {
     let disk: Arc<dyn Disk> = Arc::new(RealDisk::with_process_limit());
     let data_dir = Arc::new(DataDir::open_or_create(disk, path, DirectoryId::new(1), 4).expect("a data directory"));
@@ -248,8 +248,8 @@ fn bulk(path: &Path, partitions: i32, bytes: usize, in_flight: usize, total: usi
     rate
 }
 
-/// Returns the number of bytes per second of a plain loop that writes the same data to several files in turn, and
-/// flushes after each write.
+/// Measures the baseline disk throughput in bytes per second: a plain loop writes to `files` files in turn and flushes
+/// after each write.
 fn bare(path: &Path, files: usize, bytes: usize, total: usize) -> f64 {
     std::fs::create_dir_all(path).expect("a folder");
     let files: Vec<_> = (0..files).map(|number| File::create(path.join(number.to_string())).expect("a file")).collect();

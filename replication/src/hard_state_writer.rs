@@ -16,21 +16,22 @@ use crate::shard::config::StartError;
 /// A replica that waits for a hard-state write to become durable, and the sequence number of that write.
 pub(crate) type Waiter = (SlotKey, HardStateNumber);
 
-/// A hard-state file with the states that are still to be written. It has the latest hard state of each of its
-/// replicas, even after a replica has failed or was closed.
+/// Writer of one hard-state file, which many replicas share. It keeps each replica's latest hard state in memory, even
+/// after the replica has failed or was closed.
 #[derive(Debug)]
 pub(crate) struct HardStateWriter {
     number: u32,
     file: HardStateFile,
-    /// Hard states to append at the end of the current event-loop iteration. If the file has failed, they go into its
-    /// replacement.
+    /// Hard states to append at the end of the current event-loop iteration. After an I/O error they stay here until
+    /// the file is reopened.
     to_append: Vec<(ReplicaId, HardState)>,
     /// Replicas that wait for the next flush of the file. Those in `in_flight` wait for the flush in progress.
     waiting: Vec<Waiter>,
     in_flight: Option<Vec<Waiter>>,
-    /// When the oldest flushed-index update that is not durable yet was written to the hard-state file.
+    /// Time since which an update of a log's flushed index has been waiting to become durable. `None` if none is
+    /// waiting.
     unflushed_since: Option<Instant>,
-    /// Why the file has failed. Nothing more is written until it has been reopened.
+    /// Error of a failed write or flush. While it is set, nothing is written to the hard-state file.
     failed: Option<String>,
 }
 
@@ -44,7 +45,8 @@ pub(crate) struct Written {
 }
 
 impl HardStateWriter {
-    /// Opens the file. A damaged file is also returned, but must not be written.
+    /// Opens the hard-state file `number`. Returns its writer and any damage found. A damaged file must not be written
+    /// to.
     fn open(disk: &Arc<dyn Disk>, dir: &Path, number: u32) -> Result<(Self, Option<HardStateDamage>), OpenError> {
         let (file, _, rot) = HardStateFile::open(Arc::clone(disk), dir, number)?;
         let writer = Self {
@@ -59,9 +61,8 @@ impl HardStateWriter {
         Ok((writer, rot))
     }
 
-    /// Opens the file when a broker starts. A damaged file is replaced by an empty one. Replicas with states in the
-    /// damaged file may have forgotten a vote and cannot continue, but the replicas that replace them can use the new
-    /// file.
+    /// Opens the hard-state file `number` at broker startup, and replaces it with an empty one if it is damaged. The
+    /// replicas stored in a damaged file may have lost a vote, so new replicas must take their place.
     pub(crate) fn start(data_dir: &DataDir, number: u32) -> Result<Self, StartError> {
         let dir = data_dir.hard_state_dir();
         let rot = match Self::open(data_dir.disk(), &dir, number)? {
@@ -89,8 +90,8 @@ impl HardStateWriter {
         self.failed.as_deref()
     }
 
-    /// Queues a replica's new term or vote, and registers the replica as waiting for the flush. Returns false if the
-    /// file has failed: no flush will follow.
+    /// Queues a replica's new term or vote, and registers the replica as waiting for the flush. Returns false if no
+    /// flush will follow because of an earlier I/O error.
     #[must_use]
     pub(crate) fn put(&mut self, slot: SlotKey, number: HardStateNumber, replica: ReplicaId, state: HardState) -> bool {
         self.to_append.push((replica, state));

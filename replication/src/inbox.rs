@@ -14,8 +14,8 @@ pub(crate) enum Refused<T> {
     Closed(T),
 }
 
-/// Queue of messages to a shard. At most `requests_max` requests may wait in it. Results of the shard's thread pools
-/// are always accepted, as the shard limits the number of its jobs.
+/// Queue of messages to a shard. It refuses requests once `requests_max` messages are waiting. It always accepts
+/// results of background jobs, because the shard limits how many jobs it starts.
 #[derive(Debug)]
 pub(crate) struct Inbox<T> {
     // Locked only to push an item or to swap the queue.

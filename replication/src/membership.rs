@@ -58,7 +58,7 @@ impl Membership {
         self.is_only_voter(replica) && self.learners.is_empty()
     }
 
-    /// Returns the members after `change`. The result is the same as the Raft crate's.
+    /// Returns the membership that results from applying `change`, exactly as the Raft crate would compute it.
     pub(crate) fn after(&self, change: MembershipChange) -> Self {
         let (MembershipChange::AddLearner(replica)
         | MembershipChange::Promote(replica)

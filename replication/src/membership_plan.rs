@@ -12,7 +12,7 @@ use crate::request::{GroupStatus, MemberStatus};
 /// Next step by which a leader changes the members of its Raft group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PlanStep {
-    /// Do nothing: the members are the wanted ones, or a replica has to catch up first.
+    /// Do nothing: the group already has its target membership, or a replica has to catch up first.
     Nothing,
     /// Add the replica as a learner.
     AddLearner(ReplicaId),
@@ -24,15 +24,15 @@ pub enum PlanStep {
     TransferAway(ReplicaId),
     /// Report to the controller that every new replica has caught up, so that it may permit removals.
     ReportMayRemove,
-    /// Report to the controller that the leaving replicas are removed and cannot return to the group.
+    /// Report to the controller that the membership change is complete: the old replicas have left the group for good.
     Done {
         /// Replicas that the controller may delete.
         removed: Vec<ReplicaId>,
     },
 }
 
-/// Returns the next step towards a Raft group whose voters are the `wanted` replicas and which has no replica of
-/// `leaving`. Replicas in `leaving` are removed only if the controller has set `may_remove`.
+/// Returns the leader's next step in a membership change. The goal is to make the `wanted` replicas the voters and to
+/// remove the `leaving` ones. Their removal waits until the controller has set `may_remove`.
 ///
 /// `view` must be the leader's status. For any other replica the result is [`PlanStep::Nothing`].
 pub fn next_step(view: &GroupStatus, wanted: &[ReplicaId], leaving: &[ReplicaId], may_remove: bool) -> PlanStep {

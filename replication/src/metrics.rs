@@ -18,15 +18,15 @@ pub const FLUSH_BUCKETS: [Duration; 10] = [
     Duration::from_secs(1),
 ];
 
-/// Time for which a disk counts as slow after a flush that took too long.
+/// How long a disk is still considered slow after one flush took too long.
 const SLOW_FOR: Duration = Duration::from_secs(60);
 
-/// Metrics of a shard. Counters begin at the shard's start.
+/// Metrics of one shard (a thread that runs replicas). The counters start at 0 when the shard starts.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ShardMetrics {
     /// Number of requests that are waiting in the shard's inbox.
     pub requests_waiting: usize,
-    /// Free bytes of the memory budget for produce requests.
+    /// Unused part of the shard's memory budget for produce requests, in bytes.
     pub bytes_free: usize,
     /// Number of calls of `Replica::step`, for all replicas of the shard.
     pub steps: u64,
@@ -106,8 +106,8 @@ impl Counters {
         *self.slow_until.lock().unwrap_or_else(PoisonError::into_inner) = Some(now + SLOW_FOR);
     }
 
-    /// Publishes the deadline after which the flush that blocks the shard's thread counts as slow; `None` once it is
-    /// done. The blocked thread cannot report this itself.
+    /// Records when a flush on the shard's own thread becomes overdue, so that other threads can detect a slow disk
+    /// while the shard is blocked. Called with `None` after the flush.
     pub(crate) fn waits_for_flush(&self, slow_from: Option<Instant>) {
         *self.slow_from.lock().unwrap_or_else(PoisonError::into_inner) = slow_from;
     }

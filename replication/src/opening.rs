@@ -30,8 +30,8 @@ use crate::replica::{CannotOpen, Replica, ReplicaConfig};
 use crate::request::{FlushMode, ReplicaSpec, Start};
 use crate::state_machine::{Machine, MachineBody, MachineEntry};
 
-/// Name of the file that shows whether a broker is running. Its content is the id of the machine's boot, or [`STOPPED`]
-/// after a clean stop.
+/// Name of the file that reveals an unclean shutdown. It holds the operating system's boot id while a broker runs, and
+/// [`STOPPED`] after a clean stop.
 ///
 /// The file stays and is overwritten in place. A full disk has no space for a new file, but a broker must be able to
 /// start.
@@ -41,14 +41,15 @@ const STOPPED: &[u8] = b"stopped";
 /// Length of [`RUNNING_FILE`], padded with spaces. It is enough for a boot id and fits into one sector, so a crash
 /// never leaves half of a write.
 const RUNNING_BYTES: usize = 64;
-/// Name of the marker file that shows that a replica may have acknowledged unflushed data. It is in the replica's
-/// directory and contains the machine's boot id. It is durable before such data is acknowledged, and is removed once
-/// everything is flushed and the flush mode is no longer relaxed.
+/// Name of a marker file in a replica's directory, meaning "this replica may have acknowledged unflushed data". The
+/// file holds the host's boot id and is made durable before the first such acknowledgement. It is removed once the
+/// flush mode is no longer relaxed and everything is flushed.
 const RELAXED_FILE: &str = "relaxed";
-/// Number added to the term when a log is recovered after its majority was lost. The lost majority cannot have reached
-/// the new term: an election takes a second, so the number stands for about twelve days of elections. If readers have
-/// seen data of the lost majority, or if it is found on a returning disk, its lower term shows that it is another
-/// history. The term's range allows about two thousand recoveries.
+/// Amount by which the term is raised when a partition that lost its majority is recovered from one surviving replica.
+///
+/// The lost replicas cannot have reached the new term: that takes about twelve days at one election per second. If
+/// their data turns up later, at a reader or on a returning disk, its lower term marks it as a diverged history. The
+/// range of terms allows about two thousand recoveries.
 const RECOVERED_TERMS: u64 = 1 << 20;
 
 /// Result of opening a replica.
@@ -59,7 +60,7 @@ pub(crate) enum Opened<M: Machine> {
     NeedsSnapshot {
         machine: M,
         install: Option<Box<Install>>,
-        /// Log of another replica that was found in this replica's directory.
+        /// Old log found in the replica's directory. Its valid entries need not be fetched from other brokers.
         kept: Option<Box<KeptLog>>,
         /// Id of the earlier replica whose log was found in the directory.
         replaces: Option<ReplicaId>,
@@ -69,11 +70,12 @@ pub(crate) enum Opened<M: Machine> {
         machine: M,
         message: String,
     },
-    /// The replica serves nothing until an operator acts.
+    /// The replica's files are unusable, and retrying will not help. It stays offline until an operator intervenes.
     Quarantined {
         message: String,
     },
-    /// The replica can never vote again under its id.
+    /// The replica has lost acknowledged entries or its vote, so it cannot safely rejoin its Raft group. A replica with
+    /// a new id must replace it.
     Lost(Lost),
 }
 
@@ -103,13 +105,14 @@ pub(crate) struct OpenJob {
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) spec: ReplicaSpec,
     pub(crate) hard_state: Option<HardState>,
-    /// In a partition recovery: hard state of the surviving replica, whose log this replica takes over.
+    /// Hard state of the surviving replica whose log is taken over. Set only when a partition is recovered after losing
+    /// its majority.
     pub(crate) hard_state_before: Option<HardState>,
     pub(crate) config: ReplicaConfig,
     pub(crate) feature_level: u32,
-    /// Whether the machine crashed while the previous broker process ran, so that unflushed data is lost.
+    /// Whether the host crashed while the previous broker process was running, which loses unflushed data.
     pub(crate) lost_memory: bool,
-    /// Id of the machine's current boot.
+    /// Boot id of the operating system, which changes with every reboot.
     pub(crate) boot_id: String,
     /// Whether the log has just been copied from other replicas.
     pub(crate) is_new: bool,
@@ -140,7 +143,7 @@ impl From<StorageError> for Unusable {
     }
 }
 
-/// What must happen before a replica can run: open its log, or copy one.
+/// Next step in opening a replica: open the local log, or first copy a log from other replicas.
 enum Begun {
     Open {
         /// Whether the replica was just created, so that it cannot have lost unflushed data in an earlier boot.
@@ -230,8 +233,8 @@ impl OpenJob {
         }
     }
 
-    /// Checks that the replica has a log to open, and creates one for an initial voter. Otherwise reports that the log
-    /// must be copied from other replicas.
+    /// Decides whether the replica can open a local log or must first copy one from other replicas. Creates the log if
+    /// the replica is an initial voter of a new Raft group.
     fn begin<M: Machine>(&mut self, machine: &mut M) -> Result<Begun, Unusable> {
         let Self { disk, spec, .. } = &*self;
         if self.hard_state.is_some_and(|state| state.is_lost()) {
@@ -336,8 +339,8 @@ impl OpenJob {
         self.spec.has_peers() || !alone
     }
 
-    /// Continues the log of a surviving replica under this replica's id, as the only voter of its Raft group. Every
-    /// entry in the log counts as committed from now on.
+    /// Recovers a partition that lost its majority: this replica takes over a survivor's log and becomes the only
+    /// voter. All entries in that log are treated as committed.
     fn recover<M: Machine>(&mut self, machine: &mut M) -> Result<(), Unusable> {
         let flushed = self.state_before().map_or(CREATION_INDEX, |state| state.flushed);
         let Self { disk, spec, .. } = &*self;
@@ -368,21 +371,21 @@ impl OpenJob {
         Ok(())
     }
 
-    /// Returns the hard state of the surviving replica whose log this one takes over in a partition recovery; `None` if
-    /// it is unknown.
+    /// Returns the hard state of the log's previous owner, if known. Used when a partition is recovered from one
+    /// surviving replica.
     fn state_before(&self) -> Option<HardState> {
         self.hard_state_before.filter(|state| !state.is_lost())
     }
 
-    /// Returns the initial hard state of a recovered replica. The result is the same at every opening until the state
-    /// is durable.
+    /// Returns the first hard state of a replica that took over a survivor's log in a partition recovery. It is
+    /// deterministic, so a crash before it is stored does no harm.
     fn recovered_state(&self, log: &Log) -> HardState {
         let term = self.state_before().map_or(log.last_term(), |state| state.term.max(log.last_term()));
         HardState { term: Term::new(term.get() + RECOVERED_TERMS), vote: None, flushed: log.checkpoint().applied }
     }
 
-    /// Reads from the replica's marker file in which boot of the machine, if any, it may have acknowledged unflushed
-    /// data.
+    /// Reads the `relaxed` marker file to learn whether the replica may have acknowledged unflushed data, and whether
+    /// that was before the last reboot.
     fn relaxed_in(&self) -> Relaxed {
         let path = self.spec.dir.join(RELAXED_FILE);
         let read = || if self.disk.exists(&path)? { read_note(&*self.disk, &path).map(Some) } else { Ok(None) };
@@ -402,7 +405,8 @@ impl OpenJob {
     }
 }
 
-/// In which boot of the machine, if any, a replica may have acknowledged unflushed data.
+/// Whether a replica may have acknowledged unflushed data (relaxed flush mode), and whether that was before the last
+/// reboot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Relaxed {
     /// Never: all data was flushed before it was acknowledged.
@@ -468,12 +472,11 @@ fn missing(spec: &ReplicaSpec) -> String {
     )
 }
 
-/// Writes to [`RUNNING_FILE`] that a broker is running. Returns whether the machine crashed while an earlier broker was
-/// running.
+/// Records in [`RUNNING_FILE`] that a broker is running. Returns whether the host crashed during an earlier run, which
+/// may have lost unflushed data.
 ///
-/// After such a crash the old content stays until a clean stop by which every replica has been opened. If it were
-/// replaced now, another crash could hide the loss. So each start reports the loss until then: twice is better than
-/// never.
+/// After such a crash the file is left unchanged, so that a second crash cannot hide the loss. Every start then returns
+/// true, until the broker has opened all replicas and stopped cleanly.
 pub(crate) fn mark_running(disk: &Arc<dyn Disk>, data_dir: &DataDir, boot_id: &str) -> std::io::Result<bool> {
     let path = data_dir.path().join(RUNNING_FILE);
     if disk.exists(&path)? {
@@ -505,10 +508,10 @@ fn read_note(disk: &dyn Disk, path: &Path) -> std::io::Result<Vec<u8>> {
     Ok(note)
 }
 
-/// Writes to [`RUNNING_FILE`] that the broker stopped cleanly, so that no data was only in memory.
+/// Records in [`RUNNING_FILE`] that the broker stopped cleanly, with all data flushed.
 ///
-/// Keeps the old content if the machine had crashed before this start and some replica has not been opened since, for
-/// example because the broker was not registered yet. The next start must still report the loss.
+/// Does nothing if a replica has not been opened and checked since a crash of the host, for example because the broker
+/// never registered. The next start must then still detect that crash.
 pub(crate) fn mark_stopped(data_dir: &DataDir, boot_id: &str) {
     let path = data_dir.path().join(RUNNING_FILE);
     match are_all_checked(data_dir, &path, boot_id) {
@@ -534,8 +537,8 @@ pub(crate) fn mark_stopped(data_dir: &DataDir, boot_id: &str) {
     }
 }
 
-/// Returns whether every replica that may have lost unflushed data has been opened, and thus checked, since the machine
-/// booted. Also true if no data was lost.
+/// Returns whether all replicas that may have lost unflushed data in a host crash have been checked since. Opening a
+/// replica checks it. Returns true if there was no crash.
 fn are_all_checked(data_dir: &DataDir, running: &Path, boot_id: &str) -> std::io::Result<bool> {
     let disk = &**data_dir.disk();
     if read_note(disk, running)? == boot_id.as_bytes() {

@@ -10,10 +10,10 @@
 use flowstone_protocol::{RaftIndex, ReplicaId, Term, TopicPartition};
 use flowstone_storage::LogEntry;
 
-/// Memory that an entry occupies apart from its data.
+/// Memory overhead of one log entry, in bytes, not counting its payload.
 const ENTRY_BYTES: usize = size_of::<LogEntry>();
 
-/// A message between two replicas of a Raft group. The receiver drops it if either id is not the expected one.
+/// A message between two replicas of a Raft group. The receiver drops it if `from` or `to` is not the expected replica.
 #[derive(Debug, Clone)]
 pub struct PeerMessage {
     /// Id of the sending replica.
@@ -44,7 +44,7 @@ impl PeerMessage {
 /// Content of a [`PeerMessage`].
 #[derive(Debug, Clone)]
 pub enum PeerBody {
-    /// Next entries of the leader's log. May have no entries, to tell the follower only the commit index.
+    /// Raft's AppendEntries request. The leader may send it without entries, just to pass on the commit index.
     Append {
         /// Index of the entry before `entries`.
         previous_index: RaftIndex,
@@ -65,7 +65,8 @@ pub enum PeerBody {
         index: RaftIndex,
         /// Commit index of the follower.
         commit: RaftIndex,
-        /// Whether the previous entry of the request is missing or different in the follower's log.
+        /// Whether the follower rejected the append because its log has no entry with `previous_index` and
+        /// `previous_term`.
         reject: bool,
         /// If `reject` is set: index that the leader should try next.
         reject_hint: RaftIndex,
@@ -109,21 +110,21 @@ pub enum PeerBody {
     HeartbeatResponse {
         /// Commit index of the follower.
         commit: RaftIndex,
-        /// 1-based number of the follower's shard if the follower considers the Raft group quiesced (idle); otherwise
-        /// 0.
+        /// Number of the shard that runs the follower, counted from 1; 0 unless the follower considers the Raft group
+        /// idle. The leader uses it to combine the heartbeats of idle groups per shard.
         lane: u32,
     },
-    /// Group heartbeat: one heartbeat for all quiesced Raft groups that have their leader in one shard and a follower
-    /// in the other. It is addressed to a replica of one of these groups.
+    /// A single heartbeat for all idle Raft groups that have their leader in the sending shard and a follower in the
+    /// receiving shard. For routing, it is addressed to one of those followers.
     Beat(Box<Beat>),
     /// Response to a group heartbeat, which covers many idle Raft groups at once.
     BeatAnswer(Box<BeatAnswer>),
-    /// Request of a follower to its leader to transfer leadership to it.
+    /// A follower asks to become the leader through a leadership transfer.
     TransferLeader,
-    /// Request of the leader to a follower to start an election at once.
+    /// The leader tells a follower to start an election immediately.
     TimeoutNow,
-    /// Offer of a snapshot transfer, made if the leader's log no longer has the entries that the follower needs, or if
-    /// the follower is far behind. The follower must copy all committed entries up to `index`.
+    /// The leader tells a follower to fetch all committed entries up to `index` by snapshot transfer. Sent if the
+    /// follower is far behind, or needs entries that the leader has deleted.
     SnapshotOffer {
         /// Index of the leader's newest checkpoint.
         index: RaftIndex,
@@ -138,7 +139,7 @@ pub enum PeerBody {
         /// flushed.
         failed: bool,
     },
-    /// Request of the leader to confirm its leadership for a linearizable read. It is also a heartbeat.
+    /// A heartbeat that asks the follower to confirm that the sender is still the leader, for a linearizable read.
     ReadIndex {
         /// Sequence number of the linearizable read.
         request: u64,
@@ -153,11 +154,11 @@ pub enum PeerBody {
         /// answers with its higher term instead.
         refused: bool,
     },
-    /// The sender was closed or is being reopened. The receiver must not wait for answers to earlier messages.
+    /// Notice that the sending replica was closed or is being reopened, and will not respond to earlier messages.
     Ended,
 }
 
-/// A quiesced Raft group: its leader, and one of its followers.
+/// Identifies an idle Raft group, with its leader and one follower, in a heartbeat that covers many groups.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RestingGroup {
     /// Partition that the group replicates.
@@ -174,8 +175,8 @@ pub struct RestingGroup {
 /// leader in the sending shard and a follower in the receiving one.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Beat {
-    /// Id of the current sequence (session) of group heartbeats between the two shards. A new session has a larger id.
-    /// It begins when either broker has restarted, or when the shards disagreed about the covered groups.
+    /// Id of the heartbeat session between the two shards. A new session, with a larger id, begins when a broker
+    /// restarts or the shards disagree on which Raft groups the heartbeats cover.
     pub session: u64,
     /// Sequence number of this group heartbeat within its session, counted from 1.
     pub number: u64,
@@ -183,9 +184,9 @@ pub struct Beat {
     pub lane: u32,
     /// Checksum over all Raft groups that this heartbeat covers, after `leaves` and `joins` are applied.
     pub sum: u64,
-    /// Raft groups that are covered by this and later group heartbeats.
+    /// Idle Raft groups to add to the set that this shared heartbeat covers.
     pub joins: Vec<RestingGroup>,
-    /// Raft groups that are no longer covered by this and later group heartbeats.
+    /// Raft groups to remove from the set that this shared heartbeat covers.
     pub leaves: Vec<RestingGroup>,
 }
 

@@ -26,7 +26,7 @@ use crate::transport::{GroupMessage, PullAnswer, PullRequest};
 pub(crate) struct Port<M: Machine> {
     pub(crate) inbox: Inbox<Message<M>>,
     pub(crate) budget: ByteBudget,
-    /// Size of other brokers' messages in the inbox, in bytes.
+    /// Total size in bytes of the messages from other brokers that are waiting in the inbox.
     pub(crate) peer_bytes: AtomicUsize,
     pub(crate) counters: Counters,
 }
@@ -88,8 +88,8 @@ pub(crate) enum Message<M: Machine> {
         file: u32,
         done: HardStateFlushDone,
     },
-    /// A log was closed. `says` is the replica's last hard state, if it has one. `is_clean` is false if the log could
-    /// not be closed cleanly, or if acknowledged data may have been only in memory.
+    /// A replica's log has been closed. `says` holds the replica's final hard state, if any. `is_clean` is false if
+    /// closing failed or acknowledged data may not have reached the disk.
     LogClosed {
         slot: SlotKey,
         says: Option<HardState>,
@@ -132,7 +132,7 @@ pub(crate) enum Message<M: Machine> {
     },
     Repaired {
         slot: SlotKey,
-        /// Sequence number of the request or job, to recognize outdated results.
+        /// Sequence number of the repair step that produced this result. Used to ignore outdated results.
         number: u64,
         outcome: Repaired,
     },
@@ -163,7 +163,7 @@ pub(crate) enum Message<M: Machine> {
 }
 
 impl<M: Machine> Message<M> {
-    /// Answers the message's caller, if there is one, with `error`.
+    /// Rejects the message: sends `error` to the caller that is waiting for a reply, if any.
     pub(crate) fn refuse(self, error: &Error) {
         match self {
             Self::Event { event, .. } => {
@@ -200,7 +200,7 @@ impl<M: Machine> Message<M> {
     }
 }
 
-/// Position in the shard's replica table, and status, of a replica that has been opened.
+/// Result of opening a replica: its key in the shard's replica table, and the cell in which its status is published.
 #[derive(Debug)]
 pub(crate) struct OpenedSlot {
     pub(crate) slot: SlotKey,
@@ -218,14 +218,14 @@ pub(crate) enum RelaxedNote {
     Unknown,
 }
 
-/// Result of one job of a snapshot transfer.
+/// Result of a background disk job that installs part of a snapshot.
 #[derive(Debug)]
 pub(crate) enum Installed {
-    /// The snapshot transfer continues. Contains the error if the last chunk was refused.
+    /// The snapshot transfer is still in progress. Carries an error if storage rejected the last chunk.
     Goes(Box<Install>, Option<StorageError>),
     /// The snapshot transfer has started. Contains the old local log, if its entries may be reused.
     Begun(Box<Install>, Option<Box<KeptLog>>),
-    /// Data was copied from a log that already existed in the replica's directory.
+    /// The snapshot transfer reused entries from an old local log instead of fetching them.
     Copied(Box<Copied>),
     /// The snapshot transfer failed. It must be resumed from its state on the disk.
     Broken(StorageError),
@@ -235,7 +235,7 @@ pub(crate) enum Installed {
     GivenUp,
 }
 
-/// Result of copying data from a log that already existed in the replica's directory.
+/// Result of a job that copies entries from an old local log into an incoming snapshot, to avoid fetching them.
 #[derive(Debug)]
 pub(crate) struct Copied {
     pub(crate) install: Box<Install>,
@@ -252,9 +252,9 @@ pub(crate) struct Copied {
 /// Result of one job that repairs damaged log data.
 #[derive(Debug)]
 pub(crate) enum Repaired {
-    /// Another broker answered with data, or with an error.
+    /// Another broker has responded to a request for an intact copy of the damaged data.
     Answered(Result<PullAnswer, Error>),
-    /// A fetched chunk was written to the file that replaces the damaged one, or was refused with this error.
+    /// A job tried to write a fetched chunk to the replacement for a damaged file. Carries an error if that failed.
     Taken(Work, Option<StorageError>),
     /// The repair is over: the new file has replaced the damaged one, or replacing it failed.
     Ended(RepairDone),

@@ -32,10 +32,11 @@ pub(crate) const HEARTBEAT_TICKS: u64 = 3;
 /// Election timeout in ticks: a follower forgets a leader that is silent for this long. A leader steps down if it has
 /// not heard from a majority within the same time.
 pub(crate) const ELECTION_TICKS: usize = 7;
-/// Extra ticks in the shortest election timeout of a Raft group. Clocks differ by a tick, and a voter refuses its vote
-/// while it still has a leader.
+/// Ticks added to every election timeout. Replicas' clocks can differ by a tick, and a voter rejects candidates until
+/// it has timed out on the old leader itself.
 const ELECTION_TICKS_MORE: usize = 1;
-/// Ticks by which the voters' election timeouts are staggered. A vote and its flush take less time.
+/// Gap in ticks between the election timeouts of successive voters. It is long enough to cast and flush a vote, which
+/// avoids split votes.
 const ELECTION_TICKS_APART: usize = 2;
 /// Upper limit for the Raft crate's election timeout. It is above every timeout that the adapter sets.
 const ELECTION_TICKS_MAX: usize = ELECTION_TICKS + ELECTION_TICKS_MORE + (ELECTION_TICKS + 1) * ELECTION_TICKS_APART;
@@ -43,8 +44,8 @@ const ELECTION_TICKS_MAX: usize = ELECTION_TICKS + ELECTION_TICKS_MORE + (ELECTI
 const SNAPSHOT_RETRY_TICKS: u64 = 10;
 /// Ticks without a message after which a member no longer counts as active.
 const ACTIVE_TICKS: u64 = 2 * ELECTION_TICKS as u64;
-/// Maximum number of entries that an in-sync member may lack. Entries that are sent but not acknowledged count as
-/// lacking.
+/// Maximum number of entries by which a member may lag behind the leader and still be in sync. Only acknowledged
+/// entries count as replicated.
 const IN_SYNC_ENTRIES: u64 = 4_096;
 /// Maximum number of members whose last-contact time a leader tracks. No Raft group has that many members.
 const HEARD_MAX: usize = 64;
@@ -54,7 +55,7 @@ const MESSAGE_BYTES_MAX: u64 = 1 << 20;
 const MESSAGES_IN_FLIGHT_MAX: usize = 64;
 
 const _: () = assert!(ELECTION_TICKS as u64 > 2 * HEARTBEAT_TICKS);
-/// The Raft crate panics if a timeout is not below its maximum.
+/// Checks that the longest election timeout is below the configured maximum. The Raft crate panics otherwise.
 const _: () = assert!(
     ELECTION_TICKS + ELECTION_TICKS_MORE + ELECTION_TICKS * ELECTION_TICKS_APART + (ELECTION_TICKS_APART - 1)
         < ELECTION_TICKS_MAX
@@ -92,7 +93,7 @@ pub(crate) struct RaftAdapter {
 /// Maximum number of followers in a Raft group that can be quiesced.
 pub(crate) const QUIESCED_FOLLOWERS_MAX: usize = 4;
 
-/// State of a quiesced Raft group as one of its replicas knows it.
+/// Summary of an idle replica's Raft state, with which the shard handles heartbeats without waking the replica.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Rest {
     pub(crate) leads: bool,
@@ -186,7 +187,7 @@ impl RaftAdapter {
         self.node.store().unreadable.take()
     }
 
-    /// Returns the read error of a damaged entry that a follower needs and that is not known to be committed.
+    /// Takes the error, if any, from reading a damaged entry above the commit index for a follower.
     pub(crate) fn damaged_tail(&self) -> Option<StorageError> {
         self.node.store().damaged_tail.take()
     }
@@ -216,8 +217,8 @@ impl RaftAdapter {
         (self.node.raft.leader_id != raft::INVALID_ID).then(|| ReplicaId::new(self.node.raft.leader_id))
     }
 
-    /// Returns whether the leader sent a message within an election timeout. After that time a voter forgets its leader
-    /// by itself, but a learner never does.
+    /// Returns whether the leader was heard from within the last election timeout. Knowing a leader is not enough,
+    /// because a learner never forgets a silent leader.
     pub(crate) fn hears_leader(&self) -> bool {
         let raft = &self.node.raft;
         raft.leader_id != raft::INVALID_ID && (raft.promotable() || raft.election_elapsed < ELECTION_TICKS)
@@ -243,8 +244,8 @@ impl RaftAdapter {
         self.node.raft.raft_log.match_term(index.get(), term.get())
     }
 
-    /// Returns whether the replica accepts proposals as leader. A leader accepts none while it transfers leadership, or
-    /// after it was removed from its group and leads only until its successor does.
+    /// Returns whether this replica is the leader and accepts proposals. False during a leadership transfer, and after
+    /// the leader was removed from its group.
     pub(crate) fn takes_proposals(&self) -> bool {
         self.is_leader() && self.node.raft.lead_transferee.is_none() && self.is_member()
     }
@@ -335,7 +336,7 @@ impl RaftAdapter {
         }
     }
 
-    /// Returns whether the Raft group has no members apart from this replica. The group may have removed this replica.
+    /// Returns whether the Raft group has no other members, whether or not this replica is still a member itself.
     fn is_alone(&self) -> bool {
         self.node.raft.prs().iter().all(|(&id, _)| id == self.id)
     }
@@ -471,8 +472,8 @@ impl RaftAdapter {
         }
     }
 
-    /// Returns what the replica knows about its Raft group, if the group can be quiesced. Heartbeats and answers that
-    /// match this state need not be passed to the replica until its next step.
+    /// Returns a summary of the Raft state if the group is idle, otherwise `None`. Until the replica's next step, the
+    /// shard can use the summary to handle heartbeats and their responses itself.
     pub(crate) fn rest(&self) -> Option<Rest> {
         let raft = &self.node.raft;
         let (term, commit) = (Term::new(raft.term), RaftIndex::new(raft.raft_log.committed));
@@ -518,9 +519,9 @@ impl RaftAdapter {
         }
     }
 
-    /// Updates a leader's clock after its Raft group was quiesced until the tick `until`. `heard` has the tick of each
-    /// follower's last response; all followers have every entry. The oldest of these ticks counts as the leader's last
-    /// contact with a majority.
+    /// Advances a leader's clock to tick `until` after an idle period in which the shard handled its heartbeats.
+    /// `heard` gives the tick of each follower's last response; all followers are caught up. The oldest of these ticks
+    /// counts as the last contact with a majority.
     pub(crate) fn rested(&mut self, until: u64, heard: &[(ReplicaId, u64)]) {
         self.pass(until.saturating_sub(self.ticks));
         let oldest = heard.iter().map(|&(_, at)| at).min().unwrap_or(self.ticks);
@@ -546,7 +547,7 @@ impl RaftAdapter {
         self.log_mut().shrink_memory();
     }
 
-    /// Returns snapshot offers to repeat, as an offer or its answer may have been lost.
+    /// Returns the snapshot offers that the leader should resend to lagging followers, in case a message was lost.
     fn offers(&mut self) -> Vec<PeerMessage> {
         if !self.is_leader() || self.ticks < self.offered_at + SNAPSHOT_RETRY_TICKS {
             return Vec::new();
@@ -568,7 +569,7 @@ impl RaftAdapter {
         waiting.map(|(id, _)| offer(id)).collect()
     }
 
-    /// Returns the snapshot offers that are due after a tick.
+    /// Returns the snapshot offers that the leader should resend to lagging followers at this tick.
     pub(crate) fn offers_due(&mut self) -> Vec<PeerMessage> {
         self.offers()
     }
@@ -603,8 +604,8 @@ impl RaftAdapter {
         self.call(|node| drop(node.step(message)))
     }
 
-    /// Appends entries that another replica has committed, as if the leader had sent them. This does not count as
-    /// contact to the leader: the transfer may take minutes, and the other replicas may need this replica's vote.
+    /// Appends committed entries from a snapshot transfer as if the leader had sent them. Does not reset the election
+    /// timer: a transfer can take minutes, and this replica must still be able to vote if the leader fails.
     pub(crate) fn append_copied(&mut self, message: PeerMessage) -> Result<(), Panicked> {
         let elapsed = self.node.raft.election_elapsed;
         let message = to_raft_message(message);
@@ -647,8 +648,8 @@ impl RaftAdapter {
         self.node.raft.has_pending_conf()
     }
 
-    /// Passes entries that were read from the disk to Raft. If they could not be read, the follower's next answer
-    /// causes another read. They are not read again at once, as they may stay damaged for a while.
+    /// Hands Raft the entries that were read from disk for a follower. A failed read is not retried until the
+    /// follower's next response, because damaged entries take a while to repair.
     pub(crate) fn fetched(&mut self, fetched: Fetched) -> Result<(), Panicked> {
         let Fetched { first, entries, context } = fetched;
         if !self.node.store().take_fetched(first, entries) {
@@ -659,7 +660,7 @@ impl RaftAdapter {
         result
     }
 
-    /// Returns the reads to start for entries that followers need.
+    /// Takes the queued disk reads of entries that followers need. The caller must start them.
     pub(crate) fn fetches(&self) -> Vec<FetchOrder> {
         self.node.store().fetches()
     }
@@ -723,7 +724,7 @@ impl RaftAdapter {
         self.call(|node| node.advance_append_async(ready))
     }
 
-    /// Tells Raft that everything of the `Ready` with this number and of those before it is persisted.
+    /// Tells Raft that all `Ready`s up to and including `number` are persisted.
     pub(crate) fn persisted_ready(&mut self, number: u64) -> Result<(), Panicked> {
         if !self.is_leader() || self.is_member() {
             return self.call(|node| node.on_persist_ready(number));
@@ -942,7 +943,7 @@ fn from_raft_message(mut m: Message, flush_first: bool) -> Option<PeerMessage> {
     Some(PeerMessage { from: ReplicaId::new(m.from), to: ReplicaId::new(m.to), term: Term::new(m.term), body })
 }
 
-/// Returns the number of the linearizable read that a heartbeat confirms. `None` if it confirms none.
+/// Decodes the sequence number of a ReadIndex request from a heartbeat's context. `None` for an ordinary heartbeat.
 pub(crate) fn request_of(context: &[u8]) -> Option<u64> {
     context.try_into().ok().map(u64::from_be_bytes)
 }
@@ -980,7 +981,7 @@ mod bridge {
         }
     }
 
-    /// Returns the process's logger. There is only one, as a logger is shared state behind an `Arc`.
+    /// Returns the `slog` logger that all Raft groups in the process share.
     pub(super) fn logger() -> Logger {
         static LOGGER: OnceLock<Logger> = OnceLock::new();
         LOGGER.get_or_init(|| Logger::root(ToTracing, o!())).clone()

@@ -20,7 +20,7 @@ const HEADER_ONLY_ENTRIES_MAX: u64 = 1_024;
 /// Maximum number of parallel reads of the same entries for different followers.
 const SAME_READS_MAX: usize = 4;
 
-/// A partition's log with the other state that the Raft crate reads from its storage.
+/// Storage backend for the Raft crate: a partition's log, plus the initial hard state and membership.
 #[derive(Debug)]
 pub(crate) struct RaftLog {
     // The crate reads through `&self`, but a log stores what it reads in a bounded cache. The borrow lasts for one
@@ -37,14 +37,15 @@ pub(crate) struct RaftLog {
     reads: RefCell<FollowerReads>,
 }
 
-/// Reads from the disk, on a thread pool, of entries that followers need.
+/// State of the background disk reads that load entries for followers.
 #[derive(Debug, Default)]
 struct FollowerReads {
     /// Disk reads that Raft has requested and that have not started yet.
     orders: Vec<FetchOrder>,
     /// Index of the first entry of each read in progress.
     under_way: Vec<RaftIndex>,
-    /// First index and entries of a completed disk read, kept while Raft is called to pick them up.
+    /// Result of a completed disk read: the first index and the entries. Held here until Raft asks for the entries
+    /// again.
     fetched: Option<(RaftIndex, Vec<Entry>)>,
 }
 
@@ -68,7 +69,7 @@ impl RaftLog {
         reads.under_way.shrink_to_fit();
     }
 
-    /// Returns the reads to start for entries that followers need.
+    /// Takes the queued disk reads of entries that followers need. The caller must start them.
     pub(crate) fn fetches(&self) -> Vec<FetchOrder> {
         std::mem::take(&mut self.reads.borrow_mut().orders)
     }
@@ -246,7 +247,7 @@ impl Storage for RaftLog {
     }
 }
 
-/// Converts an entry of the Raft crate to a log entry. `None` for a form that no leader of this program creates.
+/// Converts an entry of the Raft crate to a log entry. Returns `None` if it matches no row of this table:
 ///
 /// | Raft entry | log entry |
 /// |---|---|
@@ -272,8 +273,8 @@ pub(crate) fn from_raft(entry: Entry) -> Option<LogEntry> {
     Some(LogEntry { index: RaftIndex::new(entry.index), term: Term::new(entry.term), body })
 }
 
-/// Converts an entry to the Raft crate's form, the inverse of [`from_raft`]. The bytes that the crate decodes are
-/// created here, from our own encoding.
+/// Converts a log entry to an entry of the Raft crate; the inverse of [`from_raft`]. Membership changes are re-encoded
+/// here, so the crate never decodes bytes from another broker.
 pub(crate) fn to_raft(entry: LogEntry) -> Entry {
     let mut raft_entry = body_to_raft(entry.body);
     raft_entry.index = entry.index.get();

@@ -62,9 +62,9 @@ const PARKED_MAX: usize = 1 << 16;
 #[derive(Debug)]
 pub struct Replica<M: Machine> {
     config: ReplicaConfig,
-    /// Feature level of the cluster, which decides what may be written.
+    /// Feature level of the cluster, which determines the storage formats that may be written.
     feature_level: u32,
-    /// Whether the clock jumped ahead recently. If so, no segment is deleted for its age.
+    /// Whether the wall clock recently jumped ahead and may be wrong. Time-based retention is paused while this is set.
     is_clock_doubted: bool,
 
     /// The Raft state, which owns the log.
@@ -92,7 +92,8 @@ pub struct Replica<M: Machine> {
     linearizable: LinearizableReads,
     transfer: Option<LeadershipTransfer>,
 
-    /// Why writes are refused: disk space could not be reserved. Cleared when a later attempt may succeed.
+    /// Error of the last failed attempt to reserve disk space. Writes are refused until it is cleared for another
+    /// attempt.
     disk_full: Option<String>,
     /// Read error that occurred while the replica was opened. If set, the replica fails in its first step.
     unreadable: Option<StorageError>,
@@ -183,7 +184,8 @@ impl<M: Machine> Replica<M> {
         })
     }
 
-    /// Handles events in order and returns the resulting effects. `now` is the leader's clock.
+    /// Handles `events` in order and returns the actions that the caller must perform, such as sending messages. `now`
+    /// is the wall-clock time, which a leader uses for timestamps and retention.
     pub fn step(&mut self, events: impl IntoIterator<Item = Event<M>>, now: Timestamp) -> Effects<M> {
         let mut fx = Effects::default();
         let mut outcome = self.unreadable.take().map_or(Ok(()), |error| Err(Ended::Storage(error)));
@@ -208,14 +210,14 @@ impl<M: Machine> Replica<M> {
         fx
     }
 
-    /// Returns an error if a follower needs an entry that is damaged and not known to be committed. A leader with such
-    /// an entry could never commit it, although it has acknowledged it.
+    /// Returns an error if a follower needs an entry above the commit index that is damaged on this leader's disk. The
+    /// leader counts that entry as stored, but could never replicate and commit it.
     fn can_send(&self) -> Result<(), Ended> {
         self.raft.damaged_tail().map_or(Ok(()), |error| Err(Ended::Storage(error)))
     }
 
-    /// Keeps only the newest of the hard states in `fx`. The last write to the hard-state file wins, so an older state
-    /// written after a vote or a truncation would undo it.
+    /// Reduces the hard-state writes requested in `fx` to a single write of the current state. The last write wins, so
+    /// a stale one could undo a vote or a truncation.
     fn keep_newest_hard_state(&self, fx: &mut Effects<M>) {
         if self.has_ended {
             return;
@@ -235,8 +237,7 @@ impl<M: Machine> Replica<M> {
         self.raft.log_mut().set_feature_level(level);
     }
 
-    /// Sets the number of applied entries after which a checkpoint is due. It is this replica's share of the limit on
-    /// entries replayed after a restart.
+    /// Sets how many entries are applied between checkpoints, which bounds the replay after a restart.
     pub fn checkpoint_after(&mut self, entries: u64) {
         self.config.checkpoint_entries = entries;
     }
@@ -255,7 +256,7 @@ impl<M: Machine> Replica<M> {
         self.raft.into_log()
     }
 
-    /// Returns the state machine of a replica that has failed, to reopen the replica with it.
+    /// Consumes a failed replica and returns its state machine, which is reused when the replica is reopened.
     pub fn into_machine(self) -> M {
         self.machine
     }
@@ -348,7 +349,7 @@ impl<M: Machine> Replica<M> {
         Ok(())
     }
 
-    /// Drives the replica until it can make no more progress, then adds the flushes and disk reads that it waits for to
+    /// Processes pending Raft work until none can proceed. Then requests the necessary flushes and disk reads through
     /// `fx`.
     fn settle(&mut self, now: Timestamp, fx: &mut Effects<M>) -> Result<(), Ended> {
         loop {

@@ -64,8 +64,8 @@ use crate::state_machine::Machine;
 use crate::transport::{GroupMessage, PeerTransport};
 use crate::workers::Workers;
 
-/// Minimum number of entries between two checkpoints of a replica, however many replicas the shard has. A checkpoint
-/// for fewer entries is not worth its flushes.
+/// Lower bound on the number of entries between two checkpoints of a replica. More frequent checkpoints would not be
+/// worth their flushes, even in a shard with many replicas.
 const REPLAY_ENTRIES_MIN: u64 = 1_000;
 /// Capacity of the message buffer that a shard keeps between iterations of its event loop. Memory above it is freed
 /// after a burst.
@@ -83,11 +83,11 @@ pub(crate) struct ShardContext {
     pub(crate) transport: Arc<dyn PeerTransport>,
     /// Number of reads that wait for the disk, in all shards of the broker.
     pub(crate) disk_reads: Arc<AtomicUsize>,
-    /// Feature level of the cluster, which decides what may be stored.
+    /// Feature level of the cluster, which determines the storage formats that may be written.
     pub(crate) feature_level: Arc<AtomicU32>,
-    /// Number of status changes of all replicas in all shards.
+    /// Counter that is incremented to wake watchers when the role, term, leader or health of any replica changes.
     pub(crate) changes: Arc<watch::Sender<u64>>,
-    /// Whether a shard has reported the last jump of the wall clock.
+    /// Whether the latest jump of the wall clock has been reported. Shared, so that only one shard reports it.
     pub(crate) has_reported_jump: Arc<AtomicBool>,
 }
 
@@ -104,17 +104,18 @@ pub(crate) struct Shard<M: Machine> {
     transport: Arc<dyn PeerTransport>,
     /// Number of reads that wait for the disk, in all shards of the broker.
     disk_reads: Arc<AtomicUsize>,
-    /// Feature level of the cluster, which decides what may be stored.
+    /// Feature level of the cluster, which determines the storage formats that may be written.
     feature_level: Arc<AtomicU32>,
-    /// Number of status changes of all replicas in all shards.
+    /// Counter that is incremented to wake watchers when the role, term, leader or health of any replica changes.
     changes: Arc<watch::Sender<u64>>,
-    /// Whether a shard has reported the last jump of the wall clock.
+    /// Whether the latest jump of the wall clock has been reported. Shared, so that only one shard reports it.
     has_reported_jump: Arc<AtomicBool>,
     /// Time at which the current event-loop iteration began.
     now: Instant,
     /// Messages taken from the inbox for the current event-loop iteration. Empty between iterations.
     taken: Vec<Message<M>>,
-    /// Hard-state files by their numbers. Sorted, so that the order of writes does not depend on a hash.
+    /// Writers of the shard's hard-state files, keyed by file number. A sorted map keeps the order of writes
+    /// deterministic.
     hard_states: BTreeMap<u32, HardStateWriter>,
     slots: Vec<Slot<M>>,
     free: Vec<u32>,
@@ -136,14 +137,14 @@ pub(crate) struct Shard<M: Machine> {
     /// Cached Raft state of each quiesced (idle) replica, indexed like `slots`; `None` for other replicas.
     quiet: Vec<Option<QuiescedState>>,
     resting: HeartbeatSessions,
-    /// Indexes in `slots` of the replicas with a snapshot transfer.
+    /// Indexes in `slots` of the replicas that are receiving a snapshot.
     pulls: Vec<u32>,
     scrubbing: Scrubbing,
     repairs: Repairs,
     compacting: Compacting,
     timers: Timers,
     stopping: Option<mpsc::Sender<bool>>,
-    /// Whether a log could not be closed cleanly. If so, the next start must not take this for a clean stop.
+    /// Whether any log failed to close cleanly. If so, the shutdown is not recorded as clean.
     unclean: bool,
 }
 

@@ -33,12 +33,12 @@ pub struct Shards<M: Machine> {
     // Locked only to take the handles. The first caller joins the threads.
     threads: Mutex<Vec<JoinHandle<()>>>,
     data_dir: Arc<DataDir>,
-    /// Id of the machine's current boot.
+    /// Boot id of the operating system, which changes with every reboot.
     boot_id: String,
     peer_bytes_max: usize,
     /// Feature level of the cluster. A replica reads it when it is created.
     feature_level: Arc<AtomicU32>,
-    /// Number of changes of all replicas' roles, terms, leaders and health.
+    /// Counter that is incremented to wake watchers when the role, term, leader or health of any replica changes.
     changes: Arc<watch::Sender<u64>>,
 }
 
@@ -125,11 +125,11 @@ impl<M: Machine> Shards<M> {
         &self.ports[self.data_dir.hard_state_file_of(tp) as usize % self.ports.len()]
     }
 
-    /// Opens a replica, or creates it if it does not exist. The answer is the replica's handle, sent once the log is
-    /// recovered. The replica joins elections by itself, see [`ReplicaHandle::ready`].
+    /// Opens a replica, creating it if necessary. Sends its handle to `opened` once the log is recovered. The replica
+    /// then takes part in elections automatically; see [`ReplicaHandle::ready`].
     ///
-    /// The answer is also a handle if the replica is quarantined or cannot be opened at the moment. Its status then has
-    /// the reason.
+    /// The caller gets a handle even if the replica's files are temporarily or permanently unusable. The handle's
+    /// status then gives the reason.
     ///
     /// # Errors
     /// `INVALID_REQUEST` if the partition is already open; `SHUTTING_DOWN`.
@@ -149,16 +149,16 @@ impl<M: Machine> Shards<M> {
         }
     }
 
-    /// Closes a replica. Its waiting callers get an error. With `delete_files` the replica's directory is also removed.
-    /// The answer is sent when that is done, or at once if the replica is not open.
+    /// Closes the replica of `tp` and fails its waiting requests. Removes its directory if `delete_files` is set.
+    /// Notifies `closed` when done, or immediately if the replica is not open.
     pub fn close(&self, tp: TopicPartition, delete_files: bool, closed: Reply<()>) {
         if let Some(message) = self.port(tp).inbox.report(Message::Close { tp, delete_files, closed }) {
             message.refuse(&shutting_down());
         }
     }
 
-    /// Passes messages from replicas of another broker to their shards. May be called from any thread. Messages that
-    /// exceed the memory budget are dropped, as Raft repeats what matters.
+    /// Routes Raft messages received from broker `from` to the local shards. May be called from any thread. Messages
+    /// beyond the memory budget are dropped, which Raft tolerates.
     pub fn deliver(&self, from: BrokerId, messages: Vec<GroupMessage>) {
         let mut by_shard: Vec<Vec<GroupMessage>> = self.ports.iter().map(|_| Vec::new()).collect();
         for message in messages {
@@ -178,23 +178,24 @@ impl<M: Machine> Shards<M> {
         }
     }
 
-    /// Tells all shards that recent messages to this broker may be lost, because its queue overflowed or its stream
-    /// broke.
+    /// Tells all shards that recent messages to `broker` may be lost, because the send queue overflowed or the
+    /// connection broke.
     pub fn unreachable(&self, broker: BrokerId) {
         for port in &self.ports {
             drop(port.inbox.report(Message::Unreachable { broker }));
         }
     }
 
-    /// Tells all shards that this broker's process is gone. Followers whose leader was there need not wait for the full
-    /// election timeout.
+    /// Tells all shards that the process of `broker` has exited. Followers of leaders on that broker then need not wait
+    /// for the full election timeout.
     pub fn peer_gone(&self, broker: BrokerId) {
         for port in &self.ports {
             drop(port.inbox.report(Message::PeerGone { broker }));
         }
     }
 
-    /// Sends a part of a local replica's committed data to another broker, whatever the replica's role.
+    /// Serves another broker's request for a local replica's checkpoint or committed batches. The replica need not be
+    /// the leader.
     pub fn serve_pull(&self, request: PullRequest, reply: Reply<Result<PullAnswer, Error>>) {
         if let Err(Refused::Full(message) | Refused::Closed(message)) =
             self.port(request.tp).inbox.request(Message::ServePull { request, reply })
@@ -203,7 +204,7 @@ impl<M: Machine> Shards<M> {
         }
     }
 
-    /// Sets the cluster's feature level, which decides what replicas may store.
+    /// Sets the cluster's feature level, which determines the storage formats that replicas may write.
     pub fn set_feature_level(&self, level: u32) {
         self.feature_level.store(level, Ordering::Relaxed);
     }
@@ -257,7 +258,8 @@ impl<M: Machine> Drop for Shards<M> {
 pub struct ManualShards<M: Machine> {
     shards: Shards<M>,
     cores: Vec<Shard<M>>,
-    /// Receiver of each shard's result after a requested stop, and the number of shards that are still running.
+    /// During shutdown: the channel on which each shard reports whether it stopped cleanly, and the number of shards
+    /// yet to report.
     finished: Option<(mpsc::Receiver<bool>, usize)>,
     clean: bool,
 }
@@ -278,7 +280,7 @@ impl<M: Machine> ManualShards<M> {
         Ok(Self { shards, cores, finished: None, clean: true })
     }
 
-    /// Returns the shards' interface for callers.
+    /// Returns the wrapped `Shards`, for opening replicas and delivering messages.
     pub fn shards(&self) -> &Shards<M> {
         &self.shards
     }
@@ -298,8 +300,8 @@ impl<M: Machine> ManualShards<M> {
         self.cores.retain_mut(|core| !core.round_at(now));
     }
 
-    /// Begins to stop like [`Shards::shutdown`]. The caller continues rounds and jobs until [`ManualShards::stopped`]
-    /// returns a result.
+    /// Starts a shutdown like [`Shards::shutdown`], without waiting. The caller must keep calling `round` and running
+    /// background jobs until [`ManualShards::stopped`] returns `Some`.
     pub fn stop(&mut self) {
         let (done, finished) = mpsc::channel();
         for port in &self.shards.ports {

@@ -27,8 +27,8 @@ pub trait PeerTransport: Debug + Send + Sync + 'static {
     /// Sends messages of many groups to one broker, in order.
     fn send(&self, to: BrokerId, messages: Vec<GroupMessage>);
 
-    /// Requests a checkpoint or a log range from another broker. The transport limits bandwidth and time. It must call
-    /// the reply exactly once, from any thread but never within this call.
+    /// Requests a checkpoint or log range from broker `from`. Implementations apply a bandwidth limit and a timeout.
+    /// They must complete `reply` exactly once, on any thread, but never from inside this call.
     fn pull(&self, from: BrokerId, request: PullRequest, reply: Reply<Result<PullAnswer, Error>>);
 }
 
@@ -37,8 +37,8 @@ pub trait PeerTransport: Debug + Send + Sync + 'static {
 pub struct PullRequest {
     /// Partition of the replica.
     pub tp: TopicPartition,
-    /// Id of the replica to copy from. It is necessary because an abandoned Raft group of the same partition has
-    /// replicas with another history.
+    /// Id of the replica to copy from. The partition alone is ambiguous: after a recovery with data loss, a broker may
+    /// hold a replica with a diverged log.
     pub of: ReplicaId,
     /// Checkpoint or log range to fetch.
     pub what: PullWhat,
@@ -47,9 +47,10 @@ pub struct PullRequest {
 /// Data that one replica can fetch from another: its checkpoint or a range of its log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PullWhat {
-    /// The newest durable checkpoint.
+    /// Requests the source replica's newest durable checkpoint.
     Checkpoint,
-    /// Whole committed batches by Raft index: as many as fit into `max_bytes`, at least one.
+    /// Requests the committed batches in a range of Raft indexes. The response has as many whole batches as fit into
+    /// `max_bytes`, and at least one.
     Batches {
         /// Index of the first entry to copy.
         first: RaftIndex,
@@ -57,12 +58,13 @@ pub enum PullWhat {
         last: RaftIndex,
         /// Maximum number of bytes to return. The first batch is returned whole even if it is longer.
         max_bytes: u32,
-        /// Index and term of an entry that the requester knows to be committed. If the other replica has this entry,
-        /// its earlier entries are the committed ones too. This matters after a restart: the other replica itself does
-        /// not know what is committed until there is a leader.
+        /// Index and term of an entry that the requester knows to be committed. A source that has this entry may serve
+        /// everything up to it. This helps a restarted source, which does not know the commit index until a leader is
+        /// elected.
         committed: Option<(RaftIndex, Term)>,
     },
-    /// Whole committed batches by offset, compacted or not: as many as fit into `max_bytes`, at least one.
+    /// Requests the committed batches in a range of offsets, which may be compacted. The response has as many whole
+    /// batches as fit into `max_bytes`, and at least one.
     Offsets {
         /// First offset to copy.
         from: Offset,
@@ -70,8 +72,8 @@ pub enum PullWhat {
         to: Offset,
         /// Maximum number of bytes to return. The first batch is returned whole even if it is longer.
         max_bytes: u32,
-        /// Compaction progress of the data that the requester already has. If the source's log is incompatible with it,
-        /// the requester gets `OFFSET_OUT_OF_RANGE` and must start again.
+        /// How far the data that the requester already holds is compacted. If the source's data cannot be combined with
+        /// it, the request fails with `OFFSET_OUT_OF_RANGE` and the copy must start over.
         held: Cleanness,
     },
 }
@@ -80,7 +82,7 @@ pub enum PullWhat {
 /// verifies every batch again.
 #[derive(Debug, Clone)]
 pub enum PullAnswer {
-    /// The newest durable checkpoint.
+    /// Response with the source replica's newest durable checkpoint.
     Checkpoint {
         /// The checkpoint file as stored.
         bytes: Bytes,
@@ -88,11 +90,11 @@ pub enum PullAnswer {
         first_index: RaftIndex,
         /// Offset of the entry at `first_index`.
         first_offset: Offset,
-        /// First offset in the answering replica's log files, and the index of the entry that was there. If the offset
-        /// is below `first_offset`, the range between the two is compacted and can be read only by offset.
+        /// Offset and Raft index at which the source replica's log files begin. Any data between here and
+        /// `first_offset` is compacted, and must be requested as a range of offsets.
         local_start: (Offset, RaftIndex),
     },
-    /// Contiguous batches as stored, requested by Raft index.
+    /// Response to a request for a range of Raft indexes: consecutive batches in their on-disk format.
     Batches {
         /// The copied batches.
         bytes: Bytes,
@@ -101,7 +103,7 @@ pub enum PullAnswer {
         /// Index of the last entry that the answering replica knows to be committed.
         commit: RaftIndex,
     },
-    /// Contiguous batches as stored, requested by offset.
+    /// Response to a request for a range of offsets: consecutive batches in their on-disk format.
     Offsets {
         /// The copied batches.
         bytes: Bytes,

@@ -8,9 +8,10 @@ use std::time::{Duration, Instant};
 
 use flowstone_protocol::Timestamp;
 
-/// Smallest difference that counts as a jump of the clock. Smaller differences are corrections.
+/// How far the wall clock must move relative to the monotonic clock to count as a jump. Smaller moves are normal
+/// adjustments.
 const JUMP_MIN: Duration = Duration::from_secs(60 * 60);
-/// Time for which no records are deleted by age after the clock jumped forward.
+/// How long time-based retention is paused after the wall clock jumps ahead.
 const DOUBTED_FOR: Duration = Duration::from_secs(60 * 60);
 
 /// Last readings of the wall clock, and whether the clock may be wrong.
@@ -36,8 +37,8 @@ impl std::fmt::Display for ClockJump {
 }
 
 impl WallClock {
-    /// Compares the wall clock with the monotonic clock. Must be called every few seconds. Returns a jump ahead, for
-    /// the caller to report.
+    /// Compares the wall-clock time `wall` with the monotonic time `now`. If the wall clock has jumped ahead, returns
+    /// the jump for the caller to report. Must be called every few seconds.
     pub fn note(&mut self, now: Instant, wall: Timestamp) -> Option<ClockJump> {
         let mut jump = None;
         if let Some((before, told)) = self.seen.replace((now, wall)) {

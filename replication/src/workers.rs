@@ -21,13 +21,13 @@ pub enum JobKind {
     Clean,
 }
 
-/// Runs background jobs, which must not block a shard, and provides the time.
+/// Runs blocking jobs outside a shard's thread, and provides the shard's monotonic clock.
 pub trait Workers: Debug + Send + Sync + 'static {
     /// Runs a job once, in parallel to the shard. Jobs may complete in any order. Each job reports its completion
     /// itself.
     fn submit(&self, kind: JobKind, job: Job);
 
-    /// Returns the time for deadlines and durations. It never goes back.
+    /// Returns the current monotonic time.
     fn now(&self) -> Instant;
 }
 
@@ -95,7 +95,7 @@ mod tests {
 
     use super::*;
 
-    /// Environment variable with which the test starts itself again, as the process that aborts.
+    /// Environment variable that tells the test that it is running as the child process, which must abort.
     const STOPS: &str = "FLOWSTONE_TEST_STOPS";
     const SIGABRT: i32 = 6;
 

@@ -70,7 +70,7 @@ impl World {
         receiver.try_recv().expect("answered").expect("stored");
     }
 
-    /// Writes this many batches of a kilobyte each, with ten different keys in turn.
+    /// Writes `batches` batches of about a kilobyte each, cycling through ten keys.
     fn write_kilobytes(&mut self, handle: &ReplicaHandle<Ledger>, batches: u32) {
         for number in 0..batches {
             let mut builder = RecordBatchBuilder::new(Compression::None);
@@ -103,8 +103,9 @@ impl World {
         all
     }
 
-    /// Checks the rate limit of background work: waits until more than one second's worth of bytes is processed, and
-    /// asserts that this took long enough. All throttling pauses but the last have passed by then.
+    /// Asserts that background work obeys its rate limit. Waits until the metric selected by `bytes` exceeds one
+    /// second's allowance, then checks the elapsed time. The last throttling pause is not counted, as it has not passed
+    /// yet.
     fn keeps_to_the_rate(&mut self, bytes: impl Fn(&ShardMetrics) -> u64) {
         let began = self.now;
         let (mut first, mut done) = (None, 0);

@@ -87,8 +87,8 @@ fn vote(term: u64) -> Event<Ledger> {
     )
 }
 
-/// Runs a step and returns the last hard state that it writes. Term and vote are written first and the flushed index
-/// after them, and the last state in the file counts.
+/// Steps the replica and returns the hard state that would end up on disk, if any. A flushed-index update is written
+/// after term and vote, so it wins.
 fn written(shell: &mut Shell<Ledger>, events: impl IntoIterator<Item = Event<Ledger>>) -> Option<HardState> {
     let fx = shell.replica.step(events, shell.now);
     let says = fx.flushed.or(fx.hard_state.map(|(_, state)| state));
@@ -328,9 +328,9 @@ fn replica_opened_during_hard_state_failure_can_vote() {
     drop(opened);
 }
 
-/// The old leader is lost for good, after it has sent its checkpoint to another replica. This replica has the entries
-/// that the other one still lacks. But it does not know that they are committed until there is a leader, and the
-/// election needs both replicas.
+/// A replica must serve entries that only the requester knows to be committed. Here the leader dies after sending its
+/// checkpoint to the requester. This replica learns the commit index only from a new leader, and no leader can be
+/// elected until the requester has the entries.
 #[test]
 fn entries_are_copied_to_requester_that_knows_their_commit() {
     let sim = SimDisk::new(1);

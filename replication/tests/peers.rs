@@ -64,8 +64,8 @@ fn append(index: u64, body: EntryBody, commit: u64) -> Event<Ledger> {
     )
 }
 
-/// Creates a replica with a no-op of term 2 and one entry for each element of `counts`, all committed. `counts` has the
-/// numbers of records.
+/// Creates a replica whose committed log holds a no-op of term 2, then one batch per element of `counts` with that many
+/// records.
 fn with_entries(counts: &[i32]) -> Place {
     let mut place = one_of_three();
     place.shell.step([append(2, no_op(), 1)]);
@@ -172,7 +172,7 @@ fn leadership_transfer_during_membership_change_is_refused() {
     assert!(told, "{:?}", place.shell.sent);
 }
 
-/// Makes the replica a follower whose log has its own removal as entry 3.
+/// Makes the replica a follower and appends, as uncommitted entry 3, a membership change that removes it.
 fn about_to_go(place: &mut Place) {
     let removed = MembershipChange::Remove(ReplicaId::new(US));
     place.shell.step([append(2, no_op(), 1)]);

@@ -28,7 +28,7 @@ const GROUPS: usize = 12;
 const TICK: Duration = Duration::from_millis(100);
 /// Maximum number of ticks that a test waits.
 const PATIENCE: usize = 300;
-/// Maximum number of ticks until there is a new leader: the longest election timeout and the election itself.
+/// Upper bound on a failover, in ticks: the longest election timeout plus the election itself.
 const FAILED_OVER_WITHIN: usize = 7 + 1 + 2 * 3 + 4;
 
 /// Transport that keeps the messages of the current round.
@@ -73,7 +73,7 @@ struct World {
     held: BTreeMap<usize, Vec<(usize, Vec<GroupMessage>)>>,
     sent: Sent,
     sequence: i32,
-    /// Whether the network drops messages that only tell a follower that all its entries are committed.
+    /// Whether the network drops messages whose only purpose is to advance a follower's commit index.
     loses_news_of_commits: bool,
 }
 

@@ -117,7 +117,7 @@ type Checked<T = ()> = Result<T, String>;
 
 /// Why a simulated process ended.
 enum Over {
-    /// A crash, or a failure that ends a real process too. The next process is started.
+    /// The process crashed, or hit an error that would be fatal in production. The simulation restarts it.
     Life,
     Broken(String),
 }

@@ -1,6 +1,6 @@
-//! One of three brokers has a disk whose flushes do not end. Partitions with another leader must continue as before.
-//! Other brokers must take over the partitions that the broker led, and the broker must catch up when its disk
-//! recovers. Another test checks that a Raft group without commits does not block other groups in its shard.
+//! Tests in which flushes hang on one of three brokers. Its partitions must get new leaders, other partitions must be
+//! unaffected, and the broker must catch up once its disk recovers. One more test checks that a Raft group that cannot
+//! commit does not block the rest of its shard.
 
 mod ledger;
 

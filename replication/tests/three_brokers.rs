@@ -292,8 +292,8 @@ impl Cluster {
         })
     }
 
-    /// Transfers leadership to an initial voter. A transfer may fail, or succeed only after its time limit. So the
-    /// current leader gets new requests until the target leads.
+    /// Makes the initial voter on broker `at` the leader. Retries until it leads, because a leadership transfer may
+    /// fail or time out.
     #[track_caller]
     fn lead(&self, at: usize) {
         until("it leads", || {
@@ -581,7 +581,8 @@ impl Cluster {
         self.network.cut.lock().unwrap().remove(&broker_id(at));
     }
 
-    /// Cuts the leader off from the other brokers, with this many uncommitted batches in its log. Returns its broker.
+    /// Leaves `count` uncommitted batches in the leader's log and disconnects it from the other brokers. Returns the
+    /// index of its broker.
     fn cut_leader_with_tail(&mut self, count: usize) -> usize {
         let old = self.leader();
         // The replica still leads while it receives the batches. A leader without messages from its followers would
@@ -692,8 +693,8 @@ fn follower_behind_log_start_copies_whole_log() {
     cluster.write();
 }
 
-/// The leader is lost while a voter copies its whole log. The other replica needs that voter's vote to learn which
-/// entries are committed.
+/// The leader dies while one voter is receiving a full snapshot. The third replica needs that voter's vote to become
+/// leader and learn which entries are committed.
 fn a_vote_is_needed_during_a_copy(is_restarted: bool) {
     let config =
         ShardsConfig { checkpoint_entries: 200, snapshot_after_bytes: 64 << 10, pull_bytes: 1 << 10, ..config() };
@@ -740,8 +741,8 @@ fn voter_restarted_during_refused_copy_votes() {
     a_vote_is_needed_during_a_copy(true);
 }
 
-/// A cluster of three brokers in which one replica copies its log slowly. Also contains that replica's broker, and the
-/// brokers of all replicas.
+/// A three-broker cluster in which the replica on broker `at` is receiving a slow snapshot transfer. `places` maps each
+/// replica to its broker.
 struct SlowCopy {
     cluster: Cluster,
     at: usize,
@@ -787,7 +788,8 @@ impl SlowCopy {
         size
     }
 
-    /// Waits until the copy is complete. The new replica replaces the earlier one on its broker.
+    /// Lets the snapshot transfer finish, then makes the new replica a voter in place of the old one on the same
+    /// broker.
     fn finish(&mut self) {
         self.cluster.network.transfer_delay_ms.store(0, Ordering::Relaxed);
         for at in 0..3 {
@@ -1141,8 +1143,8 @@ fn scrubbing_finds_damage_and_repairs_it() {
 }
 
 impl Cluster {
-    /// Simulates that a broker's machine restarts without a clean stop of the broker. Data that was only in memory
-    /// counts as lost.
+    /// Simulates a crash and reboot of the host of broker `at`, after which the broker must assume that unflushed data
+    /// is lost.
     fn lose_memory(&mut self, at: usize, boot_id: &str) {
         let note = self.folders[at].path().join("running");
         let kept = std::fs::read(&note).unwrap();
@@ -1469,8 +1471,7 @@ fn compacted_topic() -> (ShardsConfig, LogConfig) {
 }
 
 impl Cluster {
-    /// Writes one batch with one record for each number. The records have `keys` different keys in turn, and the number
-    /// as value.
+    /// Writes a single-record batch for each of `numbers`, with the number as its value, cycling through `keys` keys.
     fn write_keyed(&mut self, numbers: std::ops::Range<i32>, keys: i32) {
         let batches: Vec<_> = numbers
             .map(|number| {

@@ -361,8 +361,8 @@ fn leader_with_slowly_flushing_followers_keeps_leading() {
     }
 }
 
-/// A leader sends entries before its own flush. So all replicas flush in parallel, and an answer may have to wait for
-/// the leader's flush last.
+/// A leader sends entries before flushing them, so all replicas flush in parallel. If the leader's flush ends last, the
+/// acknowledgement waits for it.
 #[test]
 fn followers_flush_in_parallel_with_leader() {
     let mut group = Group::new(3);

@@ -1,5 +1,5 @@
-//! The coordinators' pure parts, for benchmarks: a leader that decides commands and applies their records, without a
-//! disk or followers; and the computation of assignments.
+//! Benchmark fixtures: coordinators that run commands without a disk or followers, and groups whose partitions are to
+//! be assigned.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,7 +22,7 @@ use flowstone_coordination::partition_machine::{
 use flowstone_coordination::transactions::commands::{Addition, AdditionKind, TransactionCommand, TransactionReply};
 use flowstone_coordination::transactions::state::{Transaction, TransactionVersion};
 
-/// Partitions of each group's only member, and of each transaction.
+/// Number of partitions that each consumer group reads and each transaction writes to.
 pub(crate) const PARTITIONS: i32 = 8;
 const NOW: Timestamp = Timestamp::new(1_700_000_000_000);
 const TERM: Term = Term::new(1);

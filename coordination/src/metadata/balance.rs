@@ -15,11 +15,11 @@ use super::table::{METADATA_TOPIC_ID, MetadataTable, Topic};
 pub struct Emptied {
     /// Planned replica moves, up to the caller's limit.
     pub moves: Vec<PlannedMove>,
-    /// Partitions whose replica no other broker can take.
+    /// Partitions whose replica must stay on the draining broker because no other broker can take it.
     pub stuck: Vec<TopicPartition>,
 }
 
-/// Plans to which brokers the replicas of `broker` move. Skips partitions whose replicas are already being changed.
+/// Plans up to `moves_max` replica moves that drain `broker`. Skips partitions that are already being reassigned.
 pub fn emptied(table: &MetadataTable, broker: BrokerId, moves_max: usize, draws: &mut SeededRandom) -> Emptied {
     let mut emptied = Emptied::default();
     let mut placement = Placement::of(table).without(broker);
@@ -123,7 +123,7 @@ struct State {
 }
 
 impl State {
-    /// Returns the number of replicas of each broker that takes replicas, with the moves planned so far.
+    /// Returns how many replicas each eligible broker will have after the moves planned so far.
     fn counts(&self, table: &MetadataTable) -> BTreeMap<BrokerId, i64> {
         let mut counts: BTreeMap<BrokerId, i64> =
             self.able.iter().map(|broker| (*broker, i64::from(table.load(*broker).replicas))).collect();
@@ -144,8 +144,8 @@ impl State {
         brokers.len() - racks.len()
     }
 
-    /// Plans moves for partitions with two replicas in one rack: one of them moves to a rack without a replica. Returns
-    /// the number of moves.
+    /// For each partition with two replicas in the same rack, plans to move one replica to a rack that has none.
+    /// Returns the number of moves.
     fn spread_racks(&mut self, moves_max: usize) -> usize {
         let mut draws = SeededRandom::from_seed(0);
         let mut moved = 0;
@@ -179,8 +179,8 @@ impl State {
         moved
     }
 
-    /// Moves replicas from brokers with many to brokers with few. Ends when no two brokers differ by more than one, or
-    /// when nothing can be moved between those that do.
+    /// Plans replica moves from the most loaded brokers to the least loaded. Stops when the replica counts differ by at
+    /// most one, no move is possible, or `moves_max` is reached.
     fn even_replicas(&mut self, moves_max: usize, table: &MetadataTable) {
         let mut counts = self.counts(table);
         let mut held: HashMap<BrokerId, Vec<usize>> = HashMap::new();
@@ -246,7 +246,8 @@ impl State {
         None
     }
 
-    /// Returns whether a replica may move between two brokers without more replicas sharing a rack than before.
+    /// Returns whether the partition's replica may move from the overloaded broker `many` to the underloaded broker
+    /// `few`. The move must not reduce the number of racks that the partition spans.
     fn can_move(&self, planned: &Planned, many: BrokerId, few: BrokerId) -> bool {
         let Planned { from, to, .. } = planned;
         // A partition is not moved twice in one plan.
@@ -258,8 +259,8 @@ impl State {
         !is_shared(self.placement.rack(few)) || is_shared(self.placement.rack(many))
     }
 
-    /// Changes preferred leaders until no broker has at least two more than another. If the two brokers share no
-    /// partition, the surplus is passed on through brokers in between.
+    /// Reassigns preferred leaders until their counts per broker differ by at most one. If an overloaded and an
+    /// underloaded broker share no partition, leadership is shifted along a chain of other brokers.
     fn even_leaders(&mut self) {
         let mut preferred: BTreeMap<BrokerId, Vec<usize>> =
             self.able.iter().map(|broker| (*broker, Vec::new())).collect();
@@ -288,8 +289,8 @@ impl State {
         }
     }
 
-    /// Finds a chain of preferred-leader changes that shifts one leadership from the broker `start` to a broker with at
-    /// least two fewer. Each item has the partition's index, and its old and new leader.
+    /// Finds a chain of preferred-leader changes from broker `start`, which is preferred for `most` partitions, to a
+    /// broker with at least two fewer. Each link is (partition index, old leader, new leader).
     fn path_down(
         &self,
         preferred: &BTreeMap<BrokerId, Vec<usize>>,

@@ -16,7 +16,7 @@ use std::collections::BTreeSet;
 
 use flowstone_protocol::{BrokerId, DirectoryId, LeaderEpoch, ReplicaId};
 
-/// A replica, with its broker and its data directory.
+/// Location of a replica: its broker, its data directory and its id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Place {
     pub broker: BrokerId,
@@ -24,7 +24,7 @@ pub struct Place {
     pub replica: ReplicaId,
 }
 
-/// Leader of a partition, as it reported itself to the controller.
+/// Leader of a partition, as last reported to the controller.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Leader {
     pub broker: BrokerId,
@@ -36,8 +36,8 @@ impl Leader {
     const NONE: Self = Self { broker: BrokerId::new(-1), epoch: LeaderEpoch::NONE };
 }
 
-/// Replica that became the only voter when its partition was recovered from a lost majority. It took over the log of
-/// the replica `from` in the same data directory.
+/// Outcome of recovering a partition that lost its majority: `replica` took over the log of the survivor `from`, in the
+/// same data directory, and became the only voter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Recovered {
     pub replica: ReplicaId,
@@ -49,7 +49,7 @@ pub struct Recovered {
 pub enum Founders {
     /// The initial voters are the partition's current target replicas.
     Replicas,
-    /// Sorted ids of the initial voters. Empty once all of them have been removed.
+    /// The initial voters are the replicas with these ids, sorted. Empty once all of them have left the group.
     These(Vec<ReplicaId>),
 }
 
@@ -59,7 +59,7 @@ pub struct Assignment {
     /// Target replicas, the preferred leader first.
     pub replicas: Vec<Place>,
     pub founders: Founders,
-    /// Replicas that are to be removed.
+    /// Replicas that the current reassignment removes from the partition.
     pub leaving: Vec<Place>,
     /// Replicas before the current reassignment, in their original order; empty if none is in progress.
     pub before: Vec<ReplicaId>,
@@ -155,14 +155,14 @@ impl PartitionEntry {
         }
     }
 
-    /// Returns a copy without initial voters, so that no replica can be created as a voter any more.
+    /// Returns a copy with an empty list of initial voters, so that newly created replicas always start as learners.
     #[must_use]
     pub fn without_initial_voters(&self) -> Self {
         let assignment = Assignment { founders: Founders::These(Vec::new()), ..self.assignment() };
         Self::new(assignment).with_leader(self.leader())
     }
 
-    /// Returns whether the replica may be created as a voter. All others begin as learners.
+    /// Returns whether `replica` is an initial voter of the Raft group. Any other replica starts as a learner.
     pub fn is_founder(&self, replica: ReplicaId) -> bool {
         match self.unsettled.as_ref().map(|unsettled| &unsettled.founders) {
             None | Some(Founders::Replicas) => self.replicas.iter().any(|place| place.replica == replica),
@@ -181,15 +181,15 @@ impl PartitionEntry {
         !self.leaving().is_empty()
     }
 
-    /// Returns the controller's best guess of the Raft group's voters. During a reassignment these are the old
-    /// replicas, because new ones are promoted last. Once all old replicas are gone, they are the new ones.
+    /// Returns the controller's best guess at the Raft group's voters: the replicas that remain from before the
+    /// reassignment, since new ones are promoted last. If there are none, returns the target replicas.
     pub fn voters(&self) -> Vec<Place> {
         let old: Vec<Place> = self.before().iter().filter_map(|replica| self.place(*replica).copied()).collect();
         if old.is_empty() { self.replicas.to_vec() } else { old }
     }
 
-    /// Returns every set of voters that the Raft group may have now. During a reassignment, only the leader knows which
-    /// of its steps are done.
+    /// Returns all voter sets that the Raft group could currently have. There are several during a reassignment,
+    /// because the controller does not know the leader's exact progress.
     pub fn possible_voter_sets(&self) -> Vec<Vec<Place>> {
         let before = self.voters();
         let mut possible_voter_sets = vec![before.clone()];
@@ -250,9 +250,8 @@ impl Assignment {
         }
     }
 
-    /// Returns the assignment that starts a reassignment to `wanted`. No other reassignment may be in progress. If no
-    /// replica is removed, it is complete at once: a new order changes the preferred leader, and added replicas start
-    /// to replicate.
+    /// Returns the assignment that starts moving the partition to the replicas `wanted`. No other reassignment may be
+    /// in progress. A reassignment that only reorders or adds replicas counts as complete immediately.
     #[must_use]
     pub fn moved(entry: &PartitionEntry, wanted: Vec<Place>) -> Self {
         let mut next = Self::of_changed(entry);
@@ -282,7 +281,8 @@ impl Assignment {
         Ok(next.normal())
     }
 
-    /// Returns the assignment after a progress report of the leader; `None` if the report contains nothing new.
+    /// Applies the leader's progress report on a reassignment: whether old replicas may now be removed, and which have
+    /// been. Returns the new assignment, or `None` if nothing changes.
     pub fn progressed(entry: &PartitionEntry, may_remove: bool, removed: &[ReplicaId]) -> Option<Self> {
         if !entry.is_changing() {
             return None;
@@ -297,10 +297,10 @@ impl Assignment {
         Some(next.normal())
     }
 
-    /// Returns the assignment that replaces `lost`, a replica that can never vote again, by `fresh`.
+    /// Returns the assignment in which the new replica `fresh` replaces `lost`, a replica that has lost data.
     ///
-    /// If `lost` was a voter, leaving replicas may be removed at once, so that a dead voter goes before the new one
-    /// votes. If it was a learner, it counts in no majority, and the current change goes on as before.
+    /// If `lost` was a voter, removals are allowed immediately, so that it leaves before `fresh` is promoted. A lost
+    /// learner does not affect the majority, so the current reassignment continues as before.
     #[must_use]
     pub fn replaced(entry: &PartitionEntry, lost: Place, fresh: Place) -> Self {
         let was_joining = entry.joining().any(|place| *place == lost);
@@ -316,8 +316,8 @@ impl Assignment {
         next.normal()
     }
 
-    /// Returns the assignment after a recovery: `survivor` is the only voter, under a new id, and `others` copy from
-    /// it.
+    /// Returns the assignment for a partition recovered after losing its majority. `survivor` takes over the log of
+    /// replica `from` and is the only voter. `others` are new replicas that copy that log.
     #[must_use]
     pub fn recovered(survivor: Place, from: ReplicaId, others: Vec<Place>) -> Self {
         let mut replicas = vec![survivor];

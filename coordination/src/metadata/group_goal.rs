@@ -1,4 +1,5 @@
-//! Target membership of a partition's Raft group according to the metadata, and the leader's next step towards it.
+//! Derives the target membership of a partition's Raft group from the metadata, and picks the leader's next step
+//! towards that target.
 
 use std::collections::HashSet;
 
@@ -20,8 +21,8 @@ pub struct GroupGoal {
     observers: Vec<ReplicaId>,
     may_remove: bool,
     is_changing: bool,
-    /// Leader epoch of the partition in the metadata. Only the leader of this epoch may apply this target membership.
-    /// `None` for the metadata partition, whose leader has all earlier decisions in its own log.
+    /// Leader epoch recorded in the metadata. A leader with a different epoch must not act on this goal, which may be
+    /// stale. `None` for the metadata partition, whose leader always has current metadata.
     epoch: Option<LeaderEpoch>,
     /// The preferred leader's broker and replica, if the broker is alive and accepts replicas.
     preferred: Option<(BrokerId, ReplicaId)>,
@@ -57,7 +58,8 @@ impl GroupGoal {
         self.is_changing
     }
 
-    /// Returns the next change of the Raft group's members that the leader should make. This includes adding observers.
+    /// Returns the leader's next step towards the target membership, given the Raft group's current status `view`. This
+    /// includes adding observers (permanent learners).
     pub fn next(&self, view: &GroupStatus) -> PlanStep {
         // After a recovery of the metadata partition, the table may not contain this replica's new id yet. The goal
         // then describes the Raft group from before the recovery.
@@ -88,8 +90,8 @@ impl GroupGoal {
         }
     }
 
-    /// Returns the replica that should take over leadership from this one, whose disk is full: the first target replica
-    /// that is in sync and whose broker has disk space.
+    /// Picks a successor for a leader whose disk is full: the first in-sync voter among the target replicas whose
+    /// broker is not in `full`.
     pub fn successor_with_disk_space(&self, view: &GroupStatus, full: &HashSet<BrokerId>) -> Option<ReplicaId> {
         let is_able = |replica: ReplicaId| {
             let member = view.members.iter().find(|member| member.replica == replica);
@@ -99,8 +101,8 @@ impl GroupGoal {
         others.filter(|(_, host)| !full.contains(host)).map(|(replica, _)| *replica).find(|replica| is_able(*replica))
     }
 
-    /// Returns the preferred leader if it is able to lead and does not lead yet. The caller transfers the leadership
-    /// once that replica has been in sync for long enough.
+    /// Returns the preferred leader if it could take over now: it is an in-sync follower on a broker not in `unfit`,
+    /// and no reassignment is running. The caller waits until it has stayed in sync for a while.
     pub fn preferred_successor(&self, view: &GroupStatus, unfit: &HashSet<BrokerId>) -> Option<(BrokerId, ReplicaId)> {
         let (broker, preferred) = self.preferred?;
         let member = view.members.iter().find(|member| member.replica == preferred)?;
@@ -113,7 +115,7 @@ impl GroupGoal {
         self.wanted.iter().any(|replica| !view.membership.voters.contains(replica))
     }
 
-    /// Returns the number of target replicas that are in sync and vote.
+    /// Returns how many of the target replicas are in-sync voters.
     pub fn in_sync(&self, view: &GroupStatus) -> usize {
         let counts = |replica: &&ReplicaId| {
             **replica == view.replica

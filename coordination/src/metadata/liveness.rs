@@ -14,8 +14,8 @@ use super::table::MetadataTable;
 #[derive(Clone, Debug)]
 pub struct Liveness {
     session_timeout: Duration,
-    /// When this controller began to lead. Sessions end no earlier than one timeout after that; otherwise a new
-    /// controller would first fence all brokers.
+    /// When this controller became the leader. Every broker gets a full session timeout from then on, so that a
+    /// controller failover does not fence them all.
     began: Instant,
     heard: HashMap<BrokerId, Heard>,
 }
@@ -48,7 +48,8 @@ impl Liveness {
         self.heard.get(&broker).map(|heard| now.saturating_duration_since(heard.at))
     }
 
-    /// Returns whether this controller's last heartbeat from the broker came from the process with this incarnation.
+    /// Returns whether the last heartbeat from `broker` carried `incarnation`, the random id of one run of the broker
+    /// process.
     pub fn hears(&self, broker: BrokerId, incarnation: u64) -> bool {
         self.heard.get(&broker).is_some_and(|heard| heard.incarnation == incarnation)
     }
@@ -58,7 +59,7 @@ impl Liveness {
         self.heard.get(&broker).is_some_and(|heard| heard.stopping)
     }
 
-    /// Returns whether the broker's session has ended.
+    /// Returns whether the broker has sent no heartbeat for longer than the session timeout.
     pub fn is_dead(&self, broker: BrokerId, now: Instant) -> bool {
         let heard = self.heard.get(&broker).map_or(self.began, |heard| heard.at);
         now.saturating_duration_since(heard) > self.session_timeout

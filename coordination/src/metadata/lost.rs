@@ -1,4 +1,5 @@
-//! Decides how to replace or recover replicas that can never vote again, as their brokers report them.
+//! Decides what the controller does when brokers report that replicas have lost data: replace those replicas, or
+//! recover the partition.
 //!
 //! | reported as lost | the partition |
 //! |---|---|
@@ -27,7 +28,7 @@ use super::commands::{MetadataCommand, RecoverPartition, can_replace};
 use super::placement::SeededRandom;
 use super::table::{MetadataTable, Place};
 
-/// Last entry of a replica's log.
+/// Term and index of the last entry in a replica's log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LogEnd {
     pub term: Term,
@@ -42,13 +43,14 @@ pub enum Told {
     LostMemory(LogEnd),
     /// Entries or votes that the replica had confirmed as stored are gone or unreadable.
     Lost,
-    /// The replica has no entries yet, and waits until it can copy them from other replicas. Valid only while its
-    /// broker repeats the report.
+    /// The replica is empty and is waiting to copy the log from other replicas. Its broker must repeat this in every
+    /// heartbeat, or the controller forgets it.
     Nothing,
 }
 
 impl Told {
-    /// Classifies a broker's loss report. Returns `Nothing` if the replica lost unflushed entries and its log is empty.
+    /// Classifies a replica's data loss. `lost_memory` means that only unflushed entries were lost, and `end` is the
+    /// last remaining entry. Returns `Nothing` if `lost_memory` is set and the log is empty.
     pub fn of(lost_memory: bool, end: LogEnd) -> Self {
         match lost_memory {
             true if end.index == RaftIndex::new(0) => Self::Nothing,
@@ -73,8 +75,8 @@ pub struct LostReplicas {
 }
 
 impl LostReplicas {
-    /// Drops a broker's earlier reports of empty replicas (`Told::Nothing`). Call it before storing the reports of a
-    /// new heartbeat, which repeats all that are still valid.
+    /// Forgets which replicas broker `by` has reported as empty (`Told::Nothing`). Call this before processing the
+    /// broker's next heartbeat, which lists the replicas that are still empty.
     pub fn heard(&mut self, by: BrokerId) {
         for told in self.told.values_mut() {
             told.retain(|_, word| word.told != Told::Nothing || word.by != by);
@@ -87,15 +89,15 @@ impl LostReplicas {
         words.insert(replica, LossReport { told, by, seen });
     }
 
-    /// Returns the replicas of a partition that are reported as lost, for a recovery by an operator.
+    /// Returns the replicas of `tp` that brokers have reported as lost. Used when an operator recovers the partition.
     pub fn known_lost(&self, tp: TopicPartition) -> Vec<ReplicaId> {
         let told = self.told.get(&tp).into_iter().flatten();
         told.map(|(replica, _)| *replica).collect()
     }
 
-    /// Returns commands that replace lost replicas or recover partitions, as far as they are due. Removes reports about
-    /// replicas that are no longer members. `patience` is the time in which brokers that started together report their
-    /// losses: one session timeout.
+    /// Returns the commands to run now to replace lost replicas or recover their partitions. Forgets replicas that are
+    /// no longer members. `patience` (one session timeout) is how long to wait for other restarted brokers to report
+    /// losses too.
     pub fn due(&mut self, table: &MetadataTable, patience: Duration, now: Instant, seed: u64) -> Vec<MetadataCommand> {
         let mut draws = SeededRandom::from_seed(seed);
         self.told.retain(|tp, told| {

@@ -19,7 +19,7 @@ use super::table::{BrokerEntry, MetadataTable, Topic};
 pub struct PlannedMove {
     pub topic: String,
     pub tp: TopicPartition,
-    /// Brokers with a replica before the move, the preferred leader first; `to` has the same order.
+    /// Brokers that host the partition before the move. Here and in `to`, the preferred leader comes first.
     pub from: Vec<BrokerId>,
     pub to: Vec<BrokerId>,
 }
@@ -69,7 +69,7 @@ pub struct Candidate {
     preferred_here: u32,
 }
 
-/// Brokers that may get replicas, with their load. Each placed replica adds to the load.
+/// State for placing new replicas: the candidate brokers and their loads, which are updated after each placement.
 #[derive(Clone, Debug)]
 pub struct Placement {
     candidates: Vec<Candidate>,
@@ -158,8 +158,9 @@ impl Placement {
         places
     }
 
-    /// Chooses the best broker for one more replica and adds the replica to its load. `kept` are the brokers of the
-    /// partition's other replicas, whose racks are avoided. Returns `None` if all candidates are in `excluded`.
+    /// Chooses a broker for a new replica, and counts the replica in that broker's load. Avoids the racks of `kept`,
+    /// the brokers of the partition's other replicas. `is_preferred` is set if the replica will be the preferred
+    /// leader. Returns `None` if all candidates are in `excluded`.
     pub fn choose(
         &mut self,
         kept: &[BrokerId],
@@ -205,7 +206,7 @@ mod tests {
     use super::super::testing::Cluster;
     use super::*;
 
-    /// Returns the numbers of replicas and preferred leaders by broker.
+    /// Returns (replica count, preferred-leader count) for each broker.
     fn counts(placed: &[Vec<Place>], brokers: usize) -> Vec<(usize, usize)> {
         let mut counts = vec![(0, 0); brokers];
         for partition in placed {

@@ -62,8 +62,8 @@ impl MetadataTable {
             .collect()
     }
 
-    /// Encodes a partition for a checkpoint, including its leader. Omits a replica's directory id if it equals the one
-    /// that its broker registered.
+    /// Encodes a partition's assignment and leader for a checkpoint. A replica's directory id is omitted if it is the
+    /// broker's registered directory.
     fn show_entry(&self, entry: &PartitionEntry) -> PartitionAssignment {
         let place = |place: &Place| {
             let broker = self.broker(place.broker);
@@ -137,7 +137,8 @@ impl MetadataTable {
     }
 }
 
-/// Encodes the format of control batches as a number. 0 is the format of older releases, which do not write the field.
+/// Returns the number that represents a control-batch format in metadata records. The oldest format is 0, because older
+/// releases leave the field unset.
 pub(super) fn show_control_format(format: ControlFormat) -> i32 {
     match format {
         ControlFormat::WithOffset => 0,

@@ -50,7 +50,7 @@ fn grown(size: Size) -> Cluster {
     cluster
 }
 
-/// Returns the reports of new leaders after a broker has died, one command per reporting broker.
+/// Returns the commands with which the other brokers report taking over the partitions that `dead` led, one per broker.
 fn taken_over(table: &MetadataTable, dead: BrokerId) -> Vec<MetadataCommand> {
     let mut draws = SeededRandom::from_seed(5);
     let mut by_broker = std::collections::BTreeMap::<BrokerId, Vec<Leadership>>::new();
@@ -118,8 +118,8 @@ fn on_processor() -> Duration {
     Duration::from_nanos(nanoseconds.expect("a number"))
 }
 
-/// Runs a function and measures its time. This is processor time if it is long enough to be exact, so that other
-/// programs do not count, and elapsed time otherwise.
+/// Runs `run` and returns its result and duration. Uses CPU time, which excludes other programs, or elapsed time if the
+/// run is too short to measure that way.
 fn timed<T>(run: impl FnOnce() -> T) -> (T, Duration) {
     let (start, started) = (on_processor(), Instant::now());
     let result = run();

@@ -18,18 +18,19 @@ use crate::config::topic::TopicOverrides;
 
 pub use super::change::Place;
 
-/// Name of the metadata's topic.
+/// Name of the internal topic that stores the cluster metadata.
 pub const METADATA_TOPIC: &str = "__cluster_metadata";
-/// Id of the metadata's topic. It is the same in every cluster, because it must be known before any metadata exists.
+/// Id of the metadata topic. It is the same in every cluster, because it must be known before any metadata exists.
 pub const METADATA_TOPIC_ID: TopicId = TopicId::new(1);
-/// The only partition of the metadata's topic.
+/// The only partition of the metadata topic.
 pub const METADATA_PARTITION: TopicPartition =
     TopicPartition { topic: METADATA_TOPIC_ID, partition: PartitionId::new(0) };
 /// Newest feature level that this release can write and read.
 pub const FEATURE_LEVEL: i32 = flowstone_storage::feature_level::NEWEST.cast_signed();
-/// Maximum number of remembered topic deletions. A reader that is further behind must read the whole table again.
+/// Number of recent topic deletions that the table remembers. A caller that has missed more must reread the whole
+/// table.
 const DELETIONS_MAX: usize = 1024;
-/// Maximum number of partition recoveries with possible data loss that the table keeps. Older ones are only in the log.
+/// Number of recent partition recoveries that the table remembers. Older ones can be found only in the metadata log.
 const RECOVERIES_MAX: usize = 256;
 
 /// Content of the first metadata record, which creates the cluster.
@@ -57,19 +58,19 @@ pub struct BrokerEntry {
     pub peer_address: String,
     pub rack: String,
     pub version: String,
-    /// Replica of the metadata on this broker, a voter or an observer.
+    /// Id of this broker's replica of the metadata partition, whether or not it is a voter.
     pub metadata_replica: ReplicaId,
-    /// Number that the broker draws at random at each start.
+    /// Random id of the broker's current process. It changes with every restart.
     pub incarnation: u64,
     /// The newest feature level that the broker's release knows.
     pub feature_level: i32,
-    /// Addresses advertised to Kafka clients. Empty if the broker does not serve them, or if it registered before all
-    /// brokers could read such addresses.
+    /// Addresses advertised to Kafka clients. Empty if the broker has no Kafka listener, or registered while some
+    /// brokers were still too old to read this field.
     pub kafka_listeners: Vec<KafkaListener>,
-    /// Whether the broker is fenced: it has sent no heartbeat for a session, or is shutting down. It then gets no new
-    /// replicas.
+    /// Whether the broker is fenced, because its heartbeats timed out or it is shutting down. No replicas are moved to
+    /// a fenced broker.
     pub fenced: bool,
-    /// Whether the broker's replicas are to move away. It then gets no new replicas.
+    /// Whether the broker is being drained: its replicas are moved to other brokers, and it gets no new ones.
     pub draining: bool,
 }
 
@@ -83,11 +84,11 @@ impl BrokerEntry {
 /// Number of replicas and leaderships of a broker.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct BrokerLoad {
-    /// Number of replicas that the broker should have.
+    /// Number of replicas assigned to the broker, excluding those being removed.
     pub replicas: u32,
     /// Number of partitions for which the broker is the preferred leader. These also count in `replicas`.
     pub preferred: u32,
-    /// Number of replicas that are to be removed.
+    /// Number of replicas that reassignments are removing from the broker.
     pub leaving: u32,
     /// Number of partitions whose leader is on the broker.
     pub leads: u32,
@@ -126,28 +127,29 @@ impl Topic {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Recovery {
     pub tp: TopicPartition,
-    /// The replica whose log the partition was recovered from, under its new id.
+    /// The surviving replica whose log was kept. It is listed with the new id that the recovery gave it.
     pub survivor: Place,
     pub given_up: Vec<Place>,
     pub at: Timestamp,
     pub reason: String,
 }
 
-/// Limits and defaults for metadata, from this broker's own configuration.
+/// Limits and defaults that the controller applies to metadata commands. They come from the local broker's
+/// configuration.
 #[derive(Clone, Debug, Default)]
 pub struct MetadataRules {
     pub topics_max: usize,
     pub partitions_per_topic_max: u32,
     pub partitions_max: usize,
     pub batch_bytes_max: usize,
-    /// Number of partitions with which an internal topic of the coordinators is created.
+    /// Partition count used when creating `__consumer_offsets` and `__transaction_state`.
     pub internal_partitions: u32,
     /// Keys that can only be set in a broker's configuration file. Error messages distinguish them from unknown keys.
     pub broker_keys: Vec<&'static str>,
-    /// Whether Raft's control batches take an offset in new topics. Applies once the cluster's feature level supports
-    /// the format.
+    /// Control-batch format for new topics, which determines whether Raft's control batches consume an offset. Used
+    /// once the cluster's feature level supports it.
     pub control_format: ControlFormat,
-    /// Initial topic defaults of a cluster that this broker bootstraps.
+    /// Default topic settings to store in the metadata if this broker bootstraps a new cluster.
     pub topic_defaults: TopicOverrides,
 }
 
@@ -160,7 +162,7 @@ pub struct MetadataTable {
     founding: Option<Founding>,
     config: ClusterConfig,
     brokers: BTreeMap<BrokerId, Arc<BrokerEntry>>,
-    /// Data directories of decommissioned brokers, which are never accepted again.
+    /// Data directories of decommissioned brokers. No broker may register with one of these directories again.
     removed: BTreeMap<DirectoryId, BrokerId>,
     topics: HashMap<TopicId, Arc<Topic>>,
     names: BTreeMap<String, TopicId>,
@@ -168,7 +170,7 @@ pub struct MetadataTable {
     partitions: usize,
     /// Offset of the last applied record.
     applied: Option<Offset>,
-    /// Last deleted topics, with the offsets of the deletions, oldest first.
+    /// Recently deleted topics, each with the metadata offset of its deletion, oldest first.
     deletions: VecDeque<(Offset, TopicId)>,
     /// Metadata offset up to which topic deletions have been evicted from `deletions`.
     deletions_forgotten: Option<Offset>,
@@ -176,8 +178,8 @@ pub struct MetadataTable {
     brokers_changed_at: Offset,
     /// Recent partition recoveries that may have lost records, oldest first.
     recoveries: VecDeque<Recovery>,
-    /// Id of the last forced recovery of the metadata partition; 0 if there was none. Ids are derived from the time, so
-    /// they increase whichever replica survives.
+    /// Id of the last forced recovery of the metadata partition; 0 if there was none. Ids are based on the clock, so
+    /// they increase even if the surviving replica missed an earlier recovery.
     recovery: i64,
 
     // Derived from the fields above, so that no function has to iterate over all partitions.
@@ -185,7 +187,7 @@ pub struct MetadataTable {
     changed: BTreeSet<(Offset, TopicId)>,
     /// Partitions with a reassignment in progress.
     changing: BTreeSet<TopicPartition>,
-    /// Load of each broker with a replica or a leadership, registered or not.
+    /// Replica and leader counts per broker. Includes brokers that partitions refer to but that are not registered.
     loads: BTreeMap<BrokerId, BrokerLoad>,
     /// Number of target replicas in each data directory.
     held: BTreeMap<DirectoryId, u32>,
@@ -216,7 +218,7 @@ impl MetadataTable {
         }
     }
 
-    /// Sets the newest feature level that this table supports, so that it behaves like that of an older release.
+    /// Sets the highest supported feature level, to simulate an older release.
     #[must_use]
     pub fn supporting(mut self, feature_level: i32) -> Self {
         self.supports = feature_level;
@@ -255,8 +257,8 @@ impl MetadataTable {
         &self.config
     }
 
-    /// Returns the defaults for settings that the topic does not set itself. The cluster's internal topics have none,
-    /// because users must not relax their guarantees.
+    /// Returns the cluster-wide default settings that `topic` inherits. Internal topics inherit none, so that users
+    /// cannot weaken the guarantees of those topics.
     pub fn inherited(&self, topic: &Topic) -> Arc<TopicOverrides> {
         if topic.internal { Arc::default() } else { Arc::clone(self.config.topic_defaults()) }
     }
@@ -269,7 +271,7 @@ impl MetadataTable {
         self.brokers.get(&id)
     }
 
-    /// Returns the broker that was decommissioned with this data directory.
+    /// Returns the id of the decommissioned broker that owned `directory`, if any.
     pub fn removed(&self, directory: DirectoryId) -> Option<BrokerId> {
         self.removed.get(&directory).copied()
     }
@@ -330,7 +332,7 @@ impl MetadataTable {
             .filter(move |place| metadata.is_none_or(|metadata| metadata.place(place.replica).is_none()))
     }
 
-    /// Returns recent partition recoveries in which records may have been lost, oldest first; at most `RECOVERIES_MAX`.
+    /// Returns the latest partition recoveries (at most `RECOVERIES_MAX`), oldest first. Each may have lost records.
     pub fn recoveries(&self) -> impl Iterator<Item = &Recovery> {
         self.recoveries.iter()
     }

@@ -57,8 +57,8 @@ pub(super) fn registration(id: i32, directory: u128, rack: &str, incarnation: u6
 }
 
 impl Cluster {
-    /// Returns a cluster with brokers from 1 on. The ids of their data directories are the same numbers. The first
-    /// three brokers vote on the metadata.
+    /// Returns a cluster with broker ids 1 to `brokers`. Each directory id equals the broker id. The first three
+    /// brokers are the metadata voters.
     pub(super) fn of(brokers: usize) -> Self {
         Self::of_racks(&vec![""; brokers])
     }

@@ -59,8 +59,8 @@ pub fn due(table: &MetadataTable, moves_max: usize, seed: u64) -> Vec<MetadataCo
     due
 }
 
-/// Adds replicas to the internal topics of the coordinators, up to the default replication factor or the number of
-/// brokers.
+/// Returns commands that add replicas to at most `room` partitions of the coordinators' internal topics. The target is
+/// the default replication factor, capped at the number of available brokers.
 fn raises(table: &MetadataTable, room: usize, draws: &mut SeededRandom) -> Vec<MetadataCommand> {
     let able: Vec<_> = table.brokers().filter(|broker| broker.takes_replicas()).collect();
     let wanted = able.len().min(REPLICATION_FACTOR_DEFAULT as usize);
@@ -97,8 +97,8 @@ fn raises(table: &MetadataTable, room: usize, draws: &mut SeededRandom) -> Vec<M
     due
 }
 
-/// Returns replicas in data directories that their brokers no longer have, if the replicas' Raft groups can still
-/// replace them.
+/// Returns the replicas to replace because their broker now has a different data directory. Skips replicas whose Raft
+/// group cannot carry out a replacement.
 fn replacements(table: &MetadataTable) -> impl Iterator<Item = (TopicPartition, Place)> {
     // Such data directories are rare, so all partitions are searched only if there is one.
     let any = table.has_orphaned_replicas();

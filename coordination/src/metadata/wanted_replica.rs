@@ -20,8 +20,8 @@ pub struct WantedReplica {
 }
 
 impl WantedReplica {
-    /// Returns the replica of a partition that a data directory should contain. If a replica has replaced another one
-    /// in the same data directory, this is the new one.
+    /// Returns the replica of `tp` that belongs in `directory`, if any. If the directory is assigned both a leaving
+    /// replica and its replacement, returns the replacement.
     pub fn in_directory(tp: TopicPartition, entry: &PartitionEntry, directory: DirectoryId) -> Option<Self> {
         let place = entry.places().find(|place| place.directory == directory)?;
         Some(Self::of(tp, entry, place.replica))

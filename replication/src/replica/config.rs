@@ -31,8 +31,8 @@ pub struct ReplicaConfig {
     pub parked_reads_max: usize,
     /// Seed for election timeouts.
     pub seed: u64,
-    /// Approximate lag behind the newest checkpoint, in bytes, at which a follower is sent a snapshot instead of
-    /// appends.
+    /// Lag in bytes at which a follower gets a snapshot instead of appends. The lag is approximate and measured up to
+    /// the leader's newest checkpoint.
     pub snapshot_after_bytes: u64,
     /// Whether this replica starts the first election of a new Raft group at once. The other replicas wait.
     pub campaigns_first: bool,

@@ -90,8 +90,8 @@ impl<M: Machine> Replica<M> {
     }
 }
 
-/// Deletes segments that are below the log start and below a durable checkpoint. If that fails, it is tried again when
-/// retention next runs and when the replica is opened.
+/// Deletes the segments below the log start that a durable checkpoint covers. A failed deletion is retried at the next
+/// retention check, or when the replica is reopened.
 pub(super) fn delete_trimmed(log: &mut Log) {
     if let Err(error) = log.delete_segments_below_checkpoint() {
         tracing::warn!(dir = %log.dir().display(), %error, "cannot delete old segments; trying again later");

@@ -30,8 +30,8 @@ impl<M: Machine> Replica<M> {
         .with_partition(self.config.tp.partition)
     }
 
-    /// Stops the replica because something outside of it failed, such as its hard-state file. The effects contain
-    /// errors for all waiting callers.
+    /// Stops the replica after an external failure, such as an I/O error on the hard-state file. Returns effects that
+    /// fail all pending requests.
     pub fn fail(&mut self, ended: Ended) -> Effects<M> {
         let mut fx = Effects::default();
         if !self.has_ended {
@@ -40,7 +40,7 @@ impl<M: Machine> Replica<M> {
         fx
     }
 
-    /// Closes the replica. The effects contain `error` for all waiting callers.
+    /// Closes the replica. Returns effects that fail all pending requests with `error`.
     pub fn close(&mut self, error: &Error) -> Effects<M> {
         let mut fx = Effects::default();
         self.fail_all_callers(error, &mut fx);
@@ -74,7 +74,7 @@ impl<M: Machine> Replica<M> {
         fx.answers.extend(std::mem::take(&mut self.held).into_iter().filter_map(|event| event.refused(error.clone())));
     }
 
-    /// Returns the error for client requests, unless the replica is a leader that is ready to serve them.
+    /// Returns why the replica cannot serve client requests, or `None` if it is the leader and ready.
     pub(super) fn unavailable(&self) -> Option<Error> {
         if self.leadership.is_serving() {
             return None;

@@ -8,7 +8,7 @@ use crate::effects::{Answer, Effects, Ended};
 use crate::reply::Reply;
 use crate::state_machine::Machine;
 
-/// Number of ticks within which another replica must lead after a leadership transfer began.
+/// Timeout of a leadership transfer, in ticks.
 const TRANSFER_TICKS: u64 = 20;
 
 impl<M: Machine> Replica<M> {

@@ -10,7 +10,7 @@ use crate::raft_adapter;
 use crate::state_machine::Machine;
 
 impl<M: Machine> Replica<M> {
-    /// Sends the answer once a majority has confirmed that this replica still leads.
+    /// Holds back the response `waiting` until a majority confirms that this replica is still the leader.
     pub(super) fn linearize(&mut self, waiting: Linearizable, fx: &mut Effects<M>) {
         let refusal = self.unavailable().or_else(|| {
             (self.linearizable.len() >= PARKED_MAX).then(|| self.overloaded("too many linearizable reads are waiting"))
@@ -24,8 +24,7 @@ impl<M: Machine> Replica<M> {
         }
     }
 
-    /// Sends the responses for which a majority has confirmed the leadership, and starts a ReadIndex round for the
-    /// others.
+    /// Sends the held-back responses whose ReadIndex round has succeeded, and starts a new round for the rest.
     pub(super) fn settle_linearizable_reads(&mut self, fx: &mut Effects<M>) -> Result<(), Ended> {
         if self.linearizable.is_empty() {
             return Ok(());
@@ -40,7 +39,7 @@ impl<M: Machine> Replica<M> {
         Ok(())
     }
 
-    /// Handles confirmations of the leadership by a majority, which the Raft crate has returned.
+    /// Handles completed ReadIndex rounds, in which a majority confirmed that this replica is still the leader.
     pub(super) fn confirm_leadership(&mut self, states: Vec<raft::ReadState>) {
         for state in states {
             if let Some(request) = raft_adapter::request_of(&state.request_ctx) {
@@ -50,9 +49,8 @@ impl<M: Machine> Replica<M> {
     }
 }
 
-/// Returns whether `error` refuses a batch because earlier batches or the producer are missing in the log. A deposed
-/// leader must not return such an error: the new leader may have the missing batches, and the producer would store its
-/// batch a second time.
+/// Returns whether a produce error means that the producer or its earlier batches are unknown here. A deposed leader
+/// must not send such an error: the new leader may have those batches, and the producer would write a duplicate.
 pub(super) fn reports_missing_batches(error: &Error) -> bool {
     matches!(error.code, ErrorCode::OutOfOrderSequence | ErrorCode::UnknownProducer | ErrorCode::ProducerExpired)
 }

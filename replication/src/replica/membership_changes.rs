@@ -25,7 +25,7 @@ impl<M: Machine> Replica<M> {
         }
     }
 
-    /// Proposes a membership change and returns its index. Returns `None` if the members already are as requested.
+    /// Proposes a membership change and returns its Raft index, or `None` if the change is already in effect.
     fn try_propose_membership(&mut self, change: MembershipChange) -> Result<Option<RaftIndex>, Error> {
         if let Some(error) = self.unavailable().or_else(|| self.handing_over()) {
             return Err(error);

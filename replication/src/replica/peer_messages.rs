@@ -86,8 +86,8 @@ impl<M: Machine> Replica<M> {
         self.raft.term() == term && self.raft.leader() == Some(leader)
     }
 
-    /// Returns whether the disk has space for the leader's entries. If it has none, the replica does not accept them,
-    /// and Raft sends them again.
+    /// Reserves disk space for entries from the leader. Returns false if the disk is full; the entries are then
+    /// dropped, and the leader resends them.
     fn has_disk_space_for(&mut self, entries: &[LogEntry]) -> bool {
         let last = self.raft.last_index();
         let new = entries.iter().filter(|entry| entry.index > last);
@@ -140,8 +140,8 @@ impl<M: Machine> Replica<M> {
         }
     }
 
-    /// Appends entries that another replica has committed, as if the leader had sent them. As they are committed, every
-    /// leader has them.
+    /// Appends committed entries fetched from another replica, as if the leader had sent them. This is safe because
+    /// every leader has all committed entries.
     pub(super) fn pulled(&mut self, pulled: Pulled) -> Result<(), Ended> {
         let Pulled { first, next, compared, bytes } = pulled;
         let Some(leader) = self.raft.leader().filter(|&leader| leader != self.config.replica) else { return Ok(()) };

@@ -24,8 +24,8 @@ impl<M: Machine> Replica<M> {
         self.raft.pass(ticks);
     }
 
-    /// Returns the number of ticks until the replica has something to do. `None` if it never has, as for the leader of
-    /// a group without other members.
+    /// Returns the number of ticks until the replica's next timer expires. `None` if it needs no timer, like a leader
+    /// without followers.
     pub fn wakes_in(&self) -> Option<u64> {
         // Waiting readers must get an error if there is no leader.
         if self.reads.are_unheard() { Some(1) } else { self.raft.wakes_in() }
@@ -42,8 +42,9 @@ impl<M: Machine> Replica<M> {
             && self.linearizable.is_empty()
     }
 
-    /// Fast path for ticks that cause only heartbeats, which are added to `out`. Returns `None`, without counting the
-    /// ticks, if they need an `Event::Tick`. Otherwise returns whether `Replica::step` must still be called.
+    /// Advances an idle replica's clock by `ticks` without a full step, and adds due heartbeats to `out`. Returns
+    /// whether `Replica::step` must run afterwards. Returns `None` if the caller must deliver the ticks as an
+    /// `Event::Tick` instead.
     pub fn quick_ticks(&mut self, ticks: u64, out: &mut Vec<PeerMessage>) -> Option<bool> {
         // Readers that wait at a follower must get an error if the group has no leader.
         if !self.is_idle() || (!self.leadership.is_serving() && !self.reads.is_empty()) {
@@ -74,9 +75,9 @@ impl<M: Machine> Replica<M> {
         }
     }
 
-    /// Returns the state of the Raft group if it can be quiesced. Heartbeats that match this state need not be passed
-    /// to the replica until its next step. [`Replica::heard_leader`] and [`Replica::heard_follower`] must then be
-    /// called for them.
+    /// Returns a summary of the Raft state if the group is idle, so that the shard can handle heartbeats itself. Before
+    /// the replica's next step, the shard must report those heartbeats through [`Replica::heard_leader`] and
+    /// [`Replica::heard_follower`].
     pub(crate) fn rest(&self) -> Option<Rest> {
         if self.is_idle() { self.raft.rest() } else { None }
     }

@@ -7,8 +7,8 @@ use super::Replica;
 use crate::state_machine::Machine;
 
 impl<M: Machine> Replica<M> {
-    /// Begins a compaction pass if one is due; see `Log::begin_compaction`. If the pass only waits for a checkpoint,
-    /// requests a checkpoint ([`Replica::wants_checkpoint`]).
+    /// Starts a compaction pass if one is due; see `Log::begin_compaction`. If a missing checkpoint is all that
+    /// prevents compaction, requests a checkpoint instead ([`Replica::wants_checkpoint`]).
     ///
     /// Entries that an active follower does not have yet are not compacted. Otherwise the follower would have to copy
     /// the compacted log instead of receiving the entries.
@@ -38,8 +38,8 @@ impl<M: Machine> Replica<M> {
         self.raft.log_mut().begin_compaction(settled, limits)
     }
 
-    /// Handles the request of another replica that waits until this log is compacted up to `offset`. Closes the active
-    /// segment if the segment contains that offset, as only closed segments are compacted.
+    /// Requests compaction of this log up to `offset`, on behalf of another replica that waits for it. Seals the active
+    /// segment if necessary, because only sealed segments are compacted.
     pub fn want_clean_to(&mut self, offset: Offset) {
         let log = self.log();
         let is_due = log.config().compaction.is_some() && offset > log.cleanness().clean_to;
@@ -52,8 +52,8 @@ impl<M: Machine> Replica<M> {
         }
     }
 
-    /// Applies the result of one step of a compaction pass. Returns false if the pass was begun before the replica was
-    /// last opened.
+    /// Applies the result of one compaction step to the log. Ignores it and returns false if the replica was reopened
+    /// after the compaction began.
     pub fn compacted(&mut self, compaction: &mut Compaction) -> bool {
         let is_own = self.log().has_begun(compaction);
         if is_own {
@@ -65,8 +65,8 @@ impl<M: Machine> Replica<M> {
         is_own
     }
 
-    /// Closes the active segment if it contains `offset`, at which committed data is unreadable. Only a closed segment
-    /// can be repaired. Replicas may have different segments, so closing one is a local decision.
+    /// Seals the active segment if it holds the committed data at `offset`, because only sealed segments can be
+    /// repaired. This needs no coordination: segment boundaries may differ between replicas.
     ///
     /// # Errors
     /// The log accepts no more writes.
@@ -91,8 +91,8 @@ impl<M: Machine> Replica<M> {
         self.raft.log_mut().repaired(done)
     }
 
-    /// Replaces damaged log files by the segments that `copy` has copied from another replica. `Event::Recount` must
-    /// follow.
+    /// Replaces damaged log files with the segments in `copy`, which were fetched from another replica. The caller must
+    /// then send `Event::Recount` to update the record count.
     pub fn copied(&mut self, copy: &mut OffsetCopy) {
         self.raft.log_mut().copied(copy);
     }

@@ -9,18 +9,19 @@ use crate::effects::Ended;
 use crate::state_machine::Machine;
 
 impl<M: Machine> Replica<M> {
-    /// Sets whether the clock may be wrong. While it may be, no records are deleted for their age.
+    /// Pauses or resumes time-based retention. `is_doubted` means that the wall clock jumped ahead and may be wrong.
     pub fn set_clock_doubted(&mut self, is_doubted: bool) {
         self.is_clock_doubted = is_doubted;
     }
 
-    /// Returns the limits of age and size that apply now. There is no limit of age while the clock may be wrong.
+    /// Returns the retention limits in effect. The time limit is left out while the wall clock may be wrong after a
+    /// jump.
     fn retention(&self) -> RetentionConfig {
         RetentionConfig { time: self.config.retention.time.filter(|_| !self.is_clock_doubted), ..self.config.retention }
     }
 
-    /// Returns whether a retention check could have any work. Most idle partitions have a single segment that is not
-    /// full, so a broker with thousands of them skips most checks.
+    /// Returns whether retention might find records or producer state to delete, or a failed checkpoint to retry. This
+    /// cheap test lets a broker skip most of its idle partitions.
     pub fn may_retain(&self, now: Timestamp) -> bool {
         self.checkpoints.has_failed() || self.machine.may_expire() || self.log().may_retain(&self.config.retention, now)
     }
@@ -44,8 +45,8 @@ impl<M: Machine> Replica<M> {
         Ok(())
     }
 
-    /// Proposes a new log start if retention allows deleting records by the leader's clock. All replicas move their log
-    /// start when they apply that entry.
+    /// Proposes to advance the log start past the records that exceed the retention limits. Ages are measured with the
+    /// leader's clock. Each replica moves its log start when it applies the proposal.
     fn retain(&mut self, now: Timestamp) {
         if !self.leadership.may_propose_log_start() || !self.raft.takes_proposals() {
             return;
@@ -68,8 +69,8 @@ impl<M: Machine> Replica<M> {
         }
     }
 
-    /// Proposes an entry that moves the log start to `to`. The entry also has the end offset of the deleted records.
-    /// With it, readers below the new log start can tell whether they missed records.
+    /// Proposes an entry that moves the log start to `to`. The entry includes the offset after the last deleted record,
+    /// which tells whether a reader below the new log start has missed records.
     pub(super) fn accept_log_start(&mut self, to: Offset) -> Result<RaftIndex, Error> {
         // Records of aborted transactions count as records here. So a reader of committed transactions that stopped
         // before them gets OFFSET_OUT_OF_RANGE once they are deleted, although it has missed nothing. To exclude them,
@@ -95,8 +96,8 @@ impl<M: Machine> Replica<M> {
         self.accept_control(ControlType::LogStart, LogStart { offset: to, records_end }.encode())
     }
 
-    /// Proposes to forget producers that have been idle for too long by the leader's clock. All replicas forget them
-    /// when they apply that entry.
+    /// Proposes to expire producers that have been idle for too long, according to the leader's clock. Each replica
+    /// drops their state when it applies the proposal.
     fn expire(&mut self, now: Timestamp) {
         if self.leadership.is_serving()
             && !self.is_clock_doubted

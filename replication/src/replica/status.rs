@@ -131,7 +131,7 @@ impl<M: Machine> Replica<M> {
         }
     }
 
-    /// Returns the offset up to which readers of committed transactions may read, exclusive.
+    /// Returns the last stable offset: the exclusive upper bound for `read_committed` consumers.
     pub(super) fn last_stable_offset(&self) -> Offset {
         let log = self.log();
         self.machine.last_stable_offset(log.high_watermark()).max(log.log_start())

@@ -45,8 +45,8 @@ pub struct ShardsConfig {
     pub checkpoint_bytes: u64,
     /// Number of entries applied to a log after which a checkpoint is due.
     pub checkpoint_entries: u64,
-    /// Maximum number of entries that one shard replays after a restart before all its replicas can lead. Each replica
-    /// takes a checkpoint after its share of these entries.
+    /// Maximum number of entries that a shard replays after a restart, over all its replicas. The limit is divided
+    /// among the replicas, and each takes a checkpoint when it reaches its share.
     pub replay_entries_max: u64,
     /// Interval at which every replica is checked for records to delete.
     pub retention_every: Duration,
@@ -55,9 +55,10 @@ pub struct ShardsConfig {
     /// Largest flush that a shard runs on its own thread, in bytes; 0 for none. A shard does so only if a single
     /// replica needs a flush, no message is waiting, and recent flushes were fast.
     pub inline_flush_bytes_max: u64,
-    /// Lag behind the newest checkpoint, in bytes, at which a follower copies a snapshot instead of receiving appends.
+    /// Lag in bytes at which a follower gets a snapshot instead of appends. The lag is measured up to the leader's
+    /// newest checkpoint.
     pub snapshot_after_bytes: u64,
-    /// Maximum size of one request in a snapshot transfer, in bytes.
+    /// Maximum number of bytes that one request of a snapshot transfer fetches.
     pub pull_bytes: u32,
     /// Bytes per second that a shard reads from sealed segments to find damaged data; 0 disables this.
     pub scrub_bytes_per_second: u64,
@@ -71,7 +72,8 @@ pub struct ShardsConfig {
     pub compaction_every: Duration,
     /// Seed for election timeouts.
     pub seed: u64,
-    /// Feature level that new replicas store until `Shards::set_feature_level` changes it.
+    /// Initial feature level, which determines the storage formats of new replicas. `Shards::set_feature_level` changes
+    /// it.
     pub feature_level: u32,
     /// Id of the machine's current boot. If the id changed without a clean stop of the broker, unflushed data may be
     /// lost. Empty if the system has no such id.
@@ -126,9 +128,9 @@ pub enum StartError {
     /// The file system failed or a limit of the system was reached.
     #[error("cannot {action}: {source}")]
     Io {
-        /// Operation that failed, as a verb with its object.
+        /// Operation that failed, such as "start a shard's thread".
         action: &'static str,
-        /// Error of the system.
+        /// Underlying error from the operating system.
         source: std::io::Error,
     },
 }

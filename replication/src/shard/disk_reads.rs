@@ -14,7 +14,8 @@ use crate::state_machine::Machine;
 use crate::workers::JobKind;
 
 impl<M: Machine> Shard<M> {
-    /// Counts one more read that waits for the disk, or returns an error if there are too many.
+    /// Increments the counter of pending disk reads and returns it, for the caller to decrement afterwards. Fails with
+    /// `OVERLOADED` if too many reads are pending.
     pub(super) fn wait_for_disk(&self) -> Result<Arc<AtomicUsize>, Error> {
         let waiting = &self.disk_reads;
         if waiting.fetch_add(1, Ordering::Relaxed) >= self.config.disk_reads_max {

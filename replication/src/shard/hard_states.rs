@@ -66,9 +66,8 @@ impl<M: Machine> Shard<M> {
         }
     }
 
-    /// Notifies the waiting replicas that their hard states are durable. A replica that has failed meanwhile is
-    /// reopened only after this. Otherwise it could vote based on a state that is not durable yet, or mistake an
-    /// earlier flush for its own.
+    /// Notifies the replicas in `waited` that their hard states are durable. A failed replica must not be reopened
+    /// before this call: it could vote based on an unflushed state, or mistake an old flush for a new one.
     fn notify_durable(&mut self, waited: Vec<Waiter>) {
         for (key, number) in waited {
             let index = key.index;

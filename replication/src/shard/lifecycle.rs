@@ -25,7 +25,7 @@ use crate::workers::JobKind;
 const REOPEN_AFTER_MIN: Duration = Duration::from_millis(100);
 /// Maximum time until a failed replica is reopened.
 const REOPEN_AFTER_MAX: Duration = Duration::from_secs(10);
-/// Time for which a reopened replica must run to count as recovered. Its next failure then counts as its first.
+/// How long a reopened replica must run without failing before its reopen backoff is reset.
 const RECOVERED_AFTER: Duration = Duration::from_secs(60);
 
 impl<M: Machine> Shard<M> {
@@ -231,7 +231,7 @@ impl<M: Machine> Shard<M> {
         self.show(index);
     }
 
-    /// Reopens the failed replicas that are due and have no jobs in progress.
+    /// Reopens the failed replicas whose backoff has expired and whose background jobs have finished.
     pub(super) fn reopen_due(&mut self, now: Instant) {
         for index in std::mem::take(&mut self.timers.reopen) {
             let slot = &mut self.slots[index as usize];
@@ -298,7 +298,7 @@ impl<M: Machine> Shard<M> {
         self.set_failed(index, machine, message);
     }
 
-    /// Marks a replica as lost, because its damaged data cannot be repaired.
+    /// Gives up repairing a replica's damaged log and marks the replica as lost, so that it gets replaced.
     pub(super) fn lose(&mut self, index: u32) {
         let slot = &mut self.slots[index as usize];
         slot.repair = None;
@@ -313,8 +313,8 @@ impl<M: Machine> Shard<M> {
         }
     }
 
-    /// Schedules the reopening of a replica that failed because of damaged data. The data is repaired now, or no damage
-    /// was found.
+    /// Schedules the reopening of a replica that stopped on damaged data. Called after the repair, or after a check
+    /// found no damage.
     pub(super) fn mended(&mut self, index: u32) {
         let slot = &mut self.slots[index as usize];
         match std::mem::replace(&mut slot.state, State::Ending) {
@@ -347,7 +347,7 @@ impl<M: Machine> Shard<M> {
         self.close_if_idle(index);
     }
 
-    /// Continues to close a replica once it has no jobs in progress.
+    /// Carries out a pending request to close the replica, unless the replica still has events or background jobs.
     pub(super) fn close_if_idle(&mut self, index: u32) {
         let key = self.key(index);
         let slot = &mut self.slots[index as usize];

@@ -14,7 +14,7 @@ use crate::workers::JobKind;
 
 /// Interval at which full disks are checked for free space.
 pub(super) const PROBE_EVERY: Duration = Duration::from_millis(500);
-/// Interval at which waiting reads are dropped if their callers have gone.
+/// Interval at which reads that wait for new records are checked, to drop those that their callers have abandoned.
 const DROP_ABANDONED_EVERY: Duration = Duration::from_secs(5);
 
 impl<M: Machine> Shard<M> {

@@ -47,11 +47,11 @@ use crate::transport::GroupMessage;
 /// Number of idle ticks after which a Raft group switches from its own heartbeats to the shared group heartbeat. Groups
 /// with occasional writes would otherwise switch back and forth all the time.
 const JOIN_AFTER_TICKS: u64 = 10;
-/// Maximum number of Raft groups in each list of a group heartbeat or its answer. Further groups are added with a later
-/// heartbeat. If more groups must be removed at once, the session ends.
+/// Maximum number of Raft groups that one message can add to or remove from a shared heartbeat. Further additions wait
+/// for the next message. Further removals end the heartbeat session.
 const ROWS_MAX: usize = 2_048;
-/// Maximum number of remote shards to which a shard sends group heartbeats, and from which it accepts them. Further
-/// Raft groups send their own heartbeats.
+/// Maximum number of remote shards with which a shard exchanges shared heartbeats, in each direction. Beyond that, idle
+/// Raft groups keep sending their own heartbeats.
 const SESSIONS_MAX: usize = 4_096;
 /// Ticks without a message after which two shards stop using shared heartbeats for their idle Raft groups. Shorter than
 /// every election timeout.
@@ -200,8 +200,8 @@ impl<M: Machine> Shard<M> {
         }
     }
 
-    /// Publishes that the Raft group is quiesced, and frees memory that only a busy replica needs. Called when group
-    /// heartbeats begin to cover the group, and after events that left it quiesced.
+    /// Marks the replica as quiesced (idle) in its published status, and frees its spare memory. Called when shared
+    /// heartbeats take over for its Raft group, and again after events that leave the group idle.
     pub(super) fn publish_quiesced(&mut self, index: u32) {
         let slot = &mut self.slots[index as usize];
         slot.status.rests(Some(self.ticks));
@@ -243,7 +243,8 @@ impl<M: Machine> Shard<M> {
         }
     }
 
-    /// Sends the group heartbeats that are due: one to each remote shard that follows quiesced Raft groups led here.
+    /// Sends the shared heartbeats for the idle Raft groups that this shard leads, if due: one message per remote shard
+    /// with followers.
     pub(super) fn beat(&mut self) {
         if !self.ticks.is_multiple_of(HEARTBEAT_TICKS) || self.stopping.is_some() {
             return;
@@ -301,8 +302,8 @@ impl<M: Machine> Shard<M> {
         self.resting.told.insert(lane, told);
     }
 
-    /// Picks one of the Raft groups that a group heartbeat covers as the message's address. Any of them routes it to
-    /// the right shard.
+    /// Picks a Raft group to address a shared heartbeat to. Messages are routed by partition, so any group that the
+    /// heartbeat covers leads to the remote shard `lane`.
     fn carrier(&self, lane: Lane, told: &mut Told) -> Option<RestingGroup> {
         if told.groups == 0 {
             return None;
@@ -339,8 +340,9 @@ impl<M: Machine> Shard<M> {
         }
     }
 
-    /// Looks up a Raft group that the group heartbeats with the remote shard `lane` cover. Returns the local replica's
-    /// index in the shard, and the remote replica's position among its peers.
+    /// Finds the idle Raft group `row` among those that share heartbeats with the remote shard `lane`. `leads` is
+    /// whether the local replica must be the leader or a follower. Returns that replica's slot index and the remote
+    /// replica's position among its peers.
     fn find(&self, row: &RestingGroup, lane: Lane, leads: bool) -> Option<(u32, usize)> {
         let index = *self.by_partition.get(&row.tp)?;
         let quiet = self.quiet[index as usize].as_ref().filter(|quiet| quiet.rest.leads == leads)?;
@@ -387,8 +389,8 @@ impl<M: Machine> Shard<M> {
         self.outgoing.entry(from).or_default().push(GroupMessage { tp, message: answer });
     }
 
-    /// Applies a received group heartbeat. Returns whether both shards agree on the Raft groups that it covers, and the
-    /// groups that this shard has dropped from it.
+    /// Handles a shared heartbeat from the remote shard `lane`. Returns whether both shards agree on the set of covered
+    /// Raft groups, and the groups that this shard has removed from the set.
     fn apply_group_heartbeat(&mut self, lane: Lane, beat: &Beat) -> (bool, Vec<RestingGroup>) {
         let now = self.ticks;
         let begun = Heard { session: beat.session, number: 0, heard_at: now, groups: 0, sum: 0, left: Vec::new() };
@@ -454,8 +456,8 @@ impl<M: Machine> Shard<M> {
 
     // ---- both ------------------------------------------------------------------------------------------------------
 
-    /// Ends the shared heartbeats with the remote shard `lane`. The Raft groups that they covered send their own
-    /// heartbeats again, and their clocks continue from the last shared one.
+    /// Switches the Raft groups that share heartbeats with the remote shard `lane` back to their own heartbeats.
+    /// `leads` selects the groups led here or those led there. Their timers resume from the last shared heartbeat.
     fn end(&mut self, lane: Lane, leads: bool) {
         let is_in = |quiet: &QuiescedState| quiet.rest.leads == leads && quiet.lanes.contains(&Some(lane));
         for index in 0..self.quiet.len() as u32 {

@@ -28,7 +28,8 @@ use crate::state_machine::Machine;
 use crate::transport::{PullAnswer, PullRequest, PullWhat};
 use crate::workers::JobKind;
 
-/// Maximum number of damaged ranges of one replica that wait for their repair. Scrubbing finds further damage again.
+/// Maximum number of damaged ranges queued for repair per replica. Further ranges are dropped; a later scrub finds them
+/// again.
 const WAITING_MAX: usize = 64;
 /// Retry delay after another broker failed to return data for a repair. The delay doubles with each further failure.
 const PAUSE_MIN: Duration = Duration::from_millis(200);
@@ -36,13 +37,13 @@ const PAUSE_MIN: Duration = Duration::from_millis(200);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 /// Delay before a repair is retried if it needs a new checkpoint first.
 const CHECKPOINT_PAUSE: Duration = Duration::from_secs(1);
-/// Number of consecutive failed repairs after which a replica that failed because of damage counts as lost. This takes
-/// about three minutes.
+/// Number of consecutive failed repair attempts, about three minutes' worth, after which a replica stopped by damaged
+/// data is given up as lost.
 const MENDING_FAILURES_MAX: u32 = 38;
 /// Retry delay of a repair after another replica did not have the requested data.
 const REFUSED_PAUSE: Duration = Duration::from_secs(1);
-/// How long the repair of a compacted segment waits for a source replica with compatible compaction progress. Longer
-/// than the interval at which logs are checked for compaction.
+/// How long the repair of a compacted segment waits for another replica's compaction to reach a state that can be
+/// copied. Longer than the interval between compaction checks.
 const UNEQUAL_WAITED_MAX: Duration = Duration::from_secs(20);
 
 impl<M: Machine> Shard<M> {
@@ -321,8 +322,8 @@ impl<M: Machine> Shard<M> {
         }
     }
 
-    /// Changes the repair to replace everything up to the end of the damaged segment, because no other replica has
-    /// matching data.
+    /// Widens a repair to the whole log up to the end of the damaged segment. Used when no other replica can supply
+    /// just the damaged range.
     fn replace_all(&mut self, index: u32) {
         let slot = &mut self.slots[index as usize];
         let Some(repairing) = &mut slot.repair else { return };

@@ -17,7 +17,7 @@ use crate::port::{Message, SlotKey};
 use crate::state_machine::Machine;
 use crate::workers::JobKind;
 
-/// Pause in the scrubbing scan after every [`REPLICAS_AT_ONCE`] replicas without sealed segments.
+/// Pause after the scrubber has visited [`REPLICAS_AT_ONCE`] replicas without finding a segment to check.
 const NEXT_REPLICAS_AFTER: Duration = Duration::from_millis(10);
 /// Number of replicas that are checked for segments to scrub before the scan pauses.
 const REPLICAS_AT_ONCE: usize = 1_024;

@@ -1,5 +1,5 @@
-//! Applies setting changes to a replica, and maintains the marker file that shows that it may acknowledge unflushed
-//! data.
+//! Applies changed settings to a replica. Maintains the marker file that records that the replica may acknowledge
+//! unflushed data.
 
 use std::path::Path;
 use std::sync::Arc;

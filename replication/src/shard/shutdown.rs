@@ -23,8 +23,8 @@ impl<M: Machine> Shard<M> {
         }
     }
 
-    /// Returns whether the shard has stopped. It has if every job is completed, every log is closed, and the last hard
-    /// states are flushed.
+    /// Advances the shard's shutdown. Returns true once all jobs have finished, all logs are closed and the hard states
+    /// are flushed.
     pub(super) fn try_finish(&mut self) -> bool {
         let in_flight = self.slots.iter().any(|slot| slot.jobs > 0 || slot.touched)
             || self.hard_states.values().any(HardStateWriter::has_flush_in_flight)

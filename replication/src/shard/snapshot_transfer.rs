@@ -41,24 +41,25 @@ const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 /// Retry delay of a snapshot transfer while the disk is full.
 const FULL_PAUSE: Duration = Duration::from_secs(1);
-/// Time after which a voter stops copying and continues with its old log, if running replicas have refused all its
-/// requests. If the other voters could elect a leader without this one, there would be a leader by now, and it would
-/// send the data.
+/// How long a voter keeps requesting a snapshot that the other replicas refuse, before it returns to its old log. It
+/// cannot vote during the transfer, and such long refusals suggest that no leader can be elected without it.
 const REFUSED_MAX: Duration = Duration::from_secs(10);
 /// Reserved sequence number for the hard-state write with which a snapshot transfer lowers the flushed index. Running
 /// replicas never use it.
 pub(super) const LOWERED_FLUSHED_INDEX: HardStateNumber = HardStateNumber(u64::MAX);
-/// Number of copied bytes after which a snapshot transfer flushes them, so that a crash does not start it again.
+/// Number of bytes that a snapshot transfer copies between flushes. After a crash it resumes from the flushed data.
 const INSTALL_FLUSH_BYTES: u64 = 32 << 20;
-/// Maximum number of bytes that one job of a snapshot transfer reuses from the old local log and then flushes.
+/// Maximum number of bytes that one background job copies from the replica's old log into an incoming snapshot before
+/// flushing.
 const COPY_BYTES_MAX: u64 = 32 << 20;
 /// Maximum number of bytes that a snapshot transfer reads from the old local log at once.
 const COPY_PIECE_BYTES: usize = 1 << 20;
-/// Cap on the backoff of a snapshot transfer that finds no usable entries in the old local log. Each consecutive miss,
-/// up to this many, doubles the number of entries fetched from other replicas instead.
+/// Maximum exponent for skipping unusable parts of the old local log during a snapshot transfer. After n misses in a
+/// row, 2^n entries are fetched from other replicas before the old log is tried again.
 const COPY_MISSES_MAX: u32 = 16;
 
-/// Copies valid entries from an existing log in the replica's directory, up to [`COPY_BYTES_MAX`].
+/// Copies valid entries from the old local log `kept` into the incoming snapshot `install`, up to [`COPY_BYTES_MAX`].
+/// `misses` counts the preceding attempts in a row that found nothing usable.
 fn copy_kept(mut install: Box<Install>, mut kept: Box<KeptLog>, misses: u32) -> Result<Copied, StorageError> {
     let target = install.target().applied;
     let mut bytes_max = COPY_PIECE_BYTES;
@@ -91,8 +92,8 @@ fn copy_kept(mut install: Box<Install>, mut kept: Box<KeptLog>, misses: u32) -> 
 }
 
 impl<M: Machine> Shard<M> {
-    /// Reads a range of a local replica's data for another broker, on a thread pool. The answer `OFFSET_OUT_OF_RANGE`
-    /// means that this log has already deleted the data.
+    /// Serves another broker's request for a checkpoint or log range, reading on a thread pool. Replies with
+    /// `OFFSET_OUT_OF_RANGE` if the data has been deleted here.
     pub(super) fn on_serve_pull(&mut self, request: PullRequest, reply: Reply<Result<PullAnswer, Error>>) {
         let partition = request.tp.partition;
         let refuse = |code, message: String| Error::new(code, message).with_partition(partition);
@@ -234,7 +235,7 @@ impl<M: Machine> Shard<M> {
         }
     }
 
-    /// Begins or resumes to copy a replica's whole log.
+    /// Starts or resumes fetching a whole log from other brokers for the local replica in slot `index`.
     pub(super) fn begin_install(&mut self, index: u32, install: Option<Box<Install>>, kept: Option<Box<KeptLog>>) {
         let slot = &self.slots[index as usize];
         let says = self.hard_states[&self.data_dir.hard_state_file_of(slot.spec.tp)].state(slot.spec.replica);
@@ -244,7 +245,8 @@ impl<M: Machine> Shard<M> {
         self.drive_transfer(index);
     }
 
-    /// Returns the Raft group's status while the local replica copies its log and therefore does not take part.
+    /// Returns a placeholder group status, with the transfer's progress, for a replica that is still fetching its log
+    /// and not running Raft.
     pub(super) fn transfer_status(&self, index: u32) -> GroupStatus {
         let slot = &self.slots[index as usize];
         GroupStatus {
@@ -260,7 +262,8 @@ impl<M: Machine> Shard<M> {
         }
     }
 
-    /// Returns the number of copied entries and their total number. `None` if no transfer is in progress.
+    /// Returns the progress of the replica's snapshot transfer as (entries copied, entries in total), or `None` if it
+    /// has none.
     pub(super) fn pulled(&self, index: u32) -> Option<(u64, u64)> {
         self.slots[index as usize].pull.as_deref().map(Pull::progress)
     }
@@ -569,8 +572,8 @@ impl<M: Machine> Shard<M> {
         }
     }
 
-    /// Continues a snapshot transfer that waited for a hard state with a lowered flushed index. `is_durable` is false
-    /// if the hard-state file failed.
+    /// Resumes a snapshot transfer that was waiting for the replica's flushed index to be lowered in the hard-state
+    /// file. `is_durable` is false if that write failed.
     pub(super) fn on_flushed_index_lowered(&mut self, index: u32, is_durable: bool) {
         let now = self.now;
         if let Some(pull) = self.slots[index as usize].pull.as_mut().filter(|pull| pull.step == Step::Mark) {
@@ -755,8 +758,8 @@ impl<M: Machine> Shard<M> {
         }
     }
 
-    /// Stops the replica and copies its whole log, because the other replicas have deleted the entries that it needs
-    /// next. Every entry that it has acknowledged is committed, so the copy covers it.
+    /// Stops a lagging replica and replaces its log with a full snapshot, because the other replicas have deleted the
+    /// entries it needs next. Nothing is lost: its acknowledged entries are committed, so the snapshot covers them.
     fn reinstall(&mut self, index: u32) {
         let slot = &mut self.slots[index as usize];
         tracing::warn!(

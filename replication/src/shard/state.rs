@@ -1,4 +1,4 @@
-//! State of a shard's background work. The code that uses it is in the files beside this directory.
+//! Types that hold the state of a shard's background work. The logic is in the other modules of `shard`.
 
 pub(crate) mod compaction;
 pub(crate) mod places;

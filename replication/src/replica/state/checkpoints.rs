@@ -38,7 +38,7 @@ pub(crate) struct CheckpointState {
 }
 
 impl Checkpoints {
-    /// Counts an applied entry of this size.
+    /// Counts one applied entry of size `bytes` towards the next checkpoint.
     pub(crate) fn applied(&mut self, bytes: u64) {
         self.entries += 1;
         self.bytes += bytes;

@@ -19,8 +19,8 @@ pub(crate) enum Leadership {
     Serving {
         /// Term in which the replica was elected.
         term: Term,
-        /// Offset of the next accepted batch. The log assigns the same offset when it writes the batch, and the two are
-        /// compared.
+        /// Offset that the next accepted batch will get. It is later checked against the offset that the log assigns on
+        /// writing.
         next_offset: Offset,
         /// Whether retention has proposed a new log start that is not applied yet. Only one is proposed at a time.
         is_log_start_proposed: bool,

@@ -8,8 +8,8 @@ use crate::reply::{Permit, Reply};
 use crate::request::Produced;
 use crate::state_machine::Machine;
 
-/// Responses that wait until a majority confirms that this replica still leads. One ReadIndex round runs at a time. A
-/// response that is added meanwhile waits for the next round, as the current one began before it.
+/// Responses held back until a majority confirms that this replica is still the leader. One ReadIndex round runs at a
+/// time. Each response waits for a round that starts after the response was queued.
 #[derive(Debug, Default)]
 pub(crate) struct LinearizableReads {
     /// Sequence number of the last ReadIndex round.
@@ -70,8 +70,8 @@ impl LinearizableReads {
         Some(self.number)
     }
 
-    /// Handles the confirmation of the leadership by a majority. The waiting answers are sent once every entry up to
-    /// `index`, which was committed at that time, is applied.
+    /// Records that ReadIndex round `request` has succeeded with commit index `index`. The responses that waited for
+    /// the round are sent once `index` is applied.
     pub(crate) fn confirm(&mut self, request: u64, index: RaftIndex) {
         if request == self.number {
             let asked = std::mem::take(&mut self.asked);

@@ -8,11 +8,11 @@
 
 use crate::request::FlushMode;
 
-/// Duration of a flush, in ticks, after which a leader transfers leadership to a replica with a faster disk. This is
-/// about the duration of an election. If no replica has a faster disk, the leader checks again after the same time.
+/// Number of ticks after which a running flush counts as slow; roughly the duration of an election. The leader then
+/// hands over to a replica with a faster disk. If there is none, it checks again after the same interval.
 pub(crate) const SLOW_FLUSH_TICKS: u32 = 15;
-/// Maximum number of unflushed bytes that a follower accepts during a slow flush. A leader sends about as much without
-/// an acknowledgement.
+/// Maximum number of unflushed bytes that a follower accepts during a slow flush. Roughly matches the leader's limit on
+/// unacknowledged bytes.
 const UNFLUSHED_BYTES_MAX: u64 = 64 << 20;
 
 /// Sequence number of a write to the log. Restarts whenever the replica is opened.
@@ -25,8 +25,7 @@ pub(crate) struct LogFlushes {
     written: WriteNumber,
     flushed: WriteNumber,
     in_flight: Option<FlushInFlight>,
-    /// Bytes of batches that are written and that no started flush covers yet. A leader's control batches are not
-    /// counted.
+    /// Bytes of batches written since the last flush began. Control batches written as leader are not counted.
     bytes_waiting: u64,
     /// Whether to flush even if no answer waits for the flush. Only replicas with [`FlushMode::Relaxed`] need this.
     is_requested: bool,
@@ -46,12 +45,12 @@ struct FlushInFlight {
 /// When a written entry may be acknowledged.
 #[derive(Debug)]
 enum AnswerRule {
-    /// Acknowledge an entry after it is flushed ([`FlushMode::Quorum`]). After a switch from [`FlushMode::Relaxed`],
-    /// `owed` is the last write that may have been acknowledged unflushed, until it is flushed.
+    /// Acknowledge entries after they are flushed ([`FlushMode::Quorum`]). After a switch from [`FlushMode::Relaxed`],
+    /// `owed` is the last write made in the old mode. It is cleared once that write is flushed.
     AfterFlush { owed: Option<WriteNumber> },
-    /// Acknowledge an entry as soon as it is written ([`FlushMode::Relaxed`]). `leader_flushes` is set if the last
-    /// leader required flushes; its setting may be newer than this replica's. This replica then flushes first too, even
-    /// as leader, until its own setting changes.
+    /// Acknowledge entries as soon as they are written ([`FlushMode::Relaxed`]), unless `leader_flushes` is set. That
+    /// flag means that the last leader required flushing, perhaps under a newer topic setting. The replica then keeps
+    /// flushing first, even if it becomes leader, until its own setting changes.
     AfterWrite { leader_flushes: bool },
 }
 
@@ -105,7 +104,7 @@ impl LogFlushes {
         !matches!(self.answers, AnswerRule::AfterFlush { owed: None })
     }
 
-    /// Adds the size of written batches that need a flush.
+    /// Adds `bytes` to the count of written bytes that wait for a flush.
     pub(crate) fn add_bytes(&mut self, bytes: u64) {
         self.bytes_waiting += bytes;
     }
@@ -184,8 +183,8 @@ impl LogFlushes {
         }
     }
 
-    /// Returns whether too many bytes wait for a flush. They are all in memory, so a follower accepts no more entries
-    /// until the flush is done. Raft sends these entries again.
+    /// Returns whether the backlog of unflushed bytes is too large. To bound memory, a follower then drops new entries
+    /// until the running flush ends; the leader resends them.
     pub(crate) fn is_behind(&self) -> bool {
         self.flushes_first()
             && self.in_flight.as_ref().is_some_and(|flush| self.bytes_waiting + flush.bytes > UNFLUSHED_BYTES_MAX)

@@ -18,7 +18,7 @@ pub(crate) struct Members {
     is_change_known: bool,
 }
 
-/// Members after committed changes that are not applied yet.
+/// Membership that includes changes which are committed but not yet applied.
 #[derive(Debug)]
 struct Ahead {
     members: Membership,
@@ -27,17 +27,17 @@ struct Ahead {
 }
 
 impl Members {
-    /// Returns the members of the last checkpoint.
+    /// Starts from the membership stored in the last checkpoint, without any later changes.
     pub(crate) fn of_checkpoint(applied: Membership) -> Self {
         Self { applied, ahead: None, is_change_known: false }
     }
 
-    /// Returns the members of the last checkpoint together with later changes in the log that are known to be
-    /// committed.
+    /// Restores the membership at startup: `applied` from the checkpoint, plus all later changes in the log except the
+    /// last.
     ///
-    /// The commit index is not stored. A replica whose members are more than one change old could help to elect a
-    /// second leader. But a leader proposes a change only after the previous one is applied. So all changes in the log
-    /// except the last are committed.
+    /// A replica that is more than one change behind could help elect a second leader, and the commit index is not
+    /// stored. But a leader proposes a change only after applying the previous one, so all changes except the last are
+    /// committed.
     pub(crate) fn open(log: &mut Log, applied: Membership) -> Result<Self, StorageError> {
         let mut members = Self::of_checkpoint(applied);
         let mut last = None;

@@ -32,7 +32,7 @@ impl ReadableRecords {
         self.records
     }
 
-    /// Adds the number of records in an applied entry.
+    /// Increases the count by the `records` of a newly applied entry.
     pub(crate) fn add(&mut self, records: u64) {
         self.records += records;
     }
@@ -52,7 +52,8 @@ impl ReadableRecords {
         }
     }
 
-    /// Replaces the estimated record count by the exact one, keeping the records applied since the count began.
+    /// Replaces the estimated record count with the exact result of a background count. Records applied in the meantime
+    /// stay counted.
     ///
     /// # Errors
     /// The log could not be read. The number remains an estimate.

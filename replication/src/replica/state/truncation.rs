@@ -19,10 +19,10 @@ use crate::effects::HardStateNumber;
 pub(crate) enum Truncation {
     /// No truncation is in progress.
     None,
-    /// The truncation waits for the running log flush, and for a durable hard state whose flushed index is below the
-    /// truncation point.
+    /// The truncation waits for two things: any running log flush must end, and the flushed index in the hard state
+    /// must be durably lowered below the truncation point.
     Waiting(Box<WaitingTruncation>),
-    /// The next write truncates the log from this entry on.
+    /// The log may now be truncated: the next write removes entry `from` and all later entries.
     Due { from: RaftIndex },
 }
 

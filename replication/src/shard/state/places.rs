@@ -1,17 +1,19 @@
-//! [`Places`]: the brokers of a Raft group's replicas.
+//! [`Places`]: tracks which broker hosts each replica of a Raft group.
 
 use std::sync::Arc;
 
 use flowstone_protocol::{BrokerId, ReplicaId};
 
-/// Maximum number of replicas whose broker is learned from messages, per Raft group. A group has only a few members.
+/// Maximum number of replica locations that a Raft group remembers from incoming messages. Groups have far fewer
+/// members.
 const LEARNED_MAX: usize = 16;
 
-/// Brokers of the replicas of one Raft group, from the metadata (`told`) and from messages (`learned`).
+/// Maps each replica of a Raft group to its broker. `told` comes from the cluster metadata, `learned` from incoming
+/// messages.
 #[derive(Debug, Clone)]
 pub(crate) struct Places {
     pub(crate) told: Arc<[(ReplicaId, BrokerId)]>,
-    /// Brokers learned from incoming messages, for replicas whose broker differs from the metadata.
+    /// Replica locations seen in incoming messages, where the cluster metadata has a different broker or none.
     pub(crate) learned: Vec<(ReplicaId, BrokerId)>,
 }
 

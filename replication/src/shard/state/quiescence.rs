@@ -14,8 +14,8 @@ pub(crate) struct Lane {
     pub(crate) lane: u32,
 }
 
-/// State of a quiesced Raft group, as its local replica knows it. It fits into a few cache lines; reading it from the
-/// replica would touch dozens.
+/// Compact copy of an idle replica's Raft state, for handling heartbeats. It takes a few cache lines, whereas reading
+/// the replica itself would touch dozens.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct QuiescedState {
     pub(crate) rest: Rest,
@@ -31,8 +31,8 @@ pub(crate) struct QuiescedState {
     pub(crate) heard_at: Option<u64>,
     /// Bit set of the followers that responded to an ordinary Raft heartbeat. Shared group heartbeats do not count.
     pub(crate) answered: u8,
-    /// Remote shards with which group heartbeats for this Raft group are exchanged: the leader's shard, or each
-    /// follower's.
+    /// For each peer, the remote shard whose shared heartbeat session covers this Raft group, if any. The peers are the
+    /// followers on a leader, and the leader on a follower.
     pub(crate) lanes: [Option<Lane>; QUIESCED_FOLLOWERS_MAX],
 }
 
@@ -68,8 +68,8 @@ pub(crate) struct HeartbeatSessions {
 }
 
 impl HeartbeatSessions {
-    /// Creates an empty list of sessions for the shard with this index. `start` must be larger than at earlier starts
-    /// of the broker.
+    /// Creates the heartbeat state of shard `shard`, with no sessions yet. Session ids are derived from `start`, which
+    /// must increase with every broker restart.
     pub(crate) fn new(shard: usize, start: u64) -> Self {
         let own = u32::try_from(shard + 1).unwrap_or(u32::MAX);
         Self { own, next_session: start << 20, told: BTreeMap::new(), heard: BTreeMap::new() }
@@ -82,7 +82,8 @@ impl HeartbeatSessions {
 }
 
 impl HeartbeatSessions {
-    /// Removes a Raft group from the group heartbeats exchanged with the remote shard `lane`.
+    /// Removes the Raft group `row` from the heartbeats shared with the remote shard `lane`. `leads` is whether the
+    /// local replica is the leader.
     pub(crate) fn left(&mut self, lane: Lane, leads: bool, row: RestingGroup) {
         if leads {
             if let Some(told) = self.told.get_mut(&lane) {
@@ -113,8 +114,8 @@ pub(crate) struct Told {
     /// shard, and the follower's id.
     pub(crate) joins: Vec<(u32, ReplicaId)>,
     pub(crate) leaves: Vec<RestingGroup>,
-    /// Index in the shard of the replica whose Raft group was last used to address the group heartbeat. The search for
-    /// the next address starts here.
+    /// Slot index of the replica whose partition was used to route the last shared heartbeat. It is tried first for the
+    /// next one.
     pub(crate) carrier: u32,
 }
 
@@ -125,9 +126,11 @@ pub(crate) struct Heard {
     pub(crate) number: u64,
     pub(crate) heard_at: u64,
     pub(crate) groups: usize,
-    /// Checksum that the sender of the group heartbeats should have: over the covered Raft groups and those in `left`.
+    /// Checksum expected in incoming shared heartbeats. It includes the Raft groups in `left`, which the sender has not
+    /// removed yet.
     pub(crate) sum: u64,
-    /// Raft groups that this shard has dropped from the group heartbeat, until the sender confirms it.
+    /// Raft groups that this shard has removed from the shared heartbeat. They stay listed until the sender confirms
+    /// the removal.
     pub(crate) left: Vec<RestingGroup>,
 }
 

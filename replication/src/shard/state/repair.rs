@@ -11,9 +11,10 @@ use crate::port::Work;
 /// Repairs of all replicas of a shard.
 #[derive(Debug, Default)]
 pub(crate) struct Repairs {
-    /// Indexes in the shard of the replicas whose log is being repaired, or was recently.
+    /// Slot indexes of the replicas with a running or recently finished log repair.
     pub(crate) slots: Vec<u32>,
-    /// Sequence number of the newest request or job of any repair.
+    /// Last sequence number assigned to a repair's fetch request or disk job. All repairs of the shard share this
+    /// counter.
     pub(crate) last_number: u64,
 }
 
@@ -69,7 +70,7 @@ impl Repairing {
     }
 }
 
-/// The replica from which a repair copies data. It stays the same as long as it returns data.
+/// The remote replica from which a repair fetches intact data. The repair keeps using it until a request fails.
 #[derive(Debug, Default)]
 pub(crate) struct Source {
     pub(crate) asked: Option<(BrokerId, ReplicaId)>,
@@ -92,8 +93,8 @@ impl Source {
 pub(crate) enum Way {
     /// Replace only the damaged entries, or the whole segment if it is compacted.
     Part,
-    /// Replace everything up to the end of the damaged segment, because the other replicas have compacted or deleted
-    /// the damaged data. `start` is the first offset that the other replica has; it is requested first.
+    /// Replace the log up to the end of the damaged segment, because the other replicas have compacted or deleted the
+    /// damaged range. `start` is the source replica's first offset; `None` until it has been fetched.
     All { start: Option<Offset> },
 }
 

@@ -7,7 +7,7 @@ use flowstone_storage::ScrubPosition;
 
 use crate::shard::config::ShardsConfig;
 
-/// Time from the start of a shard until it first looks for damaged data, so that this does not slow down the start.
+/// Delay between a shard's startup and its first scan for damaged data. Keeps the scan from slowing down startup.
 const FIRST_ROUND_AFTER: Duration = Duration::from_secs(60);
 /// Minimum number of bytes that are read at once to find damage.
 const PIECE_BYTES_MIN: u64 = 64 << 10;

@@ -34,7 +34,8 @@ pub(crate) struct Slot<M: Machine> {
     /// Number of the replica's jobs in progress, such as flushes, checkpoints and openings. Flushes of its hard states
     /// count too.
     pub(crate) jobs: u32,
-    /// Last published status. The offsets in it do not go back while the replica is reopened.
+    /// The replica's last published status. Kept so that the published offsets do not decrease while the replica is
+    /// reopened.
     pub(crate) shown: ReplicaStatus,
     /// Number of consecutive failures of the replica. Reset once it has run for long enough.
     pub(crate) ends: u32,
@@ -49,7 +50,8 @@ pub(crate) struct Slot<M: Machine> {
     pub(crate) repair: Option<Box<Repairing>>,
     /// Whether the log has just been copied from other replicas.
     pub(crate) is_copied: bool,
-    /// Id of another replica with files in the same directory. They are removed after the snapshot transfer.
+    /// Id of an earlier replica whose files are still in this replica's directory. The files are removed once this
+    /// replica has received its snapshot.
     pub(crate) replaces: Option<ReplicaId>,
     pub(crate) relaxed: RelaxedNote,
 }
@@ -73,16 +75,17 @@ pub(crate) enum State<M: Machine> {
         message: String,
         reopen_at: Instant,
     },
-    /// The replica failed because of damaged data that other replicas have. It is reopened once the data is repaired.
+    /// The replica stopped on damaged log data, which is being repaired from other replicas. It is reopened afterwards.
     Mending {
         replica: Box<Replica<M>>,
         message: String,
     },
-    /// The replica serves nothing until an operator acts.
+    /// The replica's files are unusable, and retrying will not help. It stays offline until an operator intervenes.
     Quarantined {
         message: String,
     },
-    /// The replica can never vote again. The controller must replace it.
+    /// The replica has lost acknowledged entries or its vote, so it cannot safely rejoin its Raft group. The controller
+    /// must replace it.
     Lost(Lost),
     /// The replica has no usable log and copies one from other replicas.
     Pulling {

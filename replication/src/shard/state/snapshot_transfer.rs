@@ -14,11 +14,11 @@ pub(crate) struct Pull {
     pub(crate) number: u64,
     /// Number of consecutive failed requests, which determines the backoff.
     pub(crate) failures: u32,
-    /// Since when source replicas have refused the snapshot transfer's requests, because they lack the data or do not
-    /// know that it is committed.
+    /// Time at which the other replicas began refusing this transfer's requests. They refuse data that they lack or do
+    /// not know to be committed.
     pub(crate) refused_since: Option<std::time::Instant>,
-    /// Index of the replica to copy from, in the list of sources. It stays the same as long as that replica answers, as
-    /// only it certainly has the data that belongs to its checkpoint.
+    /// Position of the current source in the list of replicas to copy from. The source changes only after a failure,
+    /// because other replicas may lack the data that matches its checkpoint.
     pub(crate) turn: usize,
     /// Whether the snapshot transfer's last request was sent to the leader.
     pub(crate) asks_leader: bool,
@@ -86,15 +86,15 @@ pub(crate) enum Goal {
     Install {
         install: Option<Box<Install>>,
         unflushed: u64,
-        /// Minimum index of the snapshot, if it replaces a log with which the replica can vote. Such a snapshot covers
-        /// every entry that the replica has acknowledged; later local entries differ from the committed log.
+        /// Index that the snapshot must reach before it may replace a voter's existing log. It then covers every entry
+        /// that the voter has acknowledged, except those that diverge from the committed log.
         at_least: Option<RaftIndex>,
         /// Broker and replica from which the checkpoint was copied.
         source: Option<(BrokerId, ReplicaId)>,
         /// Existing log in the replica's directory, written by this or another replica. Its valid entries need not be
         /// copied from other brokers.
         kept: Option<Box<KeptLog>>,
-        /// Index of the last entry that is missing or damaged in the old local log, and that must be copied from other
+        /// Last index of a missing or damaged range in the old local log. That range must be fetched from other
         /// replicas.
         missing: Option<RaftIndex>,
         /// Number of consecutive attempts to reuse entries of the old local log that found none.
@@ -120,7 +120,7 @@ pub(crate) enum Step {
     Answer,
     /// The snapshot transfer waits until its job on a thread pool is done.
     Job,
-    /// The snapshot transfer waits until a hard state with a lowered flushed index is durable.
+    /// The snapshot transfer waits until the replica's flushed index has been durably lowered in the hard-state file.
     Mark,
     /// The snapshot transfer is paused until this time.
     Until(std::time::Instant),

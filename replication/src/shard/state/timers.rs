@@ -5,10 +5,12 @@ use std::time::{Duration, Instant};
 use crate::shard::config::ShardsConfig;
 use crate::wall_clock::WallClock;
 
-/// Number of parts into which a shard's replicas are divided for retention. One part is checked at a time.
+/// Number of slices into which a shard divides its replicas, to spread out retention checks. One slice is checked at a
+/// time.
 pub(crate) const RETENTION_SLICES: u32 = 32;
 
-/// Timers of a shard. The lists contain indexes of the replica table, whose entries may have been reused since.
+/// Deadlines of a shard's timers, and the slot indexes of the replicas that wait for them. A listed slot may have been
+/// reused for another replica since.
 #[derive(Debug)]
 pub(crate) struct Timers {
     pub(crate) tick_at: Option<Instant>,
