@@ -63,8 +63,8 @@ fn processor_seconds() -> f64 {
     (ticks(11) + ticks(12)) as f64 / rustix::param::clock_ticks_per_second() as f64
 }
 
-/// Starts a broker on the folder, prints how long that took, and fills the folder if `fill` is set. Exits without a
-/// clean shutdown, as after a crash.
+/// Starts a broker on `dir` and prints the startup time. If `fill` is given, fills that many partitions with records.
+/// Exits without a clean shutdown, to simulate a crash.
 fn many(dir: &std::path::Path, fill: Option<i32>) -> Result<(), Box<dyn std::error::Error>> {
     let server = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
     let began = Instant::now();

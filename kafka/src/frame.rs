@@ -1,4 +1,5 @@
-//! Frames of Kafka's protocol: finds the length of a received frame, and holds the parts of one that is sent.
+//! Length-prefixed frames of Kafka's protocol: parses the prefix of incoming frames, and holds the bytes of outgoing
+//! ones.
 
 use std::collections::VecDeque;
 use std::io::IoSlice;
@@ -34,7 +35,7 @@ pub enum FrameLengthError {
     },
 }
 
-/// Returns how many bytes of a frame follow its first four bytes, which contain this length.
+/// Parses a frame's four-byte length prefix, and returns the number of bytes that follow it.
 ///
 /// # Errors
 /// If `prefix` is the beginning of another protocol, or the length is above `max`.
@@ -60,8 +61,8 @@ pub struct Frame {
 }
 
 impl Frame {
-    /// Returns a frame with the content of `buffer`, and with each of `larges` inserted at its position in `buffer`.
-    /// The positions must be in ascending order.
+    /// Builds a frame by splicing large values into `buffer` without copying them. `larges` holds each value with its
+    /// byte position in `buffer`, in ascending order.
     pub(crate) fn new(mut buffer: Bytes, larges: Vec<(usize, Bytes)>, first_error: ErrorCode) -> Self {
         let mut frame = Self { parts: VecDeque::with_capacity(2 * larges.len() + 1), remaining: 0, first_error };
         let mut start = 0;

@@ -23,7 +23,7 @@ use uuid::Uuid;
 use crate::ErrorCode;
 use crate::wire::{DecodeError, Field, Fields, Reader, Value, Versions, Writer, bytes_min};
 
-/// Creates a range of versions from its form in a table, such as `3+` or `0-12`.
+/// Converts a version range in a message definition, such as `3+` or `0-12`, to `Versions`.
 macro_rules! versions {
     ($from:literal +) => {
         Versions { from: $from, to: i16::MAX }
@@ -33,7 +33,7 @@ macro_rules! versions {
     };
 }
 
-/// Creates a `Field` from its name and the brackets in its line of a table.
+/// Creates a `Field` from a name and a version annotation such as `[0+ null 7+]`.
 macro_rules! field {
     ($name:expr, [tag $tag:literal, $($place:tt)+]) => {
         field!($name, [$($place)+])
@@ -56,19 +56,19 @@ macro_rules! static_field {
     };
 }
 
-/// Expands to the tokens after the brackets, if the brackets contain a tag.
+/// Emits the given code if the field's annotation has a tag, as in `[tag 1, 15+]`; otherwise emits nothing.
 macro_rules! tagged {
     ([tag $($place:tt)+] $($tokens:tt)*) => { $($tokens)* };
     ([$($place:tt)+] $($tokens:tt)*) => {};
 }
 
-/// Expands to the tokens after the brackets, if the brackets contain no tag.
+/// Emits the given code if the field's annotation has no tag, as in `[3+]`; otherwise emits nothing.
 macro_rules! untagged {
     ([tag $($place:tt)+] $($tokens:tt)*) => {};
     ([$($place:tt)+] $($tokens:tt)*) => { $($tokens)* };
 }
 
-/// Expands to the tag in a field's brackets.
+/// Extracts the tag number from a field annotation such as `[tag 1, 15+]`.
 macro_rules! tag_number {
     ([tag $tag:literal, $($place:tt)+]) => {
         $tag
@@ -95,7 +95,7 @@ macro_rules! default {
     };
 }
 
-/// Defines the structures of a table, with the code that reads and writes them.
+/// Generates a struct, with its encoder and decoder, for each message definition.
 macro_rules! messages {
     ($(
         $(#[$doc:meta])*

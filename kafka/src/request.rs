@@ -32,7 +32,7 @@ pub struct RequestHeader {
     pub version: i16,
     /// Number that the client chose, and that the response repeats.
     pub correlation_id: i32,
-    /// Name of the client, as its user configured it.
+    /// The client's `client.id`.
     pub client_id: Option<ByteString>,
 }
 
@@ -46,7 +46,7 @@ pub enum RequestError {
         key: i16,
         /// Version of the request.
         version: i16,
-        /// Name of the client, as its user configured it.
+        /// The client's `client.id`.
         client_id: Option<ByteString>,
     },
     /// The API is supported, but not in this version. If the API is [`ApiKey::ApiVersions`], the broker must respond in
@@ -64,7 +64,7 @@ fn unknown_version(RequestHeader { api, version, .. }: &RequestHeader) -> String
     format!("version {version} of {api} is not supported, only {oldest} to {newest}{advice}")
 }
 
-/// Message of a request that is not decoded yet. The header has been read already.
+/// The still undecoded part of a request that follows its header.
 #[derive(Debug)]
 pub struct RequestBody {
     api: ApiKey,

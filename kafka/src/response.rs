@@ -15,7 +15,7 @@ use crate::wire::{DecodeError, DecodeReason, EncodeError, EncodeReason, Field, R
 
 const CORRELATION_ID: &Field =
     &Field { name: "ResponseHeader.correlation_id", versions: Versions::ALL, nullable: Versions::ALL };
-/// Field name in errors about the requested version.
+/// Placeholder for the field name in an "unsupported version" error.
 const VERSION: &str = "response version";
 
 /// Returns whether the header contains tagged fields after the correlation id.

@@ -1,5 +1,5 @@
-//! Tests of all APIs and versions. They are here, not in `tests/`, because they use the table of APIs, and because the
-//! tables of messages generate random values for them.
+//! Tests of all APIs and versions. They are unit tests because they need the crate's private API list and random
+//! message generators.
 
 mod foreign;
 mod malformed;

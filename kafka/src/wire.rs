@@ -1,7 +1,7 @@
-//! Encoding of values in a frame, and selection of a message's fields by version.
+//! Encodes and decodes the fields of Kafka messages, according to the message version.
 //!
-//! Kafka has two encodings. From its first *flexible* version on, a message has shorter lengths, and each structure
-//! ends with tagged fields, which a reader may skip.
+//! Kafka has two encodings. In *flexible* versions, lengths are varints, and each structure ends with tagged fields
+//! that a reader may skip.
 
 mod reader;
 mod value;
@@ -44,8 +44,8 @@ pub struct Field {
     pub nullable: Versions,
 }
 
-/// Returns the minimum size in bytes of a structure in any version, from the versions and minimum sizes of its fields.
-/// Fields that some versions of the structure lack do not count, and tagged fields have size 0.
+/// Returns a lower bound on a structure's encoded size, given the versions and minimum size of each field. Counts only
+/// the untagged fields that are present in every version.
 pub const fn bytes_min(fields: &[(Versions, usize)]) -> usize {
     let (mut from, mut to) = (i16::MAX, 0);
     let mut at = 0;

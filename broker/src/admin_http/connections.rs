@@ -25,7 +25,7 @@ use crate::config::LimitsConfig;
 
 /// Maximum number of open connections. This is far more than probes and scrapers need, and costs little memory.
 const CONNECTIONS_MAX: usize = 128;
-/// Maximum duration of a connection. Collecting the metrics takes much less.
+/// Maximum time that a connection stays open. Even a request for `/metrics` needs much less.
 const CONNECTION_AGE_MAX: Duration = Duration::from_secs(60);
 /// Maximum size of a request's head. Probes and scrapers send a few hundred bytes.
 const HEAD_BYTES_MAX: usize = 16 << 10;
@@ -113,7 +113,7 @@ struct OpenConnections {
 struct ConnectionList {
     /// Open connections, oldest first.
     open: Vec<OpenConnection>,
-    /// Number of connections so far. Each connection gets the next number.
+    /// Number of connections accepted so far, used to give each connection a unique number.
     count: u64,
     /// When the last warning about an evicted connection was logged.
     logged: Option<Instant>,

@@ -1,4 +1,4 @@
-//! Checks of a configuration that concern several keys.
+//! Validates the rules that involve more than one configuration key.
 
 use std::net::IpAddr;
 
@@ -93,7 +93,8 @@ impl Config {
         topics.map_err(|error| ConfigError::Conflict(format!("section [topic]: {}", error.message)))
     }
 
-    /// Checks the addresses for Kafka's protocol like those of the other listeners.
+    /// Checks that the Kafka listeners are on loopback unless `security.insecure` is set, and that each has an address
+    /// to advertise.
     fn check_kafka(&self) -> Result<(), ConfigError> {
         let conflict = |text: String| Err(ConfigError::Conflict(text));
         for listener in &self.kafka.listen {
@@ -124,7 +125,7 @@ impl Config {
         Ok(())
     }
 
-    /// Returns the maximum size of a batch, so that it fits into a produce request.
+    /// Returns the size in bytes of the largest batch that fits into a produce request.
     pub fn batch_bytes_max(&self) -> usize {
         self.limits.request_bytes.saturating_sub(REQUEST_OVERHEAD_BYTES)
     }

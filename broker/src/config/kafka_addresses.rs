@@ -1,8 +1,7 @@
-//! Addresses of the listeners for Kafka's protocol.
+//! Parses the addresses of the Kafka listeners.
 //!
-//! A broker may have several of them, so that it can give clients in its own network another address than clients
-//! outside. Each listener has a name, and clients get the addresses that brokers advertise under the name of their
-//! listener.
+//! A broker may have several named listeners, for example one for its own network and one for clients outside. A client
+//! that connects to a listener is given the addresses that the brokers advertise under that listener's name.
 
 use std::fmt;
 
@@ -18,7 +17,7 @@ pub struct KafkaAddress {
 }
 
 impl KafkaAddress {
-    /// Name of a listener whose configuration has no name.
+    /// Name given to a listener that is configured without one.
     pub const DEFAULT_NAME: &str = "default";
 }
 
@@ -38,7 +37,7 @@ pub(super) fn listened(text: &str) -> Result<Vec<KafkaAddress>, String> {
     parse(text, |address| split_address(address).map(drop))
 }
 
-/// Parses the addresses that are advertised to Kafka clients. They must be reachable from other machines.
+/// Parses `advertise.kafka`, the addresses that Kafka clients are told to connect to.
 pub(super) fn told(text: &str) -> Result<Vec<KafkaAddress>, String> {
     parse(text, |address| advertised(address).map(drop))
 }

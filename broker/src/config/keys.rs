@@ -47,8 +47,8 @@ macro_rules! key {
     };
 }
 
-/// Keys that release 0.1.0 does not have. `flowstone config explain -o name` lists them only if they are set, because
-/// scripts may compare its output with that of this release.
+/// Configuration keys added after release 0.1.0. `flowstone config explain -o name` omits them unless they are set, so
+/// that scripts written for 0.1.0 see the same output.
 pub const NEW_KEYS: &[&str] = &[
     "listen.kafka",
     "advertise.kafka",
@@ -59,8 +59,7 @@ pub const NEW_KEYS: &[&str] = &[
     "limits.kafka_connections_per_address",
 ];
 
-/// All configuration keys, except for those of section `[topic]`. The name of such a key is `topic.` and the name of a
-/// topic setting.
+/// All configuration keys except the topic defaults, such as `topic.retention.ms`.
 pub const KEYS: &[Key] = &[
     key!(
         "node.id",

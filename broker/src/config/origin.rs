@@ -58,7 +58,7 @@ pub enum ConfigError {
     Malformed {
         /// Path of the configuration file.
         path: PathBuf,
-        /// Position in the file, and the reason.
+        /// Position and description of the syntax error.
         reason: String,
     },
     /// The configuration sets a key that does not exist.
@@ -81,7 +81,7 @@ pub enum ConfigError {
         value: String,
         /// Source that contains the value.
         origin: Origin,
-        /// Explanation of the mistake, and a valid form.
+        /// Why the value is invalid, and what a valid value looks like.
         reason: String,
     },
     /// Several values contradict each other. The text explains what to change.

@@ -20,7 +20,7 @@ pub struct Config {
     /// Section `[advertise]`: addresses at which clients and other brokers reach this broker. An empty address stands
     /// for the one in `listen`.
     pub advertise: Addresses,
-    /// Section `[kafka]` and the keys for Kafka's protocol in other sections.
+    /// Settings for Kafka clients: section `[kafka]`, plus related keys such as `listen.kafka`.
     pub kafka: KafkaConfig,
     /// Section `[cluster]`: settings that concern the whole cluster.
     pub cluster: ClusterConfig,
@@ -71,13 +71,14 @@ pub struct Addresses {
 /// Settings for clients that speak Kafka's protocol.
 #[derive(Clone, Debug, PartialEq)]
 pub struct KafkaConfig {
-    /// Addresses on which the broker listens; without any, it does not speak Kafka's protocol.
+    /// Addresses on which the broker accepts Kafka clients. An empty list disables the Kafka protocol.
     pub listen: Vec<KafkaAddress>,
-    /// Addresses that clients get, by the name of their listener. A listener without one gives its own address.
+    /// Address that each listener advertises to clients. A listener with no entry here advertises the address it
+    /// listens on.
     pub advertise: Vec<KafkaAddress>,
-    /// Whether a topic is created when a client asks for it by name.
+    /// Whether a missing topic is created automatically when a Kafka client requests its metadata.
     pub auto_create_topics: bool,
-    /// Maximum number of connections.
+    /// Maximum number of connections from Kafka clients.
     pub connections: usize,
     /// Maximum number of connections from one IP address.
     pub connections_per_address: usize,
@@ -94,7 +95,8 @@ pub struct ClusterConfig {
     /// Number of partitions of `__consumer_offsets` and of `__transaction_state`. Used only when these topics are
     /// created.
     pub internal_partitions: u32,
-    /// Whether only records and transaction markers take offsets in new topics. `None`: if Kafka clients are served.
+    /// Whether new topics have dense offsets: records and transaction markers use up offsets, but Raft's own entries do
+    /// not. `None` enables this if the broker serves Kafka clients.
     pub dense_offsets: Option<bool>,
 }
 
@@ -116,7 +118,7 @@ pub struct StorageConfig {
     pub read_threads: usize,
     /// Minimum free disk space of the data directory's file system, in bytes. Below it, produce requests are refused.
     pub free_bytes_min: u64,
-    /// Maximum total size of the received batches that were not answered yet. Above it, producers have to wait.
+    /// Maximum total size of the produced batches that await acknowledgement. At the limit, producers have to wait.
     pub in_flight_bytes_max: usize,
 }
 
@@ -149,7 +151,7 @@ pub struct LimitsConfig {
     pub keepalive_interval: Duration,
     /// Maximum time that a client may take to answer an HTTP/2 ping. After it, the connection is closed.
     pub keepalive_timeout: Duration,
-    /// HTTP/2 flow control window of one call, in bytes. At most a quarter of `connection_window_bytes` is used.
+    /// HTTP/2 flow control window of one call, in bytes. Capped at a quarter of `connection_window_bytes`.
     pub stream_window_bytes: u32,
     /// HTTP/2 flow control window of one connection, in bytes.
     pub connection_window_bytes: u32,
@@ -172,7 +174,7 @@ pub struct LimitsConfig {
     pub partitions_per_topic: u32,
     /// Maximum number of partitions in the cluster.
     pub partitions: usize,
-    /// Maximum number of partitions that have their own values in `/metrics`. The totals include all partitions.
+    /// Maximum number of partitions that `/metrics` reports individually. Totals still cover all partitions.
     pub metrics_partitions: usize,
     /// Number of open files that the broker requests from the operating system when it starts.
     pub open_files: u64,
@@ -204,8 +206,8 @@ pub struct GroupConfig {
     pub heartbeat_interval: Duration,
     /// Time that a member may take to give up partitions, if the member does not request a rebalance timeout.
     pub rebalance_timeout: Duration,
-    /// Time that an empty group waits for more members after its first one has joined. Only for Kafka clients that
-    /// assign the partitions themselves.
+    /// Time that an empty group waits for more members after the first one joins. Applies only to Kafka's classic group
+    /// protocol.
     pub initial_delay: Duration,
     /// Name of the assignor for groups whose members do not request one.
     pub assignor: String,
@@ -233,7 +235,7 @@ pub struct TransactionConfig {
 /// Section `[producer]` of the configuration.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ProducerConfig {
-    /// Time after which a partition removes its state of an idempotent producer that does not write.
+    /// Time after which a partition forgets an idempotent producer that has stopped writing.
     pub id_expiration: Duration,
 }
 

@@ -91,8 +91,8 @@ impl Config {
         self.set(key, value, Origin::Program)
     }
 
-    /// Returns all configuration keys with the value that the broker uses and its source, in the order of the
-    /// reference.
+    /// Returns every configuration key, its effective value and the source of that value, in the order of
+    /// `docs/configuration.md`.
     pub fn explain(&self) -> Vec<Explained> {
         let origin = |key: &str| {
             self.origins.iter().rev().find(|(known, _)| known == key).map_or(Origin::Default, |(_, o)| o.clone())
@@ -228,8 +228,7 @@ impl Config {
         Ok(())
     }
 
-    /// Returns whether the value of this key was chosen, by a configuration source or by the program that embeds the
-    /// broker.
+    /// Returns whether `key` was set explicitly, in a configuration source or by the program that embeds the broker.
     pub(super) fn is_set(&self, key: &str) -> bool {
         let differs = || KEYS.iter().any(|known| known.name == key && (known.show)(self) != known.default);
         self.origins.iter().any(|(known, _)| known == key) || differs()
@@ -244,8 +243,8 @@ fn env_key(name: &str) -> Option<String> {
     Some(format!("{}.{}", section.to_ascii_lowercase(), key.to_ascii_lowercase()))
 }
 
-/// Finds the existing key for a key that came from an environment variable. Some keys contain dots after the section,
-/// as in `topic.retention.ms`; environment variables have underscores instead.
+/// Restores the dots in a key taken from an environment variable: `topic.retention_ms` becomes `topic.retention.ms`.
+/// Returns `None` if there is no such key.
 fn key_of_env(key: &str) -> Option<String> {
     let plain = |name: &str| name.replace('.', "_");
     let wanted = plain(key);
@@ -270,8 +269,8 @@ fn read_file(path: &Path) -> Result<Vec<(String, String)>, ConfigError> {
     Ok(values)
 }
 
-/// Shortens an error of the TOML parser to its position and reason. The parser also quotes the line of the file, which
-/// may contain a password.
+/// Shortens a TOML parse error to its position and reason. Drops the quoted line of the file, because it may contain a
+/// password.
 fn without_quote(error: &str) -> String {
     let mut lines = error.lines();
     let first = lines.next().unwrap_or_default();

@@ -13,7 +13,7 @@ use flowstone_storage::DECOMPRESSED_BYTES_MAX;
 
 use super::settings::LogFormat;
 
-/// Text that stands for an empty list in the file, the environment and `--set`. Other lists are separated by commas.
+/// How an empty list is written in the configuration file, in environment variables and in `--set`.
 pub(super) const EMPTY_LIST: &str = "[]";
 
 /// Splits an address into its host (without brackets) and its port.
@@ -132,8 +132,7 @@ pub(super) fn size32(text: &str) -> Result<u32, String> {
     u32::try_from(size64(text)?).map_err(|_| "too large".to_owned())
 }
 
-/// Parses the size of an HTTP/2 flow control window. The protocol's default is the minimum, and 31 bits are the
-/// maximum.
+/// Parses the size of an HTTP/2 flow control window, which must be between 65,535 and 2^31 - 1 bytes.
 pub(super) fn window(text: &str) -> Result<u32, String> {
     match size32(text)? {
         bytes @ 65_535..=0x7fff_ffff => Ok(bytes),
@@ -166,7 +165,7 @@ pub(super) fn log_format(text: &str) -> Result<LogFormat, String> {
     }
 }
 
-/// Parses `always`, `never`, or `auto`, which becomes `None`.
+/// Parses `always` as `Some(true)`, `never` as `Some(false)` and `auto` as `None`.
 pub(super) fn choice(text: &str) -> Result<Option<bool>, String> {
     match text {
         "auto" => Ok(None),

@@ -10,7 +10,7 @@ use flowstone_coordination::config::units::show_bytes;
 
 use super::settings::Config;
 
-/// Minimum ratio of a connection's window to the window of one call.
+/// Minimum number of per-call flow control windows that must fit into the connection's window.
 const CALLS: u32 = 4;
 /// Minimum window of a connection, in bytes. Clients use HTTP/2's default window for a call until they receive the
 /// broker's settings.
@@ -26,9 +26,9 @@ pub(crate) struct Windows {
 }
 
 impl Config {
-    /// Returns the flow control windows that the broker uses. If `limits.connection_window_bytes` is set, it is kept,
-    /// because it limits memory, and the window of a call is reduced if necessary. Otherwise, the connection's window
-    /// is enlarged to fit the window of a call.
+    /// Returns the HTTP/2 flow control windows, adjusted so that a call gets at most a quarter of its connection's
+    /// window. If the user set `limits.connection_window_bytes` to limit memory, the call's window shrinks. Otherwise,
+    /// the connection's window grows.
     pub(crate) fn windows(&self) -> Windows {
         let (call, mut connection) = (self.limits.stream_window_bytes, self.limits.connection_window_bytes);
         if !self.is_set("limits.connection_window_bytes") {

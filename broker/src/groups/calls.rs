@@ -58,7 +58,8 @@ fn coordinated(
     Ok((name, partition))
 }
 
-/// Fails with `GROUP_NOT_EMPTY` if the group has classic members. The stored state lacks them during the first round.
+/// Fails with `GROUP_NOT_EMPTY` if the group has members that use Kafka's classic protocol. Checks the in-memory state,
+/// because members are not written to the log until their first rebalance ends.
 fn check_no_classic_members(node: &Node, partition: &OpenPartition, group: &str) -> Result<(), Error> {
     if node.groups.get(partition.tp).is_some_and(|led| led.has_classic_members(group)) {
         return Err(Error::new(ErrorCode::GroupNotEmpty, format!("group `{group}` has members: stop them first")));

@@ -1,8 +1,8 @@
-//! Classic groups that this broker coordinates: runs their state machines, and keeps the requests that wait for other
-//! members.
+//! Runs the state machines of the groups that use Kafka's classic protocol, and holds their pending `JoinGroup` and
+//! `SyncGroup` requests.
 //!
-//! All machines of a partition share one lock. Each event is handled while it is locked, and the generation that
-//! follows from it is submitted to the log. So generations are stored in the order in which they were formed.
+//! All groups in a partition of `__consumer_offsets` share one lock. It is held from handling an event until the
+//! resulting generation is submitted to the log, so generations are stored in order.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -29,10 +29,12 @@ pub(super) type SyncSender = oneshot::Sender<Result<Synced, Refusal>>;
 
 pub(super) type Machine = ClassicGroup<JoinSender, SyncSender>;
 
-/// The classic groups in one partition of `__consumer_offsets`, during one leadership.
+/// The classic groups in one partition of `__consumer_offsets`. Valid for a single Raft term in which this broker leads
+/// the partition.
 #[derive(Debug)]
 pub(crate) struct ClassicGroups {
-    /// `None` when the leadership has ended. Locked only briefly; never held across an `await`.
+    /// State machine of each group, keyed by group name; `None` once this broker stops leading the partition. Never
+    /// locked across an `await`.
     machines: Mutex<Option<HashMap<Arc<str>, Machine>>>,
     /// Notified when the first classic group appears, so that the background task starts checking its timeouts.
     pub(super) has_groups: Notify,
@@ -46,7 +48,7 @@ impl ClassicGroups {
         Self { machines: Mutex::new(Some(HashMap::new())), has_groups: Notify::new(), rules }
     }
 
-    /// Restores the groups that were stored with members.
+    /// Rebuilds the state machine of every classic group that has members in the committed state `view`.
     pub(super) fn restore(&self, view: &Published<GroupTable>, now: Instant) {
         let mut machines = self.machines.lock();
         let Some(machines) = machines.as_mut() else { return };
@@ -61,7 +63,7 @@ impl ClassicGroups {
         self.machines.lock().as_ref().is_none_or(HashMap::is_empty)
     }
 
-    /// Ends all waiting requests and refuses new ones, because the leadership has ended.
+    /// Fails all pending requests and refuses new ones. Called when this broker stops coordinating these groups.
     pub(super) fn close(&self) {
         // Dropping the machines drops the senders, which the waiting requests notice.
         *self.machines.lock() = None;
@@ -74,7 +76,8 @@ impl ClassicGroups {
         }
     }
 
-    /// Calls `handle` with the group's machine, if it has one. No generation is formed or submitted meanwhile.
+    /// Calls `handle` with the group's state machine, or with `None` if there is none. Holds the lock, so no new
+    /// generation can begin during the call.
     ///
     /// # Errors
     /// `NOT_COORDINATOR` if the leadership has ended.
@@ -82,22 +85,23 @@ impl ClassicGroups {
         Ok(handle(self.machines.lock().as_mut().ok_or_else(not_coordinator)?.get_mut(group)))
     }
 
-    /// Calls `visit` with the name and the machine of each group.
+    /// Calls `visit` with the name and the state machine of each classic group.
     pub(super) fn for_each(&self, mut visit: impl FnMut(&Arc<str>, &Machine)) {
         self.machines.lock().iter().flatten().for_each(|(name, machine)| visit(name, machine));
     }
 }
 
 impl LedGroups {
-    /// Returns whether members that assign partitions themselves are in the group, even if they are not stored yet.
+    /// Returns whether the group has members that use Kafka's classic protocol, including members not yet written to
+    /// the log.
     pub(super) fn has_classic_members(&self, group: &str) -> bool {
         self.classic.with(group, |machine| machine.is_some_and(|machine| machine.has_members())).unwrap_or(false)
     }
 
-    /// Handles a request to join a group, and creates the group if it does not exist.
+    /// Handles a `JoinGroup` request by calling `handle` on the group's state machine, which is created if necessary.
     ///
     /// # Errors
-    /// `NoCommonProtocol` if Flowstone assigns the partitions of the group's members.
+    /// `NoCommonProtocol` if the group already has members that do not use the classic protocol.
     pub(super) fn classic_join<R>(
         self: &Arc<Self>,
         node: &Arc<Node>,
@@ -131,7 +135,7 @@ impl LedGroups {
         Ok(result)
     }
 
-    /// Handles a request of a member.
+    /// Calls `handle` on the state machine of group `name`, then carries out the effects that `handle` returns.
     ///
     /// # Errors
     /// `UnknownMember` if the group has no classic members.
@@ -181,7 +185,8 @@ impl LedGroups {
         }
     }
 
-    /// Stores a generation, then answers the requests in `waiting`.
+    /// Writes the result of a rebalance to the log in the background, then answers the `JoinGroup` requests in
+    /// `waiting`.
     fn store(self: &Arc<Self>, node: &Arc<Node>, finished: FinishedGeneration, waiting: Vec<(JoinSender, Joined)>) {
         let (name, generation) = (Arc::clone(&finished.group), finished.generation.id);
         let command = PartitionCommand::Groups(GroupCommand::StoreGeneration(finished));

@@ -1,6 +1,6 @@
 //! Decodes the subscriptions and assignments that the members of a classic consumer group exchange.
 //!
-//! Descriptions, lag and the removal of offsets need them. The members themselves get the bytes unchanged.
+//! The broker needs them to describe groups, compute lag and delete offsets. Members receive the original bytes.
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use flowstone_protocol::{PartitionId, TopicId, TopicPartition};
 
 use crate::node::Node;
 
-/// Members of a group by id.
+/// Members of a group, keyed by member id.
 type Members = BTreeMap<Arc<str>, Arc<Member>>;
 
 /// Returns the members of a group with their topics and partitions. For classic groups, these are decoded from the

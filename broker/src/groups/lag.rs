@@ -39,18 +39,18 @@ const LOOK_EVERY: Duration = Duration::from_secs(5);
 const PLACES_MAX: usize = 100_000;
 /// Maximum number of lag values in `/metrics`. There is one for each group and topic.
 const SERIES_MAX: usize = 10_000;
-/// Maximum number of record counts that run on this broker at the same time. [`COUNTS_PER_CALL`] is the maximum number
-/// in one call to another broker.
+/// Maximum number of lag counts that run concurrently on local replicas.
 const COUNTS_AT_ONCE: usize = 32;
+/// Maximum number of lag counts requested in one call to another broker.
 const COUNTS_PER_CALL: usize = 500;
 /// Maximum time to wait until another broker has counted records.
 const COUNT_MAX: Duration = Duration::from_secs(10);
-/// Maximum time to wait until another broker reports changed partition ends. It is longer than the time after which
-/// that broker answers without a change.
+/// Timeout of the long poll that asks another broker for new end offsets. It is longer than that broker holds an idle
+/// poll.
 const NEWS_MAX: Duration = Duration::from_secs(330);
-/// Pause after a failure before a broker is asked again. [`AGAIN_UNSUPPORTED`] applies if the broker does not support
-/// the call.
+/// Pause before a failed request for end offsets is sent again.
 const AGAIN: Duration = Duration::from_secs(10);
+/// Pause before end offsets are requested again from a broker whose release does not support the call.
 const AGAIN_UNSUPPORTED: Duration = Duration::from_secs(600);
 
 /// End of the partition when its records were counted, and the number of records that the group has not read.
@@ -63,7 +63,7 @@ struct Place {
     tp: TopicPartition,
     /// Next offset that the group will read.
     from: Offset,
-    /// Result of the last count; `None` if the records must be counted.
+    /// Lag as last computed, with the partition's end offset at that time; `None` if the lag has yet to be computed.
     counted: Option<Counted>,
 }
 
@@ -78,12 +78,11 @@ fn positions(node: &Node, group: &Group) -> BTreeMap<TopicPartition, Offset> {
     targets.chain(committed.map(|(tp, committed)| (*tp, committed.offset))).collect()
 }
 
-/// Returns one lag entry per partition of the groups `names`, sorted by group and partition. `read` returns the
-/// positions of a group. `before` are the entries of the previous computation; their counts are kept if the group's
-/// position is the same.
+/// Returns one lag entry for each partition that each group in `names` reads, sorted by group and partition. `read`
+/// returns a group's positions. An entry reuses its lag from the previous result, `before`, if the position is
+/// unchanged.
 ///
-/// Returns at most `places_max` entries. If that is not enough, a group's topic is either included with all partitions
-/// or left out.
+/// Returns at most `places_max` entries, and never includes just part of a group's topic.
 fn places(
     names: &[Arc<str>],
     read: impl Fn(&str) -> Option<BTreeMap<TopicPartition, Offset>>,
@@ -127,11 +126,11 @@ enum Replica {
     At(BrokerId),
 }
 
-/// Pending request to another broker, which answers it when the end of one of its partitions changes.
+/// Long poll to another broker, which responds when a partition that it leads has a new end offset.
 struct News {
     /// Partitions whose ends were requested.
     of: BTreeSet<TopicPartition>,
-    /// Handle of the task that waits for the answer; `None` after an answer or a failure.
+    /// Task that awaits the other broker's response; `None` if no request is in flight.
     waiting: Option<AbortHandle>,
     not_before: Instant,
 }
@@ -147,7 +146,7 @@ struct Follower {
     ends: HashMap<TopicPartition, Offset>,
     news: HashMap<BrokerId, News>,
     waiting: JoinSet<Answered>,
-    /// Whether counts were removed since the last computation, so that the shown lag is out of date.
+    /// Whether lag values were discarded since the last computation, so that `/metrics` needs an update.
     has_dropped: bool,
 }
 
@@ -209,7 +208,8 @@ impl Follower {
         }
     }
 
-    /// Reads the partitions of `__consumer_offsets` in which something has changed. Returns whether there were any.
+    /// Reloads the groups' positions from each partition of `__consumer_offsets` that has changed. Returns whether
+    /// anything changed.
     fn read_groups(&mut self) -> bool {
         let all = self.node.groups.all();
         let count = self.led.len();
@@ -306,8 +306,8 @@ impl Follower {
         }
     }
 
-    /// Removes the known ends and counts of partitions whose leader does not answer, because there may be new records.
-    /// Partitions without a leader keep them, because nobody can write there.
+    /// Forgets the end offset and lag of each partition in `tps` that the unreachable `broker` leads, because it may
+    /// have new records. Leaderless partitions cannot grow, so they keep their values.
     fn drop_counts(&mut self, broker: BrokerId, tps: &[TopicPartition]) {
         let node = &self.node;
         let unknown: HashSet<TopicPartition> =
@@ -320,7 +320,8 @@ impl Follower {
         }
     }
 
-    /// Recomputes the lag wherever the committed offset or the partition's end has changed. Returns whether any had.
+    /// Recomputes the lag wherever the committed offset or the partition's end offset has changed. Returns whether
+    /// anything was recomputed.
     async fn count(&mut self, replicas: &HashMap<TopicPartition, (Replica, Offset)>) -> bool {
         let mut is_new = false;
         let mut here = Vec::new();

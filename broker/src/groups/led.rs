@@ -20,7 +20,7 @@ use crate::partitions::open::OpenPartition;
 #[derive(Debug)]
 pub(crate) struct LedGroups {
     pub(crate) partition: Arc<OpenPartition>,
-    /// Raft term of the leadership.
+    /// Raft term in which this broker leads the partition.
     pub(super) term: Term,
     pub(crate) view: Published<GroupTable>,
     pub(super) members: LiveMembers,
@@ -44,7 +44,8 @@ impl LedGroups {
         }
     }
 
-    /// Reads or changes what was exchanged with a polling member.
+    /// Calls `change` on the record of which partitions a `ConsumerGroupHeartbeat` member has been sent and has
+    /// reported.
     pub(super) fn polled<R>(&self, group: &Arc<str>, member: &Arc<str>, change: impl FnOnce(&mut Polled) -> R) -> R {
         match self.members.lock().get_mut(&(Arc::clone(group), Arc::clone(member))) {
             Some(live) => change(&mut live.polled),
@@ -71,7 +72,7 @@ impl LedGroups {
         }
     }
 
-    /// Removes the liveness of a member that is no longer in the group, and ends the member's session with the error
+    /// Stops tracking the heartbeats of a member that is no longer in the group, and ends its session with the error
     /// `why`.
     pub(crate) fn remove_member(&self, group: &Arc<str>, member: &Arc<str>, why: Error) {
         let gone = self.members.lock().remove(&(Arc::clone(group), Arc::clone(member)));
@@ -93,12 +94,13 @@ pub(crate) struct GroupCoordinators {
     pub(super) led: Arc<RwLock<HashMap<TopicPartition, Arc<LedGroups>>>>,
     /// Lag of the groups, as last computed.
     pub(super) lag: Arc<ShownLag>,
-    /// Topics of coordinators whose creation this broker has requested.
+    /// This broker's requests to create `__consumer_offsets` and `__transaction_state`.
     pub(crate) creations: Arc<Creations>,
 }
 
 impl GroupCoordinators {
-    /// Returns the groups of a partition, unless they are left from an earlier leadership.
+    /// Returns the groups in partition `tp` of `__consumer_offsets`, or `None` unless this broker loaded them in the
+    /// current Raft term.
     pub(crate) fn get(&self, tp: TopicPartition) -> Option<Arc<LedGroups>> {
         self.led.read().get(&tp).filter(|led| led.term == led.partition.replica.status().term).cloned()
     }

@@ -12,10 +12,10 @@ use std::collections::BTreeSet;
 
 use flowstone_protocol::TopicPartition;
 
-/// Assignments and reports that this coordinator has exchanged with a polling member.
+/// Tracks which partitions a `ConsumerGroupHeartbeat` member has been sent, and which it may still be reading.
 #[derive(Debug, Default)]
 pub(super) struct Polled {
-    /// Member epoch and partitions in the last response.
+    /// Member epoch and assignment in the last heartbeat response sent to the member.
     sent: Option<(i32, Vec<TopicPartition>)>,
     /// Partitions that the member may be reading; `None` before its first report to this coordinator.
     in_use: Option<BTreeSet<TopicPartition>>,
@@ -29,7 +29,8 @@ impl Polled {
         self.in_use = Some(owned.chain(received.copied()).collect());
     }
 
-    /// Records the assignment in a response. Returns whether it differs from the one before.
+    /// Records the assignment that is being sent to the member. Returns whether it or the epoch differs from the last
+    /// one sent.
     pub(super) fn send(&mut self, epoch: i32, partitions: &[TopicPartition]) -> bool {
         if let Some(in_use) = &mut self.in_use {
             in_use.extend(partitions);

@@ -37,8 +37,8 @@ impl MemberSession {
         self.ended.get()
     }
 
-    /// Returns the reason for which the member is being removed from its group, if it is. The session may notice that
-    /// the member is missing before the session itself is ended.
+    /// Returns why the coordinator is removing the member from its group, or `None` if no removal has begun. The reason
+    /// is available even before the session ends.
     pub(crate) fn removed_for(&self) -> Option<Error> {
         self.removed_for.lock().clone()
     }
@@ -49,7 +49,7 @@ impl MemberSession {
 pub(super) struct LiveMember {
     pub(super) liveness: MemberLiveness,
     pub(super) session: Option<Arc<MemberSession>>,
-    /// Used only for a member that polls for its assignment.
+    /// Partitions sent to and reported by the member. Used only for members that send `ConsumerGroupHeartbeat`.
     pub(super) polled: Polled,
 }
 
@@ -59,13 +59,14 @@ impl LiveMember {
     }
 }
 
-/// Liveness and sessions of group members, during one leadership of the group's partition.
+/// Liveness and sessions of the group members in one partition of `__consumer_offsets`, for as long as this broker
+/// leads it.
 #[derive(Debug, Default)]
 pub(super) struct LiveMembers {
-    /// Locked only briefly; never held across an `await`.
+    /// Liveness and session of each member. Never locked across an `await`.
     members: Mutex<HashMap<MemberKey, LiveMember>>,
-    /// Set when the leadership has ended; no session can start after that. Read and written only while `members` is
-    /// locked.
+    /// Whether this broker has stopped coordinating these members, so that no session may start. Accessed only while
+    /// `members` is locked.
     is_over: AtomicBool,
 }
 
@@ -90,7 +91,7 @@ impl LiveMembers {
         Ok(session)
     }
 
-    /// Ends all sessions and prevents new ones, because the leadership has ended.
+    /// Ends all sessions and prevents new ones. Called when this broker stops coordinating these members.
     pub(super) fn close(&self) {
         let members = self.lock();
         self.is_over.store(true, Ordering::Relaxed);

@@ -41,15 +41,16 @@ use crate::node::{Node, shutting_down};
 use crate::records::read::{PartitionReader, ReadFrom};
 use crate::routing::find;
 
-/// Maximum size of one session's responses that wait for credit, plus its reads in progress. This is enough to have the
-/// next response ready when the last one has been sent.
+/// Buffer space of one fetch stream, for unsent responses and running reads. It is enough to have the next response
+/// ready when the previous one has been sent.
 const READY_BYTES_MAX: usize = 1 << 20;
-/// Maximum size of one fetch stream's queued responses, including those of reads that waited for new records.
+/// Hard limit on the size of a fetch stream's unsent responses. Read results that exceed it are dropped and read again
+/// later.
 const ARRIVED_BYTES_MAX: usize = 4 << 20;
 /// Maximum number of requests that a session handles before it sends responses again.
 const REQUESTS_PER_TURN: usize = 64;
-/// Maximum number of stale entries in a session's queue, in addition to one entry for each partition. If there are
-/// more, the queue is cleaned up. An entry is stale if its partition was removed or replaced.
+/// Slack in the length of a fetch stream's queues. A queue is purged of stale entries once it is longer than twice the
+/// number of partitions plus this value.
 const STALE_MAX: usize = 64;
 
 /// State of one `Fetch` call: receives the client's partitions and credit, and returns a stream of batches.
@@ -71,18 +72,18 @@ pub(crate) struct FetchSession {
     /// because the client has removed or replaced the partition.
     waiting: VecDeque<(u32, Generation)>,
     arrivals: Arc<Arrivals>,
-    /// Verified responses that wait for credit, in order of arrival. Some may be stale, because the client has removed
-    /// or replaced the partition.
+    /// Responses whose checksums are verified and that wait for flow control credit, oldest first. An entry is stale if
+    /// the client has since removed or replaced its partition.
     ready: VecDeque<Ready>,
     ready_bytes: usize,
-    /// Errors of partitions that have no entries in `ready`. They can be sent at once. Some may be stale, because the
-    /// client has removed or replaced the partition.
+    /// Error responses that can be sent immediately, because no earlier response for the partition is queued. An entry
+    /// is stale if the client has since removed or replaced its partition.
     errors: VecDeque<Ready>,
     /// Maximum number of bytes that the running reads will return. Reads that wait for new records are not included.
     reading_bytes: usize,
-    /// Number of bytes that the client still accepts. One response may make it negative.
+    /// Flow control credit: how many more bytes the client allows the broker to send. One response may overdraw it.
     credit: i64,
-    /// Counter that numbers positions and reads. By the numbers, the session recognises results that are out of date.
+    /// Source of unique numbers for read positions and reads, used to recognise outdated results.
     count: u64,
     /// Set when the session reads no more requests: the client has closed its sending half, or an error ends the
     /// stream.
@@ -90,7 +91,7 @@ pub(crate) struct FetchSession {
     ended: bool,
 }
 
-/// Identifies one [`Position`]. If the client sets a fetch id again, the new position gets another generation.
+/// Distinguishes successive uses of the same fetch id, so that results for an earlier use are ignored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Generation(u64);
 
@@ -99,7 +100,7 @@ struct Generation(u64);
 pub(crate) struct Fetched {
     pub(crate) fetch_id: u32,
     pub(crate) session: u32,
-    /// The batches, in pieces that need not end with a batch.
+    /// Bytes of the record batches. A batch may span several chunks.
     pub(crate) chunks: Vec<Bytes>,
     /// Total size of `chunks`.
     pub(crate) bytes: usize,
@@ -134,10 +135,10 @@ struct ReadUnderWay {
     since: Instant,
 }
 
-/// Queue of finished reads. Threads of the shards add to it, and the session takes them.
+/// Queue that passes finished reads from the shard threads to the fetch session.
 #[derive(Debug, Default)]
 struct Arrivals {
-    /// Locked only to add a result or to take all.
+    /// Finished reads that the fetch session has not handled yet.
     queue: Mutex<Vec<Arrival>>,
     session: AtomicWaker,
 }
@@ -293,7 +294,8 @@ impl FetchSession {
         Ok(Position { generation, session: wanted.session, reader, read: None, in_line: 0 })
     }
 
-    /// Removes the position with this fetch id, if it exists. Results of its reads are then ignored.
+    /// Stops reading the partition with this fetch id, and returns its read position. Results of reads in progress will
+    /// be ignored.
     fn forget(&mut self, fetch_id: u32) -> Option<Position> {
         self.failed.remove(&fetch_id);
         let old = self.positions.remove(&fetch_id)?;
@@ -314,8 +316,8 @@ impl FetchSession {
         self.waiting.push_back((fetch_id, generation));
     }
 
-    /// Removes a position because of an error, and queues the error after the position's earlier responses. `in_line`
-    /// is the number of those responses.
+    /// Stops reading a partition and queues `error` for the client. `in_line` is the number of the partition's queued
+    /// responses, which must be sent first.
     fn fail(&mut self, fetch_id: u32, session: u32, generation: Generation, in_line: usize, error: Error) {
         self.node.metrics.refused(Api::Fetch, &error);
         self.forget(fetch_id);

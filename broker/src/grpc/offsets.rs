@@ -28,8 +28,8 @@ impl Runs<ListOffsetsOnceNew> for Node {
     }
 }
 
-/// Waits until the end of at least one partition differs from the offset `records_from` in its query. Returns the ends
-/// of all partitions in the request, and -1 for partitions that this broker does not lead.
+/// Long-polls for new records: waits until some partition's high watermark differs from `records_from` in its query.
+/// Returns the high watermark of every requested partition, or -1 if this broker is not its leader.
 async fn once_new(node: &Node, request: pb::ListOffsetsRequest) -> Result<pb::ListOffsetsResponse, Error> {
     let known = request.queries.iter().map(|query| {
         let end = match query.at {

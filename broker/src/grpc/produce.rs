@@ -45,8 +45,8 @@ pub(crate) struct ProduceSession {
     requests: Streaming<pb::ProduceRequest>,
     /// Buffer space reserved for the requests that were received on this stream.
     held: CallReservations,
-    /// Whether the last request still occupies receive buffer space. It is released once the partition's shard thread
-    /// has reserved space for the batch.
+    /// Whether the last request still holds receive buffer space. That space is released once the partition's shard has
+    /// reserved its own space for the batch.
     holds_last: bool,
     writer: Writer<Sender>,
     answers: Arc<Answers>,
@@ -74,7 +74,7 @@ struct Answers {
 #[derive(Debug, Default)]
 struct AnswersState {
     ready: Vec<pb::ProduceResult>,
-    /// Number of requests that have no answer yet. The buffer space of the shards limits it.
+    /// Number of produce requests that have not been answered yet. Bounded by the shards' buffer space.
     in_flight: usize,
 }
 

@@ -48,8 +48,8 @@ const SERVICES: [&str; 6] = [
     "flowstone.v1.Groups",
 ];
 
-/// Decides whether the gRPC services receive a call. Until the broker has joined its cluster, every call gets an error
-/// with the reason. Clients may then repeat the call.
+/// Keeps client calls from the gRPC services until the broker has joined its cluster. Earlier calls get a retriable
+/// error that explains why.
 #[derive(Debug)]
 pub(crate) struct Gate {
     routes: OnceLock<Routes>,

@@ -1,4 +1,4 @@
-//! What the handlers of all APIs get beside the request itself.
+//! The context that every Kafka API handler receives along with its request.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use super::errors::code;
 use crate::access::Caller;
 use crate::node::Node;
 
-/// One request of a client.
+/// Context of one Kafka request: who sent it, through which listener, and for which API and version.
 #[derive(Clone, Debug)]
 pub(super) struct Call {
     pub(super) node: Arc<Node>,
@@ -18,7 +18,7 @@ pub(super) struct Call {
     pub(super) api: ApiKey,
     /// Version of the request and of its response.
     pub(super) version: i16,
-    /// Name of the client, as its user configured it; empty if it has none.
+    /// The client's `client.id`; empty if it sent none.
     pub(super) client_id: ByteString,
     /// Name of the listener that the client uses. The client is told the addresses that brokers advertise under this
     /// name.
@@ -26,7 +26,7 @@ pub(super) struct Call {
 }
 
 impl Call {
-    /// Returns Kafka's code for an error, in a form that clients of this API and version handle.
+    /// Converts a Flowstone error to the Kafka error code that clients expect for this API and version.
     pub(super) fn code(&self, error: &Error) -> ErrorCode {
         code(self.api, self.version, error)
     }

@@ -6,11 +6,11 @@ use super::call::Call;
 use super::connection::Handled;
 use super::{admin, cluster, groups, membership, records, transactions};
 
-/// Defines the functions `handle` and `serves` of a family of APIs from a list of these APIs and their handlers. A
-/// handler is an `async fn` that takes a `&Call` and the decoded request, and returns the response.
+/// Generates a module's `handle` and `serves` functions from a list of `Api => handler` pairs. A handler is an
+/// `async fn` that takes a `&Call` and the decoded request, and returns the response.
 macro_rules! handlers {
     ($($api:ident => $handler:path,)*) => {
-        /// Handles one request of this family, and encodes its response.
+        /// Decodes a request, calls this module's handler for its API, and encodes the response.
         pub(super) async fn handle(
             call: $crate::kafka::call::Call,
             correlation_id: i32,
@@ -27,7 +27,7 @@ macro_rules! handlers {
             }
         }
 
-        /// Returns whether this family has a handler for the API.
+        /// Returns whether this module has a handler for `api`.
         pub(super) fn serves(api: flowstone_kafka::ApiKey) -> bool {
             const SERVED: &[flowstone_kafka::ApiKey] = &[$(flowstone_kafka::ApiKey::$api,)*];
             SERVED.contains(&api)

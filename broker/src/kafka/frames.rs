@@ -1,7 +1,7 @@
-//! Receives the frames of one connection.
+//! Reads length-prefixed request frames from a Kafka client's connection.
 //!
-//! A frame gets [`BufferSpace`] for all of its bytes before they are read. Without it, many clients with unfinished
-//! frames could use up the memory.
+//! [`BufferSpace`] for a whole frame is reserved before the frame is read. Otherwise, many clients with unfinished
+//! frames could exhaust the broker's memory.
 
 use std::time::Duration;
 
@@ -15,15 +15,17 @@ use crate::net::buffer_space::{BufferSpace, FREE_BYTES_MAX, Reserved};
 
 /// Maximum size of a `Produce` request. Some clients fill requests up to this size.
 const PRODUCE_BYTES_MAX: usize = 100 << 20;
-/// Maximum size of all other requests.
+/// Maximum size of any request other than `Produce`.
 const REQUEST_BYTES_MAX: usize = 16 << 20;
 /// Size of the length in front of each frame.
 const LENGTH_BYTES: usize = 4;
-/// Size of the length and the API's key behind it.
+/// Size of a frame's length prefix plus the API key that follows it.
 const LENGTH_AND_KEY_BYTES: usize = LENGTH_BYTES + 2;
-/// Size of the buffer while the length of the next frame is unknown. Small requests arrive with one system call.
+/// Size of the read buffer while the next frame's length is unknown. Large enough to read a small request in one system
+/// call.
 const READ_BYTES: usize = 4 << 10;
-/// Number of bytes that a client must send within the timeout of a message. A client that sends less counts as silent.
+/// Number of bytes of an unfinished frame that a client must send per `limits.message_timeout`. Slower clients are
+/// disconnected.
 const PROGRESS_BYTES_MIN: usize = 1 << 20;
 
 /// Reasons why no further frame can be received.
@@ -39,7 +41,7 @@ pub(super) enum FrameError {
     Socket(#[from] std::io::Error),
 }
 
-/// A received frame without its length.
+/// A received request frame, without its length prefix.
 #[derive(Debug)]
 pub(super) struct Received {
     pub(super) frame: Bytes,
@@ -53,14 +55,14 @@ pub(super) struct Frames<S> {
     socket: S,
     space: BufferSpace,
     message_timeout: Duration,
-    /// Received bytes that belong to no returned frame.
+    /// Bytes read from the socket but not yet returned as a frame.
     buffer: BytesMut,
-    /// Reservation for the next frame while there is not enough space.
+    /// Pending reservation of buffer space for the next frame; set while too little space is free.
     waiting: Option<BoxFuture<'static, Reserved>>,
-    /// Space of the next frame.
+    /// Buffer space reserved for the frame that is being received.
     reserved: Option<Reserved>,
-    /// Time by which the client must have sent the rest of the frame, or at least [`PROGRESS_BYTES_MIN`]. Also the size
-    /// of `buffer` when this time was set.
+    /// Deadline for the client to finish the frame or send another [`PROGRESS_BYTES_MIN`] bytes, and the length of
+    /// `buffer` when the deadline was set.
     deadline: Option<(Instant, usize)>,
 }
 
@@ -109,7 +111,8 @@ impl<S: AsyncRead + Unpin> Frames<S> {
         self.waiting.is_some() || self.reserved.as_ref().is_some_and(|reserved| !reserved.is_empty())
     }
 
-    /// Returns the length of the next frame, if enough of it has arrived to know that the length is allowed.
+    /// Returns the length of the next frame, or `None` if more bytes are needed to validate it. Fails if the length is
+    /// not allowed.
     fn length(&self) -> Result<Option<usize>, FrameLengthError> {
         let Some(prefix) = self.buffer.first_chunk::<LENGTH_BYTES>() else { return Ok(None) };
         let length = frame_length(*prefix, PRODUCE_BYTES_MAX)?;

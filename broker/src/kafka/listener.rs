@@ -19,14 +19,15 @@ use crate::net::buffer_space::BufferSpace;
 use crate::net::connections::{Connections, Handshake, Incoming};
 use crate::node::Node;
 
-/// The shortest request is longer than this: its length, API, version, correlation id and client id.
+/// A new connection must send 14 bytes within the handshake timeout. That is the size of a length prefix and the
+/// shortest request header.
 const HANDSHAKE: Handshake =
     Handshake { bytes: 14, missing: "no request of Kafka's protocol within limits.handshake_timeout" };
 
 /// Minimum time between two warnings about closed connections. A client that is refused tries again and again.
 const WARN_EVERY: Duration = Duration::from_secs(1);
 
-/// What all connections of one listener share.
+/// State shared by all connections of one Kafka listener.
 #[derive(Debug)]
 pub(crate) struct Server {
     pub(crate) node: Arc<Node>,
@@ -53,8 +54,8 @@ impl Server {
     }
 }
 
-/// Waits until every broker of the cluster can read what Kafka clients store, and until this listener's address is in
-/// the metadata. Clients that asked for the brokers earlier would not find this one.
+/// Waits until the cluster is ready for Kafka clients. All brokers must run a release that supports them, and this
+/// listener must be registered in the metadata so that clients can discover it.
 async fn all_know(server: &Server) {
     let mut changes = server.node.table.changes();
     let level = || server.node.table.with(MetadataTable::feature_level).unsigned_abs();
@@ -73,9 +74,8 @@ async fn all_know(server: &Server) {
     while (level() < feature_level::KAFKA_CLIENTS || !is_registered()) && changes.changed().await.is_ok() {}
 }
 
-/// Serves clients until `drain` becomes true, then returns when all connections have ended. If `cut` becomes true, the
-/// remaining connections are closed at once. Connections wait as long as a broker of the cluster has a release that
-/// cannot read what these clients store.
+/// Serves Kafka clients until `drain` becomes true, then waits for their connections to end. Setting `cut` closes them
+/// immediately. Accepts no connection until all brokers run a release that supports Kafka clients.
 pub(crate) async fn serve(
     server: Arc<Server>,
     listener: TcpListener,

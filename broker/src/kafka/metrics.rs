@@ -14,7 +14,8 @@ use prometheus_client::registry::Unit;
 
 use crate::metrics::{LATENCY_BUCKETS, Metrics};
 
-/// Maximum number of different software names. Clients choose them, and each name adds series.
+/// Maximum number of distinct client library names in metric labels. Clients choose these names, and each one adds time
+/// series.
 const SOFTWARE_NAMES_MAX: usize = 32;
 const SOFTWARE_NAME_BYTES_MAX: usize = 64;
 
@@ -52,7 +53,7 @@ pub(crate) struct KafkaMetrics {
 }
 
 impl KafkaMetrics {
-    /// Creates the metrics and adds them to those of the broker.
+    /// Creates the Kafka metrics and adds them to the broker's registry.
     pub(crate) fn new(metrics: &Metrics) -> Self {
         let new = Self {
             requests: Family::default(),
@@ -73,8 +74,8 @@ impl KafkaMetrics {
         new
     }
 
-    /// Returns the label for the name that a client gives its library. The label is `unknown` for an empty name, and
-    /// `other` if the name has special characters or if there are too many names.
+    /// Returns the metric label for a client library's name: normally the name itself, or `unknown` if it is empty.
+    /// Returns `other` if it is too long, has special characters, or would exceed the limit on distinct names.
     pub(super) fn software(&self, name: &str) -> Software {
         if name.is_empty() {
             return Arc::new("unknown".to_owned());
@@ -90,7 +91,8 @@ impl KafkaMetrics {
         Arc::new("other".to_owned())
     }
 
-    /// Counts a request that arrived at `received`, and whose response has `error` as its first error.
+    /// Records a completed request and its latency since `received`. `error` is the first error code in the response,
+    /// or `NONE`.
     pub(super) fn handled(&self, software: &Software, api: ApiKey, version: i16, received: Instant, error: ErrorCode) {
         let api = api.name();
         self.requests.get_or_create(&RequestLabels { api, version, software: Arc::clone(software) }).inc();

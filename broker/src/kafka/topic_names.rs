@@ -1,4 +1,4 @@
-//! Topics as clients name them: by name, or by id in newer versions.
+//! Resolves the topics in Kafka requests, which are identified by name or, in newer versions, by id.
 
 use bytestring::ByteString;
 use flowstone_coordination::metadata::commands::{unknown_topic, unknown_topic_id};

@@ -1,5 +1,5 @@
-//! Metrics that are computed from the broker's state when `/metrics` is requested. The number of partitions with their
-//! own values is limited.
+//! Computes metrics from the broker's state each time `/metrics` is requested. Per-partition series are reported for a
+//! limited number of partitions.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -44,9 +44,9 @@ type PartitionFamily = (&'static str, &'static str, Option<Unit>, fn(&ReplicaSta
 /// Computes metrics from the broker's state.
 #[derive(Debug)]
 pub(crate) struct BrokerCollector {
-    /// Weak, so that the shards can be dropped when the broker stops.
+    /// The threads that run replicas. A weak reference, so that they can be dropped when the broker stops.
     pub(crate) shards: Weak<Shards<PartitionMachine>>,
-    /// Weak, so that the network can be dropped when the broker stops.
+    /// Connections to other brokers. A weak reference, so that they can be dropped when the broker stops.
     pub(crate) network: Weak<PeerNetwork>,
     pub(crate) control: Arc<ControllerClient>,
     pub(crate) groups: GroupCoordinators,
@@ -57,9 +57,10 @@ pub(crate) struct BrokerCollector {
     pub(crate) replicas: LocalReplicas,
     pub(crate) table: Published<MetadataTable>,
     pub(crate) disk_space: DiskSpace,
-    /// Directory with the data of replicas that a recovered metadata log no longer contains.
+    /// Directory to which replicas are moved if they are missing from the metadata after a recovery of the metadata
+    /// log.
     pub(crate) set_aside: PathBuf,
-    /// Maximum number of partitions that have their own values.
+    /// Maximum number of partitions that `/metrics` reports individually.
     pub(crate) partitions_max: usize,
     pub(crate) started: Instant,
 }
@@ -356,8 +357,8 @@ struct Totals {
     leading: i64,
     leaderless: i64,
     full: i64,
-    /// Number of replicas whose log has failed. Includes `quarantined`, `lost`, and replicas that open again by
-    /// themselves.
+    /// Number of replicas whose log has failed, whether or not it will reopen automatically. Includes the replicas
+    /// counted in the fields `quarantined` and `lost`.
     failed: i64,
     quarantined: i64,
     lost: i64,

@@ -16,7 +16,7 @@ pub(crate) const FREE_BYTES_MAX: u32 = 64 << 10;
 pub(crate) struct BufferSpace {
     permits: Arc<Semaphore>,
     bytes_max: u32,
-    /// Messages up to this size are exempt from the budget: [`FREE_BYTES_MAX`], or 0 in some tests.
+    /// Messages up to this size need no reservation: [`FREE_BYTES_MAX`], or 0 in some tests.
     free_bytes_max: u32,
 }
 
@@ -27,7 +27,7 @@ pub(crate) struct Reserved {
 }
 
 impl Reserved {
-    /// Returns whether the message is so small that it takes nothing from the budget.
+    /// Returns whether this reservation holds no buffer space, as is the case for small messages.
     pub(crate) fn is_empty(&self) -> bool {
         self.permit.is_none()
     }
@@ -39,7 +39,7 @@ impl BufferSpace {
         Self { permits: Arc::new(Semaphore::new(bytes_max as usize)), bytes_max, free_bytes_max: FREE_BYTES_MAX }
     }
 
-    /// Returns a budget from which small messages take space too.
+    /// Creates `bytes_max` bytes of buffer space in which even small messages need a reservation.
     #[cfg(test)]
     pub(super) fn counting_all(bytes_max: usize) -> Self {
         Self { free_bytes_max: 0, ..Self::new(bytes_max) }
@@ -66,8 +66,8 @@ impl BufferSpace {
         async move { Reserved { permit: permits.acquire_many_owned(bytes).await.ok() } }
     }
 
-    /// Returns the space that a message takes, at most the whole budget. A message that is larger than the budget is
-    /// refused by the service because of its length.
+    /// Returns how much space to reserve for a message: its size, capped at the total buffer space. An oversized
+    /// message is thus rejected for its length instead of waiting forever.
     fn counted(&self, bytes: u32) -> u32 {
         bytes.min(self.bytes_max)
     }

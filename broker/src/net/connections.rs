@@ -39,7 +39,7 @@ pub(crate) struct ConnectionMetrics {
     pub(crate) open: Gauge,
     /// Number of connections that were refused because of a limit.
     pub(crate) refused: Counter,
-    /// Number of connections that were closed because of a deadline.
+    /// Number of connections closed by the handshake timeout or the idle timeout.
     pub(crate) timed_out: Counter,
     /// Number of connections that the system could not accept.
     pub(crate) accept_errors: Counter,
@@ -76,7 +76,8 @@ impl Connections {
         Self::with_keys(limits, ["limits.connections", "limits.connections_per_address"], metrics.into())
     }
 
-    /// Creates the counter for a listener of Kafka's protocol, which has limits of its own.
+    /// Creates the connection counter for a Kafka listener. The connection limits in `kafka` override those in
+    /// `limits`.
     pub(crate) fn for_kafka(limits: LimitsConfig, kafka: &KafkaConfig, metrics: Arc<Metrics>) -> Arc<Self> {
         let limits = LimitsConfig {
             connections: kafka.connections,
@@ -99,7 +100,8 @@ impl Connections {
         })
     }
 
-    /// Counts a new connection from `address`. Returns the name of the limit if there are too many connections.
+    /// Admits and counts a new connection from `address`. If a connection limit is reached, fails with that limit's
+    /// configuration key.
     fn admit(self: &Arc<Self>, address: IpAddr) -> Result<ConnectionPermit, &'static str> {
         let mut by_address = self.by_address.lock();
         if self.open.load(Ordering::Relaxed) >= self.limits.connections {

@@ -1,5 +1,5 @@
-//! Wraps the calls of every gRPC listener. A connection with open calls does not count as idle, received bytes are
-//! metered, and errors are encoded for the caller.
+//! Middleware for all gRPC listeners: counts open calls for the idle timeout, limits the memory of incoming requests,
+//! and encodes error details in a form that the caller can read.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -15,13 +15,12 @@ use super::status_details::StatusDetails;
 
 /// What an HTTP/2 client must send first: the preface, and the header of the SETTINGS frame after it.
 pub(crate) const HTTP2: Handshake = Handshake { bytes: 24 + 9, missing: "no HTTP/2 within limits.handshake_timeout" };
-/// Maximum number of errors in single calls before their connection is closed. An example is a frame for a call that
-/// the broker has already ended. Each error costs the broker a response. This value is the default of the HTTP/2
-/// library.
+/// Maximum number of HTTP/2 stream errors, such as frames for a finished call, before the connection is closed. Each
+/// one costs the broker a response. This is the HTTP/2 library's default.
 pub(crate) const CALL_ERRORS_MAX: usize = 1024;
 
-/// Wraps the service that answers the calls of a connection. It counts open calls, so that a connection in use does not
-/// count as idle. It also meters received bytes, and encodes errors for the caller.
+/// Middleware around a gRPC service. Counts open calls for the idle timeout, limits the memory of incoming requests,
+/// and encodes error details in a form that the caller can read.
 #[derive(Clone, Debug)]
 pub(crate) struct GuardedCalls<S> {
     pub(crate) inner: S,

@@ -28,12 +28,12 @@ use tonic::body::Body;
 
 use super::buffer_space::{BufferSpace, Reserved};
 
-/// Minimum number of bytes that a client must send within the timeout of a message. A client that sends less counts as
-/// silent. Otherwise it could hold the space of a large message for any time by sending single bytes.
+/// Number of bytes of an unfinished message that a client must send per `limits.message_timeout`. Without this minimum,
+/// a client could hold buffer space indefinitely by trickling bytes.
 const PROGRESS_BYTES_MIN: usize = 1 << 20;
 /// Size of the prefix of a gRPC message: a flag and the length.
 const PREFIX_BYTES: usize = 5;
-/// Calls in which the client sends any number of messages, with any time between them.
+/// Paths of the client-streaming gRPC calls, in which a client may pause indefinitely between messages.
 const STREAMS: [&str; 6] = [
     "/flowstone.v1.Log/Produce",
     "/flowstone.v1.Log/Fetch",
@@ -43,7 +43,7 @@ const STREAMS: [&str; 6] = [
     "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo",
 ];
 
-/// Limits the memory and the time for requests of one listener.
+/// Limits how much memory a listener's incoming requests may use, and how long they may take to arrive.
 #[derive(Clone, Debug)]
 pub(crate) struct Receiving {
     space: BufferSpace,
@@ -56,8 +56,8 @@ impl Receiving {
         Self { space, message_timeout }
     }
 
-    /// Meters the request body of a call to `path`. The call releases the buffer space of its messages through
-    /// [`CallReservations`]. The rest is released when the body is dropped.
+    /// Wraps the request body of a call to `path` so that each message reserves buffer space. The handler frees that
+    /// space through the returned [`CallReservations`]. Any remainder is freed when the body is dropped.
     pub(crate) fn meter(&self, path: &str, body: Body) -> (Body, CallReservations) {
         let held = CallReservations::default();
         let metered = MeteredBody {
@@ -80,12 +80,12 @@ impl Receiving {
 /// Buffer space that the messages of one call hold, oldest message first.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct CallReservations {
-    /// Reservations by message. Locked only briefly; no `await` while it is held.
+    /// One reservation per message, oldest first. Never locked across an `await`.
     messages: Arc<Mutex<VecDeque<Reserved>>>,
 }
 
 impl CallReservations {
-    /// Releases the space of the oldest message. Call this when the call has taken the message.
+    /// Releases the buffer space of the oldest message. A handler calls this once it has consumed the message.
     pub(crate) fn release(&self) {
         drop(self.messages.lock().pop_front());
     }
@@ -100,7 +100,7 @@ struct MeteredBody {
     inner: Body,
     receiving: Receiving,
     held: CallReservations,
-    /// Whether the client may be silent between two messages.
+    /// Whether this is a client-streaming call, in which no timeout applies between messages.
     is_stream: bool,
     /// Received bytes that have not been passed on yet. They begin with a message that waits for buffer space.
     pending: Bytes,
@@ -109,8 +109,8 @@ struct MeteredBody {
     prefix_bytes: usize,
     /// Number of bytes of the current message that have not arrived yet.
     rest: usize,
-    /// Pending reservation for the next message, and the number of bytes of this message that are still to be passed
-    /// on, including its prefix in `pending`.
+    /// Set while the next message waits for buffer space: the pending reservation, and how many of the message's bytes
+    /// (prefix included) the gRPC decoder has yet to receive.
     waiting: Option<(BoxFuture<'static, Reserved>, usize)>,
     /// Number of bytes received since `deadline` was set.
     progress_bytes: usize,
@@ -119,8 +119,8 @@ struct MeteredBody {
 }
 
 impl MeteredBody {
-    /// Returns the part of `data` that may be passed on. Keeps the rest in `pending` while its message waits for buffer
-    /// space.
+    /// Reserves buffer space for the messages in `data`, and returns the bytes that may go to the gRPC decoder. If
+    /// space runs out, keeps the rest in `pending`.
     fn admit(&mut self, mut data: Bytes) -> Bytes {
         let mut seen = 0;
         while seen < data.len() {
@@ -167,7 +167,7 @@ impl MeteredBody {
         self.deadline = None;
     }
 
-    /// Returns ready with an error if the client has been silent for too long in the middle of a message.
+    /// Polls the message timeout. Yields an error if the client has stalled in the middle of a message.
     fn check(&mut self, cx: &mut Context<'_>) -> Poll<Status> {
         if self.is_stream && self.rest == 0 && self.prefix_bytes == 0 {
             self.begin_anew();

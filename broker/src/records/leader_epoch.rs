@@ -21,8 +21,8 @@ impl From<Error> for Refusal {
     }
 }
 
-/// Checks that a replica may serve a client that knows the leader epoch `known`. `None` matches every epoch. A follower
-/// may serve only if `any_replica` is set, and only while it gets new records from a leader.
+/// Checks that a replica may serve a read, and that the client's leader epoch `known`, if given, matches the replica's.
+/// A follower qualifies only if `any_replica` is set and it is healthy and has a leader.
 pub(crate) fn check(status: &ReplicaStatus, known: Option<LeaderEpoch>, any_replica: bool) -> Result<(), Refusal> {
     if let Health::Failed { message } | Health::Quarantined { message } = &status.health {
         return Err(Error::new(ErrorCode::StorageFailed, message.clone()).into());

@@ -16,8 +16,9 @@ use crate::routing::find;
 
 /// Maximum number of queries of one request that run at the same time.
 pub(crate) const QUERIES_AT_ONCE: usize = 32;
-/// Maximum time that [`ends_once_new`] waits for a change. [`NEWS_EVERY`] is the interval between its checks.
+/// Maximum time that a long poll for new end offsets waits before it returns the unchanged ones.
 const NEWS_MAX: Duration = Duration::from_secs(300);
+/// Interval at which a long poll checks for new end offsets.
 const NEWS_EVERY: Duration = Duration::from_secs(2);
 
 /// Result of an [`OffsetQuery`]: the offset found, and the start and end of its partition.
@@ -73,11 +74,11 @@ pub(crate) async fn look_up(
     })
 }
 
-/// Looks up an offset for a client that expects this broker to lead `tp`, in `leader_epoch` if it knows one. Returns
-/// `None` if there is no such offset. Without a query, only checks the leadership.
+/// Looks up an offset after checking that this broker leads `tp`, in `leader_epoch` if given. Returns `None` if there
+/// is no such offset or no `query`.
 ///
-/// If `committed` is set, the log ends at the last stable offset. The end of the log or of an epoch is linearizable, so
-/// it never goes back after an election.
+/// With `committed` (`read_committed`), the log is treated as ending at the last stable offset. Lookups of the end of
+/// the log or of an epoch are linearizable, so their results never decrease after an election.
 pub(crate) async fn look_up_at_leader(
     node: &Node,
     caller: &Caller,
@@ -134,9 +135,8 @@ async fn answered<T>(
     answer.map_err(|error| node.explain(error, partition))
 }
 
-/// Waits until the end of at least one partition differs from its offset in `known`. Then returns the ends of all
-/// partitions in `known`, in the same order. Returns them after five minutes even if nothing has changed. An end is
-/// `None` if this broker does not lead the partition.
+/// Waits up to five minutes for any partition's high watermark to differ from its value in `known`. Returns all high
+/// watermarks in the order of `known`, with `None` where this broker is not the leader.
 ///
 /// # Errors
 /// `SHUTTING_DOWN` if the broker shuts down.

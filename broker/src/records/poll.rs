@@ -1,10 +1,11 @@
-//! Reads many partitions for one response, and waits a limited time for enough records.
+//! Long polls, as used by Kafka's `Fetch`: reads many partitions for one response, and waits a limited time for enough
+//! records.
 //!
-//! A client that polls names all its partitions in every request, and most of them are idle. So a poll parks no reads
-//! in the shards. It watches the status that each replica publishes, and reads only partitions that have records. An
-//! idle partition costs its shard nothing, and a dropped poll leaves nothing behind.
+//! Every request names all of a client's partitions, and most of them are idle. A poll therefore watches each replica's
+//! published status, and sends a read to the shard only if there are records. Idle partitions cost the shards nothing,
+//! and a cancelled poll needs no cleanup.
 //!
-//! A partition that grows while the poll waits is read again from the client's offset. Its batches thus stay one slice
+//! A partition that grows during the wait is read again from the client's offset, so that its batches remain one slice
 //! of the log. Checksums are verified once, at the end.
 
 mod partition;
@@ -23,7 +24,7 @@ use super::leader_epoch::Refusal;
 use crate::access::Caller;
 use crate::node::{Node, shutting_down};
 
-/// Maximum size of the batches of one poll, unless its first batch is larger.
+/// Maximum total size of the batches in one fetch response. The first batch is returned even if it is larger.
 const BYTES_MAX: usize = 16 << 20;
 /// Maximum time that a poll waits. Meanwhile its request occupies buffer space.
 const WAIT_MAX: Duration = Duration::from_secs(30);
@@ -33,7 +34,7 @@ const READS_AT_ONCE: usize = 32;
 /// Settings of a poll that apply to all its partitions.
 #[derive(Debug)]
 pub(crate) struct PollSettings {
-    /// Size of the batches at which the poll stops waiting.
+    /// The poll stops waiting once it has read this many bytes.
     pub(crate) bytes_min: usize,
     /// Maximum size of all batches. The first batch is returned even if it is larger.
     pub(crate) bytes_max: usize,
@@ -42,7 +43,7 @@ pub(crate) struct PollSettings {
     pub(crate) committed: bool,
     /// Whether followers may answer.
     pub(crate) any_replica: bool,
-    /// Brokers that are nearer to the client. A leader sends the client to their replicas.
+    /// Brokers in the client's rack. A leader redirects the client to an in-sync replica on one of them.
     pub(crate) nearer: Vec<BrokerId>,
 }
 
@@ -84,7 +85,8 @@ struct LongPoll<'a> {
 }
 
 impl LongPoll<'_> {
-    /// Runs the checks for which the published status of a replica is not enough. Most polls need none.
+    /// Checks the partitions that this broker leads for a diverged client position or a replica in the client's rack.
+    /// Most polls need neither check.
     async fn ask_leaders(&mut self) {
         let (node, nearer) = (self.node, &self.settings.nearer);
         let mut checks = FuturesUnordered::new();
@@ -106,7 +108,8 @@ impl LongPoll<'_> {
         self.is_due = self.partitions.iter().any(|slot| slot.as_ref().map_or(true, PolledPartition::is_redirected));
     }
 
-    /// Reads and waits until the client must be answered. Returns whether a shutdown has ended the wait.
+    /// Reads records as they arrive, until the response is ready or `deadline` passes. Returns `true` if a broker
+    /// shutdown cut the wait short.
     async fn gather(&mut self, deadline: Instant) -> bool {
         let mut changed: Vec<usize> = (0..self.partitions.len()).collect();
         let mut watched = FuturesUnordered::new();
@@ -143,8 +146,8 @@ impl LongPoll<'_> {
         }
     }
 
-    /// Reads those of the `changed` partitions that have new records, until the response is full. Reads run at the same
-    /// time as far as the response has space for their largest results.
+    /// Reads new records from the partitions at the indexes `changed`, until the response is full. Reads run
+    /// concurrently as long as their largest possible results would all fit.
     async fn read(&mut self, mut changed: &[usize]) {
         let bytes_max = self.settings.bytes_max.clamp(1, BYTES_MAX);
         let mut is_full = false;

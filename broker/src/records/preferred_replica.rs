@@ -1,4 +1,4 @@
-//! Chooses a replica in a client's rack, so that its records do not travel between racks.
+//! Chooses a replica in a consumer's rack, so that fetches do not cross racks.
 
 use flowstone_coordination::metadata::change::Place;
 use flowstone_coordination::metadata::table::BrokerEntry;
@@ -23,8 +23,8 @@ pub(crate) fn nearer_brokers(node: &Node, rack: &str, is_reachable: impl Fn(&Bro
     })
 }
 
-/// Returns the broker among `brokers` whose voter is in sync and has the most entries. Returns `None` if there is no
-/// such voter, or if this broker does not lead the partition.
+/// Returns the broker among `brokers` that has the most up-to-date in-sync voter of the partition. Returns `None` if
+/// there is no such voter, or if the local replica is not the leader.
 pub(super) async fn preferred_replica(
     node: &Node,
     partition: &OpenPartition,

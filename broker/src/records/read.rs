@@ -32,8 +32,8 @@ pub(crate) struct ReadFrom {
 #[derive(Debug)]
 pub(crate) struct PartitionReader {
     partition: Arc<OpenPartition>,
-    /// Start of the next read. `last_epoch` is set only until the first successful read. After that, the client's last
-    /// records come from this log.
+    /// Position of the next read. Its `last_epoch` is cleared once records have been read, because divergence needs
+    /// checking only once.
     from: ReadFrom,
     /// Marks the reader as alive. When it is dropped with the reader, a read that waits for new records is cancelled.
     alive: Arc<()>,
@@ -50,11 +50,11 @@ impl PartitionReader {
         self.partition.tp
     }
 
-    /// Starts the next read. `arrived` receives its result on a thread of the shard or of a pool, and must not block.
+    /// Starts the next read. `arrived` is called with the result on another thread, and must not block.
     ///
-    /// Returns the maximum number of bytes that the read will return soon. That is 0 at the end of the log: the read
-    /// then waits until new records are committed, and may return up to `bytes_max` later. The first batch is returned
-    /// even if it is larger than these limits.
+    /// Returns how many bytes of buffer space to reserve for the result. That is 0 at the end of the log, where the
+    /// read waits for new records and may later return up to `bytes_max`. The first batch is returned whatever its
+    /// size.
     pub(crate) fn start(
         &self,
         node: &Node,
@@ -73,8 +73,8 @@ impl PartitionReader {
         if parks { 0 } else { request.max_bytes }
     }
 
-    /// Like [`Self::start`], but returns no batches at the end of the log instead of waiting. The read starts with this
-    /// call, before the future is polled.
+    /// Reads from the current position without waiting for new records. The read starts immediately, even before the
+    /// future is polled.
     pub(crate) fn read_now(&self, bytes_max: usize) -> impl Future<Output = Result<ReadAnswer, Error>> + Send + use<> {
         let (sender, receiver) = oneshot::channel();
         self.partition.replica.read(self.request(bytes_max, false), Reply::from(sender));
@@ -87,8 +87,8 @@ impl PartitionReader {
         ReadRequest { from: offset, max_bytes, last_epoch, wait, any_replica, known_high_watermark, committed }
     }
 
-    /// Verifies the result of a read, and moves the reader's position behind it. The returned answer may contain no
-    /// batches. Returns `None` if the read must be repeated.
+    /// Verifies the checksums of a finished read, and advances the position past its batches, if any. Returns `None` if
+    /// it found damage and the read must be repeated one batch at a time.
     ///
     /// # Errors
     /// The reason why the partition cannot be read from this position.

@@ -77,20 +77,21 @@ pub(crate) struct Writer<T> {
 
 /// A record batch that a client sent to a partition.
 pub(crate) struct Write<T> {
-    /// Identifies the batch for the connection. It is passed to the [`Answer`] function.
+    /// The connection's tag for this batch, handed back to the [`Answer`] callback with the result.
     pub(crate) sender: T,
     pub(crate) tp: TopicPartition,
-    /// When the batch is answered. With [`Acks::None`], the answer only means that the shard has received the batch.
+    /// When to acknowledge the batch. With [`Acks::None`], success is reported as soon as the partition's shard has the
+    /// batch.
     pub(crate) acks: Acks,
     /// Transactional id of the producer; empty if the batch is not part of a transaction.
     pub(crate) transactional_id: String,
-    /// Protocol of the producer's transactions. Ignored without a transactional id.
+    /// Version of the transaction protocol (KIP-890) that the producer uses. Ignored without a transactional id.
     pub(crate) version: TransactionVersion,
     /// The record batch, as received and not checked yet.
     pub(crate) batch: Bytes,
 }
 
-/// The step that the newest batch waits for.
+/// What the most recently received batch is waiting for before it can be appended.
 enum Preparing<T> {
     /// The batch is being checked on another thread. On failure, the error comes with the batch's `sender`.
     Check(Pending<Result<Checked<T>, (T, Error)>>),
@@ -129,12 +130,13 @@ impl<T: Send + 'static> Writer<T> {
         self.preparing.is_some()
     }
 
-    /// Returns whether the maximum number of batches wait for their partition to be added to a transaction.
+    /// Returns whether the writer can take no more batches, because too many are waiting for their partition to be
+    /// added to a transaction.
     pub(crate) fn is_full(&self) -> bool {
         self.adding_count >= ADDING_MAX
     }
 
-    /// Returns whether batches wait until their partition has been added to a transaction.
+    /// Returns whether any batch is waiting for its partition to be added to a transaction.
     pub(crate) fn is_adding(&self) -> bool {
         self.adding_count > 0
     }
@@ -372,8 +374,8 @@ impl Rules {
         Self { limits, codec, log_append_time }
     }
 
-    /// Checks a batch if the check is quick, and converts it to the form in which its topic stores batches. Returns
-    /// `None` if the batch must be checked on another thread.
+    /// Validates a batch on the current thread, and applies the topic's compression and timestamp settings. Returns
+    /// `None` if that would be slow and must be done on another thread.
     fn check_inline(&self, batch: &Bytes) -> Option<Result<(Bytes, BatchHeader), Error>> {
         let sent = BatchHeader::parse(batch).ok().and_then(|header| header.attributes.compression().ok());
         // A batch with an unreadable header is refused at once.

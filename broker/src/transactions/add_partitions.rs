@@ -1,10 +1,9 @@
-//! Adds partitions to transactions. Before a broker writes a transactional batch, it asks the transaction's coordinator
-//! to add the batch's partition, or to verify that a producer of version 1 has added it.
+//! Adds partitions to transactions. Before writing a transactional batch, a broker asks the coordinator to add the
+//! batch's partition. In transaction protocol version 1 the producer adds it, and the coordinator just verifies that.
 //!
-//! Additions that arrive while a call to the same broker is in progress are sent together in the next call. So a
-//! coordinator gets at most two calls, even if very many partitions are added at the same time. The coordinator answers
-//! a call at once, because many additions wait for the same answer. An addition that cannot be made yet is sent again
-//! later.
+//! Requests that arrive during a call to the same broker are batched into the next call, so even a large burst needs
+//! few calls. The coordinator never waits on one request, which would delay the whole call. A request that cannot
+//! succeed yet is retried later.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -25,20 +24,18 @@ use crate::coordinator_routing::{confirmed, coordinator, coordinator_broker, sub
 use crate::node::Node;
 use crate::partitions::open::OpenPartition;
 
-/// Time limit for retries of adding a partition to a transaction: about two elections of a coordinator.
+/// How long adding a partition to a transaction is retried. Long enough for about two coordinator elections.
 const ADD_MAX: Duration = Duration::from_secs(10);
-/// Time limit for adding a partition to a transaction while a batch waits for it. Meanwhile, the batch uses buffer
-/// space of its shard, and its sender can repeat it later. The time is enough to end the previous transaction on a busy
-/// disk. This matters because a refused batch must be sent twice.
+/// Maximum time that a batch waits for its partition to be added to a transaction. It is short because the batch holds
+/// buffer space. It still lets the previous transaction end on a busy disk, so producers rarely have to resend.
 const ADD_BATCH_MAX: Duration = Duration::from_secs(1);
 /// Maximum duration of a call to a transaction coordinator.
 const CALL_MAX: Duration = Duration::from_secs(5);
 /// Pause between attempts to reach a coordinator. It doubles with each attempt, up to [`RETRY_MAX`].
 const RETRY_MIN: Duration = Duration::from_millis(2);
 const RETRY_MAX: Duration = Duration::from_millis(200);
-/// Pause between attempts while the producer's previous transaction is still being ended. That takes only a few
-/// flushes, and a producer that immediately starts its next transaction waits for nothing else. So this pause does not
-/// double. It applies only for the time [`ENDING_SOON`].
+/// Retry interval while the markers of the producer's previous transaction are being written. That takes just a few
+/// flushes and the producer is blocked, so backoff begins only after [`ENDING_SOON`].
 const ENDING_RETRY: Duration = Duration::from_millis(1);
 const ENDING_SOON: Duration = Duration::from_millis(100);
 
@@ -118,7 +115,7 @@ async fn ask(node: &Arc<Node>, broker: BrokerId, addition: Addition) -> Added {
     })
 }
 
-/// Sends the queued requests to add partitions to transactions to their coordinator's broker, until the queue is empty.
+/// Sends the add-partition requests queued for the transaction coordinators on `broker`, until the queue is empty.
 async fn send(node: Arc<Node>, broker: BrokerId) {
     while let Some(waiting) = node.transactions.additions.next(broker) {
         let (additions, senders): (Vec<_>, Vec<_>) = waiting.into_iter().unzip();
@@ -147,7 +144,7 @@ async fn add_there(node: &Node, broker: BrokerId, additions: Vec<Addition>) -> V
     }
 }
 
-/// Converts one result of a response; code 0 means success.
+/// Converts an `ErrorDetail` from another broker to a `Result`; code 0 means success.
 pub(super) fn result(detail: &pb::ErrorDetail) -> Result<(), Error> {
     match detail.code {
         0 => Ok(()),
@@ -193,7 +190,7 @@ fn from_message(addition: &TransactionAddition) -> Result<Addition, Error> {
     })
 }
 
-/// Answers another broker that adds partitions to transactions whose coordinators are on this broker.
+/// Handles another broker's request to add partitions to transactions that this broker coordinates.
 pub(crate) async fn answer_add(node: &Arc<Node>, request: AddToTransactionRequest) -> AddToTransactionResponse {
     let read: Vec<Result<Addition, Error>> = request.additions.iter().map(from_message).collect();
     let additions: Vec<Addition> = read.iter().filter_map(|addition| addition.as_ref().ok().cloned()).collect();

@@ -14,10 +14,10 @@ const WAITING_MAX: usize = 20_000;
 
 pub(super) type Waiting = (Addition, oneshot::Sender<Added>);
 
-/// Queued requests to add partitions to transactions, by coordinating broker.
+/// Requests to add partitions to transactions, in one queue per coordinating broker.
 #[derive(Debug, Default)]
 pub(crate) struct WaitingAdditions {
-    /// Locked only briefly; never held across an `await`.
+    /// Queue of add-partition requests for each coordinating broker. Never locked across an `await`.
     queues: Mutex<HashMap<BrokerId, Queue>>,
 }
 

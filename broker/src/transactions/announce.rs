@@ -1,4 +1,5 @@
-//! Calls with which producers of version 1 add partitions and consumer groups to their transaction, before they write.
+//! Lets producers add partitions and consumer groups to a transaction before they write, as transaction protocol
+//! version 1 (before KIP-890) requires.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,20 +17,22 @@ use crate::groups::calls::well_named;
 use crate::names::repeated;
 use crate::node::Node;
 
-/// Maximum time that a call waits for the markers of the previous transaction. They take a few flushes, which is far
-/// less than the pause of a client that is told to try again.
+/// Maximum time to wait for the markers of the producer's previous transaction to be written. Waiting for these few
+/// flushes is much faster than making the client back off and retry.
 const ENDING_MAX: Duration = Duration::from_secs(1);
 
-/// Reason for which [`partitions`] has failed.
+/// Why partitions could not be added to a transaction.
 #[derive(Debug)]
 pub(crate) enum NotAdded {
     /// The error concerns the whole request.
     Request(Error),
-    /// Errors of the partitions, in the order of the request; `None` for valid ones, which were not added either.
+    /// Some partitions are invalid, so none was added. Holds each partition's error in request order, or `None` if it
+    /// is valid.
     Partitions(Vec<Option<Error>>),
 }
 
-/// Adds partitions, each with the name of its topic, to a transaction. Begins the transaction if it is not open.
+/// Adds the partitions `named`, given as topic name and number, to a transaction. Begins the transaction if it is not
+/// open.
 ///
 /// # Errors
 /// If the caller cannot write to one of the partitions, or the coordinator refuses the producer.

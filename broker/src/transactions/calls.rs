@@ -27,8 +27,8 @@ use crate::producer_ids::fresh_producer;
 /// Maximum time that [`init`] waits until the previous producer's transaction has ended. After that, the client has to
 /// try again.
 const INIT_MAX: Duration = Duration::from_secs(10);
-/// Maximum number of transactions that [`list`] returns. More would not fit into a message of the usual size, and are
-/// left out.
+/// Maximum number of transactions in a listing. The rest are omitted, so that the response fits the usual message size
+/// limit.
 const LISTED_MAX: usize = 20_000;
 
 /// A transactional id, and the producer id and epoch with which its producer writes.
@@ -37,7 +37,7 @@ pub(crate) struct OpenTransaction {
     pub(crate) id: Arc<str>,
     pub(crate) producer: ProducerId,
     pub(crate) epoch: ProducerEpoch,
-    /// Protocol of the request that names the transaction.
+    /// Version of the transaction protocol (KIP-890) that the producer's request uses.
     pub(crate) version: TransactionVersion,
 }
 
@@ -77,9 +77,9 @@ pub(super) async fn after_ending<T, F: Future<Output = Result<T, Error>>>(
     }
 }
 
-/// Like [`init`], but returns an error while the previous transaction is being ended. A producer that already uses the
-/// id passes its producer id and epoch as `known`. It gets the next epoch, and is not fenced by itself if it asks
-/// twice.
+/// Registers a producer for a transactional id, without waiting for the previous transaction to end. Returns the new
+/// producer id and epoch. An existing producer bumps its epoch by passing its id and epoch as `known`; retrying that
+/// request does not fence it.
 ///
 /// # Errors
 /// - `CONCURRENT_TRANSACTIONS` while the previous transaction is being ended;
@@ -276,7 +276,8 @@ impl Clocks<'_> {
     }
 }
 
-/// Reads the transactions in a partition that this broker coordinates, with their start times.
+/// Calls `read` with the transactions in a partition of `__transaction_state`, and with clocks that tell how long each
+/// has been open.
 fn measured<R>(
     node: &Node,
     partition: &OpenPartition,

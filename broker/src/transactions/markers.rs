@@ -25,8 +25,8 @@ use crate::routing::local_replica;
 /// Maximum duration of a call that writes markers on another broker.
 const CALL_MAX: Duration = Duration::from_secs(5);
 
-/// Returns those of the `unknown` partitions that were deleted. A partition may also be unknown because it is newer
-/// than this broker's metadata, so this function first reads the newest metadata.
+/// Refreshes this broker's metadata, and returns the partitions in `unknown` that are still missing and so must have
+/// been deleted. Returns none if the refresh fails.
 pub(super) async fn gone(node: &Node, unknown: Vec<TopicPartition>) -> Vec<TopicPartition> {
     if unknown.is_empty() || node.control.caught_up().await.is_err() {
         return Vec::new();

@@ -21,11 +21,11 @@ pub(crate) struct Transactions {
     pub(super) additions: WaitingAdditions,
     /// Notified when a transaction on this broker may have to be ended.
     pub(super) decided: Notify,
-    /// Partitions that need a marker, for each transaction that this broker is ending, by transactional id. Locked only
-    /// briefly.
+    /// Maps the transactional id of each transaction being ended to the partitions that still need its marker. Locked
+    /// only briefly.
     pub(super) pending: Mutex<HashMap<Arc<str>, BTreeSet<TopicPartition>>>,
-    /// Start times of open transactions, by partition of `__transaction_state` that this broker leads. Valid for one
-    /// leader epoch. Locked only briefly, but the partition's table may be read while it is locked.
+    /// Start times of the open transactions in each partition of `__transaction_state` that this broker leads, valid
+    /// for one leader epoch. Lock order: this lock first, then the partition's transaction table.
     open_times: Mutex<HashMap<TopicPartition, (LeaderEpoch, OpenTimes)>>,
 }
 
@@ -41,8 +41,8 @@ impl Transactions {
         self.pending.lock().get(id).cloned()
     }
 
-    /// Calls `read` with the start times of open transactions in a partition that this broker coordinates. `epoch` is
-    /// the epoch of its leadership.
+    /// Calls `read` with the start times of the open transactions in partition `tp` of `__transaction_state`. Discards
+    /// the stored times first if they belong to a leader epoch other than `epoch`.
     pub(crate) fn open_times<R>(
         &self,
         (tp, epoch): (TopicPartition, LeaderEpoch),

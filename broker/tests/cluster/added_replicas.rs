@@ -1,4 +1,4 @@
-//! Tests of partitions that get additional replicas, and how the lists of moves and the cluster's health show this.
+//! Tests of adding replicas to partitions, and of how the move list and the health report show the progress.
 
 use flowstone_protocol::pb;
 

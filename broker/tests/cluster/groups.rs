@@ -283,7 +283,7 @@ async fn committed(seen: &Shared) -> BTreeMap<i32, i64> {
     .await
 }
 
-/// Starts three brokers. `__consumer_offsets` has only one partition, so that one broker coordinates all groups.
+/// Starts three brokers with a single `__consumer_offsets` partition, so that one broker coordinates all groups.
 async fn one_coordinator() -> World {
     let mut world = World::places(3).await;
     for id in 1..=3 {

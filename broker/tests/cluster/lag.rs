@@ -20,8 +20,7 @@ async fn metrics(admin: SocketAddr) -> String {
     text
 }
 
-/// Waits until the metrics of all brokers together contain exactly one lag of the group, and it is `records`. Any of
-/// the brokers may coordinate the group.
+/// Waits until exactly one broker reports the group's lag in its metrics, and that lag equals `records`.
 async fn until_lag(world: &World, records: i32) {
     let wanted = format!("flowstone_group_lag{{group=\"{GROUP}\",topic=\"orders\"}} {records}");
     until("the lag", async || {

@@ -26,7 +26,7 @@ async fn three_with_one_value() -> (World, Topic) {
     (world, topic)
 }
 
-/// Kills three brokers that have one record, and deletes the data directories of brokers 1 and 2.
+/// Starts three brokers and writes one record. Then kills all three and wipes the data of brokers 1 and 2.
 async fn only_the_third_disk_is_left() -> (World, Topic) {
     let (mut world, topic) = three_with_one_value().await;
     for broker in [1, 2, 3] {

@@ -5,8 +5,8 @@ use flowstone_protocol::{Error, ErrorCode, pb};
 
 use super::world::{Topic, World, sequenced, soon, until};
 
-/// Produces the batch after the partition's leadership was transferred to `leader`, and returns its offset. Tries again
-/// after retriable errors.
+/// Makes broker `leader` lead partition 0, produces the batch there, and returns its offset. Retries after retriable
+/// errors.
 async fn produce(world: &World, leader: i32, topic: &Topic, batch: &Bytes) -> Result<i64, Error> {
     until("an answer of the leader", async || {
         world.hand_over(&topic.name, 0, leader).await;

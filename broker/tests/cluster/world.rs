@@ -66,7 +66,7 @@ pub(crate) struct World {
 }
 
 impl World {
-    /// Prepares brokers 1 to `brokers`, whose addresses are all seeds, without starting them.
+    /// Prepares brokers 1 to `brokers` without starting them. All are listed in `cluster.seeds`.
     pub(crate) async fn places(brokers: i32) -> World {
         let mut world = World {
             home: tempfile::tempdir().expect("a temporary folder"),
@@ -108,8 +108,7 @@ impl World {
         self.places.get_mut(&id).expect("a place").dir = dir;
     }
 
-    /// Sets the release that the broker runs after its next start, by the highest feature level that the release
-    /// supports.
+    /// Makes the broker act, from its next start, like a release whose highest feature level is `release`.
     pub(crate) fn install(&mut self, id: i32, release: i32) {
         self.places.get_mut(&id).expect("a place").release = release;
     }
@@ -295,8 +294,8 @@ impl World {
     }
 }
 
-/// Returns an address of this machine at which nothing listens. If the machine has several loopback addresses, no one
-/// else gets this address: no other listener uses it, and outgoing connections get ports of 127.0.0.1.
+/// Returns an unused local address. Where possible it has a loopback IP of its own, so that no other listener or
+/// outgoing connection can take the port.
 pub(crate) async fn free_address() -> String {
     static ASKED: AtomicU8 = AtomicU8::new(0);
     let [.., high, low] = std::process::id().to_be_bytes();

@@ -1,5 +1,5 @@
-//! Tests of offsets next to entries that the log writes for itself, such as no-ops. In topics of older releases, these
-//! entries take offsets. The offsets of readers must stay in range nevertheless.
+//! Tests that readers' offsets stay in range around internal log entries, such as Raft no-ops. In topics created by
+//! older releases, these entries use up offsets.
 
 use flowstone_protocol::{ErrorCode, pb};
 

@@ -42,7 +42,8 @@ pub(crate) fn topic_id(topic: &Topic) -> Uuid {
     Uuid::from_slice(&topic.id).expect("16 bytes")
 }
 
-/// Returns a request that writes one batch and waits for a majority. Versions up to 12 name the topic like this.
+/// Builds a request that produces one batch with `acks=all`. It identifies the topic by name, so it suits versions up
+/// to 12.
 pub(crate) fn produce_request(topic: &str, partition: i32, batch: Bytes) -> ProduceRequest {
     let partition_data = vec![PartitionProduceData { index: partition, records: Some(batch) }];
     let topic_data = vec![TopicProduceData { name: topic.into(), partition_data, ..TopicProduceData::default() }];

@@ -17,9 +17,9 @@ use crate::list_offsets::{EARLIEST, LATEST, list, list_request, trim, two_epochs
 use crate::produce::produce;
 use crate::world::{World, batch, batch_at, build, next_offset, now, records, until};
 
-/// Last version that names topics.
+/// Last `Fetch` version that identifies topics by name instead of by id.
 const VERSION: i16 = 12;
-/// Time within which a response must arrive. The broker waits longer than this for a [`waiting`] request.
+/// Deadline for a response that should arrive promptly. It is shorter than the broker's longest wait for records.
 const PROMPTLY: Duration = Duration::from_secs(25);
 
 fn at(partition: i32, fetch_offset: i64) -> FetchPartition {
@@ -327,8 +327,8 @@ async fn batches_before_damage_are_returned_and_then_an_error() {
     world.stop().await;
 }
 
-/// Sends a request to a broker while broker 1 leads, until the response is as expected. A busy machine may cause an
-/// election at any time.
+/// Repeats a fetch from `broker` until `is_expected` accepts the response. Makes broker 1 the leader before each
+/// attempt, because a busy machine may cause an election.
 async fn expect_from(
     world: &cluster::World,
     (broker, version): (i32, i16),

@@ -1,5 +1,5 @@
-//! Tests the listener for Kafka's protocol: real brokers in this process, and the project's codec as their client.
-//! `tests/kafka-clients` runs the clients that people use.
+//! Tests the Kafka listener, using in-process brokers and a client built on `flowstone-kafka`. Tests with real Kafka
+//! clients are in `tests/kafka-clients`.
 
 #[allow(dead_code, reason = "shared with the tests of clusters, which use the rest")]
 #[path = "../cluster/world.rs"]

@@ -1,4 +1,4 @@
-//! Members of groups: classic ones, which assign the partitions themselves, and those that get them from the broker.
+//! Tests of group membership, in both the classic protocol and the consumer protocol of KIP-848.
 
 use bytes::Bytes;
 use bytestring::ByteString;
@@ -23,7 +23,7 @@ async fn found(client: &mut Client, group: &str) -> Option<i32> {
     (found.error_code == ErrorCode::NONE).then_some(found.node_id)
 }
 
-/// Returns whether the client's broker serves the members of the group.
+/// Returns whether the broker that `client` is connected to is ready to coordinate the group.
 async fn serves(client: &mut Client, group: &str) -> bool {
     let request = HeartbeatRequest { group_id: group.into(), ..HeartbeatRequest::default() };
     client.call(4, &request).await.error_code == ErrorCode::UNKNOWN_MEMBER_ID
@@ -77,7 +77,7 @@ pub(crate) fn join(member: &str) -> JoinGroupRequest {
     }
 }
 
-/// Joins the group, and waits for the others. Returns the answer.
+/// Joins the group as a new member, and returns the `JoinGroup` response once all members have joined.
 async fn joined(client: &mut Client) -> JoinGroupResponse {
     let given = client.call(9, &join("")).await;
     assert_eq!(given.error_code, ErrorCode::MEMBER_ID_REQUIRED);
@@ -392,7 +392,8 @@ async fn protocol_of_16_mb_is_stored_and_more_is_refused() {
     assert_eq!(client.call(5, &sync(&leader, &[])).await.assignment, &b"all"[..]);
 }
 
-/// Sends `request`, then heartbeats without news, until the member is given `count` partitions of one topic.
+/// Sends `request`, then heartbeats that report no change, until the member is assigned `count` partitions of one
+/// topic.
 pub(crate) async fn owning(
     client: &mut Client,
     mut request: ConsumerGroupHeartbeatRequest,
@@ -436,7 +437,7 @@ async fn partitions_that_a_member_has_received_wait_for_its_report() {
     owning(&mut client, polling("b", b.member_epoch), 2).await;
 }
 
-/// Waits until the coordinator has computed the targets of the current members.
+/// Waits until the coordinator has computed the target assignment for the current members.
 pub(crate) async fn targets_are_set(client: &mut Client) {
     let request = ConsumerGroupDescribeRequest { group_ids: vec![GROUP.into()], include_authorized_operations: false };
     until("new targets", async || (client.call(1, &request).await.groups[0].group_state != "Assigning").then_some(()))

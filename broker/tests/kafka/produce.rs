@@ -22,7 +22,7 @@ pub(crate) async fn produce(client: &mut Client, version: i16, request: &Produce
     client.call(version, request).await.responses.remove(0).partition_responses.remove(0)
 }
 
-/// Returns the batch with other bytes at a position, and with a CRC that matches them.
+/// Returns a copy of the batch with `bytes` written at position `at`, and with its CRC recomputed.
 fn changed(batch: &[u8], at: usize, bytes: &[u8]) -> Bytes {
     let mut batch = batch.to_vec();
     batch[at..at + bytes.len()].copy_from_slice(bytes);

@@ -11,7 +11,7 @@ use crate::world::batch;
 const PREFERRED: i8 = 0;
 const UNCLEAN: i8 = 1;
 
-/// Starts three brokers that neither notice a dead broker nor return leaderships by themselves.
+/// Starts three brokers with a very long session timeout and with automatic preferred leader election turned off.
 async fn passive_cluster() -> World {
     let mut world = prepare_cluster(3).await;
     for id in 1..=3 {
@@ -37,7 +37,8 @@ async fn reassign(client: &mut Client, brokers: Option<&[i32]>) -> Code {
     client.call(0, &reassignment(brokers)).await.responses[0].partitions[0].error_code
 }
 
-/// Returns the replicas, the added ones and the removed ones of each moving partition.
+/// Returns three broker lists for each partition being reassigned: all replicas, those being added, and those being
+/// removed.
 async fn moves(client: &mut Client, only: Option<i32>) -> Vec<[Vec<i32>; 3]> {
     let topics = only
         .map(|only| vec![ListPartitionReassignmentsTopics { name: "orders".into(), partition_indexes: vec![only] }]);

@@ -15,7 +15,7 @@ const TOPIC: &str = "orders";
 const GROUP: &str = "billing";
 const TIMEOUT_MS: i32 = 600_000;
 
-/// Returns `None` for the codes after which clients repeat their request.
+/// Returns `code` if it is final, or `None` if a client would retry.
 fn settled(code: Code) -> Option<Code> {
     let retriable = [
         Code::COORDINATOR_LOAD_IN_PROGRESS,
@@ -96,7 +96,7 @@ impl Producer {
         producer
     }
 
-    /// Requests the epoch after `epoch`, and uses it from then on.
+    /// Sends `InitProducerId` to bump the producer epoch from `epoch`, and adopts the new epoch on success.
     async fn init(&mut self, epoch: i16, timeout_ms: i32) -> Code {
         let request = init_request((self.id, epoch), timeout_ms);
         until("an epoch", async || {
@@ -180,7 +180,7 @@ impl Producer {
         .await
     }
 
-    /// Returns the group's offset of partition 0; `None` while a transaction contains it.
+    /// Returns the group's committed offset for partition 0; `None` while a transactional offset commit is pending.
     async fn stable_offset(&mut self) -> Option<i64> {
         let topics = Some(vec![OffsetFetchRequestTopic { name: TOPIC.into(), partition_indexes: vec![0] }]);
         let request = OffsetFetchRequest { group_id: GROUP.into(), topics, require_stable: true, ..Default::default() };

@@ -26,8 +26,8 @@ messages! {
         [3+] rack_id: Option<ByteString>,
     }
 
-    /// Partitions that a member has to read. The broker returns them as the assignment in SyncGroup. Members without
-    /// partitions may get no bytes at all.
+    /// Partitions assigned to a member, as carried in a SyncGroup response. A member without partitions may receive
+    /// empty bytes instead of this structure.
     ConsumerProtocolAssignment {
         [0+] assigned_partitions: Vec<ConsumerProtocolTopicPartitions>,
         [0+] user_data: Option<Bytes>,

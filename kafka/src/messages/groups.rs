@@ -1,4 +1,4 @@
-//! Messages of classic groups, in which a member assigns the partitions, and messages for all kinds of groups.
+//! Messages of the classic group protocol, and messages that list, describe and delete groups of any kind.
 
 use super::*;
 

@@ -1,5 +1,5 @@
-//! Round trips with a different implementation of the protocol, for all APIs and versions that both support. Messages
-//! of other versions are only read back by this crate.
+//! Round-trips messages through an independent implementation of Kafka's protocol. Versions that it lacks are
+//! round-tripped through this crate alone.
 
 use std::collections::HashSet;
 use std::fmt::Debug;
@@ -88,7 +88,7 @@ fn fields(text: &str) -> Vec<(&str, &str)> {
     text.split(',').map(|field| field.rsplit_once(':').unwrap_or((field, ""))).collect()
 }
 
-/// Returns `fields` without those that have default values and whose names `other` lacks.
+/// Returns `fields`, omitting each field that has a default value and is missing from `other`.
 fn without_extra<'a>(fields: &[(&'a str, &'a str)], other: &[(&str, &str)]) -> Vec<(&'a str, &'a str)> {
     let nil = Uuid::nil().to_string();
     let names: HashSet<&str> = other.iter().map(|(name, _)| *name).collect();

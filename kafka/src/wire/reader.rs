@@ -6,12 +6,12 @@ use bytes::Bytes;
 
 use super::{Field, Value, Versions};
 
-/// Memory that every decoded message may take, in bytes, however short its frame is.
+/// Base memory allowance for decoding a message, in bytes, regardless of the frame's size.
 pub const FREE_BYTES: usize = 64 << 10;
 /// Memory that a decoded message may take for each byte of its frame, in bytes, in addition to [`FREE_BYTES`].
 const BYTES_PER_FRAME_BYTE: usize = 8;
 
-/// Field name in errors about the numbers and lengths of tagged fields.
+/// Placeholder field that errors name if the count, tag or length of tagged fields is malformed.
 const TAGS: &Field = &Field { name: "tagged fields", versions: Versions::ALL, nullable: Versions::ALL };
 
 /// Error for a frame that does not contain a valid message of its API and version.
@@ -36,7 +36,7 @@ pub enum DecodeReason {
     /// The length is negative, and not -1, which stands for null.
     #[error("its length is {0}")]
     NegativeLength(i32),
-    /// A length of the flexible encoding has more than 32 bits.
+    /// A varint does not fit into 32 bits.
     #[error("its length has more than 32 bits")]
     LongNumber,
     /// The field is null in a version in which it must have a value.
@@ -45,7 +45,7 @@ pub enum DecodeReason {
     /// The string is longer than the protocol allows.
     #[error("a string of {0} bytes, but at most 32767 are allowed")]
     LongString(usize),
-    /// The string is not text.
+    /// The string is not valid UTF-8.
     #[error("not UTF-8: {0}")]
     NotText(Utf8Error),
     /// The array has more elements than the rest of the frame can contain.
@@ -72,7 +72,7 @@ pub struct Reader {
     position: usize,
     version: i16,
     flexible: bool,
-    /// Memory that arrays may still take, in bytes.
+    /// Remaining memory that may be allocated for decoded arrays, in bytes.
     budget: usize,
     /// Number of elements that all remaining arrays may have together.
     elements_left: usize,
@@ -189,8 +189,8 @@ impl Reader {
         }
     }
 
-    /// Checks an array before memory is reserved for it: the rest of the frame must be able to contain `count` elements
-    /// of at least `smallest` bytes, and each of them may take `size` bytes of memory.
+    /// Checks that an array of `count` elements fits into the rest of the frame, and charges it to the memory budget.
+    /// `smallest` is an element's minimum encoded size, and `size` its size in memory.
     pub(super) fn admit_elements(&mut self, count: usize, smallest: usize, size: usize) -> Result<(), DecodeError> {
         if count > self.remaining() / smallest {
             return Err(self.error(DecodeReason::LongArray(count)));

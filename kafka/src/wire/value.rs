@@ -8,7 +8,8 @@ use super::reader::{DecodeError, DecodeReason, Reader};
 use super::writer::Writer;
 use crate::ErrorCode;
 
-/// A message, or a structure within one: fields in a fixed order. The tables in [`crate::messages`] implement it.
+/// A Kafka message or nested structure, encoded as a sequence of fields. Implemented by the types in
+/// [`crate::messages`].
 pub trait Fields: Sized {
     /// Minimum size of the structure in bytes, in any version that has it.
     const BYTES_MIN: usize;

@@ -5,15 +5,15 @@ use bytes::{BufMut, Bytes, BytesMut};
 use super::{Field, Value, Versions};
 use crate::{ErrorCode, Frame};
 
-/// Minimum size in bytes of a value that becomes a separate part of the frame. Copying a shorter value costs less than
-/// one more part in a vectored write.
+/// Values of at least this many bytes are sent by reference in a vectored write. Smaller ones are cheaper to copy into
+/// the frame's buffer.
 const OWN_PART_BYTES_MIN: usize = 1 << 10;
 /// Initial size of the buffer in bytes. It is enough for most responses.
 const BUFFER_BYTES: usize = 256;
-/// Size in bytes of the frame's length, which begins the frame.
+/// Size of a frame's length prefix, in bytes.
 const LENGTH_BYTES: usize = 4;
 
-/// Field name in errors about the whole frame.
+/// Placeholder field that errors name if they concern the whole frame.
 const FRAME: &Field = &Field { name: "frame", versions: Versions::ALL, nullable: Versions::ALL };
 
 /// Error for a message that cannot be expressed in the requested version.
@@ -58,7 +58,7 @@ pub struct Writer {
     flexible: bool,
     /// Field that is being written. Errors contain its name.
     field: &'static Field,
-    /// First error of a field. Writing continues after it, and [`Writer::finish`] returns it.
+    /// First encoding error, if any. Writing continues regardless, and [`Writer::finish`] returns the error.
     error: Option<EncodeError>,
     /// First error code that the message contains.
     first_code: ErrorCode,

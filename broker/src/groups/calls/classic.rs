@@ -1,5 +1,4 @@
-//! Calls of members of classic groups, which assign the partitions themselves: join, get the assignment, send
-//! heartbeats, and leave.
+//! Handles Kafka's classic group protocol: `JoinGroup`, `SyncGroup`, `Heartbeat` and `LeaveGroup`.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -18,7 +17,7 @@ use crate::node::{Node, shutting_down};
 /// Maximum number of protocols that one member offers.
 const PROTOCOLS_MAX: usize = 64;
 
-/// Checks the parts of a request that the limit on a group's metadata does not bound well.
+/// Rejects a `JoinGroup` request that offers too many protocols or contains an overlong name.
 fn check_sizes(request: &JoinRequest) -> Result<(), Error> {
     let protocols = request.protocols.iter().map(|protocol| &protocol.name);
     let mut names = protocols.chain([&request.instance, &request.protocol_type]);
@@ -35,7 +34,8 @@ fn led(node: &Node, caller: &Caller, group: &str) -> Result<(Arc<str>, Arc<LedGr
     Ok((group, led))
 }
 
-/// Waits for the response to a `JoinGroup` or `SyncGroup` request, which depends on the other members.
+/// Waits for the response to a `JoinGroup` or `SyncGroup` request. Fails if this broker shuts down or stops
+/// coordinating the group.
 async fn answered<T>(node: &Node, answer: oneshot::Receiver<Result<T, Refusal>>) -> Result<T, Refusal> {
     tokio::select! {
         // The sender is dropped when this broker no longer coordinates the group.
@@ -44,8 +44,8 @@ async fn answered<T>(node: &Node, answer: oneshot::Receiver<Result<T, Refusal>>)
     }
 }
 
-/// Adds a member to a group, or has it join again. Waits until all members have joined. The rebalance timeout in the
-/// request may be zero: the session timeout then takes its place.
+/// Handles `JoinGroup` for a new or rejoining member, and waits until all members have joined. A rebalance timeout of
+/// zero defaults to the session timeout.
 ///
 /// # Errors
 /// The reason for which the member cannot join, or has to send its request again.
@@ -91,7 +91,7 @@ pub(crate) async fn sync(
     answered(node, answer).await
 }
 
-/// Keeps a member in its group.
+/// Handles a member's `Heartbeat`, which restarts its session timeout.
 ///
 /// # Errors
 /// The reason for which the member has to join again.
@@ -103,7 +103,8 @@ pub(crate) fn heartbeat(node: &Arc<Node>, caller: &Caller, group: &str, sender: 
     })?
 }
 
-/// Removes members from a group. Each has an id, an instance id, or both. Returns a result for each of them.
+/// Removes members from a group, and returns one result per member. `leaving` holds pairs of member id and instance id,
+/// one of which may be empty.
 ///
 /// # Errors
 /// If this broker does not coordinate the group.

@@ -13,8 +13,8 @@ use crate::access::{Caller, Operation};
 use crate::groups::classic_members::read_topics;
 use crate::node::Node;
 
-/// Deletes a group's offsets of these partitions. Returns the partitions that were refused. Those of a topic to which a
-/// member subscribes have the error `GROUP_NOT_EMPTY`.
+/// Deletes a group's committed offsets for the partitions `wanted`. Returns an error for each partition that was
+/// refused, such as `GROUP_NOT_EMPTY` if a member still subscribes to the topic.
 ///
 /// # Errors
 /// `UNKNOWN_GROUP` if there is no such group; `GROUP_NOT_EMPTY` if it has members whose subscriptions are not known.

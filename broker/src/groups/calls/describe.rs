@@ -1,5 +1,5 @@
-//! Lists and describes groups. Classic groups are shown with their current members, which are stored only when a
-//! generation is finished.
+//! Lists and describes consumer groups. Members of classic groups are read from memory, because the log records them
+//! only at the end of a rebalance.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,7 +23,7 @@ use crate::node::Node;
 pub(crate) enum GroupActivity {
     /// The group has no members.
     Empty,
-    /// Members of a classic group are joining, or the coordinator is computing new targets.
+    /// A rebalance has begun: members of a classic group are joining, or the coordinator is computing a new assignment.
     Preparing,
     /// Members are giving up partitions or waiting for new ones.
     Completing,
@@ -51,7 +51,7 @@ impl GroupActivity {
     }
 }
 
-/// Who assigns the partitions of a group, or did so for its last members.
+/// Who assigns a group's partitions. An empty group keeps the kind it had when its last member left.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum GroupKind {
     /// The group never had members, and only stores offsets.
@@ -105,12 +105,13 @@ impl ListedGroup {
     }
 }
 
-/// Fails with `LEADER_NOT_READY` while [`list`] would leave out groups that this broker is about to coordinate.
+/// Fails with `LEADER_NOT_READY` if this broker leads a partition of `__consumer_offsets` whose groups it has not
+/// loaded yet. A list of groups would then be incomplete.
 pub(crate) fn check_loaded(node: &Node) -> Result<(), Error> {
     elected_here(node, InternalTopic::Groups).try_for_each(|tp| led_groups(node, tp).map(drop))
 }
 
-/// Returns the groups that this broker coordinates and the caller may see, by name.
+/// Returns the groups that this broker coordinates, keyed by name. Omits groups that the caller may not describe.
 pub(crate) fn list(node: &Node, caller: &Caller) -> BTreeMap<Arc<str>, ListedGroup> {
     let mut groups = BTreeMap::new();
     for led in node.groups.all() {

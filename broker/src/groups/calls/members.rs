@@ -1,7 +1,7 @@
-//! Calls of group members: join a group, send heartbeats, receive the assignment, commit offsets, and leave.
+//! Handles the calls of group members: join, heartbeat, get the assignment, commit offsets and leave.
 //!
-//! [`join`] returns a [`Membership`], which has the member's further calls. Its [`MemberSession`] is notified of a new
-//! assignment. After the session has ended, it contains the reason.
+//! [`join`] returns a [`Membership`], whose methods are the other calls. The member's [`MemberSession`] signals new
+//! assignments and records why the session ended.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -61,10 +61,10 @@ pub(crate) struct Assignment {
     pub(crate) partitions: Vec<NamedPartitions>,
     /// Partitions that the member gets when their current owners have given them up.
     pub(crate) pending: Vec<NamedPartitions>,
-    /// Offset of the last record about the member in the group's log.
+    /// Offset in `__consumer_offsets` of the latest change to this member.
     pub(crate) changed_at: Offset,
-    /// False if some partitions were left out because this broker does not know their topic. The topic may be new, or
-    /// was deleted. Clients need the topic's name to read it.
+    /// Whether the assignment is complete. Partitions of a new or deleted topic are omitted while this broker does not
+    /// know the topic's name, which clients need.
     pub(crate) is_whole: bool,
 }
 
@@ -88,7 +88,8 @@ pub(crate) async fn join(node: &Arc<Node>, caller: &Caller, join: Join) -> Resul
     join_with(node, caller, join, GroupCommand::Join).await
 }
 
-/// Like [`join`], with the command for this kind of member.
+/// Adds a member to its group and starts its session. `command` builds the coordinator's join command, which differs
+/// for streaming and polling members.
 pub(super) async fn join_with(
     node: &Arc<Node>,
     caller: &Caller,
@@ -163,8 +164,8 @@ impl Membership {
         epoch.ok_or_else(|| self.no_member())
     }
 
-    /// Returns the member's current assignment. Returns `None` if it has not changed, that is, if `seen` is the offset
-    /// of the last record about the member.
+    /// Returns the member's current assignment, or `None` if it is unchanged. `seen` is the `changed_at` of the
+    /// assignment that the caller already has.
     ///
     /// # Errors
     /// The reason for which the membership has ended.
@@ -244,8 +245,8 @@ impl Membership {
         decided(node, &self.led.partition, command).await.map(|_| ())
     }
 
-    /// Returns the error for a member that is no longer in the group. If the coordinator has removed the member, this
-    /// is the reason of the removal.
+    /// Returns the error for a member that is no longer in the group: the coordinator's reason for removing it if there
+    /// is one, or else `UNKNOWN_MEMBER`.
     pub(super) fn no_member(&self) -> Error {
         self.session.removed_for().unwrap_or_else(|| unknown_member(&self.group))
     }

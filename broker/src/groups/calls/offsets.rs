@@ -31,7 +31,7 @@ pub(crate) type Refused = Vec<(TopicPartition, Error)>;
 /// Id of a group member, and the member epoch that it has applied.
 pub(crate) type MemberEpoch = (Arc<str>, i32);
 
-/// Offsets of a request after their check: valid ones, and partitions whose offsets were refused.
+/// The offsets of a request, split into valid and refused ones.
 #[derive(Default)]
 pub(super) struct Checked {
     pub(super) offsets: Vec<(TopicPartition, NewOffset)>,
@@ -92,11 +92,11 @@ pub(super) fn with_topics(node: &Node, refused: Refused) -> impl Iterator<Item =
 #[derive(Clone, Debug)]
 pub(crate) struct OffsetCommit {
     pub(crate) group: String,
-    /// Member that commits the offsets; `None` if the group has no members.
+    /// Member that commits the offsets. `None` for a client outside the group, which requires the group to be empty.
     pub(crate) member: Option<MemberEpoch>,
     pub(crate) offsets: Vec<(TopicPartition, NewOffset)>,
-    /// Open transaction that contains the offsets. They take effect when it is committed. `None` to commit them at
-    /// once.
+    /// Open transaction that the offsets belong to; they take effect when the transaction commits. With `None`, they
+    /// take effect immediately.
     pub(crate) transaction: Option<OpenTransaction>,
 }
 
@@ -115,9 +115,9 @@ pub(crate) async fn commit(node: &Arc<Node>, caller: &Caller, wanted: OffsetComm
     finished(node, reply, count, refused)
 }
 
-/// Like [`commit`], by Kafka's rules and for both kinds of groups. `sender` takes the place of `wanted.member`. A client
-/// that is not a member may commit to an empty group. In a transaction it may always commit: older producers cannot
-/// name their consumer.
+/// Commits offsets for a Kafka client, and returns the refused partitions. `sender` identifies the group member;
+/// `wanted.member` is ignored. A non-member may commit if the group is empty. It may also commit inside a transaction,
+/// because older producers cannot send their consumer's member id.
 ///
 /// # Errors
 /// If no offset was committed: the reason for which the group, the member or the transaction was refused.
@@ -153,8 +153,8 @@ pub(crate) async fn commit_as(
     }
 }
 
-/// Checks a commit and adds the group to its transaction. Returns the coordinator's partition, the commit of the valid
-/// offsets, and the refused partitions.
+/// Validates an offset commit and, if it is transactional, adds the group to the transaction. Returns the group's
+/// partition of `__consumer_offsets`, the commit to submit, and the refused partitions.
 async fn prepared(
     node: &Arc<Node>,
     caller: &Caller,
@@ -181,7 +181,8 @@ async fn prepared(
     Ok((partition, Commit { group, member, offsets, transaction: owner }, refused))
 }
 
-/// Counts the accepted offsets of a commit of `count` offsets, and adds the others to `refused`.
+/// Handles the coordinator's reply to a commit of `count` offsets. Updates the metrics, and returns `refused` plus the
+/// partitions that the coordinator refused.
 fn finished(node: &Node, reply: GroupReply, count: usize, mut refused: Refused) -> Result<Refused, Error> {
     let GroupReply::Offsets(not_taken) = reply else { return Err(odd_answer()) };
     node.metrics.group_commits.inc_by((count - not_taken.len()) as u64);
@@ -193,8 +194,8 @@ fn finished(node: &Node, reply: GroupReply, count: usize, mut refused: Refused) 
 #[derive(Clone, Debug)]
 pub(crate) struct OffsetFetch {
     pub(crate) group: String,
-    /// Group member that requests the offsets. They are returned only if the member is in the group, and its epoch is
-    /// valid. `None` for requests from others. Members of classic groups are not checked.
+    /// Member that requests the offsets; `None` for a client outside the group. The request fails if the member is
+    /// unknown or its epoch is stale, except in classic groups.
     pub(crate) member: Option<MemberEpoch>,
     /// Partitions whose offsets are returned. `None` for all partitions that have a committed offset, or one in an open
     /// transaction.
@@ -202,7 +203,7 @@ pub(crate) struct OffsetFetch {
     pub(crate) if_pending: IfPending,
 }
 
-/// What a request for offsets does if an open transaction contains an offset of a partition.
+/// How an offset fetch treats a partition whose offset is being committed by a transaction that is still open.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum IfPending {
     /// Returns the last committed offset.

@@ -12,7 +12,7 @@ use super::members::{Joined, Membership, heartbeat_interval, join_with, led_grou
 use crate::access::{Caller, Operation};
 use crate::node::Node;
 
-/// Maximum time that a new member waits for its first partitions. Without them it would ask again only after its
+/// Maximum time that a join waits for the member's first assignment. A member that gets none must wait a whole
 /// heartbeat interval.
 const FIRST_MAX: Duration = Duration::from_millis(500);
 

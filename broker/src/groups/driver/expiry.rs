@@ -64,7 +64,8 @@ impl Driver {
         self.unread.expired(self.node.config.group.offsets_retention, now)
     }
 
-    /// Records which topics with committed offsets no member of the group reads.
+    /// Records the topics for which group `name` has committed offsets but no consumer, so that those offsets can
+    /// expire.
     pub(super) fn update_unread(&mut self, name: &Arc<str>, now: Instant) {
         let Some(group) = self.led.view.with(|table| table.shared_group(name)) else { return };
         if group.has_classic_members() {

@@ -8,8 +8,8 @@ use flowstone_coordination::groups::plan::{Wanting, wanted_topic};
 
 use super::{AGAIN, Driver};
 
-/// Pause per member after a group's target assignment was computed. The first change is handled at once. Members that
-/// join during the pause are handled together.
+/// Pause between two computations of a group's assignment, per member of the group. Members that join during the pause
+/// share one rebalance.
 const PAUSE_PER_MEMBER: Duration = Duration::from_micros(200);
 
 impl Driver {
@@ -37,8 +37,8 @@ impl Driver {
         }
     }
 
-    /// Computes a group's target assignment. Returns the command that stores it, if it has changed, and the number of
-    /// members. Returns `None` if the group has no members.
+    /// Computes a group's target assignment. Returns the command to store it (`None` if unchanged) and the member
+    /// count. The whole result is `None` if the group is empty or the computation failed.
     async fn plan(&mut self, name: &Arc<str>) -> Option<(Option<Install>, usize)> {
         let wanting = self.led.view.with(|table| table.group(name).map(|group| Wanting::of(name, group)))?;
         let members = wanting.member_count();

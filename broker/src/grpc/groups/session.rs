@@ -72,7 +72,7 @@ struct Session<'a> {
     answers: &'a Answers,
     /// Last assignment that was sent to the member; `None` before the first one.
     told: Option<pb::Assignment>,
-    /// Offset in `__consumer_offsets` of the last change to this member whose assignment has been sent in full.
+    /// Version of the last complete assignment sent to the member, as an offset in `__consumer_offsets`.
     seen: Option<Offset>,
     commits: FuturesUnordered<BoxFuture<'a, pb::Committed>>,
 }
@@ -293,8 +293,8 @@ fn all_failed(all: Vec<(bytes::Bytes, i32)>, error: &Error) -> Vec<pb::OffsetErr
     failed.collect()
 }
 
-/// Returns the error for a stream of a member whose next message could not be read. Returns `None` if the client has
-/// closed the connection.
+/// Converts a failure to read a member's next message into the error to send back. Returns `None` if the client has
+/// disconnected.
 fn broken(node: &Node, status: &Status) -> Option<Error> {
     let bytes_max = node.config.limits.admin_request_bytes;
     unreadable(status, "SessionRequest", "limits.admin_request_bytes", bytes_max)

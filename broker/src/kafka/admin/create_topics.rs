@@ -18,7 +18,7 @@ use super::settings::{changes, topic_settings};
 use crate::admin::creation::{Created, Layout, NewTopic, create_topic, wait_for_leaders};
 use crate::kafka::call::Call;
 
-/// Number of partitions or replicas that stands for the broker's default.
+/// Value that a client sends as the partition count or replication factor to get the broker's default.
 const DEFAULT: i32 = -1;
 
 pub(super) async fn create_topics(call: &Call, request: CreateTopicsRequest) -> CreateTopicsResponse {

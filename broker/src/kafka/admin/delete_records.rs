@@ -29,7 +29,7 @@ pub(super) async fn delete_records(call: &Call, request: DeleteRecordsRequest) -
     DeleteRecordsResponse { topics: topics.collect(), ..DeleteRecordsResponse::default() }
 }
 
-/// Returns the new start of the partition.
+/// Deletes a partition's records before `offset`, and returns the new log start offset.
 async fn delete(call: &Call, (name, partition): (ByteString, i32), offset: i64) -> Result<i64, Refusal> {
     let topic = lookup::topic(call, &name)?;
     let inherited = call.node.table.with(|table| table.inherited(&topic));

@@ -1,4 +1,4 @@
-//! `ElectLeaders`: returns the leadership of partitions to their first replicas.
+//! `ElectLeaders`: moves the leadership of partitions back to their preferred replicas.
 
 use bytestring::ByteString;
 use flowstone_kafka::ErrorCode;
@@ -35,7 +35,7 @@ pub(super) async fn elect_leaders(call: &Call, request: ElectLeadersRequest) -> 
     ElectLeadersResponse { replica_election_results: topics.collect(), ..ElectLeadersResponse::default() }
 }
 
-/// Returns all partitions that lack the wanted leader.
+/// Returns all partitions that need a leader election of the given type.
 fn all_in_need(call: &Call, election: Election) -> Items<(ByteString, i32), ()> {
     Items::listed(lookup::all_topics(call).iter().flat_map(|topic| {
         let name = ByteString::from(topic.name.as_str());

@@ -1,4 +1,5 @@
-//! Runs the items of a request, such as its topics or partitions. Each item succeeds or fails on its own.
+//! Processes the items of an admin request, such as its topics or partitions. Each item succeeds or fails
+//! independently.
 
 use std::collections::HashMap;
 use std::hash::Hash;
@@ -12,17 +13,20 @@ use super::refusal::Refusal;
 
 /// Maximum number of items in a request. Kafka's controller has the same limit for the records of one request.
 pub(super) const ITEMS_MAX: usize = 10_000;
-/// Number of items that run at the same time, so that they share flushes of the metadata log.
+/// Number of a request's topics or partitions that are processed concurrently, so that they share flushes of the
+/// metadata log.
 const AT_ONCE: usize = 32;
-/// Time for which items are started even if the request's timeout is shorter. Some clients send 0 for "do not wait".
+/// Lower bound on an admin request's timeout. Some clients send 0 to mean "do not wait", and still expect the work to
+/// be done.
 const TIMEOUT_MIN: Duration = Duration::from_secs(30);
 
-/// The distinct items of a request, in its order, each with the key by which the response names it.
+/// The topics, partitions or other items of an admin request, in request order and without duplicates. The key `K`
+/// identifies an item in the response.
 pub(super) struct Items<K, T>(Vec<(K, Result<T, Refusal>)>);
 
 impl<K: Clone + Eq + Hash, T> Items<K, T> {
-    /// Refuses keys that occur twice. If there are too many items, refuses the first [`ITEMS_MAX`] and drops the rest,
-    /// so that the response stays small.
+    /// Collects a request's items, and marks those with a duplicate key as refused. If there are more than
+    /// [`ITEMS_MAX`], refuses that many and drops the rest to keep the response small.
     pub(super) fn new(mut asked: impl Iterator<Item = (K, T)>) -> Self {
         let (mut items, mut positions) = (Vec::<(K, Result<T, Refusal>)>::new(), HashMap::new());
         for (key, item) in asked.by_ref().take(ITEMS_MAX) {
@@ -42,7 +46,7 @@ impl<K: Clone + Eq + Hash, T> Items<K, T> {
         Self(items)
     }
 
-    /// Takes items that the broker has listed itself. They need no checks.
+    /// Collects items without checking their number or uniqueness. For lists that the broker built itself.
     pub(super) fn listed(items: impl Iterator<Item = (K, T)>) -> Self {
         Self(items.map(|(key, item)| (key, Ok(item))).collect())
     }
@@ -65,7 +69,7 @@ impl<K: Clone + Eq + Hash, T> Items<K, T> {
     }
 }
 
-/// Converts a request's field `timeout_ms`.
+/// Converts a request's `timeout_ms` to a duration. Negative values become zero.
 pub(super) fn timeout(ms: i32) -> Duration {
     Duration::from_millis(u64::try_from(ms).unwrap_or_default())
 }

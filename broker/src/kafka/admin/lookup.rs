@@ -1,4 +1,4 @@
-//! Finds the topics and partitions that a request names. Kafka's clients do not see the metadata log.
+//! Looks up the topics and partitions named in an admin request. Hides the metadata log's topic from Kafka clients.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -28,7 +28,7 @@ pub(super) fn all_topics(call: &Call) -> Vec<Arc<Topic>> {
     topics
 }
 
-/// Returns the named partitions that exist.
+/// Resolves topic names and partition numbers to ids, skipping partitions that do not exist.
 pub(super) fn partitions<'a>(
     call: &Call,
     named: impl Iterator<Item = (&'a str, &'a [i32])>,

@@ -79,7 +79,8 @@ pub(super) async fn list(
     ListPartitionReassignmentsResponse { error_code, error_message, topics, ..Default::default() }
 }
 
-/// Returns `None` if the client has not asked for the partition, or if the move does not change its brokers.
+/// Converts a replica move to a topic name and an entry for `ListPartitionReassignments`. Returns `None` if `wanted`
+/// excludes the partition, or if no broker is added or removed.
 fn show(
     call: &Call,
     wanted: Option<&HashSet<TopicPartition>>,

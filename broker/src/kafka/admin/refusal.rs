@@ -1,4 +1,4 @@
-//! The error of one item of a request.
+//! Errors for individual topics, partitions or resources in an admin request.
 
 use bytestring::ByteString;
 use flowstone_kafka::ErrorCode;
@@ -9,7 +9,7 @@ use crate::kafka::call::Call;
 /// Reason why one topic, partition or resource of a request was refused.
 #[derive(Clone, Debug)]
 pub(super) enum Refusal {
-    /// An error of the broker. Its code depends on the API.
+    /// A Flowstone error. The Kafka error code that it maps to depends on the API.
     Broker(Box<Error>),
     /// An error for which only Kafka's protocol has a code.
     Kafka(ErrorCode, ByteString),
@@ -28,7 +28,8 @@ impl Refusal {
         Self::new(ErrorCode::INVALID_CONFIG, message)
     }
 
-    /// Converts an error about new partitions. `is_assigned` says whether the client has chosen their brokers.
+    /// Converts an error from creating partitions. If the client chose the replicas (`is_assigned`), an invalid
+    /// replication factor becomes `INVALID_REPLICA_ASSIGNMENT`.
     pub(super) fn of_placement(error: Error, is_assigned: bool) -> Self {
         if is_assigned && error.code == flowstone_protocol::ErrorCode::InvalidReplicationFactor {
             return Self::new(ErrorCode::INVALID_REPLICA_ASSIGNMENT, error.message);

@@ -1,7 +1,8 @@
-//! APIs for login, access rules, quotas and passwords. The broker has none of these.
+//! Stubs for the SASL, ACL, quota and SCRAM APIs, which the broker does not implement.
 //!
-//! Login and access rules get the answers of a Kafka broker without security. Lists of quotas and passwords are empty,
-//! because consoles fail at an error there. Changes are refused, so that nobody relies on a rule without effect.
+//! SASL and ACL requests are answered as by a Kafka broker with security disabled. Listing quotas or credentials
+//! returns an empty list, because an error would break admin consoles. Changes are refused, so that nobody relies on a
+//! rule that is not enforced.
 
 use bytestring::ByteString;
 use flowstone_kafka::ErrorCode;
@@ -101,7 +102,7 @@ pub(super) async fn alter_passwords(
     AlterUserScramCredentialsResponse { results: results.collect(), ..Default::default() }
 }
 
-/// Returns each user once, as responses list them.
+/// Returns the first `ITEMS_MAX` user names, sorted and without duplicates.
 fn distinct(users: impl Iterator<Item = ByteString>) -> Vec<ByteString> {
     let mut users: Vec<ByteString> = users.take(ITEMS_MAX).collect();
     users.sort_unstable();

@@ -19,7 +19,7 @@ use crate::kafka::cluster::allowed_operations;
 use crate::named_partitions::by_topic;
 use crate::node::Node;
 
-/// Type of a member that does not use the classic protocol.
+/// Value of `member_type` for a member that uses the consumer protocol of KIP-848.
 const CONSUMER_MEMBER: i8 = 1;
 /// Epoch that is shown for a static member that has left and will return.
 const AWAY_EPOCH: i32 = -2;

@@ -1,4 +1,4 @@
-//! `DeleteGroups`: deletes groups without members, with their offsets.
+//! `DeleteGroups`: deletes empty groups and their committed offsets.
 
 use bytestring::ByteString;
 use flowstone_kafka::ErrorCode as Code;

@@ -29,7 +29,7 @@ pub(super) async fn list_groups(call: &Call, request: ListGroupsRequest) -> List
     ListGroupsResponse { groups: groups.collect(), ..ListGroupsResponse::default() }
 }
 
-/// Returns a test for these names that ignores case. Without names it accepts everything.
+/// Returns a predicate that matches any of `names`, ignoring case. An empty list matches everything.
 fn filter(names: &[ByteString]) -> impl Fn(&str) -> bool {
     let names: HashSet<String> = names.iter().map(|name| name.trim().to_ascii_lowercase()).collect();
     move |name| names.is_empty() || names.contains(&name.to_ascii_lowercase())

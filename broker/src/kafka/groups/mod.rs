@@ -1,4 +1,4 @@
-//! APIs that find coordinators, and that read and change groups and their offsets from outside.
+//! Kafka APIs that find coordinators, manage groups, and commit and fetch offsets.
 
 mod batches;
 mod consumer_group_describe;

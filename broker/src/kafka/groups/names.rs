@@ -38,7 +38,7 @@ pub(super) fn assignor(name: &str) -> &str {
     if matches!(Assignor::named(name), Some(Assignor::Sticky | Assignor::Cooperative)) { "uniform" } else { name }
 }
 
-/// Returns a member's address as Kafka shows it. Some tools cut off the first character.
+/// Formats a member's host with a leading `/`, as Kafka does. Some tools always strip the first character.
 pub(super) fn client_host(host: &str) -> ByteString {
     format!("/{host}").into()
 }

@@ -1,4 +1,4 @@
-//! `OffsetCommit`: stores the positions of a group.
+//! `OffsetCommit`: commits a consumer group's offsets.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -55,7 +55,8 @@ pub(super) async fn offset_commit(call: &Call, request: OffsetCommitRequest) -> 
     OffsetCommitResponse { topics: topics.collect(), ..OffsetCommitResponse::default() }
 }
 
-/// Returns the offsets of the topics that have an id. If a partition is repeated, its last offset counts.
+/// Extracts the offsets to commit. `ids` holds the id of each topic in the request; unknown topics (`None`) are
+/// skipped. If a partition is repeated, its last offset wins.
 fn parse_offsets(request: &OffsetCommitRequest, ids: &[Option<TopicId>]) -> Vec<(TopicPartition, NewOffset)> {
     let mut offsets = BTreeMap::new();
     for (topic, id) in request.topics.iter().zip(ids) {

@@ -18,7 +18,7 @@ use crate::groups::calls::members::REBALANCE_TIMEOUT_MAX;
 use crate::groups::calls::polling::{Heartbeat, Told, heartbeat, join, leave};
 use crate::kafka::call::Call;
 
-/// Epochs with a special meaning in requests.
+/// Member epoch with which a heartbeat asks to join the group.
 const JOINS: i32 = 0;
 const LEAVES: i32 = -1;
 const LEAVES_FOR_A_WHILE: i32 = -2;

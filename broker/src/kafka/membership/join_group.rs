@@ -13,11 +13,11 @@ use crate::groups::calls::classic::join;
 use crate::groups::calls::members::NAME_BYTES_MAX;
 use crate::kafka::call::Call;
 
-/// First version in which a client without a member id is given one and joins again with it.
+/// First `JoinGroup` version in which a new member gets `MEMBER_ID_REQUIRED` and must rejoin with the id it was given.
 const ID_FIRST: i16 = 4;
-/// First version in which a leader can be told to keep the group's assignments.
+/// First `JoinGroup` version whose response can tell the group leader to skip computing an assignment.
 const SKIPS_ASSIGNMENT: i16 = 9;
-/// First version in which the response names no protocol after an error.
+/// First `JoinGroup` version in which an error response has a null `protocol_name` instead of an empty one.
 const NO_PROTOCOL: i16 = 7;
 
 pub(super) async fn join_group(call: &Call, request: JoinGroupRequest) -> JoinGroupResponse {
@@ -38,7 +38,7 @@ pub(super) async fn join_group(call: &Call, request: JoinGroupRequest) -> JoinGr
     }
 }
 
-/// Returns the client's name in a form that a group can store and show. Kafka accepts any name.
+/// Returns the `client.id`, truncated and with control characters replaced. Kafka accepts any id, so none is rejected.
 pub(super) fn client_id(call: &Call) -> String {
     call.client_id[..call.client_id.floor_char_boundary(NAME_BYTES_MAX)].replace(char::is_control, "_")
 }

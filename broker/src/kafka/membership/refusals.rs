@@ -1,4 +1,4 @@
-//! Kafka's codes for refused requests of members of classic groups.
+//! Maps errors of the classic group protocol to Kafka error codes.
 
 use flowstone_coordination::groups::classic::Refusal;
 use flowstone_kafka::{ApiKey, ErrorCode as Code};

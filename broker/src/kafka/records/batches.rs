@@ -18,7 +18,8 @@ use flowstone_protocol::{BatchHeader, ControlFormat, ControlType, RaftIndex};
 /// First version of `Fetch` in which offsets without a record are sent as control batches.
 const CONTROL_BATCHES_SINCE: i16 = 11;
 
-/// Returns the field `records` for verified batches, in this version of `Fetch`.
+/// Builds the `records` field of a `Fetch` response from stored batches. Offsets without a record are represented in
+/// the form that clients of this `version` can skip.
 pub(super) fn records(mut chunks: Vec<Bytes>, version: i16) -> Bytes {
     // There are several chunks only where a control batch without an offset was removed, as after an election.
     let stored = if chunks.len() > 1 { chunks.concat().into() } else { chunks.pop().unwrap_or_default() };
@@ -38,7 +39,8 @@ pub(super) fn records(mut chunks: Vec<Bytes>, version: i16) -> Bytes {
     stored
 }
 
-/// Replaces a control batch of the log itself by an empty batch. Returns other batches unchanged.
+/// Replaces one of Flowstone's internal control batches, such as a Raft no-op, with an empty batch. Returns other
+/// batches unchanged.
 fn without_own_control((header, batch): (BatchHeader, Bytes)) -> Bytes {
     if header.attributes.is_own_control() {
         empty_batch(header.base_offset, header.next_offset(), header.leader_epoch)

@@ -84,7 +84,8 @@ fn positions(call: &Call, request: &FetchRequest) -> Vec<Result<PollFrom, Error>
     positions
 }
 
-/// Returns a response with exactly the partitions of the request. Java's consumer drops any other response.
+/// Builds the response from `answers`, one per requested partition. The Java consumer discards a response whose
+/// partitions differ from those it requested.
 fn response(request: &FetchRequest, mut answers: impl Iterator<Item = FetchablePartitionResponse>) -> FetchResponse {
     let topics = request.topics.iter().map(|topic| {
         let pairs = topic.partitions.iter().zip(&mut answers);
@@ -130,7 +131,8 @@ fn refused(error_code: ErrorCode) -> FetchablePartitionResponse {
     FetchablePartitionResponse { error_code, high_watermark: -1, records, ..FetchablePartitionResponse::default() }
 }
 
-/// Returns the leader at which the client can repeat a refused request at once. Adds its address to `endpoints`.
+/// Returns the partition's current leader if the error `code` means that the client should retry there (KIP-951). Adds
+/// the leader's address to `endpoints`.
 fn leader_hint(
     call: &Call,
     tp: TopicPartition,

@@ -31,12 +31,12 @@ const EARLIEST_LOCAL: i64 = -4;
 const LATEST_TIERED: i64 = -5;
 const EARLIEST_PENDING_UPLOAD: i64 = -6;
 
-/// One partition of a request.
+/// The offset lookup for one partition in a request.
 struct Lookup<'a> {
     topic: &'a ByteString,
     partition: i32,
     current_leader_epoch: i32,
-    /// `None` for an offset that no partition has.
+    /// The offset to look up. `Ok(None)` if the client asked for a tiered storage offset, which Flowstone never has.
     query: Result<Option<OffsetQuery>, ErrorCode>,
 }
 

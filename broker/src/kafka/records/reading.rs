@@ -1,4 +1,4 @@
-//! Translations that `Fetch`, `ListOffsets` and `OffsetForLeaderEpoch` share.
+//! Conversions of request fields and errors, shared by `Fetch`, `ListOffsets` and `OffsetForLeaderEpoch`.
 
 use flowstone_kafka::{ApiKey, ErrorCode};
 use flowstone_protocol::{Error, ErrorCode as Problem, LeaderEpoch, PartitionId, TopicId, TopicPartition};
@@ -9,18 +9,18 @@ use crate::records::leader_epoch::Refusal;
 /// Isolation level of a client that reads no records of open or aborted transactions.
 pub(super) const READ_COMMITTED: i8 = 1;
 
-/// Returns a leader epoch of a request; `None` if the client knows none.
+/// Converts a request's leader epoch field. A negative value means "unknown" and becomes `None`.
 pub(super) fn known_epoch(epoch: i32) -> Option<LeaderEpoch> {
     (epoch >= 0).then(|| LeaderEpoch::new(epoch))
 }
 
-/// Returns a partition of a topic, or the error with which the topic was not found.
+/// Combines the result of a topic lookup with a partition number. Passes on the lookup's error.
 pub(super) fn partition_of(topic: &Result<TopicId, Error>, partition: i32) -> Result<TopicPartition, Error> {
     Ok(TopicPartition { topic: topic.clone()?, partition: PartitionId::new(partition) })
 }
 
-/// Returns whether a request names more `partitions` than `limit`, the value of the setting `key`. Logs that, because
-/// the responses have no field for a message.
+/// Returns whether a request has more `partitions` than `limit`. If so, logs a warning that names the configuration
+/// `key` to raise, because the response cannot carry an error message.
 pub(super) fn exceeds(call: &Call, partitions: usize, limit: usize, key: &str) -> bool {
     if partitions > limit {
         let (api, client) = (call.api, crate::names::repeated(&call.client_id));
@@ -29,7 +29,7 @@ pub(super) fn exceeds(call: &Call, partitions: usize, limit: usize, key: &str) -
     partitions > limit
 }
 
-/// Returns Kafka's code for a refusal.
+/// Returns the Kafka error code for a refused read or offset lookup.
 pub(super) fn code(call: &Call, refusal: &Refusal) -> ErrorCode {
     match refusal {
         Refusal::OlderEpoch => ErrorCode::FENCED_LEADER_EPOCH,

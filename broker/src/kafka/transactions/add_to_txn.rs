@@ -1,4 +1,5 @@
-//! `AddPartitionsToTxn` and `AddOffsetsToTxn`: a producer of version 1 announces where it will write.
+//! `AddPartitionsToTxn` and `AddOffsetsToTxn`: add partitions or a group's offsets to a transaction. Used by producers
+//! on transaction protocol version 1 (before KIP-890).
 
 use flowstone_coordination::transactions::commands::PARTITIONS_MAX;
 use flowstone_kafka::ErrorCode as Code;

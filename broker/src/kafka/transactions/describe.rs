@@ -25,7 +25,7 @@ const STAGES: [Stage; 6] = [
     Stage::CompleteCommit,
     Stage::CompleteAbort,
 ];
-/// Valid names of states that only Kafka has.
+/// Kafka transaction states that never occur in Flowstone, but are accepted in a `ListTransactions` filter.
 const OTHER_STATES: [&str; 2] = ["PrepareEpochFence", "Dead"];
 
 const fn state_name(stage: Stage) -> &'static str {

@@ -13,7 +13,7 @@ use crate::kafka::call::Call;
 use crate::kafka::topic_names::{TopicName, topic_id};
 use crate::transactions::producers;
 
-/// Number of producers after which a response describes no further partition. Clients ask again for these.
+/// Soft limit on the producers in one response. Once it is reached, the remaining partitions get a retriable error.
 const PRODUCERS_MAX: usize = 200_000;
 /// Maximum number of partitions in a response. Further ones are left out.
 const PARTITIONS_MAX: usize = 100_000;

@@ -58,7 +58,7 @@ fn topic_ids(call: &Call, topics: &[TxnOffsetCommitRequestTopic]) -> Vec<Option<
     topics.iter().map(|topic| call.node.table.with(|table| Some(table.topic_named(&topic.name)?.id))).collect()
 }
 
-/// Returns the last offset that the request has for each existing partition.
+/// Extracts the offsets to commit, skipping unknown partitions. If a partition is repeated, its last offset wins.
 fn offsets(
     call: &Call,
     topics: &[TxnOffsetCommitRequestTopic],

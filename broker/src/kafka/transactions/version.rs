@@ -1,4 +1,4 @@
-//! Derives the protocol of a producer's transactions from the version of its request (KIP-890).
+//! Determines from a request's API version whether the producer uses transaction protocol version 1 or 2 (KIP-890).
 
 use flowstone_coordination::transactions::state::TransactionVersion;
 use flowstone_kafka::ApiKey;
@@ -14,7 +14,7 @@ pub(in crate::kafka) fn transaction_version(call: &Call) -> TransactionVersion {
     }
 }
 
-/// Returns the transaction that a request names.
+/// Identifies a transaction from a request's transactional id, producer id and epoch.
 pub(super) fn transaction(call: &Call, id: &str, producer: i64, epoch: i16) -> OpenTransaction {
     let (producer, epoch) = (ProducerId::new(producer), ProducerEpoch::new(epoch));
     OpenTransaction { id: id.into(), producer, epoch, version: transaction_version(call) }

@@ -42,11 +42,12 @@ pub(crate) struct Polled {
 pub(crate) enum Content {
     /// There are no new records, or the response has no space for them.
     Nothing,
-    /// Verified batches, and the aborted transactions in them as producer and first offset.
+    /// Batches with verified checksums, and the producer id and first offset of each aborted transaction among them.
     Batches { bytes: ReadBytes, aborted: Vec<(ProducerId, Offset)> },
-    /// The client has read records that this log does not have. Both agree at most up to `end`, where `epoch` ends.
+    /// The client has read records that are not in this log. It must rewind at least to `end`, the end offset of leader
+    /// epoch `epoch`.
     Diverged { epoch: LeaderEpoch, end: Offset },
-    /// The client should read from the replica on this broker.
+    /// The client should fetch from the given broker instead, which has a replica in the client's rack.
     Nearer(BrokerId),
 }
 
@@ -58,7 +59,7 @@ pub(super) struct PolledPartition {
     committed: bool,
     /// Status of the replica at the last check.
     status: ReplicaStatus,
-    /// Result of the last read, not verified yet.
+    /// Result of the last read. Its checksums have not been verified yet.
     answer: Option<Box<ReadAnswer>>,
     /// Result that replaces the records, if the client must continue at another offset or broker.
     redirect: Option<Box<Content>>,
@@ -77,22 +78,25 @@ impl PolledPartition {
         Ok(Self { partition, reader, from, committed, status, answer: None, redirect: None })
     }
 
-    /// Returns whether [`Self::ask_leader`] has anything to check.
+    /// Returns whether this replica is the leader and may have to redirect the client: either the client's position may
+    /// have diverged from the log, or there are brokers in the client's rack (`nearer`).
     pub(super) fn must_ask_leader(&self, nearer: &[BrokerId]) -> bool {
         self.status.is_ready() && (self.is_beyond_end() || self.doubtful_epoch().is_some() || !nearer.is_empty())
     }
 
-    /// Returns the epoch of the client's last record, if that record may be missing in this log.
+    /// Returns the leader epoch of the last record that the client read, or `None` if no check for log divergence is
+    /// needed.
     fn doubtful_epoch(&self) -> Option<LeaderEpoch> {
         self.from.last_epoch.filter(|epoch| *epoch != self.status.leader_epoch() || self.is_beyond_end())
     }
 
-    /// Returns whether the client's offset is above the end of the log. Only a leader knows that.
+    /// Returns whether the client's offset is past the end of the log. Always `false` on a follower, whose log may lag.
     fn is_beyond_end(&self) -> bool {
         self.status.is_ready() && self.from.offset > self.status.end_offset
     }
 
-    /// Checks whether the client's history has diverged from the log, and whether a `nearer` broker can serve it.
+    /// Sets `redirect` if the client's position has diverged from the log, or if a broker in the client's rack
+    /// (`nearer`) has an in-sync replica.
     pub(super) async fn ask_leader(&mut self, node: &Node, nearer: &[BrokerId]) -> Result<(), Refusal> {
         if self.is_beyond_end() {
             // A deposed leader must not call the offset invalid: the client would give up a position that is valid at
@@ -131,7 +135,8 @@ impl PolledPartition {
         check(&self.status, self.from.leader_epoch, any_replica)
     }
 
-    /// Returns whether a read would find more batches, or an offset outside the log.
+    /// Returns whether the partition should be read: it has new batches, or the client's offset is past the end and the
+    /// read will report that.
     pub(super) fn has_news(&self) -> bool {
         let readable = if self.committed { self.status.last_stable_offset } else { self.status.high_watermark };
         let next = self.answer.as_ref().map_or(self.from.offset, |answer| answer.bytes.next);
@@ -153,7 +158,7 @@ impl PolledPartition {
         self.reader.read_now(self.bytes() + more)
     }
 
-    /// Replaces the result of the last read.
+    /// Stores `answer` as the batches to return, replacing those read earlier.
     pub(super) fn keep(&mut self, answer: ReadAnswer) {
         self.answer = Some(Box::new(answer));
     }

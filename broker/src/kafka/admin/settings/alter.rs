@@ -19,7 +19,7 @@ use crate::kafka::admin::refusal::{Refusal, error_fields};
 use crate::kafka::call::Call;
 use crate::node::Node;
 
-/// These requests have no timeout. This is the time for which Java's client waits by default.
+/// Timeout for altering configs, since the requests carry none. It equals the Java client's default.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Type and name of a resource.
@@ -99,13 +99,13 @@ async fn alter(
     }
 }
 
-/// Returns the meaning of a name among the defaults of all brokers.
+/// Looks up the broker setting `name` for a cluster-wide change. Fails if the setting is unknown or read-only.
 fn in_cluster(node: &Node, name: &str) -> Result<Meaning, Refusal> {
     let ignored = || ignored_keys::of_brokers(name).map(Meaning::Ignored);
     with_default_named(name).map(Meaning::Stored).or_else(ignored).ok_or_else(|| broker_keys::unchangeable(node, name))
 }
 
-/// Returns the meaning of a name among the settings of a single broker.
+/// Looks up the broker setting `name` for a change to a single broker. Accepts only settings that Flowstone ignores.
 fn in_broker(node: &Node, name: &str) -> Result<Meaning, Refusal> {
     match in_cluster(node, name)? {
         Meaning::Stored(_) => Err(Refusal::invalid_config(format!(

@@ -12,13 +12,13 @@ use crate::kafka::admin::refusal::Refusal;
 use crate::names::repeated;
 use crate::node::Node;
 
-/// Release of Kafka whose APIs the broker serves. Consoles choose their features by it.
+/// Kafka version that the broker reports. Admin consoles use it to decide which features to offer.
 const KAFKA_RELEASE: &str = "4.3";
 
 struct BrokerKey {
     name: &'static str,
     value_type: ValueType,
-    /// Key in the broker's configuration; `None` if the value cannot be configured.
+    /// Name of the equivalent Flowstone configuration key; `None` if the value is fixed.
     own_name: Option<&'static str>,
     /// Returns the value; empty if there is none.
     value: fn(&Node) -> String,
@@ -97,7 +97,8 @@ pub(super) fn entries(node: &Node) -> impl Iterator<Item = Entry> {
     })
 }
 
-/// Returns the error for a change of the broker setting `name`. It says where the setting can be changed.
+/// Returns the error for an attempt to change a read-only or unknown broker setting. The message names the
+/// configuration key to edit instead, if there is one.
 pub(super) fn unchangeable(node: &Node, name: &str) -> Refusal {
     Refusal::invalid_config(match BROKER_KEYS.iter().find(|key| key.name == name).map(|key| key.own_name) {
         Some(Some(own)) => {

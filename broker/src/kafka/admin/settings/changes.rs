@@ -25,7 +25,7 @@ const EDITS_MAX: usize = 1_000;
 /// One operation on one setting.
 pub(super) type Edit = IncrementalAlterableConfig;
 
-/// Meaning of a setting's name.
+/// How Flowstone treats a Kafka setting: it either stores the value, or accepts and ignores it.
 pub(super) enum Meaning {
     Stored(&'static TopicKey),
     Ignored(&'static IgnoredKey),
@@ -35,7 +35,7 @@ pub(super) fn set(name: ByteString, value: Option<ByteString>) -> Edit {
     Edit { name, config_operation: SET, value }
 }
 
-/// Returns the meaning of a name among the settings of a topic.
+/// Looks up the topic setting `name`. Fails if it is unknown.
 pub(super) fn in_topic(name: &str) -> Result<Meaning, Refusal> {
     match ignored_keys::of_topics(name) {
         Some(key) => Ok(Meaning::Ignored(key)),
@@ -49,7 +49,8 @@ pub(in crate::kafka::admin) fn of_new_topic(configs: Vec<CreatableTopicConfig>) 
     Ok(translate(&edits, in_topic, &[])?.set)
 }
 
-/// Translates `edits`. Operations on lists start from the first value in `current`, or else from the default.
+/// Translates Kafka's config operations into keys to set and unset. `meaning` looks up a setting's name. `APPEND` and
+/// `SUBTRACT` modify the first value found in `current`, or else the default.
 pub(super) fn translate(
     edits: &[Edit],
     meaning: impl Fn(&str) -> Result<Meaning, Refusal>,

@@ -1,4 +1,4 @@
-//! One setting in a response.
+//! Builds the entry that describes one setting in a `DescribeConfigs` response.
 
 use bytestring::ByteString;
 use flowstone_kafka::messages::{DescribeConfigsResourceResult, DescribeConfigsSynonym};
@@ -30,7 +30,7 @@ impl ValueType {
         }
     }
 
-    /// Lowers a number that is too large for this type, because clients would fail to parse it.
+    /// Caps a number at this type's maximum, because clients would fail to parse a larger one.
     fn fit(self, value: &str) -> ByteString {
         match (self, value.parse::<u128>()) {
             (Self::Int, Ok(number)) if i32::try_from(number).is_err() => i32::MAX.to_string().into(),
@@ -49,7 +49,8 @@ pub(super) enum Source {
     Default = 5,
 }
 
-/// Describes a setting. `sources` has its name and value in each source that may set it. The first value is in effect.
+/// Builds the `DescribeConfigs` entry for a setting. `sources` lists its name and value at each config source, highest
+/// precedence first.
 pub(super) fn entry(
     name: &'static str,
     value_type: ValueType,

@@ -1,4 +1,4 @@
-//! Kafka's settings that have no meaning here. Tools set them routinely, so they are accepted, but they are not stored.
+//! Kafka settings that have no effect in Flowstone. Tools set them routinely, so they are accepted but not stored.
 
 use std::sync::Once;
 
@@ -19,11 +19,11 @@ const RAFT: &str = "No effect: only a replica with all committed records can be 
 const THROTTLE: &str = "No effect: `limits.pull_bytes_per_second` limits the copying of replicas.";
 const TIERS: &str = "No effect: there is no remote storage.";
 
-/// A setting without effect.
+/// A Kafka setting that Flowstone accepts but ignores.
 pub(super) struct IgnoredKey {
     name: &'static str,
     value_type: ValueType,
-    /// Kafka's default, which descriptions show; `None` if they do not list the setting.
+    /// Value that `DescribeConfigs` reports, which is Kafka's default; `None` hides the setting.
     shown: Option<&'static str>,
     doc: &'static str,
     logged: Once,
@@ -82,7 +82,8 @@ pub(super) fn broker_entries() -> impl Iterator<Item = Entry> {
 }
 
 impl IgnoredKey {
-    /// Checks a value. Logs the first one that differs from Kafka's default.
+    /// Validates a value for this ignored setting. Logs a warning the first time that a client sets a non-default
+    /// value.
     pub(super) fn accept(&self, value: &str) -> Result<(), Refusal> {
         let (Self { name, value_type, doc, .. }, value) = (self, value.trim());
         if !value_type.accepts(value) {
@@ -99,7 +100,8 @@ impl IgnoredKey {
         Ok(())
     }
 
-    /// The entry is read-only, so that consoles do not offer to change it.
+    /// Returns the setting's `DescribeConfigs` entry, or `None` if the setting is hidden. The entry is read-only, so
+    /// that admin consoles do not offer to change it.
     fn describe(&self) -> Option<Entry> {
         let sources = [(Source::Default, self.name, Some(self.shown?))];
         Some(Entry { read_only: true, ..entry(self.name, self.value_type, self.doc, &sources) })

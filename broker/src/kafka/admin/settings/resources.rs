@@ -1,4 +1,4 @@
-//! The things that have settings, and `ListConfigResources`, which lists them.
+//! Kinds of config resources, such as topics and brokers, and the handler for `ListConfigResources`.
 
 use flowstone_kafka::ErrorCode;
 use flowstone_kafka::messages::{ConfigResource, ListConfigResourcesRequest, ListConfigResourcesResponse};
@@ -20,7 +20,7 @@ const GROUP: i8 = 32;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Owner {
     Topic,
-    /// All brokers together.
+    /// The cluster-wide defaults for all brokers.
     Cluster,
     ThisBroker,
     /// A group, a logger or a subscription to client metrics. These have no settings here.

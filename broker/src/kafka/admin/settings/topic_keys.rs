@@ -1,4 +1,4 @@
-//! Settings of topics, and the names that their defaults have among Kafka's broker settings.
+//! Describes topic settings, and maps each to the Kafka broker setting that supplies its default.
 
 use flowstone_coordination::config::topic::{TOPIC_KEYS, TopicKey, TopicOverrides};
 
@@ -6,7 +6,7 @@ use super::entry::ValueType::{self, Double, Int, List, Long, Text};
 use super::entry::{Entry, Source, entry};
 use super::ignored_keys;
 
-/// Returns the name of the broker setting that has the default for `key`, and the type of both.
+/// Returns the name and type of the Kafka broker setting that supplies the default for the topic setting `key`.
 pub(super) fn in_kafka(key: &TopicKey) -> (&'static str, ValueType) {
     match key.name {
         "cleanup.policy" => ("log.cleanup.policy", List),
@@ -37,7 +37,7 @@ pub(in crate::kafka::admin) fn topic_settings(own: &TopicOverrides, inherited: &
     settings.chain(ignored_keys::topic_entries()).collect()
 }
 
-/// Describes the cluster's defaults for topics as settings of brokers.
+/// Returns the cluster's topic defaults under the names of Kafka's broker settings, such as `log.retention.ms`.
 pub(super) fn default_settings(defaults: &TopicOverrides) -> impl Iterator<Item = Entry> {
     TOPIC_KEYS.iter().map(|key| describe(in_kafka(key).0, key, None, defaults))
 }
