@@ -3,8 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// Returns the directory with the Git repository's own files. In a linked worktree, `.git` is a file that contains the
-/// path of that directory.
+/// Returns the Git directory, usually `.git`. In a linked worktree, `.git` is a file that points to the Git directory.
 fn repository() -> Option<PathBuf> {
     let git = PathBuf::from(".git");
     if git.is_dir() {
@@ -18,8 +17,7 @@ fn ask_git() -> Option<String> {
     output.status.success().then(|| String::from_utf8(output.stdout).ok())?
 }
 
-/// Reads the commit from `HEAD` and the branch that `HEAD` names. The Dockerfile's build image has these files but not
-/// the program `git`.
+/// Reads the current commit hash directly from Git's files, because `git` is not installed in the Docker build image.
 fn read_head(repository: &Path) -> Option<String> {
     let head = std::fs::read_to_string(repository.join("HEAD")).ok()?;
     let Some(branch) = head.trim_end().strip_prefix("ref: ") else { return Some(head) };

@@ -12,7 +12,7 @@ use std::time::Duration;
 /// Version of the program and the commit from which it was built.
 pub(crate) const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), " (", env!("FLOWSTONE_COMMIT"), ")");
 
-/// Address of the broker if the command line, the environment and the profile name none.
+/// Broker address to use if none is set on the command line, in the environment or in a profile.
 pub(crate) const DEFAULT_SERVER: &str = "127.0.0.1:7070";
 
 /// Flags of every command.
@@ -91,7 +91,8 @@ pub(crate) struct Given {
 }
 
 impl Given {
-    /// Reads the sources of the flags from a parsed command line.
+    /// Determines whether `--server`, `--profile` and `--timeout` were each typed, taken from the environment or left
+    /// unset.
     pub(crate) fn of(matches: &ArgMatches) -> Self {
         let place = |flag| FlagSource::of(matches.value_source(flag));
         Given { server: place("server"), profile: place("profile"), timeout: place("timeout") }
@@ -104,11 +105,11 @@ pub(crate) enum Origin {
     /// No addresses were given, so the default address is used.
     #[default]
     Default,
-    /// The flag `--server` named the addresses.
+    /// The broker addresses came from `--server`.
     Flag,
-    /// The environment variable `FLOWSTONE_SERVER` named the addresses.
+    /// The broker addresses came from the environment variable `FLOWSTONE_SERVER`.
     Variable,
-    /// The profile with this name named the addresses.
+    /// The broker addresses came from a saved profile.
     Profile {
         name: String,
         /// File in which the profile is stored.

@@ -13,8 +13,8 @@ use serde::Serialize;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// Time limit for a stopping broker to answer the requests that it has accepted, and to flush. Service managers kill a
-/// process after 10 s at the earliest.
+/// Time that a stopping broker has to finish its requests and flush. It is just under the 10 s after which a service
+/// manager may kill the process.
 pub(crate) const SHUTDOWN_DEADLINE: Duration = Duration::from_secs(9);
 
 /// Run a broker in the foreground, as a service manager starts it; SIGTERM or Ctrl-C stops it gracefully
@@ -145,14 +145,14 @@ pub(crate) fn init_log(config: &Config) -> Outcome<LogLevel> {
     telemetry::init(&config.log).map_err(|error| Failure::usage(chain(&error)))
 }
 
-/// Converts an error at the start of a broker into a failure with its exit code.
+/// Converts a broker's startup error into a `Failure`. Configuration errors get the exit code for usage errors.
 pub(crate) fn start_failure(error: StartError) -> Failure {
     let exit = if matches!(error, StartError::Config(_)) { Exit::Usage } else { Exit::Failed };
     Failure::new(exit, chain(&error))
 }
 
-/// Serves until a signal arrives, then stops the broker gracefully. A second signal stops it at once. While the broker
-/// runs, the cluster's configuration can change the log `level`.
+/// Runs the broker until a signal arrives, then stops it gracefully. A second signal stops it at once. `level` is the
+/// handle through which the cluster configuration changes the log level at runtime.
 pub(crate) async fn serve(mut broker: RunningBroker, level: LogLevel, mut signals: StopSignals) -> Outcome {
     broker.follow_log_level(level);
     tokio::select! {

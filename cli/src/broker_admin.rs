@@ -101,8 +101,8 @@ pub(crate) async fn run(command: BrokerAdminCommand, common: &Common) -> Outcome
     }
 }
 
-/// Returns the health of the broker with this id. Fails if there is no such broker, so that a command does not begin
-/// its work.
+/// Returns the health of broker `id`, or fails if the broker does not exist. Commands use this to reject a wrong id
+/// before they change anything.
 async fn known(admin: &Admin, id: i32) -> Outcome<BrokerHealth> {
     let brokers = admin.cluster_health().await?.brokers;
     let ids: Vec<i32> = brokers.iter().map(|broker| broker.id).collect();

@@ -79,7 +79,7 @@ impl Command {
     }
 }
 
-/// Returns the definition of the whole command line, with aliases that users know from tools such as Kafka's.
+/// Builds the clap definition of all commands, including aliases familiar from Kafka's tools and others.
 pub(crate) fn model() -> clap::Command {
     completion::with_names(tips::with_usual_names(Cli::command()))
 }
@@ -107,7 +107,8 @@ mod tests {
         model().debug_assert();
     }
 
-    /// Returns the commands at and below `path` whose help has no example.
+    /// Returns which of `command` and its subcommands have no example in their help. `path` is the full name of
+    /// `command`.
     fn without_examples(command: &clap::Command, path: &str) -> Vec<String> {
         let has_example = command.get_after_help().is_some_and(|help| help.to_string().contains("Example"));
         let own = (!has_example).then(|| path.to_owned());

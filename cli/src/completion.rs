@@ -1,5 +1,5 @@
-//! `flowstone completion SHELL`: prints the completion script of a shell. Also answers the script's requests for
-//! commands, flags, and names from the cluster.
+//! `flowstone completion SHELL`: prints a tab-completion script. The script calls this program to complete commands,
+//! flags and names such as topic names; those calls are handled here too.
 
 mod names;
 
@@ -51,13 +51,13 @@ pub(crate) fn run(args: &CompletionArgs) -> Outcome {
     out.write_all(&script).and_then(|()| out.flush()).map_err(Failure::from_stdout)
 }
 
-/// Answers the request and ends the process if the shell started it for a completion. `model` returns the definition of
-/// the whole command line.
+/// If the shell started this process for tab completion, prints the candidates and exits. Otherwise does nothing.
+/// `model` builds the clap definition of all commands.
 pub(crate) fn answer_shell(model: fn() -> Command) {
     CompleteEnv::with_factory(model).var(VARIABLE).complete();
 }
 
-/// Adds the completion of names to every argument that accepts names of topics, groups, transactional ids or profiles.
+/// Enables tab completion for every argument that takes a topic, group, transactional id or profile.
 pub(crate) fn with_names(command: Command) -> Command {
     let group = command.get_name().to_owned();
     command.mut_subcommands(|subcommand| {

@@ -1,4 +1,4 @@
-//! Creates the client for a command from `--server` or a profile, and `--timeout`.
+//! Creates the client through which a command reaches the cluster.
 
 use crate::args::{Common, Origin};
 use crate::failure::{Exit, Failure, Outcome, chain};
@@ -22,7 +22,7 @@ pub(crate) async fn connect(common: &Common) -> Outcome<Client> {
     })
 }
 
-/// Returns a text that says where the address of a failed connection came from, and how to choose another address.
+/// Returns the hint shown after a failed connection: where the address came from, and how to choose another.
 fn elsewhere(origin: &Origin) -> String {
     match origin {
         Origin::Flag => "`flowstone dev` starts a broker here, --server names another address".to_owned(),

@@ -23,11 +23,11 @@ use std::collections::HashMap;
 use std::io::{self, Write};
 use std::time::{Duration, Instant};
 
-/// The buffered output is written when it has this many bytes, even if more records are available.
+/// Size at which the output buffer is flushed to stdout, even if more records are ready to print.
 const PRINT_BYTES: usize = 256 << 10;
-/// Interval at which the consumer's positions are compared with the offsets at which reading must stop.
+/// Interval at which an idle consumer checks whether it has reached the offsets where it should stop.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
-/// Time without records after which the command prints what it is waiting for.
+/// How long the command waits for a record before it prints a "waiting for" message.
 const PATIENCE: Duration = Duration::from_secs(1);
 
 const EXAMPLES: &str = "\
@@ -230,9 +230,9 @@ async fn build(client: &Client, args: &ConsumeArgs, topics: &Topics) -> Outcome<
     Ok((reader, Ends::look_up(client, args, places).await?))
 }
 
-/// Returns the high watermarks of the partitions that end before the start offset `offset`. The inner result is a
-/// failure if no partition reaches the offset, or if a partition has already deleted it. Reading would then wait for
-/// the offset or end at once, and the user wants neither.
+/// Validates `--from OFFSET` against the partitions in `places`, and returns the high watermarks of those that end
+/// before `offset`. The outer result fails if the lookup fails. The inner result fails if `offset` is beyond the end of
+/// every partition or below the log start of any, because reading would then hang or end at once.
 async fn shorter_than(client: &Client, offset: i64, places: &[(String, i32)]) -> Outcome<Outcome<Vec<Position>>> {
     let queries: Vec<_> = places.iter().map(|(topic, number)| (topic.as_str(), *number, OffsetSpec::Start)).collect();
     let found = client.admin().list_offsets(&queries).await?;
@@ -250,8 +250,8 @@ async fn shorter_than(client: &Client, offset: i64, places: &[(String, i32)]) ->
 
 /// Prints records until the limit set by `-n`, `-e` or `--until` is reached.
 ///
-/// If all wanted records exist already, silence for as long as the timeout means that a broker does not answer.
-/// Otherwise there may simply be no new records.
+/// If the remaining records are known to exist, fails when none arrives within `--timeout`. Otherwise keeps waiting,
+/// because the topic may simply be idle.
 async fn print_all(mut reader: Reader, mut ends: Ends, printing: &mut Printing, common: &Common) -> Outcome {
     let mut waiting_since = None;
     let mut is_wait_reported = false;
@@ -312,8 +312,8 @@ struct Printing {
 }
 
 impl Printing {
-    /// Prints the wanted records of a batch that have an offset below `until`. Returns the offset of the first record
-    /// that was not printed; `None` if all were printed.
+    /// Prints a batch's records until the offset `until` (exclusive) or the `-n` limit is reached. Returns the offset
+    /// of the first unprinted record, or `None` if all were printed.
     fn take_until(&mut self, batch: &RecordBatch, until: i64) -> Outcome<Option<i64>> {
         for record in batch {
             if self.left == Some(0) || record.offset() >= until {

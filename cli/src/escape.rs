@@ -1,7 +1,7 @@
 //! The backslash escapes in delimiters and templates: `\n \t \r \0 \\ \xNN`.
 
-/// Parses the escape at the beginning of `rest`, which starts after the backslash. Returns the byte that the escape
-/// stands for, and the length of the escape in bytes.
+/// Parses one escape sequence. `rest` is the text after the backslash. Returns the byte that the sequence stands for,
+/// and the number of bytes consumed from `rest`.
 ///
 /// # Errors
 /// A text that describes the mistake in the escape, for a usage error.

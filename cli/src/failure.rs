@@ -43,12 +43,12 @@ impl Failure {
         Failure::Error { exit, message: message.into() }
     }
 
-    /// Creates a failure with exit code 1.
+    /// Creates the failure for a valid request that did not succeed (exit code 1).
     pub(crate) fn failed(message: impl Into<String>) -> Self {
         Failure::new(Exit::Failed, message)
     }
 
-    /// Creates a failure with exit code 2.
+    /// Creates the failure for an invalid command line or configuration (exit code 2).
     pub(crate) fn usage(message: impl Into<String>) -> Self {
         Failure::new(Exit::Usage, message)
     }
@@ -62,7 +62,7 @@ impl Failure {
         }
     }
 
-    /// Adds the action that failed before the message.
+    /// Prefixes the error message with `attempt`, a description of the action that failed.
     pub(crate) fn context(self, attempt: impl fmt::Display) -> Self {
         match self {
             Failure::Error { exit, message } => Failure::Error { exit, message: format!("{attempt}: {message}") },
@@ -105,7 +105,7 @@ pub(crate) fn exit_of(error: &flowstone_client::Error) -> Exit {
     }
 }
 
-/// Returns the messages of an error and of its root cause. The errors between them repeat the same in other words.
+/// Formats an error followed by its root cause. Intermediate causes are omitted because they add nothing.
 pub(crate) fn chain(error: &dyn std::error::Error) -> String {
     let text = error.to_string();
     let mut root = error.source();

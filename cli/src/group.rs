@@ -17,7 +17,7 @@ use serde::Serialize;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// Time between two requests with `--watch`.
+/// Refresh interval of `--watch`.
 const WATCH_EVERY: Duration = Duration::from_secs(1);
 /// How long `describe` waits for the end offset of each partition. A partition without a leader does not answer.
 const ENDS_MAX: Duration = Duration::from_secs(2);
@@ -197,7 +197,8 @@ struct Progress {
     /// Number of records from the committed offset to the end, without control records. `None` if the partition did not
     /// answer.
     lag: Option<u64>,
-    /// `false` if the group has members but none of them reads the topic. Otherwise the field is left out.
+    /// `Some(false)` if the group has members but none subscribes to this topic. Otherwise `None`, which is not
+    /// serialized.
     #[serde(skip_serializing_if = "Option::is_none")]
     subscribed: Option<bool>,
 }
@@ -289,7 +290,8 @@ struct LagRow {
     committed: Option<i64>,
     end: i64,
     lag: u64,
-    /// `false` if the group has members but none of them reads the topic. Otherwise the field is left out.
+    /// `Some(false)` if the group has members but none subscribes to this topic. Otherwise `None`, which is not
+    /// serialized.
     #[serde(skip_serializing_if = "Option::is_none")]
     subscribed: Option<bool>,
 }
@@ -320,7 +322,7 @@ impl Row for LagRow {
     }
 }
 
-/// New position of a consumer group in one partition.
+/// The change that `group seek` makes to a group's committed offset in one partition.
 #[derive(Debug, Serialize)]
 struct NewPosition {
     topic: String,
@@ -357,8 +359,8 @@ fn unread_topics(described: &GroupDescription) -> BTreeSet<String> {
     topics.filter(|topic| !described.subscribes_to(topic)).cloned().collect()
 }
 
-/// Explains why the lag in these topics is not shown. The lag grows as long as the offsets are kept, although no member
-/// is behind.
+/// Prints a note that no group member subscribes to `topics` any more. Their lag is hidden, because it would keep
+/// growing although no consumer is behind.
 fn remark_unread(topics: &BTreeSet<String>) {
     if !topics.is_empty() {
         let topics = topics.iter().map(String::as_str).collect::<Vec<_>>().join(", ");

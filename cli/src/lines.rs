@@ -1,9 +1,8 @@
-//! Splits input into lines. Reads chunks of many lines, each with one allocation. So splitting takes little more time
-//! than finding the line ends.
+//! Splits input into lines. For speed, memory is allocated once per chunk of many lines rather than once per line.
 
 use std::io::{self, Read};
 
-/// Number of bytes to read at once. It is also the usual size of a chunk if the input is available at once.
+/// Number of bytes requested per read from the input, and thus the typical size of a chunk of lines.
 const CHUNK_BYTES: usize = 256 << 10;
 
 /// Which line ends are recognized in addition to `\n`.
@@ -11,22 +10,22 @@ const CHUNK_BYTES: usize = 256 << 10;
 pub(crate) enum LineEnds {
     /// Recognizes only `\n`. Every byte before it is part of the line.
     Newline,
-    /// Recognizes `\r\n` too, in every line.
+    /// Both `\n` and `\r\n` end a line.
     Any,
-    /// Recognizes `\r\n` too, but only if the first line ends with it. The first line alone decides, so that the result
-    /// does not depend on how much input has arrived.
+    /// `\n` ends a line, and so does `\r\n` if the first line ends that way. Later lines are not considered, so that
+    /// the result does not depend on how much input has arrived.
     LikeFirst,
 }
 
-/// Whole lines of the input, one after the other, as they were read.
+/// A block of consecutive, complete input lines.
 #[derive(Debug)]
 pub(crate) struct Chunk {
     /// Whole lines, each with its line end. The last line of the input may have none.
     bytes: Vec<u8>,
     /// Whether a `\r` before a `\n` is part of the line end.
     carriage_returns: bool,
-    /// Whether `\r\n` counts as a line end only because the first line ended with it. A removed `\r` may then have been
-    /// data.
+    /// Whether the line-ending style was guessed from the first line. If so, a `\r` stripped from a later line may have
+    /// been data.
     like_first: bool,
 }
 
@@ -46,7 +45,8 @@ impl Chunk {
         )
     }
 
-    /// Returns the number of lines whose `\r` is removed only because the first line ends with `\r\n`.
+    /// Counts the lines that lose a trailing `\r` because Windows line endings were guessed from the input's first
+    /// line.
     pub(crate) fn removed_like_first(&self) -> u64 {
         if !(self.carriage_returns && self.like_first) {
             return 0;
@@ -67,7 +67,7 @@ pub(crate) struct Lines<R> {
     rest: Vec<u8>,
     ended: bool,
     ends: LineEnds,
-    /// Whether the first line decides which line ends are recognized.
+    /// Whether the line-ending style (`\n` or `\r\n`) is guessed from the first line.
     like_first: bool,
     line_bytes_max: usize,
 }
@@ -88,8 +88,8 @@ impl<R: Read> Lines<R> {
         Chunk { bytes, carriage_returns: self.ends == LineEnds::Any, like_first: self.like_first }
     }
 
-    /// Reads until there is at least one whole line, and returns all whole lines. So typed lines are returned at once.
-    /// Returns `None` at the end of the input. A chunk is never empty.
+    /// Returns all complete lines as soon as there is at least one, so that interactive input is not delayed. Returns
+    /// `None` at the end of the input.
     ///
     /// # Errors
     /// An error of the input, or an error for a line that is longer than the maximum.
@@ -140,7 +140,7 @@ pub(crate) mod tests {
     use proptest::collection::vec;
     use proptest::prelude::*;
 
-    /// An input that returns its bytes in pieces of the given sizes. The sizes are repeated.
+    /// A test reader that returns `bytes` in short reads, cycling through the lengths in `sizes`.
     pub(crate) struct Pieces<'a> {
         pub(crate) bytes: &'a [u8],
         pub(crate) sizes: &'a [usize],

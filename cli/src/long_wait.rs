@@ -5,9 +5,9 @@ use crate::stdio::say;
 use std::io::{self, IsTerminal};
 use std::time::{Duration, Instant};
 
-/// Time after which a wait is shown.
+/// How long a command waits before it prints its first "waiting for" message.
 const SAY_AFTER: Duration = Duration::from_secs(1);
-/// Minimum time between two messages if stderr is not a terminal.
+/// Minimum time between two "waiting for" messages if stderr is not a terminal.
 const SAY_AGAIN_AFTER: Duration = Duration::from_secs(10);
 
 /// Shows on stderr what a long-running command is waiting for, and limits how often that is printed.
@@ -18,7 +18,7 @@ pub(crate) struct LongWait {
 }
 
 impl LongWait {
-    /// Starts a wait at the current time.
+    /// Creates the "waiting for" display and starts its clock.
     pub(crate) fn new() -> Self {
         Self { progress: Progress::new(), said: Said { began: Instant::now(), last: None } }
     }

@@ -94,14 +94,14 @@ fn run(cli: Cli) -> Outcome {
     }
 }
 
-/// Creates the runtime for a broker's sockets. It uses half of the cores, because the broker's shards use the other
-/// half.
+/// Creates the Tokio runtime for a broker's network I/O. It gets half of the cores; the threads that run the partitions
+/// get the rest.
 fn serving() -> Outcome<tokio::runtime::Runtime> {
     build((cores() / 2).max(1))
 }
 
-/// Runs a command that uses the client. Two threads are faster than one, because the client decodes records while the
-/// command processes others. More than four threads would have nothing to do.
+/// Runs a client command to completion on a new Tokio runtime with up to four threads. Extra threads let the client
+/// decode records while the command processes earlier ones; more than four would be idle.
 fn ask(command: impl Future<Output = Outcome>) -> Outcome {
     let runtime = build(cores().min(4))?;
     let outcome = runtime.block_on(command);

@@ -48,8 +48,8 @@ pub(crate) fn parse_moment(text: &str, now_ms: i64) -> Result<i64, String> {
     })
 }
 
-/// Checks that a number is in milliseconds since 1970. Refuses numbers that are a time of the present in another unit.
-/// Seconds, for example, would give a time in January 1970, and retention would delete such records first.
+/// Rejects a Unix timestamp that appears to be in seconds, microseconds or nanoseconds instead of milliseconds. A value
+/// in seconds, for example, would date a record to January 1970, and retention would delete that record first.
 ///
 /// # Errors
 /// A text that names the number's unit and the correct value.
@@ -65,7 +65,7 @@ pub(crate) fn check_unit(number: i64) -> Result<(), String> {
     Err(format!("{number} is a time in {unit}; write it in milliseconds ({ms}) or as {}", rfc3339(ms)))
 }
 
-/// Parses a time in RFC 3339 with a UTC offset (`Z` or `+01:00`). Ignores digits below a millisecond.
+/// Parses an RFC 3339 time, which must end in `Z` or an offset such as `+01:00`. Returns whole milliseconds since 1970.
 pub(crate) fn parse_rfc3339(text: &str) -> Option<i64> {
     let bytes = text.as_bytes();
     let number = |from: usize, to: usize| -> Option<i64> {
@@ -149,7 +149,7 @@ pub(crate) fn rfc3339(ms: i64) -> String {
     format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{millis:03}Z")
 }
 
-/// Formats a duration in milliseconds with its two largest units.
+/// Formats `ms` milliseconds as a short duration with at most two units, such as `3m05s`.
 pub(crate) fn span(ms: i64) -> String {
     let seconds = ms / 1_000;
     match seconds {

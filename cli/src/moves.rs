@@ -1,4 +1,4 @@
-//! Shows planned moves of replicas and their progress, and waits until they are done.
+//! Shows the plan and progress of partition moves (replica reassignments), and waits for them to finish.
 
 use crate::failure::{Failure, Outcome};
 use crate::long_wait::LongWait;
@@ -8,7 +8,7 @@ use flowstone_client::{Admin, MoveDescription, PlannedMove};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Time between two requests for the progress of the moves.
+/// Interval at which the progress of partition moves is polled.
 const LOOK_EVERY: Duration = Duration::from_millis(300);
 
 impl Row for PlannedMove {
@@ -52,7 +52,7 @@ impl Row for MoveDescription {
     }
 }
 
-/// What a command waits for after it has started moves.
+/// Condition that a command waits for after it has started moving replicas between brokers.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Awaited<'a> {
     /// Wait until these partitions have the planned replicas.
@@ -116,8 +116,8 @@ async fn until_done(admin: &Admin, wanted: Awaited<'_>) -> Outcome {
     }
 }
 
-/// Describes the progress of the moves. `done` and `total` are numbers of bytes, and `left` is the number of replicas
-/// that are still on the broker.
+/// Formats the progress line for partition moves: `done` of `total` bytes are copied. If a broker is being drained,
+/// `left` is the number of replicas still on it.
 fn progress(partitions: usize, (done, total): (u64, u64), left: i32) -> String {
     let rest = if left > 0 { format!(", {left} replicas left on the broker") } else { String::new() };
     format!("{} on the move, {} of {}{rest}", counted(partitions), output::bytes(done), output::bytes(total))
@@ -142,8 +142,8 @@ async fn left_on(admin: &Admin, id: i32) -> Outcome<i32> {
     )))
 }
 
-/// Returns the number of partitions whose move is over but whose new replicas are not in sync yet. A move that only
-/// adds replicas is over at once, before the new replicas have caught up.
+/// Counts the reassigned partitions whose new replicas are not in sync yet. This is needed because a move that removes
+/// no replica is reported as finished before the added replicas have caught up.
 ///
 /// # Errors
 /// Fails if a partition is not on the planned brokers.
@@ -188,7 +188,7 @@ pub(crate) fn show_plan(planned: Vec<PlannedMove>, format: Format) -> Outcome {
     output::print(format, &List(planned))
 }
 
-/// Prints how many partitions and bytes the planned moves would move.
+/// Prints the summary of a dry run: how many partitions and bytes would move.
 pub(crate) fn tell_plan(moves: &[PlannedMove]) {
     let bytes: u64 = moves.iter().map(|planned| planned.bytes).sum();
     say(format_args!("dry run: {} would move, {} each way at most", counted(moves.len()), output::bytes(bytes)));

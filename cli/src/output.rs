@@ -24,9 +24,9 @@ pub(crate) enum Format {
 
 /// A value that can be printed in every format of `-o`.
 pub(crate) trait Shown: Serialize {
-    /// Returns the text for the formats `table` and `wide`.
+    /// Renders the value for `-o table`, or for `-o wide` if `wide` is true.
     fn table(&self, wide: bool) -> String;
-    /// Returns the text for the format `name`.
+    /// Renders the value for `-o name`, which prints names only.
     fn name(&self) -> String;
 }
 
@@ -48,7 +48,8 @@ pub(crate) fn print(format: Format, shown: &impl Shown) -> Outcome {
     written.and_then(|()| out.flush()).map_err(Failure::from_stdout)
 }
 
-/// Prints the result of a change. Prints nothing in the format `table`, because a message on stderr is enough there.
+/// Prints the result of a command that changed something. Prints nothing for `-o table`, where the command's message on
+/// stderr is enough.
 pub(crate) fn print_done(format: Format, done: &impl Shown) -> Outcome {
     if format == Format::Table { Ok(()) } else { print(format, done) }
 }
@@ -65,7 +66,7 @@ pub(crate) struct Done {
 }
 
 impl Done {
-    /// Creates the result. `result` is a participle such as `deleted`.
+    /// Describes what was done to the object `name`. `result` is a word such as `deleted`.
     pub(crate) fn new(name: &str, result: &'static str, dry_run: bool) -> Self {
         Done { name: name.to_owned(), result, dry_run }
     }
@@ -84,7 +85,7 @@ impl Row for Done {
     }
 }
 
-/// Result of a request by name: a single value for one name, or a list for several names or a pattern.
+/// Command output that is a single value if the user gave one name, and a list for several names or a pattern.
 #[derive(Serialize)]
 #[serde(untagged)]
 pub(crate) enum OneOrMore<T> {
@@ -110,13 +111,13 @@ impl<T: Shown> Shown for OneOrMore<T> {
 
 /// A value that is printed as one row of a table.
 pub(crate) trait Row: Serialize {
-    /// Headings of all columns in the format `wide`. The first `NARROW` headings are those of the format `table`.
+    /// Column headings. `-o wide` shows all columns, and `-o table` shows the first `NARROW`.
     const HEADINGS: &'static [&'static str];
-    /// Number of columns in the format `table`.
+    /// Number of leading columns that `-o table` shows. The rest appear only with `-o wide`.
     const NARROW: usize;
     /// Returns the row's cells, one for each heading.
     fn cells(&self) -> Vec<String>;
-    /// Returns the text for the format `name`.
+    /// Returns the name that `-o name` prints for this row.
     fn name(&self) -> String;
 }
 
@@ -176,7 +177,7 @@ fn aligned(rows: &[Vec<String>]) -> String {
     text
 }
 
-/// Prints a line to stdout, in addition to the output of [`print()`].
+/// Prints one line of plain text to stdout, regardless of the output format.
 pub(crate) fn print_line(line: &str) -> Outcome {
     waiting::clear();
     let mut out = io::stdout().lock();

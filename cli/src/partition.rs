@@ -11,7 +11,7 @@ use clap::{Args, Subcommand};
 use flowstone_client::{Admin, Client, RebalancePlan, RecoveredPartition};
 use serde::Serialize;
 
-/// Maximum number of topics that the warning about single replicas names.
+/// Maximum number of topics listed in the note about unreplicated topics.
 const SINGLE_NAMED_MAX: usize = 10;
 /// Name of the topic with the cluster's metadata.
 const METADATA_TOPIC: &str = "__cluster_metadata";
@@ -334,9 +334,8 @@ async fn rebalance(admin: &Admin, args: &RebalanceArgs, format: Format) -> Outco
     output::print_done(format, &plan)
 }
 
-/// Prints the topics that have a single replica although there are enough brokers for more. Topics that were created
-/// while there was one broker are an example. Users who rebalance a cluster that has grown may expect that to change.
-/// Prints nothing if the cluster does not answer, because this is only a note.
+/// Prints a note listing the topics that have only one replica in a cluster of several brokers. Users who have added
+/// brokers may expect a rebalance to add replicas, but it does not. Prints nothing if the lookup fails.
 async fn tell_single_copies(admin: &Admin) {
     let Ok((brokers, single)) = single_copies(admin).await else { return };
     let Some(first) = single.first() else { return };

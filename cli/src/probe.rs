@@ -1,5 +1,5 @@
-//! Asks a broker's admin listener whether the broker is ready. The health check of a container and `dev -n` use this,
-//! so that they need no other program.
+//! Asks a broker's admin listener whether the broker is ready. Container health checks and `flowstone dev -n` use this
+//! instead of an external HTTP client.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -10,7 +10,7 @@ use tokio::net::TcpStream;
 /// Maximum length of an answer from the admin listener, far above the usual length.
 const ANSWER_BYTES_MAX: u64 = 64 << 10;
 
-/// Answer of a broker to the question whether it is ready.
+/// A broker's response to a readiness probe.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Readiness {
     pub(crate) ready: bool,
@@ -36,7 +36,7 @@ pub(crate) async fn readiness(admin: &str, timeout: Duration) -> io::Result<Read
     tokio::time::timeout(timeout, asked).await.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?
 }
 
-/// Returns the address to connect to for a listener on `address`. A listener on all addresses is reached on loopback.
+/// Converts a listen address into one to connect to: a wildcard such as `0.0.0.0` becomes the loopback address.
 fn reachable(address: SocketAddr) -> SocketAddr {
     let ip = match address.ip() {
         ip if !ip.is_unspecified() => ip,

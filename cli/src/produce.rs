@@ -25,21 +25,22 @@ use sent::{End, Pending, Sent};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-/// Time between two checks for acknowledgements while no input arrives. Awaiting an acknowledgement instead would send
-/// its batch before the batch is full.
+/// Interval at which acknowledgements are polled while the input is idle. They are not awaited, because that would make
+/// the producer send a batch before it is full.
 const LOOK_INTERVAL: Duration = Duration::from_millis(5);
-/// How long the command waits until the commit markers have reached all partitions. This takes long only if a partition
-/// has no leader. The transaction is committed in any case.
+/// Maximum wait, after a transaction has committed, for its markers to reach all partitions. Only a leaderless
+/// partition makes this slow, and a timeout does not undo the commit.
 const MARKERS_TIMEOUT: Duration = Duration::from_secs(5);
-/// Time without input after which the command prints what it is waiting for.
+/// How long the command waits for its first input before it prints a "waiting for lines" message.
 const PATIENCE: Duration = Duration::from_secs(1);
-/// Time limit for reading the topic's configuration. The request goes to all leaders of the topic.
+/// Timeout for looking up the topic's `max.message.bytes`. The lookup contacts every partition leader of the topic.
 const LIMITS_WITHIN: Duration = Duration::from_secs(1);
-/// Size of the producer's buffer in bytes. The buffer is larger only if the topic accepts larger messages.
+/// Minimum size of the producer's buffer. A larger one is used if the topic's `max.message.bytes` requires it.
 const BUFFER_BYTES: usize = 64 << 20;
-/// Maximum length of an input line. It is high because a record may be far below the topic's limit after compression.
+/// Maximum length of an input line. It is generous because a huge line may still fit `max.message.bytes` once
+/// compressed.
 const LINE_BYTES_MAX: usize = 256 << 20;
-/// Largest value that the producer accepts for its limit of record sizes.
+/// Highest value to which the producer's record size limit can be set.
 const RECORD_BYTES_MAX: usize = 1 << 30;
 
 const EXAMPLES: &str = "\
@@ -264,8 +265,8 @@ async fn message_bytes_max(client: &Client, topic: &str) -> Option<usize> {
     described.configs.iter().find(|config| config.key == "max.message.bytes")?.value.parse().ok()
 }
 
-/// Sets the producer's limits so high that only the topic refuses large records. A record may be far below the topic's
-/// limit after compression.
+/// Raises the producer's size limits, leaving it to the broker to reject oversized records. A record larger than the
+/// topic's `message_bytes_max` may still fit once compressed.
 fn with_size_limits(producer: ProducerBuilder, message_bytes_max: usize) -> ProducerBuilder {
     // The buffer has space for two of the largest records, so that one can be sent while the next is read.
     let buffer_bytes = BUFFER_BYTES.max(message_bytes_max.saturating_mul(2)).min(u32::MAX as usize);

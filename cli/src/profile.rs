@@ -99,8 +99,7 @@ fn profile_name(text: &str) -> Result<String, String> {
     Err("write up to 100 letters, digits, `.`, `_` and `-`".to_owned())
 }
 
-/// A profile as the command prints it. Values of keys that this version does not know are never printed, because they
-/// may be secrets.
+/// A profile as shown to the user. Unknown keys are listed without their values, which may be secrets.
 #[derive(Debug, Serialize)]
 struct Listed {
     name: String,
@@ -232,7 +231,7 @@ fn create(mut profiles: Profiles, args: &CreateArgs, common: &Common) -> Outcome
     output::print_done(common.output, &List(vec![Done::new(name, verb, false)]))
 }
 
-/// Formats a duration in the form that [`moment::parse_span`] parses.
+/// Formats a duration as `10s` or `250ms`, the syntax that `--timeout` accepts.
 fn span_text(span: Duration) -> String {
     if span.subsec_millis() == 0 { format!("{}s", span.as_secs()) } else { format!("{}ms", span.as_millis()) }
 }

@@ -1,11 +1,10 @@
-//! A line on the terminal that shows how far a command is.
+//! Shows a command's progress on one line of the terminal.
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use std::io::{self, IsTerminal};
 use std::sync::{Mutex, PoisonError};
 
-/// The progress line that is drawn now, so that other messages can be printed above it. The lock is held while a
-/// message is written.
+/// The progress line currently on screen, if any. Code that prints to stderr holds this lock and prints above the line.
 static DRAWN: Mutex<Option<ProgressBar>> = Mutex::new(None);
 
 /// A progress line on stderr. It is drawn only while this process is in the foreground of the terminal, because a
@@ -27,7 +26,7 @@ impl Progress {
         Progress { bar: None }
     }
 
-    /// Shows a message about how far the command is.
+    /// Updates the text of the progress line.
     pub(crate) fn show(&self, message: impl FnOnce() -> String) {
         let Some(bar) = self.bar.as_ref().filter(|bar| !bar.is_finished()) else { return };
         // Check this at every call, because the user may move a running job with `bg` and `fg`.
@@ -43,8 +42,8 @@ impl Progress {
 }
 
 impl Progress {
-    /// Removes the line, unless the shell's prompt is already there. Later calls of [`show`](Self::show) have no
-    /// effect.
+    /// Erases the progress line for good. A background job leaves the screen alone, so as not to erase the shell's
+    /// prompt.
     pub(crate) fn clear(&self) {
         if let Some(bar) = &self.bar {
             *drawn() = None;
@@ -74,13 +73,12 @@ pub(crate) fn beside(write: impl FnOnce()) {
     }
 }
 
-/// Returns whether stderr is the terminal from which this process was started, and this process is in its foreground.
+/// Returns whether stderr is the controlling terminal and this process is its foreground job.
 fn in_foreground() -> bool {
     has_foreground() == Some(true)
 }
 
-/// Returns whether stderr is the terminal from which this process was started, and another process group is in its
-/// foreground. Usually that is the shell.
+/// Returns whether stderr is the controlling terminal and this process runs as a background job.
 pub(crate) fn in_background() -> bool {
     has_foreground() == Some(false)
 }

@@ -60,8 +60,8 @@ fn text(string: &str, out: &mut Vec<u8>) {
     let _ = serde_json::to_writer(out, string);
 }
 
-/// The fields of an input line that `produce --input json` uses. The line may also contain `topic`, `partition` and
-/// `offset`, but they do not decide where the record is written.
+/// A record parsed from one line of `produce --input json`. The line's `topic`, `partition` and `offset` are left out,
+/// because they do not affect where the record is written.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Parsed {
     pub(crate) timestamp: Option<i64>,
@@ -89,7 +89,7 @@ struct Line<'a> {
     headers: Vec<HeaderLine<'a>>,
 }
 
-/// A timestamp in milliseconds since 1970. It can also be parsed from RFC 3339.
+/// A record timestamp in milliseconds since 1970. In JSON input it is either a number or an RFC 3339 string.
 struct Timestamp(i64);
 
 impl<'de> Deserialize<'de> for Timestamp {

@@ -1,4 +1,4 @@
-//! A consumed record in the form in which commands print it, independent of the client's type.
+//! A borrowed view of a consumed record, so that output formatting does not depend on the client library's record type.
 
 use flowstone_client::RecordRef;
 
@@ -12,7 +12,7 @@ pub(crate) struct RecordView<'a> {
     pub(crate) timestamp: i64,
     pub(crate) key: Option<&'a [u8]>,
     pub(crate) value: Option<&'a [u8]>,
-    /// Headers in the order in which they were sent, with duplicates. An empty list needs no allocation.
+    /// The record's headers in their original order. A key may occur more than once.
     pub(crate) headers: Vec<(&'a [u8], Option<&'a [u8]>)>,
 }
 

@@ -4,29 +4,28 @@ use crate::failure::{Failure, Outcome};
 use std::time::Duration;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-/// Signals that arrive within this time of the first one count as the same request. `timeout` and some shells send a
-/// signal to the process and then again to its process group.
+/// A stop signal that follows the first within this time is ignored as a duplicate. The `timeout` command and some
+/// shells signal both the process and its process group.
 const SIGNALS_APART: Duration = Duration::from_millis(300);
 
-/// Receives Ctrl-C, SIGTERM and the closing of the terminal, from the moment when the value is created.
+/// Listens for the signals that stop a command: SIGINT (Ctrl-C), SIGTERM and SIGHUP. Listening starts on creation.
 #[derive(Debug)]
 pub(crate) struct StopSignals {
     interrupt: Signal,
     terminate: Signal,
-    /// Receives SIGHUP, which means that the terminal was closed or the connection to it was lost. `None` if the
-    /// process continues without its terminal.
+    /// Listener for SIGHUP, which is sent when the terminal closes or disconnects. `None` if SIGHUP should not stop the
+    /// process.
     hangup: Option<Signal>,
 }
 
 impl StopSignals {
-    /// Starts to receive signals for a command that ends when its terminal is closed, unless it was started with
-    /// `nohup`.
+    /// Starts listening for SIGINT, SIGTERM and SIGHUP. Under `nohup`, SIGHUP stays ignored.
     pub(crate) fn new() -> Outcome<Self> {
         let hangup = if hangup_is_ignored() { None } else { Some(listen(SignalKind::hangup())?) };
         Ok(StopSignals { hangup, ..Self::of_daemon()? })
     }
 
-    /// Starts to receive signals for a process that continues when its terminal is closed.
+    /// Starts listening for SIGINT and SIGTERM. Ignores SIGHUP, so that the process outlives its terminal.
     pub(crate) fn of_daemon() -> Outcome<Self> {
         // Registering a handler once replaces the system's default action for SIGHUP, which would end the process.
         drop(listen(SignalKind::hangup())?);
@@ -49,7 +48,8 @@ impl StopSignals {
         }
     }
 
-    /// Waits for a second signal. Signals that arrive within [`SIGNALS_APART`] of this call count as the first signal.
+    /// Waits for a second stop signal. Signals during the initial [`SIGNALS_APART`] are ignored as duplicates of the
+    /// first.
     pub(crate) async fn again(&mut self) {
         let apart = tokio::time::sleep(SIGNALS_APART);
         let mut apart = std::pin::pin!(apart);
@@ -74,8 +74,7 @@ fn hangup_is_ignored() -> bool {
     std::fs::read_to_string("/proc/self/status").is_ok_and(|status| ignores_hangup(&status))
 }
 
-/// Returns whether SIGHUP is in the mask of ignored signals in this process status. The lowest bit of the mask is
-/// signal 1, SIGHUP.
+/// Returns whether `status`, the text of `/proc/self/status`, lists SIGHUP as ignored (the lowest bit of `SigIgn`).
 fn ignores_hangup(status: &str) -> bool {
     let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
     mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).is_some_and(|mask| mask & 1 == 1)

@@ -53,7 +53,7 @@ pub(crate) async fn waiting_for<F: Future>(what: impl FnOnce() -> String, future
     future.await
 }
 
-/// Asks for confirmation before something is deleted or changed. Without a terminal, does not ask and returns success.
+/// Asks the user to confirm an action. Succeeds without asking if `yes` is set or there is no terminal.
 ///
 /// # Errors
 /// Fails if the answer was not yes.

@@ -79,8 +79,8 @@ impl std::str::FromStr for Template {
 }
 
 impl Template {
-    /// Appends the record in the form of the template. A null key or value appends nothing. Headers have the form
-    /// `key=value,key=value`.
+    /// Formats the record with this template and appends it to `out`. A null key or value is rendered as empty, and
+    /// headers as `key=value,key=value`.
     pub(crate) fn render(&self, record: &RecordView<'_>, out: &mut Vec<u8>) {
         for piece in &self.pieces {
             match piece {

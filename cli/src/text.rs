@@ -12,8 +12,8 @@ const SAMPLE_BYTES: usize = 64 << 10;
 
 /// Length of the longest byte order mark.
 const MARK_BYTES_MAX: usize = 4;
-/// Byte order marks and the encodings that they mean. UTF-32 comes first, because its mark begins with the mark of
-/// UTF-16.
+/// Byte order marks and their encodings. UTF-32 must be tried first, because its little-endian mark begins with
+/// UTF-16's.
 const MARKS: [(&[u8], Form); 5] = [
     (&[0xff, 0xfe, 0x00, 0x00], Form::Utf32),
     (&[0x00, 0x00, 0xfe, 0xff], Form::Utf32),
@@ -24,7 +24,7 @@ const MARKS: [(&[u8], Form); 5] = [
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Form {
-    /// UTF-8 or any other encoding. The bytes are returned unchanged.
+    /// Any encoding other than UTF-16 and UTF-32, usually UTF-8. The bytes pass through unchanged.
     Plain,
     Utf16 {
         big_endian: bool,
@@ -33,8 +33,8 @@ enum Form {
     Utf32,
 }
 
-/// Reads an input as UTF-8. Changes only three things: it removes a byte order mark, converts UTF-16, and replaces `\r`
-/// if that is the only line end.
+/// A reader that normalizes text. It strips the byte order mark, converts UTF-16 to UTF-8, and turns `\r` into `\n` in
+/// files whose lines end with `\r` alone. All other bytes pass through unchanged.
 pub(crate) struct Text<R> {
     input: R,
     /// Decoder for UTF-16 input; `None` for other input.
@@ -42,7 +42,7 @@ pub(crate) struct Text<R> {
     /// Bytes that were read ahead or decoded. The bytes from `at` on have not been returned yet.
     ready: Vec<u8>,
     at: usize,
-    /// Set when the input has ended, or if the next bytes are not valid UTF-16.
+    /// Why no more text can be decoded: end of input, or invalid UTF-16. `None` until then.
     end: Option<End>,
     /// Whether lines end with `\r` alone, as on old Macs. Each `\r` is then replaced by `\n`.
     carriage_returns: bool,
@@ -55,9 +55,9 @@ enum End {
 }
 
 impl<R: Read> Text<R> {
-    /// Creates the reader, and reads enough to know the encoding and the line ends. `again` reads the same bytes once
-    /// more if the input is a regular file. From a pipe or a terminal this call reads no more than a byte order mark,
-    /// so that it does not wait for more than a line.
+    /// Creates the reader and detects the input's encoding and line endings. For a regular file, `again` is a second
+    /// reader of that file, used to scan ahead. For a pipe or terminal it is `None`, and only the byte order mark is
+    /// read, to avoid blocking on further input.
     ///
     /// # Errors
     /// An error of the input, or an error for UTF-32.
@@ -87,8 +87,7 @@ impl<R: Read> Text<R> {
         Text { input, decoder: None, ready: Vec::new(), at: 0, end: None, carriage_returns: false }
     }
 
-    /// Reads the whole input and returns whether it contains a `\n`. Stops at an error, because the reader of the text
-    /// gets the same error again.
+    /// Scans the input for a `\n`. Returns false on a read error, which is reported later when the records are read.
     fn has_newline(mut self) -> bool {
         let mut block = vec![0; BLOCK_BYTES];
         if self.read_mark().is_err() {
@@ -205,9 +204,10 @@ impl<R: Read> Read for Text<R> {
     }
 }
 
-/// Returns whether the lines of a file end with `\r` alone. A single `\r` within the text counts as part of a value.
+/// Returns whether a file uses `\r` alone as its line ending. A single `\r` in the middle of the file is treated as
+/// data.
 ///
-/// `begin` is the whole file, or its first `SAMPLE_BYTES` bytes and one more.
+/// `begin` holds the first `SAMPLE_BYTES + 1` bytes of the file, or all of a shorter file.
 fn only_carriage_returns_end_lines(begin: &[u8]) -> bool {
     let is_whole_file = begin.len() <= SAMPLE_BYTES;
     let sample = &begin[..begin.len().min(SAMPLE_BYTES)];

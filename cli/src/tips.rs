@@ -1,13 +1,13 @@
-//! Helps users who type commands of Kafka, rpk, nats or kcat. A name of these tools that can mean only one command
-//! works as an alias. For other names and flags, the usage error has a tip.
+//! Helps users who are used to Kafka's tools, rpk, nats or kcat. A command name from those tools works as an alias if
+//! it has exactly one equivalent here. Other familiar names and flags produce a usage error with a tip.
 
 use clap::Command;
 use clap::builder::StyledStr;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use std::ffi::OsString;
 
-/// Aliases of subcommands. They apply to every subcommand with the given name, unless a sibling subcommand already has
-/// the alias as its name.
+/// Subcommand names and their aliases, such as `ls` for `list`. An alias is skipped where it would clash with another
+/// subcommand.
 const USUAL_NAMES: &[(&str, &[&str])] = &[
     ("list", &["ls"]),
     ("describe", &["info", "show", "get"]),
@@ -19,7 +19,8 @@ const USUAL_NAMES: &[(&str, &[&str])] = &[
     ("health", &["status"]),
 ];
 
-/// The tip for a common mistake: the command after which it was typed, the typed words, and the text of the tip.
+/// A hint for a common command-line mistake. The fields are the command (empty at top level), the wrong words that
+/// trigger the hint, and the hint's text.
 struct Tip(&'static str, &'static [&'static str], &'static str);
 
 const TIPS: &[Tip] = &[
@@ -152,7 +153,7 @@ const TIPS: &[Tip] = &[
     ),
 ];
 
-/// Adds the aliases to all subcommands at every level.
+/// Recursively adds familiar aliases, such as `ls` for `list`, to the subcommands.
 pub(crate) fn with_usual_names(command: Command) -> Command {
     let taken: Vec<String> = command.get_subcommands().flat_map(names).collect();
     let has_commands = command.get_name() != "flowstone";
@@ -167,7 +168,7 @@ fn names(command: &Command) -> Vec<String> {
     command.get_name_and_visible_aliases().into_iter().chain(command.get_all_aliases()).map(str::to_owned).collect()
 }
 
-/// Adds a tip with the right command to a usage error if the mistake is a common one.
+/// If the usage error is a common mistake, adds a tip that shows the right command.
 pub(crate) fn with_tip(mut error: clap::Error, model: &Command, arguments: &[OsString]) -> clap::Error {
     let kind = match error.kind() {
         ErrorKind::InvalidSubcommand => ContextKind::InvalidSubcommand,
@@ -197,8 +198,8 @@ fn path(model: &Command, arguments: &[OsString]) -> String {
     path.join(" ")
 }
 
-/// Returns the tip for a word that was typed after the command `path`. For a flag, also searches the tips of the
-/// commands above it.
+/// Looks up the tip for the unknown word `typed` in the subcommand `path`. For a flag, falls back to the tips of the
+/// parent commands.
 fn tip(path: &str, typed: &str) -> Option<&'static str> {
     // `--flag=value` and `--flag value` are the same mistake.
     let typed = typed.split('=').next().unwrap_or(typed);

@@ -205,8 +205,8 @@ pub(crate) async fn run(command: TopicCommand, common: &Common) -> Outcome {
     }
 }
 
-/// Returns a single topic if the user gave one name. Several names, or a pattern, give a list, even if it contains only
-/// one topic.
+/// Shapes the output to match the arguments: one object if `names` is a single topic name, and otherwise a list, even
+/// if only one topic matched.
 fn as_asked(names: &[String], mut topics: Vec<TopicDescription>) -> OneOrMore<TopicDescription> {
     let is_name = matches!(names, [name] if topics.iter().any(|topic| topic.name == *name));
     if is_name && topics.len() == 1 { OneOrMore::One(topics.remove(0)) } else { OneOrMore::More(topics) }

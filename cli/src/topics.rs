@@ -4,14 +4,15 @@ use crate::failure::{Exit, Failure, Outcome};
 use flowstone_client::Client;
 use regex::{Regex, RegexBuilder};
 
-/// An argument that contains one of these characters is a pattern. Topic names do not contain them.
+/// Characters that mark a topic argument as a regular expression. They cannot occur in topic names.
 const PATTERN_CHARACTERS: &[char] = &['*', '+', '?', '[', ']', '(', ')', '{', '}', '|', '^', '$', '\\'];
 
 /// Topic names and patterns from the command line.
 #[derive(Clone, Debug)]
 pub(crate) struct Topics {
     names: Vec<String>,
-    /// Regular expressions that must match the whole name. The `pattern` of a group member works in the same way.
+    /// Topic patterns, each as typed and compiled. As in a consumer group's subscription, a pattern must match the
+    /// whole name.
     patterns: Vec<(String, Regex)>,
 }
 
@@ -37,7 +38,7 @@ impl Topics {
         &self.names
     }
 
-    /// Returns one pattern that matches whatever any given pattern matches, or `None` if no patterns were given.
+    /// Joins all topic patterns with `|` into one regular expression. Returns `None` if there are no patterns.
     pub(crate) fn pattern(&self) -> Option<String> {
         match &self.patterns[..] {
             [] => None,
@@ -53,8 +54,8 @@ impl Topics {
         self.patterns.iter().any(|(_, pattern)| pattern.is_match(name))
     }
 
-    /// Returns the given names, and the names of all current topics that match the patterns. Patterns do not match the
-    /// cluster's internal topics. Does not check whether topics with the given names exist.
+    /// Expands the arguments into topic names. Literal names are returned without checking that they exist. Patterns
+    /// expand to the matching topics, excluding internal ones.
     ///
     /// # Errors
     /// Fails with exit code 3 if a pattern matches no topic.
@@ -68,7 +69,8 @@ impl Topics {
         }
     }
 
-    /// Returns the named topics and those that match the patterns, and the first pattern that matched no topic.
+    /// Expands the names and patterns into a list of topic names. The second result is the first pattern without a
+    /// match, if any.
     pub(crate) async fn resolve_matched(&self, client: &Client) -> Outcome<(Vec<String>, Option<&str>)> {
         let mut resolved = self.names.clone();
         let mut unmatched = None;
@@ -91,10 +93,10 @@ impl Topics {
     }
 }
 
-/// Returns the names of the topics that these arguments select: see [`Topics`].
+/// Expands command-line arguments, each a topic name or a regular expression, into topic names.
 ///
 /// # Errors
-/// As [`Topics::parse`] and [`Topics::resolve`].
+/// Fails if a pattern is invalid or matches no topic, or if the topics cannot be listed.
 pub(crate) async fn resolve(client: &Client, arguments: &[String]) -> Outcome<Vec<String>> {
     Topics::parse(arguments)?.resolve(client).await
 }
@@ -117,9 +119,8 @@ fn compile(pattern: &str) -> Result<Regex, String> {
     })
 }
 
-/// Returns the regular expression that a user means by a shell pattern such as `orders*` or `*`. Returns `None` if the
-/// text is not a shell pattern. As a regular expression, `orders*` would match `order` and `orderss`, which no user
-/// means.
+/// Converts a shell glob such as `orders*` into the intended regular expression, `orders.*`. Returns `None` if
+/// `pattern` does not look like a glob. Unconverted, `orders*` would match `order` and `orderss`.
 fn from_shell_pattern(pattern: &str) -> Option<String> {
     let mut meant = String::new();
     let mut before = None;

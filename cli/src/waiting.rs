@@ -12,7 +12,7 @@ use std::time::Duration;
 /// Whether a "waiting for" line is on the terminal. The lock is held only while writing to the terminal.
 static DRAWN: Mutex<bool> = Mutex::new(false);
 
-/// Terminal codes that delete the line with the cursor.
+/// Escape sequence that erases the current terminal line.
 const CLEAR: &str = "\r\x1b[K";
 
 /// Time after which a command shows what it is waiting for.
@@ -23,7 +23,7 @@ pub(crate) fn tell(wait: &Wait) {
     show(wait);
 }
 
-/// Waits for `future` and returns its output. If that takes more than a second, shows `what` until the end.
+/// Awaits `future`. If that takes more than a second, shows the message `what` until the future completes.
 pub(crate) async fn during<F: Future>(what: &str, future: F) -> F::Output {
     let mut future = std::pin::pin!(future);
     tokio::select! {
@@ -71,7 +71,7 @@ fn columns() -> Option<usize> {
     Some(if columns == 0 { 80 } else { columns })
 }
 
-/// Shortens the text to one line of the terminal, because only one line can be removed later.
+/// Truncates a "waiting for" message to the terminal's width, because a wrapped line could not be erased later.
 fn fitting(wait: impl Display, columns: usize) -> String {
     let text = format!("{wait} ...");
     if text.chars().count() < columns {

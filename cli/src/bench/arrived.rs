@@ -1,11 +1,11 @@
-//! Counts the records of a benchmark that were stored, from the number of records in the topic. Needed with
-//! `acks=none`, because there are no acknowledgements to count.
+//! Counts how many of a benchmark's records were stored, by measuring how much the topic grew. Needed with `acks=none`,
+//! where there are no acknowledgements to count.
 
 use crate::failure::{Exit, Failure, Outcome};
 use flowstone_client::{Client, TopicDescription};
 use std::time::{Duration, Instant};
 
-/// Time between two requests for the topic's description.
+/// Interval at which the topic is polled until the benchmark's records are committed.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 
 /// Counts the records that a benchmark stores, by comparing the topic's record count before and after.
@@ -23,8 +23,8 @@ impl Arrivals {
         Ok(Arrivals { client: client.clone(), topic: topic.to_owned(), records_before: records(&described) })
     }
 
-    /// Returns the number of records stored since [`watch`](Self::watch). All producers must be closed before this
-    /// call.
+    /// Waits up to `patience` for all appended records to be committed, then returns how many records the topic has
+    /// gained since counting began. Close all producers first.
     pub(crate) async fn count(self, patience: Duration) -> Outcome<u64> {
         let began = Instant::now();
         let admin = self.client.admin();

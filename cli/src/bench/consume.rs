@@ -50,7 +50,8 @@ pub(crate) async fn run(args: &BenchArgs, client: &Client, topic: &Topic, common
     Ok(measured)
 }
 
-/// Returns how many records each consumer reads, so that all consumers together read `wanted` records.
+/// Divides the `wanted` records among the consumers and returns each consumer's count. No consumer is given more
+/// records than its partitions hold.
 async fn shares(client: &Client, topic: &Topic, wanted: u64, consumers: i32) -> Outcome<Vec<u64>> {
     let mut there = vec![0; consumers as usize];
     for place in client.admin().topic_offsets(&topic.name, OffsetSpec::Start).await? {

@@ -51,12 +51,12 @@ struct Run {
     began: Instant,
     timeout: Duration,
     latencies: Latencies,
-    /// Number of records that were read.
+    /// Number of records that the consumer has received so far.
     seen: u64,
 }
 
 impl Run {
-    /// Sends each record only after the previous record was read.
+    /// Runs the benchmark with one record in flight: the next is sent once the consumer has received the previous one.
     async fn in_turn(mut self, producer: Producer, mut consumer: Consumer) -> Outcome<Measured> {
         let mut value = Vec::new();
         for number in 0..self.records {
@@ -70,7 +70,7 @@ impl Run {
         self.finish(&producer).await
     }
 
-    /// Sends records at a fixed rate, and reads them meanwhile.
+    /// Runs the benchmark at `rate` records per second, producing and consuming concurrently.
     async fn at_rate(mut self, producer: Producer, mut consumer: Consumer, rate: f64) -> Outcome<Measured> {
         let pace = Pace::new(self.began, rate);
         let mut value = Vec::new();

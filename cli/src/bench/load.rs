@@ -2,7 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-/// Number of positions in the sample text at which a value may start, so that successive values differ.
+/// Number of possible start positions when a record value is cut from a sample text. Varying the start makes successive
+/// values differ.
 const STARTS: usize = 1 << 10;
 
 /// Produces record values of one size. Their text compresses about as well as real text.
@@ -56,7 +57,7 @@ impl Pace {
     }
 }
 
-/// Divides `total` into `parts` parts that differ by at most 1, and returns the part with this index.
+/// Splits `total` as evenly as possible into `parts` shares, and returns the size of share number `index`.
 pub(crate) fn share(total: u64, parts: u64, index: u64) -> u64 {
     total / parts + u64::from(index < total % parts)
 }

@@ -1,4 +1,4 @@
-//! `flowstone bench`: measures the client's speed as a program would use it.
+//! `flowstone bench`: measures throughput and latency through the same client library that applications use.
 
 mod arrived;
 mod consume;

@@ -13,7 +13,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Without `--rate`, one record in this many is timed. Its latency is recorded for all of them.
+/// Sampling interval for latency when `--rate` is not set: one record in this many is timed and represents the rest.
 const SAMPLE: u64 = 64;
 
 /// Number of records if `--records` is not given.

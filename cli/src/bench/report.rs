@@ -14,7 +14,7 @@ impl Latencies {
         Latencies(Histogram::new_with_bounds(1, 3_600_000_000, 3).expect("the bounds are valid"))
     }
 
-    /// Records the latency `took` for `records` records.
+    /// Adds the latency `took` to the histogram, counting it `records` times.
     pub(crate) fn record(&mut self, took: Duration, records: u64) {
         let micros = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
         self.0.saturating_record_n(micros, records);

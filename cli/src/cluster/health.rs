@@ -13,9 +13,9 @@ use serde::Serialize;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-/// Time between two requests with `--watch`.
+/// Interval at which `--watch` polls the cluster's health.
 const WATCH_EVERY: Duration = Duration::from_secs(1);
-/// Time between two requests with `--wait`.
+/// Interval at which `--wait` polls the cluster's health.
 const WAIT_EVERY: Duration = Duration::from_millis(500);
 
 #[derive(Args, Debug)]
@@ -132,7 +132,7 @@ impl Row for PartitionHealth {
 struct ProblemGroup<'a>(Vec<&'a PartitionHealth>);
 
 impl ProblemGroup<'_> {
-    /// Groups partitions by problem and detail, in the order in which each group appears first.
+    /// Groups partitions whose `problem` and `detail` fields are equal. Groups are ordered by first appearance.
     fn of(partitions: &[PartitionHealth]) -> Vec<ProblemGroup<'_>> {
         let mut groups: Vec<ProblemGroup<'_>> = Vec::new();
         for partition in partitions {
@@ -150,8 +150,7 @@ impl Row for ProblemGroup<'_> {
     const HEADINGS: &'static [&'static str] = PartitionHealth::HEADINGS;
     const NARROW: usize = PartitionHealth::NARROW;
 
-    /// Returns the table cells for this group of partitions. A group of several shows their count and the values they
-    /// share.
+    /// Summarizes these partitions in one table row: how many there are, and the values they have in common.
     fn cells(&self) -> Vec<String> {
         let [first, others @ ..] = &self.0[..] else { return Vec::new() };
         let mut cells = first.cells();
@@ -216,7 +215,7 @@ impl Shown for ClusterHealth {
     }
 }
 
-/// Returns a problem's description with the number of partitions that it affects.
+/// Appends the number of affected partitions to the problem description `what`.
 fn concerning(what: &str, partitions: i32) -> String {
     match partitions {
         0 => what.to_owned(),
@@ -252,7 +251,7 @@ fn verdict(health: &ClusterHealth) -> Outcome {
     }
 }
 
-/// Repeats the request until the cluster is healthy or `patience` has passed. Meanwhile prints the problems.
+/// Polls until the cluster is healthy or the timeout `patience` expires. Shows the remaining problems while waiting.
 async fn wait(admin: &Admin, patience: Duration, format: Format) -> Outcome {
     let began = Instant::now();
     let mut waiting = LongWait::new();

@@ -1,5 +1,5 @@
-//! Completes names for the shell by asking the cluster that the typed command line names. This must be quick and must
-//! not print errors, because the user is typing.
+//! Fetches names, such as topic names, from the cluster for tab completion. This must be quick and must not print
+//! errors, because the user is typing.
 
 use crate::args::{Common, Given};
 use crate::connect;
@@ -9,9 +9,9 @@ use clap_complete::CompletionCandidate;
 use std::ffi::{OsStr, OsString};
 use std::time::Duration;
 
-/// Time limit for the cluster's answer to a completion.
+/// How long tab completion waits for the cluster to respond.
 const ANSWER_MAX: Duration = Duration::from_millis(700);
-/// Maximum number of completed names. It is more than a user would read.
+/// Maximum number of names that tab completion offers.
 const NAMES_MAX: usize = 1_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,13 +30,13 @@ pub(super) fn starting_with(kind: Kind, typed: &OsStr) -> Vec<CompletionCandidat
     names.take(NAMES_MAX).map(CompletionCandidate::new).collect()
 }
 
-/// Returns whether a shell reads the name as one word without quotes, and the command does not read it as a flag. Bash
-/// inserts completions without quotes, so a group named `$(reboot)` would run a command.
+/// Returns whether `name` is safe to offer as a completion: it needs no shell quoting and does not look like a flag.
+/// Bash inserts completions unquoted, so a group named `$(reboot)` would run a command.
 fn is_plain(name: &str) -> bool {
     !name.starts_with('-') && name.chars().all(|letter| letter.is_ascii_alphanumeric() || "._-/".contains(letter))
 }
 
-/// Asks the cluster for its names of this kind. Returns `None` if the cluster does not answer in time.
+/// Fetches the cluster's topic names, group names or transactional ids. Returns `None` on an error or a timeout.
 fn asked(kind: Kind) -> Option<Vec<String>> {
     let common = profile::settle_quietly(common(std::env::args_os())?)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().ok()?;
@@ -59,8 +59,8 @@ fn asked(kind: Kind) -> Option<Vec<String>> {
     names
 }
 
-/// Parses the common flags of the command line that the user is typing. The shell passes that line after `--`. The rest
-/// of it may not be a valid command yet.
+/// Extracts `--server` and `--profile` from the unfinished command line that is being completed. In `arguments`, that
+/// line follows `--`.
 fn common(arguments: impl Iterator<Item = OsString>) -> Option<Common> {
     let words: Vec<OsString> = arguments.skip_while(|word| word != "--").skip(2).collect();
     let mut line: Vec<OsString> = vec!["flowstone".into()];

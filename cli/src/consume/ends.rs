@@ -1,4 +1,4 @@
-//! Computes the offset at which reading of each partition ends, from `-e` and `--until` together.
+//! Works out where `flowstone consume` stops in each partition, given the flags `-e` and `--until`.
 
 use super::ConsumeArgs;
 use crate::failure::Outcome;
@@ -9,7 +9,7 @@ use std::collections::HashMap;
 use std::time::{Duration, Instant};
 use tokio::task::JoinHandle;
 
-/// Time between two requests for the ends of partitions, while they are not known yet.
+/// Interval at which the partitions' end offsets are polled while no partition has reached the `--until` offset.
 const LOOK_AGAIN: Duration = Duration::from_secs(1);
 
 /// Where the command stops reading each partition.
@@ -22,11 +22,10 @@ pub(super) enum Goal {
     /// Stops before the first record whose timestamp, in milliseconds since 1970, is at least this value. If there is
     /// no such record, stops at the current end of the partition.
     Time(i64),
-    /// Stops before this offset. If a partition does not reach the offset, it is read to its end once another partition
-    /// has reached the offset. Until then the command waits for more records.
+    /// Stops before this offset. Waits until at least one partition has grown that far; shorter partitions then stop at
+    /// their current end.
     Offset(i64),
-    /// Stops before this offset, or at the current end of a partition that does not reach it. The command does not wait
-    /// for more records.
+    /// Stops before this offset or at the partition's current end, whichever comes first. Never waits for new records.
     OffsetOrEnd(i64),
 }
 
@@ -42,8 +41,8 @@ impl Goal {
         }
     }
 
-    /// Returns the offset at which reading of each partition ends, computed from the partitions' current ends. Returns
-    /// `None` if reading never ends, or no partition reaches the wanted offset yet.
+    /// Given each partition's current end offset, returns the offset at which to stop reading it. Returns `None` if
+    /// reading never stops, or must wait for a partition to grow to the `--until` offset.
     fn cut(self, ends: impl Iterator<Item = i64> + Clone) -> Option<Vec<i64>> {
         match self {
             Goal::Never => None,
@@ -54,18 +53,18 @@ impl Goal {
     }
 }
 
-/// The offsets at which reading of the partitions ends. They are looked up when reading begins. If they cannot be
-/// decided then, the lookup is repeated.
+/// The offset at which `flowstone consume` stops in each partition. These offsets are looked up at startup, and again
+/// periodically if no partition has reached the `--until` offset yet.
 #[derive(Debug)]
 pub(super) struct Ends {
     admin: Admin,
     goal: Goal,
-    /// Whether only committed records are read. Reading then stops before the oldest open transaction.
+    /// Whether the isolation level is `read_committed`. If so, reading stops at the last stable offset at the latest.
     committed: bool,
     places: Vec<(String, i32)>,
     known: Option<HashMap<String, HashMap<i32, i64>>>,
     looked_up: Instant,
-    /// Running lookup of the partitions' end offsets, while the offsets at which to stop are unknown.
+    /// In-flight background request for the partitions' end offsets, if any.
     asking: Option<JoinHandle<flowstone_client::Result<Vec<OffsetInfo>>>>,
 }
 
@@ -100,7 +99,8 @@ impl Ends {
         }
     }
 
-    /// Computes the offsets at which reading stops from the offsets that the brokers returned.
+    /// Handles the response to an end-offset lookup: stores where to stop reading each partition, if that can be
+    /// decided yet.
     fn found(&mut self, found: Vec<OffsetInfo>) {
         let readable =
             |info: &OffsetInfo| if self.committed { info.offset.min(info.last_stable_offset) } else { info.offset };
@@ -113,13 +113,12 @@ impl Ends {
         }
     }
 
-    /// Returns whether reading stops at an offset, which the caller must compare with the consumer's positions.
+    /// Returns whether reading has a stopping point (`-e` or `--until`) that the caller must watch for.
     pub(super) fn are_watched(&self) -> bool {
         self.goal != Goal::Never && !self.places.is_empty()
     }
 
-    /// Describes what the command is waiting for. `left` is the number of records that are still wanted, if there is a
-    /// limit.
+    /// Returns the text for the "waiting for" message. `left` is the number of records remaining under the `-n` limit.
     pub(super) fn waited_for(&self, left: Option<u64>) -> String {
         match (left, self.goal) {
             (Some(1), _) => "one more record".to_owned(),
@@ -131,9 +130,8 @@ impl Ends {
         }
     }
 
-    /// Returns the offset at which reading of each partition ends, or `None` if that is not known yet. While it is not
-    /// known, asks the brokers again from time to time. Does not wait for the answer, because a partition without a
-    /// leader must not delay the records of other partitions.
+    /// Returns the offset at which to stop in each partition, or `None` while those offsets are unknown. In that case
+    /// it periodically restarts the lookup in the background, so that a leaderless partition does not delay the others.
     pub(super) fn positions(&mut self) -> Option<Vec<Position>> {
         if let Some(answer) = self.asking.as_mut().and_then(FutureExt::now_or_never) {
             self.asking = None;
@@ -154,7 +152,7 @@ impl Ends {
         Some(known.iter().flat_map(of_topic).collect())
     }
 
-    /// Returns the offset at which reading of this partition ends, or the largest offset if that is not known.
+    /// Returns the offset at which to stop reading this partition, or `i64::MAX` if no limit is known.
     pub(super) fn until(&self, topic: &str, partition: i32) -> i64 {
         let known = self.known.as_ref().and_then(|known| known.get(topic)?.get(&partition).copied());
         match self.goal {

@@ -18,9 +18,9 @@ use std::time::{Duration, Instant};
 
 /// Time between two commits while records arrive.
 const COMMIT_EVERY: Duration = Duration::from_secs(1);
-/// Time between two requests for the positions of the group's other members.
+/// Interval at which this consumer checks how far the other group members have read.
 const ASK_EVERY: Duration = Duration::from_millis(500);
-/// Time limit for reassigning a killed member's partitions, after the member's session has ended.
+/// Time allowed for the group to reassign a dead member's partitions after its session has expired.
 const REASSIGNMENT: Duration = Duration::from_secs(5);
 /// Maximum number of partitions that a message lists by name.
 const NAMED_MAX: usize = 10;
@@ -92,8 +92,8 @@ pub(super) async fn run(
     reading.finish(done, common.timeout).await
 }
 
-/// Returns how long the group may make no progress before the command fails. The partitions of a killed member are
-/// reassigned only when its session has ended. So the command waits for that unless `--timeout` is given.
+/// Returns how long the group may stall before the command fails. Unless `--timeout` is set, this is longer than
+/// `session_timeout`, so that a dead member's partitions can be reassigned first.
 fn patience(common: &Common, session_timeout: Duration) -> Duration {
     let timeout = match common.given.timeout {
         FlagSource::Unset => common.timeout.max(session_timeout),
@@ -102,8 +102,8 @@ fn patience(common: &Common, session_timeout: Duration) -> Duration {
     timeout.saturating_add(REASSIGNMENT)
 }
 
-/// Returns the outcome after a signal. A signal is the usual way to end reading without a limit. With a limit, wanted
-/// records are missing, so it is a failure.
+/// Returns the command's result after a stop signal such as Ctrl-C: a failure if the signal cut short a read limited by
+/// `-n`, `-e` or `--until`, and success otherwise.
 fn stopped(args: &ConsumeArgs) -> Outcome {
     match (args.count, Goal::new(args)) {
         (None, Goal::Never) => Ok(()),
@@ -122,29 +122,30 @@ fn named(positions: &[&Position]) -> String {
 }
 
 struct Reading {
-    /// Declared before `group`, because fields are dropped in this order. Revocations in the event queue must be
-    /// released before the member leaves.
+    /// Queue of rebalance events. Declared before `group` so that it is dropped first: queued partition revocations
+    /// must be released before this member leaves the group.
     events: GroupEvents,
     group: GroupConsumer,
     printing: Printing,
     ends: Ends,
     /// Where to begin in partitions without a committed offset.
     from: From,
-    /// End offsets of the partitions that do not reach the offset at which reading should begin.
+    /// End offsets of the partitions that end before the offset given with `--from`.
     shorter: Vec<Position>,
     timeout: Duration,
-    /// Time without progress of any member after which the command fails.
+    /// How long the whole consumer group may make no progress before the command fails.
     patience: Duration,
     /// Start of the wait for the next record; `None` while records arrive.
     waiting_since: Option<Instant>,
     /// Whether the command has printed what it is waiting for.
     is_wait_reported: bool,
-    /// When the group's progress was last checked, and the end offsets that it had not reached then.
+    /// Time and result of the last check of the group's progress. The result lists the stop offsets not yet reached.
     asked: Option<(Instant, Vec<Position>)>,
     admin: Admin,
-    /// The group's committed offsets in the partitions that it has not finished. Omits partitions without one.
+    /// Committed offsets last seen for the partitions that the group is still reading. A change counts as progress.
     committed: Vec<i64>,
-    /// Start positions from `--from` that this member has already committed.
+    /// Positions that this member last committed explicitly because of `--from OFFSET`. Kept to avoid repeating the
+    /// commit.
     committed_starts: Vec<Position>,
     /// When any member of the group last made progress.
     progress_at: Instant,
@@ -189,8 +190,8 @@ impl Reading {
         Ok(())
     }
 
-    /// Handles the error of a partition that does not reach the offset of `--from`: reading then begins at the
-    /// partition's end. Returns false for any other error.
+    /// Seeks to the end of a partition if `error` says that the `--from` offset lies beyond that end. Returns whether
+    /// the error was handled in this way.
     fn begins_at_end(&mut self, error: &Error) -> bool {
         let (Some(topic), Some(partition), From::Offset(offset)) = (error.topic(), error.partition(), self.from) else {
             return false;
@@ -205,7 +206,8 @@ impl Reading {
         }
     }
 
-    /// Prints the wanted records of a batch, and sets the member's position after the last printed record.
+    /// Prints a batch's records up to the limit of `-n`, `-e` or `--until`. Seeks back to the first unprinted record,
+    /// so that it is not committed.
     fn take(&mut self, batch: &RecordBatch) -> Outcome {
         let until = self.ends.until(batch.topic(), batch.partition());
         if let Some(next) = self.printing.take_until(batch, until)? {
@@ -226,7 +228,8 @@ impl Reading {
         Ok(())
     }
 
-    /// Releases revoked partitions, after committing their printed records.
+    /// Gives up the partitions that a rebalance has revoked, after committing the offsets of the records printed so
+    /// far.
     fn release_revoked(&mut self) -> Outcome {
         let mut going: Vec<Revocation> = Vec::new();
         while let Some(Some(event)) = self.events.next().now_or_never() {
@@ -238,8 +241,8 @@ impl Reading {
         if going.is_empty() { Ok(()) } else { self.commit_printed() }
     }
 
-    /// Returns whether the group has read all partitions to their ends, including partitions of other members. If a
-    /// member was killed, its partitions are reassigned when its session ends.
+    /// Returns whether the group has reached the stop offset in every partition, including those assigned to other
+    /// members. A dead member's partitions stay unread until its session expires.
     async fn is_done(&mut self) -> bool {
         let Some(ends) = self.ends.positions() else { return false };
         if !self.group.is_settled() {
@@ -264,8 +267,8 @@ impl Reading {
         is_done
     }
 
-    /// Commits the positions of this member's partitions if reading began at the offset of `--from`. The group does not
-    /// commit such a start on its own. Other members would then wait for a partition that has no records to read.
+    /// Commits this member's positions if `--from OFFSET` was given. A start offset is not committed automatically, so
+    /// other members would keep waiting for a partition in which there is nothing to read.
     async fn commit_start(&mut self, ends: &[Position]) {
         let own = |end: &Position| {
             let position = self.group.position(&end.topic, end.partition).ok()?;
@@ -281,8 +284,8 @@ impl Reading {
         }
     }
 
-    /// Records the current time if the group has made progress since the last answer: if other members have read or
-    /// committed more.
+    /// Resets the stall timer if the group has finished a partition or committed new offsets since the last check.
+    /// `unread` lists the stop offsets that the group has not reached.
     async fn note_progress(&mut self, unread: &[Position]) {
         let Ok(described) = self.admin.describe_group(&self.group.group()).await else { return };
         let places: HashSet<(&str, i32)> = unread.iter().map(|end| (&*end.topic, end.partition)).collect();
@@ -295,7 +298,7 @@ impl Reading {
         }
     }
 
-    /// Fails if reading has end offsets, but no member of the group has advanced towards them for too long.
+    /// Fails if the group has gone too long without advancing towards the stop offsets of `-e` or `--until`.
     async fn check_progress(&mut self) -> Outcome {
         let silence = self.waiting_since.map_or(Duration::ZERO, |since| since.elapsed());
         let silence = silence.min(self.progress_at.elapsed());
@@ -352,7 +355,8 @@ impl Reading {
         Ok(())
     }
 
-    /// Commits the printed records and leaves the group.
+    /// Commits the offsets of the printed records and leaves the group. `done` is the result of reading; its error
+    /// takes precedence over later ones.
     async fn finish(mut self, done: Outcome, timeout: Duration) -> Outcome {
         // Records that could not be written to stdout are not committed.
         let printed = self.printing.flush();

@@ -1,4 +1,5 @@
-//! Reads partitions without a consumer group. Also reads topics that match a pattern and are created later.
+//! Reads partitions without a consumer group. If topics are selected by a pattern, new matching topics are picked up
+//! too.
 
 use super::ConsumeArgs;
 use crate::topics::Topics;
@@ -8,7 +9,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::sync::mpsc;
 
-/// Time between two searches for new topics that match the pattern.
+/// Interval between checks for new topics that match the topic pattern on the command line.
 const LOOK_EVERY: Duration = Duration::from_secs(2);
 
 /// Reads with one consumer for the topics that existed when reading began, and one for each topic created later.
@@ -17,7 +18,8 @@ pub(super) struct Reader {
     consumers: Vec<Consumer>,
     /// Index of the consumer to poll first.
     turn: usize,
-    /// Receives consumers of new topics. `None` without a pattern, or if reading ends with the records that exist now.
+    /// Channel that delivers a consumer for each new topic matching the user's pattern. `None` if new topics are not
+    /// followed.
     later: Option<mpsc::Receiver<Consumer>>,
     by_pattern: bool,
 }
@@ -27,8 +29,8 @@ impl Reader {
         Reader { consumers: vec![consumer], turn: 0, later: None, by_pattern: false }
     }
 
-    /// Makes the reader also read new topics that match the pattern, from their first record. `known` maps the names of
-    /// the topics that are already read to their ids.
+    /// Makes the reader pick up topics that are created later and match a pattern in `topics`. They are read from the
+    /// beginning. `known` holds the name and id of each topic that is being read already.
     pub(super) fn with_later_topics(
         mut self,
         client: &Client,
@@ -79,7 +81,7 @@ impl Reader {
         if ended { Poll::Ready(None) } else { Poll::Pending }
     }
 
-    /// Returns whether every partition in `ends` has been read up to its position or further.
+    /// Returns whether reading has reached each of the partition offsets in `ends`.
     pub(super) fn has_reached(&self, ends: &[Position]) -> bool {
         let read = |end: &Position| {
             let position = |consumer: &Consumer| consumer.position(&end.topic, end.partition).ok();
@@ -89,7 +91,7 @@ impl Reader {
     }
 }
 
-/// Looks for topics that match the pattern, and creates a consumer for each new topic.
+/// Polls for new topics that match a pattern in `topics`, and sends a consumer for each to the channel `consumers`.
 async fn follow(
     client: Client,
     topics: Topics,

@@ -1,6 +1,5 @@
-//! `flowstone debug bundle`: writes one file with what a maintainer needs to know about a cluster, even if half of the
-//! cluster is dead. The file contains no records, no record keys and no secrets. It lists what could not be collected
-//! and why.
+//! `flowstone debug bundle`: collects diagnostics about a cluster into one archive, even if some brokers are down. The
+//! archive contains no records, record keys or secrets. It lists what could not be collected and why.
 
 use crate::args::{Common, VERSION};
 use crate::connect;
@@ -23,13 +22,13 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tempfile::NamedTempFile;
 
-/// Maximum number of topics, and of consumer groups, that the archive describes. The others are only listed by name.
+/// Maximum number of topics that the debug bundle describes in detail. The same limit applies to consumer groups.
 const DESCRIBED_MAX: usize = 2_000;
 /// Maximum number of concurrent requests to the cluster.
 const AT_A_TIME: usize = 16;
 /// Time limit of one request. It is short, because many requests may go to dead brokers.
 const ANSWER_MAX: Duration = Duration::from_secs(5);
-/// Time limit for describing all topics, and for describing all consumer groups.
+/// Total time allowed for fetching topic descriptions. Consumer groups get the same time again.
 const DESCRIBING_MAX: Duration = Duration::from_secs(30);
 
 const EXAMPLES: &str = "\
@@ -179,8 +178,8 @@ pub(crate) async fn run(args: BundleArgs, common: &Common) -> Outcome {
     Err(Failure::new(Exit::Unreachable, message))
 }
 
-/// Creates a file that only its owner can read. The file gets the name `path` when it is complete. So an interrupted
-/// command leaves no partial archive with that name.
+/// Creates a temporary file, readable only by its owner, that is renamed to `path` once the archive is complete. An
+/// interrupted command thus leaves no partial archive at `path`. Fails if `path` exists.
 fn create(path: &Path) -> Outcome<NamedTempFile> {
     let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let created = match path.symlink_metadata() {
@@ -298,7 +297,8 @@ async fn of_cluster(contents: &mut Contents, admin: &Admin) {
     describe(contents, "groups.json", groups, group).await;
 }
 
-/// Writes the descriptions of topics or of consumer groups to one file of the archive, as far as the cluster answers.
+/// Calls `ask` to describe each topic or consumer group in `names`, and adds the descriptions to the archive as `file`.
+/// Failed requests are noted as left out.
 async fn describe<T: Serialize, F: Future<Output = (String, flowstone_client::Result<T>)>>(
     contents: &mut Contents,
     file: &str,

@@ -14,11 +14,11 @@ use std::sync::Arc;
 struct Segment {
     file: String,
     batches: Vec<Batch>,
-    /// Position after the last batch, in bytes.
+    /// Byte position in the segment file at which the last batch ends.
     end_position: u64,
     /// Number of zero bytes after the last batch. This space is preallocated.
     zeros: u64,
-    /// Why the data after the last batch is neither a valid batch nor zeros; `None` if it is.
+    /// Description of the corrupt data that follows the last valid batch. `None` if nothing but zeros follows.
     fault: Option<String>,
 }
 
@@ -33,7 +33,7 @@ struct Batch {
     last_offset: i64,
     leader_epoch: i32,
     records: i32,
-    /// Whether the batch is a control batch that the log itself wrote.
+    /// Whether this is a control batch, written by the broker rather than by a producer.
     control: bool,
     /// Kind of the batch: `data`, or the type of a control batch.
     kind: String,

@@ -11,7 +11,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use tokio::sync::mpsc;
 
-/// Number of chunks that are read before the producer needs them.
+/// Maximum number of chunks of lines that the input thread queues ahead of the producer.
 const CHUNKS_AHEAD: usize = 4;
 
 /// An input that was opened: a file or stdin.
@@ -99,7 +99,8 @@ pub(super) struct ReadAhead {
     pub(super) chunks: mpsc::Receiver<Result<Chunk, String>>,
 }
 
-/// Reads a regular file from its current position on, without changing the position of the original descriptor.
+/// An independent reader of an already open file. It starts at the file's current position and never moves that
+/// position.
 struct SecondReader {
     file: File,
     at: u64,

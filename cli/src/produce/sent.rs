@@ -33,7 +33,7 @@ pub(super) struct Pending {
 /// The records that were sent, and their results.
 #[derive(Debug)]
 pub(super) struct Sent {
-    /// Number of the last line that was read.
+    /// Line number of the input line that was read last.
     pub(super) line: u64,
     /// Records without an acknowledgement, in the order in which they were sent. The producer's buffer limits their
     /// number.
@@ -41,11 +41,11 @@ pub(super) struct Sent {
     pub(super) acknowledged: u64,
     bytes: u64,
     failures: Vec<Failed>,
-    /// Number of records that end with `\r`. They come from an input with Windows line ends whose `\r` was not removed.
+    /// Number of records sent with a trailing `\r`, probably left over from Windows line endings.
     pub(super) carriage_returns: u64,
-    /// Number of lines whose `\r` was removed only because the first line ends with `\r\n`.
+    /// Number of lines that lost a trailing `\r` because Windows line endings were guessed from the first line.
     pub(super) carriage_returns_removed: u64,
-    /// Whether a record failed for a reason that also applies to the next records.
+    /// Whether a record failed with an error that would make all later records fail too.
     pub(super) has_fatal_error: bool,
     /// Whether acknowledgements are printed. Becomes false when stdout is closed.
     printing: bool,
@@ -78,8 +78,7 @@ impl Sent {
         }
     }
 
-    /// Handles the acknowledgements that have arrived, in the order in which the records were sent. Does not wait for
-    /// others.
+    /// Processes the acknowledgements that have already arrived, in send order, without blocking.
     pub(super) fn look(&mut self) {
         while self.pending.front().is_some_and(|pending| pending.ack.is_done()) {
             if let Some(Pending { ack, line, bytes }) = self.pending.pop_front()
@@ -154,7 +153,8 @@ impl Sent {
         }
     }
 
-    /// Prints how many records are stored. `is_file` is true if the records came from a regular file.
+    /// Prints how many records were produced, and any warning about `\r` at line ends. `is_file` says whether the input
+    /// was a regular file.
     pub(super) fn say_stored(&self, topic: &str, is_file: bool, took: Duration) {
         let seconds = took.as_secs_f64();
         say(format_args!(

@@ -1,14 +1,13 @@
-//! Chooses the cluster for a command. The first of these that names a cluster counts: flag, environment, profile,
-//! default.
+//! Chooses the cluster that a command connects to. The order of precedence is flag, environment, profile, default.
 
 use super::store::Profiles;
 use crate::args::{Common, FlagSource, Origin};
 use crate::failure::Outcome;
 
-/// Sets the addresses and the timeout that the command uses.
+/// Resolves the broker addresses and the timeout from flags, environment and profile, and returns the updated `common`.
 ///
 /// # Errors
-/// Fails if a profile was named that does not exist, or if the file of profiles is needed but invalid.
+/// Fails if a profile was named that does not exist, or if the profiles file is needed but invalid.
 pub(crate) fn settle(common: Common) -> Outcome<Common> {
     settle_with(
         common,
@@ -21,8 +20,8 @@ pub(crate) fn settle_quietly(common: Common) -> Option<Common> {
     settle_with(common, |_| Profiles::open().map(Some)).ok()
 }
 
-/// Resolves the cluster's addresses and the timeout. `open` loads the profiles; its argument is whether the user named
-/// one.
+/// Resolves the broker addresses and the timeout. The callback `open` loads the profiles file, and is passed `true` if
+/// the user explicitly selected a profile.
 fn settle_with(mut common: Common, open: impl FnOnce(bool) -> Outcome<Option<Profiles>>) -> Outcome<Common> {
     // A profile with an empty name counts as not set.
     let named = common.profile.clone().filter(|name| !name.is_empty());

@@ -22,7 +22,7 @@ pub(super) struct Profile {
     pub(super) server: Option<String>,
     /// Value for `--timeout`, if the profile sets it.
     pub(super) timeout: Option<Duration>,
-    /// Names of keys that this version does not know.
+    /// Keys in the profile that this version of `flowstone` does not recognize.
     pub(super) other_keys: Vec<String>,
 }
 
@@ -34,7 +34,7 @@ pub(super) struct Profiles {
 }
 
 impl Profiles {
-    /// Reads the user's file of profiles. If the file does not exist, there are no profiles.
+    /// Reads the user's profiles file. If the file does not exist, there are no profiles.
     ///
     /// # Errors
     /// Fails if the file cannot be read or is invalid.
@@ -49,8 +49,8 @@ impl Profiles {
         }
     }
 
-    /// Reads the profiles for a command that did not name one. Returns `None` if the file cannot be read, for example
-    /// in a service without a home directory.
+    /// Reads the profiles file, or returns `None` if it is missing or unreadable, as for an account without a home
+    /// directory. Used when no profile was explicitly selected.
     pub(super) fn open_if_readable() -> Outcome<Option<Self>> {
         let Some(path) = path(std::env::var_os("XDG_CONFIG_HOME"), std::env::home_dir()) else { return Ok(None) };
         match std::fs::read(&path) {
@@ -63,7 +63,7 @@ impl Profiles {
         }
     }
 
-    /// Parses the content of the file of profiles.
+    /// Parses the content of the profiles file.
     pub(super) fn parse(path: PathBuf, bytes: Vec<u8>) -> Outcome<Self> {
         let broken = |problem: &str| {
             Failure::usage(format!(
@@ -111,7 +111,7 @@ impl Profiles {
         names
     }
 
-    /// Returns the name of the profile that commands use by default. The profile may have been deleted.
+    /// Returns the name of the default profile, without checking that such a profile exists.
     pub(super) fn current(&self) -> Option<&str> {
         self.document.get(CURRENT)?.as_str()
     }
@@ -186,7 +186,8 @@ impl Profiles {
         }
     }
 
-    /// Writes the file atomically. Only its owner can read it, because later versions may store credentials in it.
+    /// Writes the profiles file atomically. The file is readable only by its owner, because future versions may store
+    /// credentials in it.
     ///
     /// # Errors
     /// Fails if the file cannot be written.
@@ -207,7 +208,7 @@ impl Profiles {
     }
 }
 
-/// Sets a key to this text, and keeps the comments around the key.
+/// Sets `key` to `text` in a TOML table, preserving the surrounding comments.
 fn put(table: &mut dyn TableLike, key: &str, text: &str) {
     match table.get_mut(key).and_then(Item::as_value_mut) {
         Some(old) => {
@@ -219,8 +220,8 @@ fn put(table: &mut dyn TableLike, key: &str, text: &str) {
     }
 }
 
-/// Returns the path of the file of profiles. Follows the XDG base directory specification, which ignores relative
-/// paths.
+/// Returns the path of `profiles.toml` under `config_home`, or else under `.config` in `home`. Relative directories are
+/// ignored, as the XDG specification requires.
 fn path(config_home: Option<OsString>, home: Option<PathBuf>) -> Option<PathBuf> {
     let config = config_home.map(PathBuf::from).filter(|folder| folder.is_absolute());
     let config = config.or_else(|| home.filter(|home| home.is_absolute()).map(|home| home.join(".config")));

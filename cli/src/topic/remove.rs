@@ -10,19 +10,19 @@ use flowstone_client::{Client, OffsetSpec, TopicDescription};
 use serde::Serialize;
 use std::io::{self, IsTerminal};
 
-/// A topic that is deleted, as the command prints it.
+/// Output of `topic delete` for one topic.
 #[derive(Debug, Serialize)]
 struct Deleted {
     name: String,
     partitions: usize,
-    /// Number of records in the topic. `None` if a partition did not answer.
+    /// Number of records in the topic. `None` if any partition could not be queried.
     records: Option<u64>,
     /// Whether nothing was deleted because it was a dry run.
     dry_run: bool,
-    /// Number of records in those partitions of the topic that answered.
+    /// Total number of records in the partitions that could be queried.
     #[serde(skip)]
     known: u64,
-    /// Number of partitions of the topic that did not answer.
+    /// Number of partitions whose record count could not be queried.
     #[serde(skip)]
     silent: usize,
 }
@@ -36,7 +36,7 @@ impl Deleted {
         Deleted { name: topic.name.clone(), partitions: topic.partitions.len(), records, dry_run, known, silent }
     }
 
-    /// Describes the topic and its records, for the question to the user.
+    /// Describes the topic and its size for the prompt that confirms the deletion.
     fn describe(&self) -> String {
         let records = match (self.records, self.known) {
             (Some(records), _) => count(records, "record"),
@@ -117,7 +117,7 @@ pub(super) async fn delete(client: &Client, args: &DeleteArgs, format: Format) -
     output::print_done(format, &List(deleted))
 }
 
-/// The partitions that `trim` applies to: its second argument.
+/// The partitions selected by the second argument of `topic trim`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Partitions {
     All,
@@ -133,8 +133,8 @@ pub(super) fn partitions(text: &str) -> Result<Partitions, String> {
     numbers.map(Partitions::These).ok_or_else(|| "write a partition, several as in 0,1,2, or `all`".to_owned())
 }
 
-/// Parses the offset to trim to: an offset, `end` or `@TIME`. Refuses negative numbers, because they mean the end in
-/// Kafka's tools but the last records in `consume`.
+/// Parses the position to trim to: an offset, `end` or `@TIME`. Negative numbers are rejected as ambiguous: `-1` means
+/// "the end" in Kafka's tools but "the last record" in `flowstone consume`.
 pub(super) fn trim_to(text: &str) -> Result<From, String> {
     match text.parse() {
         Ok(to @ (From::Offset(_) | From::End | From::Time(_))) => Ok(to),
@@ -144,7 +144,7 @@ pub(super) fn trim_to(text: &str) -> Result<From, String> {
     }
 }
 
-/// A partition that is trimmed, as the command prints it.
+/// Output of `topic trim` for one partition.
 #[derive(Debug, Serialize)]
 struct Trimmed {
     topic: String,

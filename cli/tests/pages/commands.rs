@@ -10,16 +10,16 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::Mutex;
 
-/// Languages of fenced blocks that contain commands.
+/// Language tags of the Markdown code blocks that are treated as shell commands.
 const SHELLS: [&str; 2] = ["", "sh"];
-/// Command groups that the pages also mention without the program's name, as in `topic trim`.
+/// Command groups that the documentation may mention without the leading `flowstone`, as in `topic trim`.
 const GROUPS: [&str; 8] = ["broker-admin", "cluster", "debug", "group", "partition", "profile", "topic", "txn"];
-/// Commands that the pages also mention with flags but without the program's name, as in `consume -e`.
+/// Commands that the documentation may mention with flags but without the leading `flowstone`, as in `consume -e`.
 const SINGLE: [&str; 4] = ["consume", "dev", "produce", "verify"];
-/// Name of a profile that does not exist. Each command that would contact a cluster first looks for its profile, and
-/// then ends.
+/// Name of a nonexistent profile. Selecting it makes a command exit after parsing its arguments, before it contacts a
+/// cluster.
 const NO_PROFILE: &str = "not-on-this-machine";
-/// End of each error message of the command-line parser.
+/// Text that ends every clap usage error, by which the test recognizes rejected arguments.
 const REFUSAL: &str = "For more information, try '--help'";
 
 /// Replaces a placeholder such as `ID` or `[--to ID]` by a valid value.
@@ -67,7 +67,7 @@ fn own_commands() -> BTreeMap<Vec<String>, BTreeSet<String>> {
     found
 }
 
-/// Returns the reason why the program does not accept these arguments, if it does not. No command connects to a broker.
+/// Runs `flowstone` with these arguments and returns its usage error, if any. No broker is contacted.
 fn refusal(arguments: &[String], folder: &Path) -> Option<String> {
     let mut command = Command::new(env!("CARGO_BIN_EXE_flowstone"));
     for (variable, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("FLOWSTONE_")) {

@@ -3,7 +3,7 @@
 use crate::page::pages;
 use std::process::Command;
 
-/// Pages that also mention flags of other programs.
+/// Documentation pages that mention the flags of programs other than `flowstone`.
 const OTHER_PROGRAMS: [&str; 8] = [
     "ARCHITECTURE.md",
     "docs/from-kafka.md",

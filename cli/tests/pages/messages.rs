@@ -3,11 +3,11 @@
 use crate::page::{pages, root};
 use std::path::Path;
 
-/// Source directories of the crates that contain a broker's messages.
+/// Source directories that are searched for the broker messages quoted in the documentation.
 const SOURCES: [&str; 4] = ["broker/src", "coordination/src", "replication/src", "storage/src"];
 
-/// Appends all source files below a directory to `sources`. A string that continues on the next line is joined as the
-/// compiler does it.
+/// Appends the text of all Rust files under `folder` to `sources`, joining string literals that are continued with a
+/// backslash.
 fn read_sources(folder: &Path, sources: &mut String) {
     for entry in std::fs::read_dir(folder).expect("a folder") {
         let path = entry.expect("an entry").path();
@@ -22,7 +22,7 @@ fn read_sources(folder: &Path, sources: &mut String) {
     }
 }
 
-/// Returns the fixed parts of a message. Words in capitals, such as `N` and `ADDRESS`, are placeholders for variable
+/// Splits a documented message at its upper-case placeholders, such as `N` and `ADDRESS`, and returns the literal
 /// parts.
 fn fixed_parts(message: &str) -> Vec<String> {
     let is_placeholder = |word: &str| !word.is_empty() && word.chars().all(|c| c.is_ascii_uppercase());

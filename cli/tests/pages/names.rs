@@ -7,9 +7,9 @@ use std::collections::BTreeSet;
 
 /// Names that look like error codes but are not: a placeholder and a flag of the Linux kernel.
 const NO_CODES: [&str; 2] = ["DATA_DIR", "RWF_NOWAIT"];
-/// Settings of Kafka's clients, which look like keys of a broker.
+/// Kafka settings in the documentation that could be mistaken for Flowstone configuration keys.
 const KAFKA_KEYS: [&str; 2] = ["group.protocol", "transaction.version"];
-/// Names of crates, which look like metrics.
+/// Crate names in the documentation that could be mistaken for metric names.
 const CRATES: [&str; 2] = ["flowstone_broker", "flowstone_client"];
 
 /// Returns all keys of a broker's configuration.
@@ -22,8 +22,7 @@ pub(crate) fn is_setting(settings: &BTreeSet<String>, key: &str) -> bool {
     settings.contains(key) || settings.contains(&format!("topic.{key}"))
 }
 
-/// Returns the inline code of a page. Leaves out the first column of tables about Kafka, because it contains Kafka's
-/// names.
+/// Returns a page's inline code spans, except for the Kafka names in the first table column of `docs/from-kafka.md`.
 fn own_names(page: &Page) -> Vec<&str> {
     let (prose, _) = page.parts();
     let own = prose.into_iter().map(|line| match line.strip_prefix("| ") {

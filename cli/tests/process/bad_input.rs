@@ -1,4 +1,4 @@
-//! Tests mistakes of users on the command line. Each mistake has an exit code, and a message that names it.
+//! Tests that each command-line mistake produces the right exit code and a message that explains the mistake.
 
 use crate::daemon::Daemon;
 use crate::running::{FLOWSTONE, Running, flowstone};

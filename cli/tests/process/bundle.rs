@@ -10,7 +10,7 @@ use std::io::Read;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-/// Returns the files of an archive by name, without the name of their directory.
+/// Unpacks a `.tar.gz` into a map from file path to content. Paths omit the top-level directory.
 fn unpacked(archive: impl Read) -> BTreeMap<String, String> {
     let mut archive = tar::Archive::new(GzDecoder::new(archive));
     let files = archive.entries().expect("an archive").map(|entry| {

@@ -37,7 +37,7 @@ struct HealthCheck {
 #[derive(Default)]
 struct Ports {
     by_place: BTreeMap<(String, String), SocketAddr>,
-    /// Listeners on these addresses. They are kept until all ports are known, so that no port is chosen twice.
+    /// Listeners that reserve the ports chosen so far, so that no port is chosen twice.
     held: Vec<TcpListener>,
 }
 

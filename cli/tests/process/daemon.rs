@@ -10,7 +10,7 @@ use std::sync::mpsc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-/// Time after which a broker that prints no message counts as hanging.
+/// How long a test waits for a broker to log that it is ready.
 const HANG: Duration = Duration::from_secs(120);
 
 /// A running `flowstone broker`. Dropping it kills the process.
@@ -43,7 +43,7 @@ impl Setup {
         self
     }
 
-    /// Chooses one address for all starts, so that clients can reconnect after a restart.
+    /// Picks a fixed client address for the broker, so that clients can reconnect after a restart.
     pub(crate) fn at_one_address(self) -> Setup {
         let address = port_for_later().local_addr().expect("its address");
         self.at(&address.to_string())
@@ -97,7 +97,7 @@ impl Setup {
         self.start_heard(|_| {})
     }
 
-    /// As [`Setup::start`], but calls `hear` with each message that the broker logs before it is ready.
+    /// Starts the broker and waits until it is ready, passing each earlier log line to `hear`.
     #[track_caller]
     pub(crate) fn start_heard(&self, mut hear: impl FnMut(&str)) -> Daemon {
         let began = Instant::now();
@@ -122,26 +122,26 @@ impl Setup {
         panic!("the broker did not become ready: {}", messages.join().unwrap_or_default());
     }
 
-    /// Starts a broker that cannot run with these settings, and waits until its process has ended.
+    /// Starts a broker that is expected to fail at startup, and waits for it to exit.
     #[track_caller]
     pub(crate) fn start_fails(&self) -> Ended {
         Running::spawn(self.command()).end()
     }
 }
 
-/// Reserves a port that a broker will bind later. Uses 127.0.0.2 if possible. On 127.0.0.1 an outgoing connection could
-/// take the port in between, because the system gives such connections free ports there.
+/// Reserves a port that a broker will bind later. Prefers 127.0.0.2: on 127.0.0.1, an outgoing connection could take
+/// the port after the test releases it and before the broker binds it.
 pub(crate) fn port_for_later() -> TcpListener {
     TcpListener::bind("127.0.0.2:0").or_else(|_| TcpListener::bind("127.0.0.1:0")).expect("a port")
 }
 
-/// Returns the address for clients if the line is the broker's message `ready`.
+/// Extracts the client listener's address from the broker's `ready` log line. Returns `None` for any other line.
 fn ready_at(line: &str) -> Option<String> {
     let message: serde_json::Value = serde_json::from_str(line).ok()?;
     (message["message"] == "ready").then(|| message["client"].as_str().expect("an address").to_owned())
 }
 
-/// Reads all messages of a broker and returns them. Also sends each message to the channel while the channel is open.
+/// Reads a broker's stderr to the end and returns it. Forwards each line to `said` as it arrives.
 fn follow(mut stderr: BufReader<ChildStderr>, said: &mpsc::Sender<String>) -> String {
     let mut all = String::new();
     let mut line = String::new();

@@ -25,7 +25,7 @@ pub(crate) struct Broker {
 pub(crate) struct DevCluster {
     pub(crate) dev: Running,
     pub(crate) brokers: Vec<Broker>,
-    /// Addresses of all brokers for clients, separated by commas.
+    /// Comma-separated client addresses of all brokers.
     pub(crate) servers: String,
     pub(crate) data: PathBuf,
     messages: Option<JoinHandle<String>>,
@@ -151,14 +151,14 @@ impl DevCluster {
         });
     }
 
-    /// Sends this signal to the `dev` process and waits until it ends. Returns its result and its messages.
+    /// Sends `signal` to `flowstone dev` and waits for the process to exit. Returns its result and its stderr.
     #[track_caller]
     pub(crate) fn end(self, signal: Signal) -> (Ended, String) {
         kill_process(self.dev.pid(), signal).expect("it runs");
         self.ends()
     }
 
-    /// Waits until the `dev` process ends on its own. Returns its result and its messages.
+    /// Waits for `flowstone dev` to exit on its own. Returns its result and its stderr.
     #[track_caller]
     pub(crate) fn ends(mut self) -> (Ended, String) {
         let messages = self.messages.take().expect("it is read").join().expect("reading does not panic");
@@ -181,7 +181,7 @@ pub(crate) fn until(what: &str, mut condition: impl FnMut() -> bool) {
     until_told(what, || if condition() { Ok(()) } else { Err(String::new()) });
 }
 
-/// As [`until`], for a condition that returns a text about what is missing.
+/// Polls `condition` until it returns `Ok`. On timeout, panics with `what` and the last error text.
 #[track_caller]
 pub(crate) fn until_told(what: &str, mut condition: impl FnMut() -> Result<(), String>) {
     let began = Instant::now();

@@ -1,4 +1,4 @@
-//! Tests that the commands on the page for users of Kafka exist and run.
+//! Tests that the `flowstone` commands in `docs/from-kafka.md` exist and run.
 
 use crate::daemon::Daemon;
 use std::path::Path;
@@ -7,7 +7,7 @@ use std::path::Path;
 const WANT_MORE: [&str; 5] =
     ["partition move", "partition transfer-leader", "broker-admin drain", "txn abort", "debug segment"];
 
-/// Returns the commands in the last column of the page's table, in order.
+/// Returns the `flowstone` commands from the table that maps Kafka's tools to their equivalents, in order.
 fn commands(page: &str) -> Vec<&str> {
     let section = page.split("\n## ").find(|section| section.starts_with("Commands\n")).expect("a section");
     let rows = section.lines().filter(|line| line.starts_with("| `kafka-"));

@@ -4,7 +4,7 @@ use crate::daemon::Setup;
 use crate::dev_cluster::DevCluster;
 use rustix::process::Signal;
 
-/// Parts of warnings that a slow test machine may cause.
+/// Substrings of the warnings that the test ignores, because a slow machine can cause them.
 const OF_THE_MACHINE: [&str; 2] = ["was paused for a while", "a flush takes too long"];
 /// Maximum number of messages that one broker logs from its start to its end.
 const LINES_MAX: usize = 6;

@@ -72,7 +72,7 @@ fn group_with_stuck_member_fails_after_timeout() {
     kill_process(stuck.pid(), Signal::KILL).expect("it is stopped");
 }
 
-/// Leaves a transaction open that contains an offset of the group, like a program that crashes before its commit.
+/// Commits an offset for `group` inside a transaction and leaves the transaction open, as a crashed application would.
 async fn hold_offset(server: &str, group: &str, id: &str) {
     let client = Client::connect(server).await.expect("a client");
     // Building the producer creates the transactional id.

@@ -14,7 +14,7 @@ fn utf16(text: &str, to_bytes: fn(u16) -> [u8; 2]) -> Vec<u8> {
     std::iter::once(0xfeff).chain(text.encode_utf16()).flat_map(to_bytes).collect()
 }
 
-/// Returns a text in the forms in which editors and spreadsheets save it. The first form is plain UTF-8.
+/// Returns `text` in several encodings and line-ending styles, each with a label. The first is plain UTF-8.
 fn saved(text: &str) -> [(&'static str, Vec<u8>); 7] {
     let windows = text.replace('\n', "\r\n");
     [

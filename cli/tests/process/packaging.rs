@@ -41,7 +41,7 @@ fn alerts() -> Vec<Alert> {
     alerts.groups.into_iter().flat_map(|group| group.rules).collect()
 }
 
-/// Collects all strings that belong to this key, at any depth of the value.
+/// Collects into `found` the string value of every field named `key`, at any nesting depth.
 fn all<'a>(value: &'a Value, key: &str, found: &mut Vec<&'a str>) {
     match value {
         Value::Array(values) => values.iter().for_each(|value| all(value, key, found)),
@@ -65,7 +65,7 @@ fn scraped(admin: SocketAddr) -> String {
     text
 }
 
-/// Runs a broker and uses it. Returns its metrics, each with the names of its labels.
+/// Starts a broker, sends it some traffic and scrapes it. Returns each metric name with its label names.
 fn series(folder: &Path) -> BTreeMap<String, BTreeSet<String>> {
     let admin = port_for_later().local_addr().expect("its address");
     let broker: Daemon = Setup::new(&folder.join("data")).set(&format!("listen.admin={admin}")).start();
@@ -95,7 +95,7 @@ fn series(folder: &Path) -> BTreeMap<String, BTreeSet<String>> {
     series
 }
 
-/// Returns the names of the metrics in an expression, each with the labels that the expression uses.
+/// Returns the metric names in a PromQL expression, each with the labels that the expression filters on.
 fn asked(expression: &str) -> Vec<(&str, Vec<&str>)> {
     let mut asked = Vec::new();
     let mut rest = expression;

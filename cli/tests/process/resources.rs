@@ -178,8 +178,8 @@ fn full_disk_refuses_writes_until_space_is_free() {
     assert_eq!(broker.run(&["consume", "t", "--from", "-1", "-e"]).text(), "after\n");
 }
 
-/// Starts a broker on a separate small disk, and writes until the log has filled the disk. The last value is the
-/// directory that contains the disk.
+/// Starts a broker on a small tmpfs and produces until that disk is full. The returned `TempDir` contains the mount
+/// point. Returns `None` if mounting fails.
 fn on_a_disk_that_it_filled() -> Option<(Daemon, Setup, Mounted, tempfile::TempDir)> {
     let folder = folder();
     let mounted = Mounted::tmpfs(&folder.path().join("disk"), "size=96m")?;
@@ -193,9 +193,9 @@ fn on_a_disk_that_it_filled() -> Option<(Daemon, Setup, Mounted, tempfile::TempD
     Some((broker, setup, mounted, folder))
 }
 
-/// Removes about 60 of the 80 MB that fit on the disk. Less would not be enough. The log may fill the disk up to its
-/// last 4 MiB before the broker notices, and an open segment preallocates up to 8 MiB. The disk counts as full until
-/// these and `storage.free_bytes_min` are free.
+/// Trims about 60 of the topic's 80 MB, so that the broker no longer considers its disk full. Less would not do: the
+/// broker needs `storage.free_bytes_min` free, the log may have filled all but 4 MiB, and an open segment preallocates
+/// up to 8 MiB.
 fn trim_most(broker: &Daemon) {
     broker.run(&["topic", "trim", "t", "0", "60000", "--yes"]).ok();
 }

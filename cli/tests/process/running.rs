@@ -61,14 +61,13 @@ impl Ended {
 pub(crate) struct Running {
     what: String,
     pub(crate) child: Child,
-    /// Dropped when the command has ended. If that takes too long, another thread kills the process, so that reads from
-    /// its output end.
+    /// Dropping this sender cancels a watchdog thread. The watchdog kills a hanging command, so that reads of its
+    /// output do not block forever.
     _watched: mpsc::Sender<()>,
 }
 
 impl Running {
-    /// Starts `flowstone` with pipes for input and output. Removes the environment variable that would select a
-    /// different broker.
+    /// Starts `flowstone` with piped input and output, and with `FLOWSTONE_SERVER` unset.
     pub(crate) fn start<A: AsRef<OsStr>>(arguments: &[A]) -> Running {
         let mut command = program();
         command.args(arguments).env_remove("FLOWSTONE_SERVER");

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 /// Time after which a step of a test counts as hanging, even on a slow machine.
 const HANG: Duration = Duration::from_secs(120);
 
-/// Waits until the end offset of partition 0 is at least `at_least`, according to this server. Returns the end offset.
+/// Polls `server` until the high watermark of the topic's partition 0 reaches `at_least`. Returns the high watermark.
 #[track_caller]
 fn wait_for_end(server: &str, topic: &str, at_least: i64) -> i64 {
     let began = Instant::now();

@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 /// Interval at which a condition is checked while a test waits for it.
 pub(crate) const LOOK_INTERVAL: Duration = Duration::from_millis(20);
 
-/// A broker of a [`Cluster`](crate::Cluster), whose process may or may not run. Dropping this value kills the process.
+/// A broker of a [`Cluster`](crate::Cluster), whose process may be stopped. Dropping this value kills the process.
 #[derive(Debug)]
 pub struct Broker {
     id: i32,
@@ -27,7 +27,7 @@ pub struct Broker {
     peer: Proxy,
     client: Proxy,
     network: Arc<Network>,
-    /// Configuration keys that only this broker has.
+    /// Configuration overrides for this broker, each as `key=value`.
     settings: Vec<String>,
     process: Option<Process>,
 }
@@ -74,23 +74,23 @@ impl Broker {
         &self.data_dir
     }
 
-    /// Returns the proxy in front of the listener for other brokers. They know only the proxy's address.
+    /// Returns the proxy through which other brokers connect to this broker.
     pub fn peer(&self) -> &Proxy {
         &self.peer
     }
 
-    /// Returns the proxy in front of the listener for clients. They know only the proxy's address.
+    /// Returns the proxy through which clients connect to this broker.
     pub fn client(&self) -> &Proxy {
         &self.client
     }
 
-    /// Returns the address of the listener for other brokers, without the proxy. Tests use it to send invalid data.
-    /// Returns `None` if the broker does not run.
+    /// Returns the direct address of the inter-broker listener, bypassing the test proxy, or `None` if the broker is
+    /// not running. Tests send invalid data to this address.
     pub fn peer_listener(&self) -> Option<SocketAddr> {
         self.process.as_ref().map(|process| process.peer)
     }
 
-    /// Gives the broker new addresses for clients and for other brokers. They take effect when it next starts.
+    /// Changes the broker's advertised client and peer addresses, effective from its next start.
     ///
     /// # Errors
     /// No port is free.
@@ -111,8 +111,7 @@ impl Broker {
         self.settings.push(assignment.into());
     }
 
-    /// Starts the process. Does not wait until the broker is ready. Its listeners get free ports, to which the proxies
-    /// forward.
+    /// Starts the broker process on free ports and points its proxies at them. Does not wait until the broker is ready.
     pub(crate) fn start(&mut self, flowstone: &Path, seeds: &[SocketAddr]) -> Outcome {
         let [client, peer, admin] = free_addresses()?;
         let seeds: Vec<String> = seeds.iter().map(|seed| format!("{:?}", seed.to_string())).collect();
@@ -150,12 +149,12 @@ impl Broker {
         Ok(())
     }
 
-    /// Returns whether the process runs. A paused process counts as running.
+    /// Returns whether the process is running. A paused process counts as running.
     pub fn is_running(&self) -> bool {
         self.process.is_some()
     }
 
-    /// Returns the process id. `None` if the broker does not run.
+    /// Returns the process id. `None` if the broker is not running.
     pub fn process_id(&self) -> Option<u32> {
         self.process.as_ref().map(|process| process.child.id())
     }
@@ -173,7 +172,7 @@ impl Broker {
     /// Kills the process with SIGKILL.
     ///
     /// # Errors
-    /// The broker does not run.
+    /// The broker is not running.
     pub fn kill(&mut self) -> Outcome {
         self.running()?;
         self.end();
@@ -191,7 +190,7 @@ impl Broker {
     /// Pauses the process with SIGSTOP. Its connections stay open.
     ///
     /// # Errors
-    /// The broker does not run.
+    /// The broker is not running.
     pub fn pause(&mut self) -> Outcome {
         self.signal(Signal::STOP)?;
         self.process.iter_mut().for_each(|process| process.paused = true);
@@ -201,18 +200,18 @@ impl Broker {
     /// Lets the paused process continue with SIGCONT.
     ///
     /// # Errors
-    /// The broker does not run.
+    /// The broker is not running.
     pub fn resume(&mut self) -> Outcome {
         self.signal(Signal::CONT)?;
         self.process.iter_mut().for_each(|process| process.paused = false);
         Ok(())
     }
 
-    /// Sets the maximum number of open files of the process, and returns the previous maximum. The new one may be lower
-    /// than the number of files that are open now.
+    /// Sets the broker's open-file limit and returns the previous limit. `files` may be less than the number already
+    /// open.
     ///
     /// # Errors
-    /// The broker does not run.
+    /// The broker is not running.
     pub fn limit_open_files(&self, files: u64) -> Outcome<u64> {
         let process = Pid::from_child(&self.running()?.child);
         let failure = || Failure::of(format!("the limits of broker {}", self.id));
@@ -225,7 +224,7 @@ impl Broker {
     /// Returns the private memory of the process in bytes. Mapped files do not count.
     ///
     /// # Errors
-    /// The broker does not run.
+    /// The broker is not running.
     pub fn own_memory(&self) -> Outcome<u64> {
         let path = format!("/proc/{}/status", self.running()?.child.id());
         let status = fs::read_to_string(&path).map_err(Failure::of(&path))?;
@@ -243,7 +242,7 @@ impl Broker {
     /// Stops the process with SIGTERM and waits until it has ended.
     ///
     /// # Errors
-    /// The broker does not run, or does not end within `patience`.
+    /// The broker is not running, or does not end within `patience`.
     pub fn terminate(&mut self, patience: Duration) -> Outcome<ExitStatus> {
         self.signal(Signal::TERM)?;
         Ok(self.wait_for_end(patience)?.status)
@@ -271,10 +270,10 @@ impl Broker {
         }
     }
 
-    /// Deletes the data directory. The broker must not run.
+    /// Deletes the data directory. The broker must be stopped.
     ///
     /// # Errors
-    /// The broker runs, or a file cannot be deleted.
+    /// The broker is running, or a file cannot be deleted.
     pub fn wipe(&mut self) -> Outcome {
         if self.is_running() {
             return Err(Failure::new(format!("broker {} is running; kill it first", self.id)));
@@ -287,10 +286,10 @@ impl Broker {
         }
     }
 
-    /// Asks the broker whether it is ready. If it is not, the inner result has the reasons.
+    /// Probes the broker's readiness. The inner `Err` says why the broker is not ready.
     ///
     /// # Errors
-    /// The process has ended. A broker that ends while a test waits for it has a bug.
+    /// The broker is not running, or has exited unexpectedly.
     pub fn ready(&mut self) -> Outcome<Result<(), String>> {
         let Some(process) = &mut self.process else {
             return Err(Failure::new(format!("broker {} is not running", self.id)));
@@ -350,7 +349,7 @@ impl Broker {
         fs::read(self.messages_file()).map(|bytes| String::from_utf8_lossy(&bytes).into_owned()).unwrap_or_default()
     }
 
-    /// Returns the last log messages of the broker. If it has panicked before them, also returns where.
+    /// Returns the broker's last 15 log lines, preceded by the latest panic message from earlier in the log, if any.
     pub fn last_messages(&self) -> String {
         let all = self.messages();
         let lines: Vec<&str> = all.lines().collect();
@@ -367,12 +366,10 @@ impl Drop for Broker {
     }
 }
 
-/// Returns free addresses for the three listeners of a broker: for clients, for other brokers, and for probes and
-/// metrics.
+/// Returns free addresses for a broker's client, peer and admin listeners.
 ///
-/// The broker binds them only a little later. Until then, the operating system could use the same port for an outgoing
-/// connection, whose local address is 127.0.0.1. To avoid this, these addresses have a different IP address of the
-/// loopback interface, if the machine has more than one.
+/// Uses a loopback address other than 127.0.0.1 if possible. On 127.0.0.1, an outgoing connection could take one of the
+/// ports before the broker binds it.
 ///
 /// # Errors
 /// No port is free.

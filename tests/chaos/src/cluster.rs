@@ -1,4 +1,4 @@
-//! Runs several broker processes as one cluster, and commands of the `flowstone` binary that use this cluster.
+//! Runs a test cluster of broker processes, and runs `flowstone` commands against it.
 
 use crate::broker::{Broker, LOOK_INTERVAL};
 use crate::failure::{Failure, Outcome};
@@ -43,7 +43,7 @@ impl Setup {
         self
     }
 
-    /// Runs this `flowstone` binary instead of the one that was built with this program.
+    /// Sets the `flowstone` binary to run. The default is the one built alongside the tests.
     #[must_use]
     pub fn flowstone(mut self, flowstone: &Path) -> Setup {
         self.flowstone = Some(flowstone.to_owned());
@@ -104,12 +104,12 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Returns the network between the nodes, which tests can disturb.
+    /// Returns the proxied network between brokers and clients, into which tests inject faults.
     pub fn network(&self) -> &Network {
         &self.network
     }
 
-    /// Returns all brokers of the cluster, including those that do not run.
+    /// Returns all brokers of the cluster, including stopped ones.
     pub fn brokers(&self) -> &[Broker] {
         &self.brokers
     }
@@ -195,8 +195,7 @@ impl Cluster {
         self.brokers.iter().map(|broker| broker.client().address().to_string()).collect::<Vec<_>>().join(",")
     }
 
-    /// Removes a broker from this list for good, after it was killed. Commands no longer use it, and it is not started
-    /// again.
+    /// Makes the test harness forget a killed broker: it is left out of `--server` and is never restarted.
     pub fn remove(&mut self, id: i32) {
         self.brokers.retain(|broker| broker.id() != id);
     }
@@ -210,7 +209,7 @@ impl Cluster {
         }
     }
 
-    /// Returns a command of the `flowstone` binary that uses this cluster. The caller must start it.
+    /// Builds a `flowstone` command that targets this cluster, without starting it.
     pub fn command(&self, arguments: &[&str]) -> Command {
         self.command_at(&self.servers(), arguments)
     }
@@ -222,10 +221,10 @@ impl Cluster {
         command
     }
 
-    /// Runs a command with `-o json` that uses only this broker. Returns its output.
+    /// Runs a `flowstone` command with `broker` as its only `--server`, and returns the parsed JSON output.
     ///
     /// # Errors
-    /// The broker does not run, or the command does not print JSON.
+    /// The broker is not running, or the command does not print JSON.
     pub(crate) fn json_of(&self, broker: &Broker, arguments: &[&str]) -> Outcome<serde_json::Value> {
         if !broker.is_running() || broker.is_paused() {
             return Err(Failure::new(format!("broker {} is stopped or paused", broker.id())));
@@ -236,7 +235,7 @@ impl Cluster {
         serde_json::from_slice(&output.stdout).map_err(Failure::of(arguments.join(" ")))
     }
 
-    /// Runs a command of the `flowstone` binary and waits until it has ended. The command may fail.
+    /// Runs a `flowstone` command to completion and returns its output, whatever the exit code.
     ///
     /// # Errors
     /// The command cannot be started.
@@ -257,7 +256,7 @@ impl Cluster {
         Err(Failure::new(format!("flowstone {}: {}: {}", arguments.join(" "), output.status, said.trim())))
     }
 
-    /// Runs a command with `-o json` that must succeed. Returns its output.
+    /// Runs a `flowstone` command with `-o json` and returns the parsed output.
     ///
     /// # Errors
     /// The command fails, or does not print JSON.
@@ -315,7 +314,7 @@ impl Cluster {
         self.eventually(&["cluster", "health"]).map(drop)
     }
 
-    /// Keeps the files of the cluster when it ends. Returns the folder that contains them.
+    /// Prevents the cluster's files from being deleted on drop. Returns their directory.
     pub fn keep(&mut self) -> PathBuf {
         self.temporary.take().map_or_else(|| self.folder.clone(), TempDir::keep)
     }
@@ -329,9 +328,8 @@ impl Drop for Cluster {
     }
 }
 
-/// Returns the path of the `flowstone` binary. This is `FLOWSTONE_BIN` if that variable is set. Otherwise it is the
-/// binary that was built with this program, in the same folder or, for tests, one level above. If it is missing, cargo
-/// builds it.
+/// Returns the path of the `flowstone` binary: `FLOWSTONE_BIN` if set, otherwise the binary in this program's cargo
+/// output directory. Builds the latter if it is missing.
 ///
 /// # Errors
 /// The binary is missing and cannot be built.

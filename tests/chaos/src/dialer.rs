@@ -6,15 +6,14 @@ use std::net::SocketAddr;
 use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
 
-/// Code of an open connection in the kernel's table of connections.
+/// State code of an established connection in `/proc/net/tcp`.
 const ESTABLISHED: &str = "01";
 
-/// Reads the kernel's table of connections. This takes tens of milliseconds, and brokers that start may connect faster
-/// than that. So all callers that wait for the table share the next read.
+/// Shared reader of `/proc/net/tcp`. One read takes tens of milliseconds, and starting brokers open connections faster
+/// than that, so a single read serves all waiting callers.
 #[derive(Debug, Default)]
 pub(crate) struct Connections {
-    /// When the table was last read, and the lines of the connections that were open then. Locked while the table is
-    /// read.
+    /// Start time of the last read of `/proc/net/tcp`, and the established connections it found. Locked during a read.
     seen: Mutex<Option<(Instant, String)>>,
 }
 
@@ -41,9 +40,9 @@ impl Connections {
     }
 }
 
-/// Returns only the lines of open connections. The table also contains connections that were closed in the last minute,
-/// sometimes tens of thousands. Searching all of them would take too long: a broker connects again after two seconds
-/// without an answer, so no broker would ever get a connection.
+/// Filters the text of `/proc/net/tcp` down to established connections. The file may list tens of thousands of recently
+/// closed ones. Searching those would delay the proxy beyond the two seconds after which a broker gives up and
+/// reconnects.
 fn open_ones(table: &str) -> String {
     table.split_inclusive('\n').filter(|line| line.split_ascii_whitespace().nth(3) == Some(ESTABLISHED)).collect()
 }
@@ -57,8 +56,7 @@ fn inode_of(table: &str, from: SocketAddr, to: SocketAddr) -> Option<u64> {
     (inode != 0).then_some(inode)
 }
 
-/// Formats an address as in the kernel's table. The bytes of the IP address are one number in the byte order of the
-/// machine.
+/// Formats an IPv4 socket address as `/proc/net/tcp` does: in hexadecimal, with the IP address in native byte order.
 fn in_hexadecimal(address: SocketAddr) -> Option<String> {
     let SocketAddr::V4(address) = address else { return None };
     Some(format!("{:08X}:{:04X}", u32::from_ne_bytes(address.ip().octets()), address.port()))

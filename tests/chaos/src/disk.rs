@@ -62,8 +62,7 @@ pub fn sealed_segments(data_dir: &Path) -> Outcome<Vec<PathBuf>> {
     Ok(segments(data_dir)?.0)
 }
 
-/// Returns the active segments in a data directory, those with the most content first. The active segment of a log is
-/// the newest one.
+/// Returns the active (newest) segment of each log in a data directory, fullest first.
 ///
 /// # Errors
 /// A folder cannot be read.
@@ -95,7 +94,7 @@ fn segments(data_dir: &Path) -> Outcome<(Vec<PathBuf>, Vec<PathBuf>)> {
     Ok((sealed, active))
 }
 
-/// Returns the content of a file without the zeros at its end, which the broker writes in advance.
+/// Reads a file and strips the trailing zeros, which are space that the broker preallocated.
 fn content_of(path: &Path) -> Outcome<Vec<u8>> {
     let mut bytes = fs::read(path).map_err(Failure::of(path.display()))?;
     let content = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);

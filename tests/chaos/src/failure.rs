@@ -15,7 +15,7 @@ impl Failure {
         Failure(message.into())
     }
 
-    /// Returns a function for `map_err`. It puts a description of what was attempted in front of the error.
+    /// Returns a closure for `map_err` that prefixes the error with `attempt`, a description of the failed action.
     pub(crate) fn of<E: fmt::Display>(attempt: impl fmt::Display) -> impl FnOnce(E) -> Failure {
         move |error| Failure(format!("{attempt}: {error}"))
     }

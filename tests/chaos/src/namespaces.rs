@@ -1,4 +1,5 @@
-//! Runs processes in network namespaces, which can drop the packets of one direction only.
+//! Runs processes in Linux network namespaces, so that tests can drop packets in one direction while the other keeps
+//! working.
 
 use crate::failure::{Failure, Outcome};
 use std::ffi::OsStr;
@@ -13,8 +14,8 @@ static COUNT: AtomicU32 = AtomicU32::new(0);
 /// them needs root. Dropping this value removes them. The network of the machine itself does not change.
 #[derive(Debug)]
 pub struct Namespaces {
-    /// Name of the namespace that contains the switch and the clients. The namespaces of brokers have this name with
-    /// `-1`, `-2` and so on.
+    /// Name of the namespace that holds the virtual switch and the clients. Broker namespaces add `-1`, `-2` and so on
+    /// to it.
     name: String,
     brokers: u8,
 }
@@ -61,8 +62,8 @@ impl Namespaces {
         Ipv4Addr::new(10, 213, 0, broker)
     }
 
-    /// Returns a command that runs `program` in the namespace of this broker. The program replaces the process of `ip`,
-    /// so it has the process id of the child.
+    /// Builds a command that runs `program` in this broker's namespace. The wrapper `ip netns exec` does not fork, so
+    /// the child's process id is that of `program`.
     pub fn broker(&self, broker: u8, program: impl AsRef<OsStr>) -> Command {
         within(&self.of(broker), program)
     }

@@ -12,15 +12,15 @@ pub enum Node {
     Broker(i32),
     /// All clients together.
     Clients,
-    /// Any other process, for example a broker of another cluster.
+    /// A process that is neither a client nor a broker of this cluster, such as a broker of another cluster.
     Stranger,
 }
 
 /// Properties of the network link from one node to another. The opposite direction has its own properties.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Link {
-    /// Whether no bytes pass. As with an unplugged cable, connections stay open, and the sent bytes wait until the link
-    /// works again.
+    /// Whether the link is blocked. As with an unplugged cable, connections stay open, and data is held until the link
+    /// is restored.
     pub cut: bool,
     /// Time by which every byte is delayed.
     pub delay: Duration,
@@ -45,8 +45,8 @@ pub struct Network {
 struct State {
     links: HashMap<(Node, Node), Link>,
     processes: HashMap<Node, u32>,
-    /// Number of packets that lossy links have passed. It determines which packets are lost, so that losses do not
-    /// depend on chance.
+    /// Number of packets sent over lossy links so far. Losses are derived from this counter, which makes them
+    /// deterministic.
     packets: u64,
     closed: bool,
 }
@@ -85,7 +85,7 @@ impl Network {
         self.changed.notify_all();
     }
 
-    /// Ends all proxy threads that wait for a link. Called when the cluster ends.
+    /// Wakes and stops all proxy threads that are waiting on a cut or delayed link. Called when the cluster shuts down.
     pub(crate) fn close(&self) {
         self.state().closed = true;
         self.changed.notify_all();
@@ -106,7 +106,7 @@ impl Network {
         &self.connections
     }
 
-    /// Returns the earliest time at which a piece of data that was sent now may arrive.
+    /// Returns when data sent now should be delivered, given the link's delay and simulated packet loss.
     pub(crate) fn due(&self, from: Node, to: Node) -> Instant {
         let mut state = self.state();
         let link = state.links.get(&(from, to)).copied().unwrap_or_default();

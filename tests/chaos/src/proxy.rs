@@ -16,17 +16,17 @@ use std::sync::{Arc, Mutex, PoisonError, mpsc};
 use std::thread;
 use std::time::Instant;
 
-/// Maximum size in bytes of a piece of data that is forwarded as a whole.
+/// Maximum number of bytes that the proxy reads and forwards at a time.
 const PIECE_BYTES: usize = 64 << 10;
-/// Maximum number of pieces in the queue of one direction of a connection.
+/// Maximum number of data chunks that the proxy buffers per connection and direction.
 const QUEUE_PIECES: usize = 64;
 
 /// Which nodes connect to a proxy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Dialers {
-    /// Other brokers. The process id at the other end of a connection shows which broker it is.
+    /// Other brokers connect to the proxy. Each is identified by the process that owns the connecting socket.
     Brokers,
-    /// Clients. All clients count as one node.
+    /// Clients connect to the proxy. They are not told apart, so a network fault affects all of them.
     Clients,
 }
 
@@ -43,7 +43,7 @@ struct Shared {
     /// The broker behind this proxy.
     node: Node,
     dialers: Dialers,
-    /// Address of the broker's listener. `None` while the broker does not run. Locked only to read or replace the
+    /// Address of the broker's listener. `None` while the broker is not running. Locked only to read or replace the
     /// address.
     target: Mutex<Option<SocketAddr>>,
     /// Both sockets of every connection, so that they can be closed. Locked only to read or change the list.

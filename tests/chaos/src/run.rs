@@ -11,17 +11,17 @@ use std::path::PathBuf;
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// Maximum time until the cluster is healthy after the last fault.
+/// Time that the cluster is given to become healthy after the last fault.
 const HEAL: Duration = Duration::from_secs(60);
-/// Further time that the workload may need at its end. Its consumer group reads the last records, everything is read
-/// once more, and the result is checked.
+/// Extra time for `flowstone verify` to finish after it stops writing: its consumer group catches up, and it rereads
+/// and checks all records.
 const JUDGE: Duration = Duration::from_secs(300);
 /// Delay in each direction of a slow network link.
 const DELAY: Duration = Duration::from_millis(100);
 /// Maximum time for a broker to end after SIGTERM.
 const TERMINATE: Duration = Duration::from_secs(30);
 
-/// Settings of a run with faults.
+/// Settings of a chaos test run.
 #[derive(Clone, Debug)]
 pub struct Settings {
     /// Duration for which the workload runs and faults are caused.
@@ -40,7 +40,7 @@ pub struct Settings {
     pub rate: u32,
 }
 
-/// Result of a run with faults.
+/// Result of a chaos test run.
 #[derive(Clone, Debug)]
 pub struct Report {
     /// JSON output of `flowstone verify`.
@@ -49,9 +49,9 @@ pub struct Report {
     pub faults: BTreeMap<FaultKind, u32>,
     /// Number of records per second that the workload has sent.
     pub operations_per_second: f64,
-    /// Problems that the workload did not notice, for example a broker that did not start again.
+    /// Problems found by the test harness rather than by `flowstone verify`, such as a broker that failed to restart.
     pub failures: Vec<String>,
-    /// Folder with the brokers' files. `None` if there were no problems, because the files were then deleted.
+    /// Directory in which the brokers' files were kept for debugging. `None` after a clean run, which deletes them.
     pub kept: Option<PathBuf>,
 }
 

@@ -18,11 +18,11 @@ pub enum FaultKind {
     Pause,
     /// Cuts a broker off from all other brokers. Clients still reach the broker.
     Isolate,
-    /// Holds back everything that a broker sends to other brokers. It still receives what they send.
+    /// Blocks a broker's outgoing traffic to other brokers. Incoming traffic still arrives.
     Mute,
-    /// Holds back everything that other brokers send to a broker. They still receive what it sends.
+    /// Blocks a broker's incoming traffic from other brokers. Outgoing traffic still arrives.
     Deaf,
-    /// Cuts the connections between all brokers except one. That one still reaches all others.
+    /// Makes one broker the only one that can reach the others, by cutting all links among those others.
     Bridge,
     /// Cuts a broker off from all clients. Other brokers still reach the broker.
     Clients,
@@ -77,14 +77,14 @@ impl FaultKind {
         }
     }
 
-    /// Returns whether this fault destroys the data of a replica. Such a fault needs a healthy cluster: if a second
-    /// replica was already damaged, acknowledged records could be lost without any bug.
+    /// Returns whether this fault destroys a replica's data. Inject such a fault only into a healthy cluster: with a
+    /// second replica damaged, even correct brokers could lose acknowledged records.
     pub const fn destroys_replica(self) -> bool {
         matches!(self, FaultKind::Wipe | FaultKind::Rot)
     }
 
-    /// Returns the minimum and maximum duration of a fault of this kind. Faults last longer than an election, but short
-    /// enough to allow many of them per minute.
+    /// Returns the minimum and maximum duration of this kind of fault. The range is chosen to outlast an election, yet
+    /// allow many faults per minute.
     fn lasts(self) -> (Duration, Duration) {
         let (least, most) = match self {
             FaultKind::Restart | FaultKind::Wipe | FaultKind::Rot => (0, 0),
@@ -137,7 +137,7 @@ pub struct Step {
     pub at: Duration,
     /// The fault and the broker that it affects.
     pub fault: Fault,
-    /// Time after which the fault ends.
+    /// Duration of the fault.
     pub lasts: Duration,
 }
 
@@ -152,8 +152,8 @@ pub struct Schedule {
 const CALM: Duration = Duration::from_secs(3);
 
 impl Schedule {
-    /// Creates a schedule of this length. It uses the given brokers and kinds of faults, each of them once before any
-    /// is used again. The same seed always gives the same schedule.
+    /// Creates a fault schedule for a run of duration `length`. Cycles through `brokers` and `kinds` in shuffled order.
+    /// The same seed always gives the same schedule.
     pub fn new(seed: u64, length: Duration, brokers: &[i32], kinds: &[FaultKind]) -> Schedule {
         let mut random = StdRng::seed_from_u64(seed);
         let mut steps = Vec::new();

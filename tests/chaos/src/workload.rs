@@ -19,8 +19,8 @@ pub struct Workload {
 }
 
 impl Workload {
-    /// Starts to write and read records of a topic, which is created if it is missing. Returns once every partition has
-    /// accepted records. `more` are further options of the command.
+    /// Starts `flowstone verify` on `topic`, creating the topic if needed, and waits until every partition has accepted
+    /// records. `more` holds extra command-line arguments.
     ///
     /// # Errors
     /// A partition does not accept records.
@@ -34,8 +34,8 @@ impl Workload {
         Ok(workload)
     }
 
-    /// Returns the highest known end offset of each partition. Asks all brokers, because a broker that is cut off from
-    /// the leader may know only an old one.
+    /// Returns each partition's high watermark. Takes the maximum over all brokers, because an isolated broker may
+    /// report a stale value.
     fn ends(&self, cluster: &Cluster) -> Vec<i64> {
         let mut ends = vec![0; self.partitions];
         for broker in cluster.brokers() {
@@ -78,7 +78,7 @@ impl Workload {
         }
     }
 
-    /// Ends the workload. Returns its verdict on what it has written and read.
+    /// Stops `flowstone verify` and returns its JSON report.
     ///
     /// # Errors
     /// The workload has found an anomaly, or no record was acknowledged.

@@ -1,4 +1,4 @@
-//! Kinds of anomalies, and the verdict on a history.
+//! The kinds of anomalies that the checker detects, and the result that it reports.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -11,13 +11,14 @@ use flowstone_protocol::{Offset, PartitionId};
 pub enum Kind {
     /// Readers received different values at the same offset.
     InconsistentOffsets,
-    /// Readers received a value of an idempotent sender at two offsets, or two output values cover the same input
-    /// offset.
+    /// An idempotent producer's value was read at two offsets, or an exactly-once pipeline processed an input record
+    /// twice.
     Duplicate,
-    /// An acknowledged value is missing although a later one was read, or a processed input offset has no output value.
+    /// An acknowledged value is missing although a higher offset was read, or an exactly-once pipeline produced no
+    /// output for an input record.
     LostWrite,
-    /// An acknowledged value is missing at the end of the log although a reader passed its offset, or no value of a
-    /// committed transaction was read.
+    /// An acknowledged value is missing from the tail of the log: consumers read past its offset but received no later
+    /// value. Also reported if all values of a committed transaction are missing.
     Unseen,
     /// A reader received a value whose send had definitely failed, or whose transaction was aborted.
     AbortedRead,
@@ -25,7 +26,7 @@ pub enum Kind {
     PreCommittedRead,
     /// Readers received only some of the values of a transaction.
     TornTransaction,
-    /// A reader passed the offset of an existing value without receiving it.
+    /// A consumer skipped over a record that it should have received.
     Skip,
     /// A reader received an offset again, or a lower one than before.
     NonMonotonicRead,
@@ -67,7 +68,7 @@ impl Kind {
         Kind::ReplayDiffers,
     ];
 
-    /// Returns the name of the kind. It never changes, because programs compare it.
+    /// Returns the anomaly kind's name. The names are stable because other programs match on them.
     pub const fn as_str(self) -> &'static str {
         match self {
             Kind::InconsistentOffsets => "inconsistent offsets",
@@ -135,7 +136,7 @@ pub struct Verdict {
     pub unknown: u64,
     /// Number of records that all readers together received.
     pub reads: u64,
-    /// Longest time in which a partition acknowledged nothing although a send was pending.
+    /// Longest write outage: the longest time for which a partition had a send pending but acknowledged none.
     pub longest_gap: Duration,
     /// Anomalies that were found, ordered by kind. There are at most [`Verdict::KEPT_MAX`] of each kind.
     pub anomalies: Vec<Anomaly>,
@@ -144,7 +145,7 @@ pub struct Verdict {
 }
 
 impl Verdict {
-    /// Maximum number of anomalies of one kind that are described. Further ones are only counted.
+    /// Maximum number of anomalies per kind that are reported in detail. The rest are counted without details.
     pub const KEPT_MAX: usize = 20;
 
     /// Returns whether the history has no anomaly.

@@ -16,7 +16,7 @@ use crate::transactions::{Progress, TransactionEnd, TransactionId};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct LogId(pub(crate) u32);
 
-/// Identifies a producer in a [`History`]. The order in which it sends values is known.
+/// Identifies a producer in a [`History`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct SenderId(pub(crate) u32);
 
@@ -51,8 +51,8 @@ impl fmt::Display for ValueId {
 pub struct SenderKind {
     /// Whether the cluster must store each value once, and all values in the order in which they were sent.
     pub idempotent: bool,
-    /// Whether the cluster must never lose an acknowledged value. This is so with `acks=quorum`, if the faults leave an
-    /// intact copy.
+    /// Whether acknowledged values must survive. True for `acks=quorum`, provided the test's faults leave one replica
+    /// intact.
     pub durable: bool,
 }
 
@@ -69,7 +69,7 @@ impl SenderKind {
 /// Isolation level of a reader, which determines the records that it receives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Isolation {
-    /// The reader receives all records that a majority has committed.
+    /// The reader receives all records below the high watermark, including those of open and aborted transactions.
     ReadUncommitted,
     /// The reader receives only records outside of transactions and records of committed transactions.
     ReadCommitted,
@@ -78,9 +78,9 @@ pub enum Isolation {
 /// Content of a record that a reader received.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Observed {
-    /// Exactly the bytes of this value.
+    /// The record is an intact copy of the test value with this id.
     Value(ValueId),
-    /// A record that no client can have written. The text describes it.
+    /// A record that no client could have written, such as a corrupted one. The string says what is wrong with it.
     Phantom(String),
     /// The record was written by another program that uses the same topic.
     Other,
@@ -106,8 +106,7 @@ pub(crate) struct Send {
     pub(crate) fenced: bool,
     /// Whether a `ReadCommitted` reader received the value.
     pub(crate) seen_committed: bool,
-    /// Known end offset of the log when the value was sent. The value can only be stored at this offset or a higher
-    /// one.
+    /// Lowest offset at which this value may be stored: the known end of the committed log at the time of the send.
     floor: i64,
     /// When the send was acknowledged, in milliseconds since the run began.
     pub(crate) acknowledged_after_ms: u32,
@@ -127,7 +126,7 @@ impl Send {
     }
 }
 
-/// A range of offsets that a reader passed without receiving a record.
+/// A range of offsets that a consumer advanced over without receiving any record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Gap {
     pub(crate) from: i64,
@@ -143,22 +142,23 @@ pub(crate) struct Log {
     pub(crate) partition: PartitionId,
     pub(crate) values: OffsetMap,
     pub(crate) gaps: Vec<Gap>,
-    /// Offset ranges that readers consumed before they moved to a different position.
+    /// Offset ranges that consumers have read through. A range is added when a consumer seeks or is reassigned.
     pub(crate) covered: Ranges,
-    /// Offset ranges that `ReadCommitted` readers consumed before they moved to a different position.
+    /// Offset ranges that `ReadCommitted` consumers have read through. A range is added when one seeks or is
+    /// reassigned.
     pub(crate) covered_committed: Ranges,
     /// Lowest offset whose record must still exist. Earlier records may have been deleted.
     pub(crate) trimmed: i64,
     pub(crate) fully_read: bool,
-    /// Exclusive end of the offsets that are known to be committed. An offset is committed if it was acknowledged to a
-    /// durable sender, if a reader received it, or if it is below a reported high watermark.
+    /// Exclusive end of the offsets known to be committed, judging by quorum acknowledgements, consumed records and
+    /// reported high watermarks.
     committed_end: i64,
     /// Exclusive end of the offsets that readers with `ReadCommitted` have received.
     stable_end: i64,
-    /// Number of sends whose outcome is still open.
+    /// Number of sends to this partition that are still in flight.
     open: u64,
-    /// Start of the current availability gap, in which a send was pending or abandoned and none was acknowledged.
-    /// `None` outside of a gap.
+    /// Start of the current write outage: since then, sends have been attempted but none was acknowledged. `None` if
+    /// there is no outage.
     waiting_since: Option<Duration>,
     pub(crate) longest_gap: Duration,
 }
@@ -176,7 +176,7 @@ pub(crate) struct Sender {
     fenced: bool,
 }
 
-/// A reader's pass through a log, from the position that it was assigned to its current one.
+/// The offsets that a consumer has read through in one partition since its last seek or assignment.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Session {
     pub(crate) from: i64,
@@ -239,7 +239,8 @@ impl History {
         id
     }
 
-    /// Adds a sender. In each log, the order of its values is the order of the calls to [`send`](Self::send).
+    /// Registers a producer and returns its id. Record its values with [`send`](Self::send) in the order in which it
+    /// sends them.
     pub fn sender(&mut self, kind: SenderKind) -> SenderId {
         self.senders.push(Sender { kind, fenced: false });
         SenderId(index(self.senders.len() - 1))
@@ -317,7 +318,7 @@ impl History {
         send
     }
 
-    /// Records that no sender sends anything after the time `at`. Gaps without acknowledgements end at this time.
+    /// Records that all producers stopped at time `at`. Any ongoing write outage is measured up to that time.
     pub fn sending_ended(&mut self, at: Duration) {
         for log in &mut self.logs {
             if let Some(since) = log.waiting_since.take() {
@@ -382,8 +383,7 @@ impl History {
         }
     }
 
-    /// Records that a reader continues at `position` although it received no record just before it. This happens, for
-    /// example, after a control batch.
+    /// Records that a consumer advanced to `position` without receiving records, for example over a control batch.
     pub fn read_past(&mut self, reader: ReaderId, log: LogId, position: Offset) {
         let session = self.session(reader, log);
         let (from, to) = (session.position, position.get());
@@ -397,7 +397,8 @@ impl History {
         self.readers[reader.0 as usize].sessions.get_mut(&log).expect("a reader reads only its assigned partitions")
     }
 
-    /// Records that a reader has passed the offset `at`.
+    /// Advances a consumer's position past the record at offset `at`. Notes any skipped offsets, and reports an anomaly
+    /// if the consumer went backwards.
     fn pass(&mut self, reader: ReaderId, log: LogId, at: i64) {
         let session = self.session(reader, log);
         let Session { from, position } = *session;
@@ -413,7 +414,7 @@ impl History {
         }
     }
 
-    /// Records the range that a reader passed before it continued at a different position.
+    /// Marks the offset range `passed` as read. Called when a consumer jumps to another position.
     fn leave(&mut self, reader: ReaderId, log: LogId, passed: Session) {
         let log = &mut self.logs[log.0 as usize];
         log.covered.add(passed.from, passed.position);
@@ -465,13 +466,13 @@ impl History {
         log.trimmed = log.trimmed.max(log_start.get());
     }
 
-    /// Records that a partition was recovered after its majority was lost for good. The log continues with the data of
-    /// one replica, which ends at `end`.
+    /// Records that a partition permanently lost a majority of its replicas and was force-recovered from a single
+    /// replica, whose log ends at `end`.
     ///
     /// - Values at or above `end` may be missing, or may appear again at another offset.
     /// - All guarantees still hold for values below `end`.
     /// - Readers that were beyond `end` continue at `end`.
-    /// - If a mark was requested before the recovery, its answer must not be passed to [`told`](Self::told).
+    /// - Responses to offset queries sent before the recovery must not be passed to [`told`](Self::told).
     pub fn recovered(&mut self, log: LogId, end: Offset) {
         let at = end.get();
         let state = &mut self.logs[log.0 as usize];
@@ -523,8 +524,8 @@ impl History {
         ObserverId(self.observers)
     }
 
-    /// Records that a client is about to query an offset such as the high watermark. Pass the result to
-    /// [`told`](Self::told) together with the answer.
+    /// Begins the check of an offset query, such as for the high watermark. Call this before sending the query, then
+    /// pass the returned token and the broker's response to [`told`](Self::told).
     pub fn ask(&self, log: LogId, mark: Mark, view: View) -> Asked {
         let state = &self.logs[log.0 as usize];
         let known = self.marks.known(log, mark, view);
@@ -561,8 +562,8 @@ impl History {
         self.marks.forget(log, mark);
     }
 
-    /// Adds an anomaly that only the workload can detect. Examples are a log without progress, and a state machine that
-    /// differs from a replay of its log.
+    /// Adds an anomaly that the caller detected itself, such as a stuck partition, or a state machine that differs from
+    /// a replay of its log.
     pub fn report(&mut self, kind: Kind, log: LogId, offset: Option<Offset>, detail: impl Into<String>) {
         let anomaly = self.logs[log.0 as usize].anomaly(kind, offset.map(Offset::get), detail.into());
         self.findings.add(anomaly);
@@ -584,13 +585,14 @@ impl History {
         self.sends.len() as u64
     }
 
-    /// Returns whether an anomaly has been detected so far. [`judge`](Self::judge) detects further ones.
+    /// Returns whether any anomaly was detected while recording events. The full check, [`judge`](Self::judge), may
+    /// find more.
     pub fn is_suspicious(&self) -> bool {
         !self.findings.is_empty()
     }
 }
 
-/// Converts a number to an id with 32 bits. Small ids keep the memory per send small.
+/// Narrows an index to a 32-bit id, which saves memory for each recorded send.
 fn index(number: usize) -> u32 {
     u32::try_from(number).expect("every count in a history is below 2^32")
 }

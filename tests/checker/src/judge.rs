@@ -35,8 +35,8 @@ impl History {
         }
     }
 
-    /// Returns the offset ranges that readers passed in each log. The first result is for all readers, the second one
-    /// only for readers with `ReadCommitted`.
+    /// Returns the offset ranges that were read through in each partition: first by any consumer, then by
+    /// `ReadCommitted` consumers.
     fn covered(&self) -> (Vec<Ranges>, Vec<Ranges>) {
         let mut covered: Vec<Ranges> = self.logs.iter().map(|log| log.covered.clone()).collect();
         let mut committed: Vec<Ranges> = self.logs.iter().map(|log| log.covered_committed.clone()).collect();
@@ -134,7 +134,7 @@ impl<'a> Judge<'a> {
         }
     }
 
-    /// Returns whether a reader has passed this offset.
+    /// Returns whether any consumer has read through this offset, with or without receiving a record there.
     fn passed(&self, log: LogId, offset: i64) -> bool {
         self.log(log).fully_read || self.covered[log.0 as usize].contains(offset)
     }
@@ -161,8 +161,7 @@ impl<'a> Judge<'a> {
         }
     }
 
-    /// Checks the ranges that a reader passed without receiving a record. They must not contain a record that it should
-    /// have received.
+    /// Reports an anomaly wherever a consumer skipped over a record that it should have received.
     fn gaps(&mut self) {
         for index in 0..self.history.logs.len() {
             let log = &self.history.logs[index];

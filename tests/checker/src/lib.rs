@@ -1,4 +1,4 @@
-//! Checks what clients of a log observed: whether a correct log can have given these answers and records to them.
+//! Checks whether the acknowledgements and records that clients observed could have come from a correct log.
 //!
 //! ```
 //! use std::time::Duration;

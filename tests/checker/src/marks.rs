@@ -46,8 +46,8 @@ pub enum View {
     Session(ObserverId),
 }
 
-/// A pending query for an offset such as the high watermark. Pass it to [`History::told`](crate::History::told)
-/// together with the answer.
+/// Token for an in-flight query of an offset such as the high watermark. Pass the token and the broker's response to
+/// [`History::told`](crate::History::told).
 #[derive(Clone, Copy, Debug)]
 #[must_use = "the response is checked only if it is recorded"]
 pub struct Asked {

@@ -1,4 +1,4 @@
-//! Compact collections by offset: the value at each offset, and the ranges that readers have passed.
+//! Compact collections for the checker: a map from offsets to values, and a set of offset ranges.
 
 use std::collections::BTreeMap;
 
@@ -6,10 +6,11 @@ use crate::history::ValueId;
 
 /// Number of offsets in one page of an [`OffsetMap`].
 const PAGE: usize = 512;
-/// Stands for an offset without a value. No value has this number, because values are numbered from 0.
+/// Sentinel for an offset that holds no value. Real value ids count up from 0 and never reach it.
 const NONE: u64 = u64::MAX;
 
-/// Maps offsets to values. Adjacent offsets need 8 bytes each, but an isolated offset needs a whole page.
+/// Maps offsets to value ids. Memory is allocated in pages of consecutive offsets, 8 bytes each, so sparse offsets are
+/// costly.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct OffsetMap {
     pages: BTreeMap<i64, Box<[u64; PAGE]>>,

@@ -1,14 +1,13 @@
-//! Converts values to the bytes of a record and back. The bytes contain the number of the value, and every byte is
-//! verified when it is read.
+//! Encodes the id of a test value as a record payload, and decodes and verifies such payloads.
 //!
-//! Format: `flowstone-checker <run> <number> <bytes> <filling>`. The run, the number and the length are hexadecimal.
-//! The filling is computed from the number, so that every changed, missing or misplaced byte is detected.
+//! Format: `flowstone-checker <run> <number> <bytes> <filling>`. The run id, value id and total length are hexadecimal.
+//! The filling is derived from the ids, so that every changed, missing or misplaced byte is detected.
 
 use std::fmt;
 
 use crate::history::ValueId;
 
-/// First bytes of every value.
+/// Prefix of every record payload that the checker generates.
 const MAGIC: &str = "flowstone-checker";
 
 /// Minimum length of a test value in bytes: the header, and enough padding to verify the value's number.
@@ -17,16 +16,16 @@ pub const BYTES_MIN: usize = MAGIC.len() + 1 + 16 + 1 + 16 + 1 + 8 + 1 + 16;
 /// Number of padding letters generated from one random number.
 const LETTERS: usize = 8;
 
-/// Identifies a run of a workload. Several runs can thus use the same topic.
+/// Id of a test run. It is embedded in every payload, so that several runs can share a topic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Run(pub u64);
 
-/// Reason why bytes are not a value of a run.
+/// Why a record's payload could not be decoded as a value written by this test run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum NotAValue {
     /// Another run or another program has written the record.
     Foreign,
-    /// The bytes begin like a value of this run, but are damaged. The text describes the damage.
+    /// The payload has this test run's prefix but is corrupt. The string describes the damage.
     Damaged(String),
 }
 
@@ -40,7 +39,7 @@ impl fmt::Display for NotAValue {
 }
 
 impl Run {
-    /// Returns the bytes of a value. They are `bytes` long, but at least [`BYTES_MIN`].
+    /// Builds the record payload for `value`. Its length is `bytes` or [`BYTES_MIN`], whichever is greater.
     pub fn encode(self, value: ValueId, bytes: usize) -> Vec<u8> {
         let bytes = bytes.clamp(BYTES_MIN, u32::MAX as usize);
         let mut text = Vec::with_capacity(bytes + LETTERS);
@@ -61,7 +60,7 @@ impl Run {
         text
     }
 
-    /// Returns the value that these bytes contain.
+    /// Verifies a record payload and returns the value id encoded in it.
     ///
     /// # Errors
     /// The bytes are not an intact value of this run.

@@ -1,5 +1,5 @@
-//! Checks pipelines, whose output values are computed from input records. With exactly-once processing, each input
-//! offset must be covered by exactly one output value.
+//! Checks consume-transform-produce pipelines for exactly-once processing: each input offset must contribute to exactly
+//! one output value.
 
 use crate::anomaly::Kind;
 use crate::history::{History, LogId, ValueId};
@@ -14,8 +14,8 @@ pub(crate) struct Derived {
     to: i64,
 }
 
-/// A range of the log `source` that a pipeline has processed completely. An output value must cover each of its
-/// offsets.
+/// A range of input offsets that a pipeline claims to have processed. Each offset must have contributed to an output
+/// value.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Consumed {
     source: LogId,
@@ -24,14 +24,14 @@ pub(crate) struct Consumed {
 }
 
 impl History {
-    /// Records that the output `value` is computed from the offsets `from..to` of `source`. If readers with
-    /// `ReadCommitted` receive two values that cover the same offset, this is a [`Kind::Duplicate`].
+    /// Records that a pipeline computed `value` from the offsets `from..to` of `source`. If `ReadCommitted` consumers
+    /// receive two values with overlapping input ranges, the checker reports a [`Kind::Duplicate`].
     pub fn derived(&mut self, value: ValueId, source: LogId, from: Offset, to: Offset) {
         self.derived.push(Derived { value, source, from: from.get(), to: to.get() });
     }
 
-    /// Records that a pipeline has processed the offsets `from..to` of `source`. Call this after all output values were
-    /// read. An offset is a [`Kind::LostWrite`] if no value that readers with `ReadCommitted` received covers it.
+    /// Records that a pipeline has processed the offsets `from..to` of `source`. Call this after all output was read.
+    /// The checker reports a [`Kind::LostWrite`] for input whose output never reached a `ReadCommitted` consumer.
     pub fn consumed(&mut self, source: LogId, from: Offset, to: Offset) {
         self.consumed.push(Consumed { source, from: from.get(), to: to.get() });
     }
@@ -45,7 +45,7 @@ impl History {
         made
     }
 
-    /// Returns the input offsets that were processed twice or never. Each has the kind of anomaly, the input log and a
+    /// Finds input that a pipeline processed twice or never. Returns tuples of anomaly kind, input log, offset and
     /// description.
     pub(crate) fn pipeline_anomalies(&self) -> Vec<(Kind, LogId, i64, String)> {
         let mut found = Vec::new();
@@ -92,8 +92,8 @@ mod tests {
     use super::*;
     use crate::history::{Isolation, Observed, SenderKind};
 
-    /// Sends and reads an output value for each of these ranges of input offsets. Returns the anomalies if the pipeline
-    /// was to process all offsets below `to`.
+    /// Simulates a pipeline that should process the offsets `0..to` and emits one value per input range in `ranges`.
+    /// Returns the anomalies found.
     fn found(ranges: &[(i64, i64)], to: i64) -> Vec<Kind> {
         let mut history = History::new();
         let (source, sink) = (history.log("in", PartitionId::new(0)), history.log("out", PartitionId::new(0)));

@@ -1,5 +1,5 @@
-//! Measures the limits to which the broker's performance is compared. It does only what any program must do for the
-//! same work, on the same machine and at almost the same time.
+//! Baseline benchmarks to compare the broker with. Each does the bare minimum of I/O that its task requires, and is
+//! meant to run on the same machine right before or after the broker's benchmark.
 //!
 //! - `bare ingest` receives data over the loopback interface. It appends 1 MiB at a time to one of 8 files, and flushes
 //!   (`fdatasync`) the file before it reads more.
@@ -40,10 +40,9 @@ use tonic::{Request, Response, Status, Streaming};
 
 /// Number of bytes that are received, appended and flushed at once.
 const CHUNK_BYTES: usize = 1 << 20;
-/// Maximum size of the file for `pingpong`. If a run writes more, the writing thread continues at the beginning of the
-/// file.
+/// Maximum size of the file that `bare pingpong` writes. At this size, writing wraps around to the beginning.
 const PINGPONG_FILE_BYTES_MAX: u64 = 256 << 20;
-/// Number of round trips before the measured ones, whose durations do not count.
+/// Number of unmeasured warm-up round trips.
 const PINGPONG_WARM_UP: u64 = 500;
 
 #[derive(Parser)]
@@ -194,8 +193,8 @@ impl Drop for Folder {
     }
 }
 
-/// Receives `chunks` pieces of data, and appends them to the files in turn. Returns the time from the first received
-/// byte to the last append, including its flush.
+/// Receives `chunks` blocks over loopback TCP and appends them round-robin to `files` files. Returns the time from the
+/// first received byte until the last append, including any flush, has finished.
 fn ingest(folder: &Path, chunks: u64, files: u64, flush: bool) -> Result<Duration, Failure> {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
     let address = listener.local_addr()?;
@@ -302,8 +301,7 @@ fn one_thread() -> io::Result<tokio::runtime::Runtime> {
     tokio::runtime::Builder::new_current_thread().enable_all().build()
 }
 
-/// Creates a file that is filled with zeros. Overwriting the zeros later changes no metadata of the file except its
-/// times.
+/// Creates a zero-filled file, so that later writes need not allocate blocks or change the file's size.
 fn zeroed(path: &Path, bytes: u64) -> io::Result<File> {
     let file = File::options().write(true).create_new(true).open(path)?;
     let zeros = vec![0; CHUNK_BYTES];

@@ -22,7 +22,7 @@ fn wiped_broker_gets_new_replicas() {
     all_is_well(&cluster, workload);
 }
 
-/// Writes numbered lines to a topic, so many that every broker has sealed segments. Returns the lines.
+/// Produces `lines` numbered lines, padded so that they fill segments quickly. Returns the produced text.
 fn fill(cluster: &Cluster, lines: usize) -> String {
     let text: String = (0..lines).map(|number| format!("{number:08} {}\n", "x".repeat(200))).collect();
     write(cluster, &text);
@@ -100,9 +100,8 @@ fn full_disk_stops_one_copy_but_not_cluster() {
     all_is_well(&cluster, workload);
 }
 
-/// Kills broker 2 during a workload, damages its data directory with `damage`, and starts it again. The broker must
-/// notice the damage, and get the lost data again under new replica ids. After that, its replicas must count towards a
-/// majority.
+/// Kills broker 2 under load, applies `damage` to its data directory, and restarts the broker. Checks that it detects
+/// the damage and rebuilds the affected replicas under new replica ids, and that these count towards a majority again.
 #[track_caller]
 fn killed_and_damaged(damage: impl FnOnce(&Path)) {
     let (mut cluster, mut workload) = three();
@@ -132,8 +131,7 @@ fn killed_and_damaged(damage: impl FnOnce(&Path)) {
     all_is_well(&cluster, workload);
 }
 
-/// Returns only the segments of the workload's partitions, without those of the metadata, whose topic has the lowest
-/// id.
+/// Filters out the segments of the metadata log (topic id 1), leaving those of the test topic.
 fn of_partitions(mut segments: Vec<PathBuf>) -> Vec<PathBuf> {
     segments.retain(|segment| !segment.to_string_lossy().contains("/00000000-0000-0000-0000-000000000001/"));
     assert_eq!(segments.len(), 3, "{segments:?}");
@@ -158,7 +156,7 @@ fn missing_flushed_tail_is_detected() {
     });
 }
 
-/// Returns all files in a folder and its subfolders for whose names `fits` returns true.
+/// Recursively lists the files under `folder` whose names satisfy `fits`.
 fn files(folder: &Path, fits: &dyn Fn(&str) -> bool) -> Vec<PathBuf> {
     let mut found = Vec::new();
     for entry in std::fs::read_dir(folder).expect("a folder") {
@@ -191,8 +189,8 @@ fn replica_with_rotten_hard_state_is_replaced() {
     });
 }
 
-/// Changes the files of a killed broker as if its machine had restarted. Entries that were acknowledged without a flush
-/// then count as lost. Returns the number of replicas that may have lost entries.
+/// Edits a killed broker's files to simulate a machine reboot, so that the broker assumes its unflushed entries are
+/// lost. Returns the number of replicas that may have acknowledged such entries.
 fn forget_memory(data_dir: &Path) -> usize {
     let notes = files(data_dir, &|name| name == "relaxed");
     for note in notes.iter().chain([&data_dir.join("running")]) {

@@ -29,7 +29,8 @@ fn data_directory_of_other_cluster_is_refused() {
     belongs_elsewhere(&mut other);
 }
 
-/// Checks that broker 1 ends with an error, because its data directory belongs to a different cluster than its seeds.
+/// Checks that broker 1 exits with an error saying that its data directory and its seed brokers belong to different
+/// clusters.
 #[track_caller]
 fn belongs_elsewhere(cluster: &mut Cluster) {
     let ended = cluster.broker(1).wait_for_end(HANG).expect("the broker is refused and exits");
@@ -149,7 +150,7 @@ fn broker_at_address_of_another_gets_none_of_its_messages() {
     crate::all_is_well(&cluster, workload);
 }
 
-/// Waits until a broker is not ready and gives `reason` as a reason. Returns all its reasons.
+/// Waits until broker `id` fails its readiness probe with a response that contains `reason`. Returns the response.
 #[track_caller]
 fn not_ready_because(cluster: &mut Cluster, id: i32, reason: &str) -> String {
     let began = Instant::now();

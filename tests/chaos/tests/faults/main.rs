@@ -1,6 +1,5 @@
-//! Tests with faults of real broker processes, which are killed, paused, cut off, wiped, damaged or misconfigured.
-//! `docs/faults.md` lists the test for each fault. Each test has its own cluster. The number of tests that run at the
-//! same time is that of the processors.
+//! Fault tests in which real broker processes are killed, paused, cut off, wiped, damaged or misconfigured.
+//! `docs/faults.md` lists the test for each fault. Each test has its own cluster, and one test runs per CPU core.
 
 mod disks;
 mod joining;

@@ -61,7 +61,7 @@ impl World {
         command
     }
 
-    /// Repeats a command until it succeeds and `is_so` returns true for what it writes to stdout.
+    /// Repeats a `flowstone` command until it succeeds and its stdout satisfies `is_so`.
     #[track_caller]
     fn until(&self, arguments: &[&str], mut is_so: impl FnMut(&str) -> bool) {
         let began = Instant::now();

@@ -86,7 +86,7 @@ fn cancelled_move_ends_waiting_command_with_error() {
     fails(draining, 1, "the drain of broker 1 was undone");
 }
 
-/// Starts a command that waits for moves of partitions. Returns when a partition is being moved.
+/// Spawns a `flowstone` command that moves partitions, and returns the running process once a move is in progress.
 fn waiting(cluster: &Cluster, arguments: &[&str]) -> Child {
     let command = cluster.command(&[arguments, &["--timeout", "60s"]].concat()).spawn().expect("the binary starts");
     let began = Instant::now();
@@ -160,7 +160,7 @@ fn killed_broker_continues_interrupted_copy() {
     all_is_well(&cluster, workload);
 }
 
-/// Waits until a broker copies a replica from another one.
+/// Waits until broker `id` has begun to receive a snapshot transfer.
 fn wait_until_copying(cluster: &mut Cluster, id: i32) {
     let began = Instant::now();
     while !holds_incoming(cluster.broker(id).data_dir()) {

@@ -1,4 +1,5 @@
-//! Adds one anomaly of each kind to random correct histories. The checker must find this anomaly and no other one.
+//! Injects each kind of anomaly, one at a time, into random correct histories. The checker must report that anomaly and
+//! no other.
 
 use std::time::Duration;
 
@@ -15,7 +16,7 @@ fn at(offset: i64) -> Offset {
     Offset::new(offset)
 }
 
-/// A correct history, to which a test adds events at the end of a log.
+/// Test fixture: a correct history of client events, to which a test appends an anomaly.
 struct Scene {
     history: History,
     log: LogId,
@@ -47,7 +48,8 @@ impl Scene {
     }
 }
 
-/// Adds the events of `inject` to many correct histories. Expects exactly `times` anomalies of this kind, and no others.
+/// Applies `inject` to many random correct histories. Asserts that each then has exactly `times` anomalies, all of
+/// `kind`.
 #[track_caller]
 fn finds(kind: Kind, times: u64, inject: impl Fn(&mut Scene)) {
     for seed in 0..25 {
@@ -118,7 +120,8 @@ fn read_of_failed_send_is_aborted_read() {
     });
 }
 
-/// Adds a transaction with two values, which are acknowledged at the end of the log.
+/// Records an open transaction that appends two acknowledged values to the log. Returns its id and the values with
+/// their offsets.
 fn transaction(scene: &mut Scene) -> (flowstone_checker::TransactionId, [(i64, ValueId); 2]) {
     let sender = scene.history.sender(SenderKind::IDEMPOTENT);
     let id = scene.history.transaction();

@@ -24,7 +24,8 @@ proptest! {
     }
 }
 
-/// The generator of correct histories must take each of its steps often. Otherwise the other tests would prove little.
+/// Checks that the random history generator performs every kind of step often. Otherwise the other tests would prove
+/// little.
 #[test]
 fn generator_performs_every_step_often() {
     let mut done = std::collections::BTreeMap::<&str, u64>::new();

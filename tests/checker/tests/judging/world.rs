@@ -53,7 +53,7 @@ struct Log {
 struct Sender {
     id: SenderId,
     kind: SenderKind,
-    /// Values that were sent but not stored yet, for each log, in the order in which they were sent.
+    /// One queue per partition of the values that were sent but not yet appended, oldest first.
     waiting: Vec<VecDeque<ValueId>>,
     transaction: Option<TransactionId>,
 }
@@ -78,7 +78,7 @@ enum Fate {
 struct Sent {
     sender: usize,
     transaction: Option<TransactionId>,
-    /// Whether the client knows the outcome of the send, or no longer waits for it.
+    /// Whether the send is over for the client: it was acknowledged, failed or was given up on.
     ended: bool,
 }
 
@@ -384,7 +384,8 @@ impl World {
         self.did("ask");
     }
 
-    /// Answers a pending offset query with a value between the offset when the query was sent and the current one.
+    /// Answers a pending query for an offset such as the high watermark. The result lies between that offset's value at
+    /// query time and its value now.
     fn tell(&mut self) {
         if self.asked.is_empty() {
             return;

@@ -203,7 +203,8 @@ fn run_many(arguments: &Arguments) -> std::process::ExitCode {
     if found == 0 && !is_vacuous { std::process::ExitCode::SUCCESS } else { std::process::ExitCode::FAILURE }
 }
 
-/// Number of seeds after which the run is reported as vacuous if some kind of event never occurred.
+/// Minimum number of seeds for the coverage check. With this many, every kind of simulated event must occur at least
+/// once, or the run is reported as vacuous.
 const VACUOUS_FROM: u64 = 200;
 
 /// Results of all runs so far.
@@ -224,7 +225,7 @@ fn processor_time() -> Duration {
     Duration::from_millis(hundredths * 10)
 }
 
-/// Runs the simulator with these settings. A panic counts as an error of the run.
+/// Runs one simulation. A panic is caught and reported as a failure of that simulation.
 fn run_caught(plan: Plan) -> Report {
     let seed = plan.seed;
     std::panic::catch_unwind(|| World::new(plan).run()).unwrap_or_else(|_| {

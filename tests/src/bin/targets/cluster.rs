@@ -20,23 +20,23 @@ const BROKERS: usize = 3;
 const IDLE_PARTITIONS: u32 = 10_000;
 /// Duration of the measurement of an idle cluster.
 const IDLE_FOR: Duration = Duration::from_secs(30);
-/// Time without a change of leaders after which the cluster counts as settled. It is longer than the time after which
-/// leadership returns to preferred leaders.
+/// How long leaders must stay unchanged for the cluster to count as settled. Exceeds the delay before leadership
+/// returns to preferred leaders.
 const SETTLED_FOR: Duration = Duration::from_secs(20);
-/// Maximum time until the cluster is settled.
+/// Timeout for partition leaders to stop changing.
 const SETTLED_WITHIN: Duration = Duration::from_secs(900);
 const LOOK_EVERY: Duration = Duration::from_secs(5);
-/// Number of leaders that are killed, and also the number of leaderships that are transferred.
+/// Number of repetitions of each failover measurement: killing the leader, and transferring leadership.
 const FAILOVERS: usize = 10;
 /// Time limit for each wait.
 const PATIENCE: Duration = Duration::from_secs(180);
 const POLL: Duration = Duration::from_millis(20);
-/// Duration of one measurement of the load while a broker catches up.
+/// Duration of each of the successive producer benchmarks that run while a restarted broker catches up.
 const CATCH_UP_PART: Duration = Duration::from_secs(3);
-/// Maximum time until a broker has caught up.
+/// Timeout for a restarted broker to catch up with the leader.
 const CATCH_UP_MAX: Duration = Duration::from_secs(900);
-/// Maximum number of records per second that are written while a broker catches up. A record has 1000 B. By default, a
-/// broker copies 67 MB/s (`limits.pull_bytes_per_second`), and it can catch up only if less than that is written.
+/// Cap on the produce rate while a broker catches up, in 1000-byte records per second. It must stay below the rate at
+/// which that broker copies the log (`limits.pull_bytes_per_second`, 67 MB/s by default).
 const CATCH_UP_LOAD_MAX: u64 = 20_000;
 /// Name of the file for a broker's log messages. It is in the same folder as the broker's configuration file.
 const MESSAGES: &str = "messages.txt";
@@ -91,8 +91,7 @@ pub(crate) fn idle(programs: &Programs, folder: &Folder) -> Result<Vec<String>, 
     ])
 }
 
-/// Measures how long writes fail after the leader was killed, and after its leadership was transferred. Returns the
-/// lines to print.
+/// Measures how long writes stall in two cases: a killed leader, and a leadership transfer. Returns the lines to print.
 pub(crate) fn failover(_cli: &Cli, programs: &Programs, folder: &Folder) -> Result<Vec<String>, Failure> {
     let mut cluster = Cluster::start(programs, folder, "failover")?;
     let topic = "failover";
@@ -125,11 +124,11 @@ pub(crate) fn failover(_cli: &Cli, programs: &Programs, folder: &Folder) -> Resu
     ])
 }
 
-/// Measures how fast a broker catches up with a partition. Returns the lines to print.
+/// Measures how fast a restarted follower catches up with its leader. Returns the lines to print.
 ///
-/// While the broker is down, 2.5 times `--megabytes` are written (5 GB by default). While it catches up, clients
-/// continue to write. They write a quarter of what the other two brokers can take, but at most [`CATCH_UP_LOAD_MAX`].
-/// All data is stored on the disk three times.
+/// The backlog is 2.5 times `--megabytes` (5 GB by default). During the catch-up, clients keep writing at a quarter of
+/// the other two brokers' peak throughput, capped at [`CATCH_UP_LOAD_MAX`]. The disk must hold three copies of the
+/// data.
 pub(crate) fn catch_up(cli: &Cli, programs: &Programs, folder: &Folder) -> Result<Vec<String>, Failure> {
     let mut cluster = Cluster::start(programs, folder, "catch-up")?;
     let topic = "behind";
@@ -231,7 +230,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Starts another broker with the same seed list. Returns the broker's number.
+    /// Starts an additional broker that joins this cluster. Returns its id.
     pub(crate) fn add(&mut self, programs: &Programs) -> Result<usize, Failure> {
         self.start_one(programs, free_addresses()?)?;
         Ok(self.brokers.len())
@@ -255,7 +254,7 @@ impl Cluster {
         Ok(text.lines().filter_map(of).sum())
     }
 
-    /// Returns a command of the `flowstone` binary that uses this cluster. The caller must start it.
+    /// Builds a `flowstone` command that targets this cluster, without starting it.
     pub(crate) fn command(&self, args: &[&str]) -> Command {
         let mut command = Command::new(&self.flowstone);
         command.args(args).args(["--server", &self.servers(), "-o", "json"]);
@@ -322,8 +321,9 @@ impl Cluster {
         Ok(())
     }
 
-    /// Waits until the preferred leaders lead again, and all Raft groups are quiesced. After a cluster was filled,
-    /// dozens of leaderships move per second, which costs processor time.
+    /// Waits until leaders have stopped changing and all Raft groups are idle. After many partitions are created,
+    /// leadership moves back to the preferred replicas dozens of times per second, which would distort a CPU
+    /// measurement.
     fn settled(&self) -> Result<(), Failure> {
         // Returns the leaders of all partitions. Returns `None` if the cluster is not healthy, because a partition has
         // no leader while its leadership moves.
@@ -416,8 +416,8 @@ fn status(pid: u32) -> Result<Vec<String>, Failure> {
     Ok(after.split_whitespace().map(str::to_owned).collect())
 }
 
-/// Returns whether a process has ended unexpectedly. A process that this program ends on purpose is no longer listed by
-/// the system.
+/// Returns whether a child process has exited unexpectedly and is now a zombie. Processes stopped on purpose have
+/// already been reaped.
 fn has_ended(pid: u32) -> bool {
     status(pid).is_ok_and(|fields| fields.first().is_some_and(|state| state == "Z"))
 }
@@ -437,7 +437,7 @@ struct Writer {
     stop: Arc<AtomicBool>,
     /// Time of the last acknowledgement, in microseconds since the thread was started.
     last_ack: Arc<AtomicU64>,
-    /// Longest time between two acknowledgements in microseconds. The reader resets it to 0.
+    /// Longest time between two acknowledgements, in microseconds. Reset to 0 before each measurement.
     longest_gap: Arc<AtomicU64>,
     began: Instant,
 }

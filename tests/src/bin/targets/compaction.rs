@@ -23,7 +23,7 @@ const RECORDS: u64 = 10_000_000;
 const KEYS: u64 = 1_000_000;
 const RECORDS_PER_BATCH: u64 = 100;
 const VALUE_BYTES: usize = 100;
-/// Memory that compaction may use. This is the default of a broker.
+/// Memory budget for compaction, equal to the broker's default.
 const MEMORY_BYTES: u64 = 64 << 20;
 const PIECE_BYTES: u64 = 1 << 20;
 const NOW: Timestamp = Timestamp::new(1_700_000_000_000);

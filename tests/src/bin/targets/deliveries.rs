@@ -25,19 +25,19 @@ const RECORD_BYTES: usize = 1000;
 const PRODUCING: Duration = Duration::from_secs(3);
 /// Interval at which a transactional producer commits.
 const COMMIT_INTERVAL: Duration = Duration::from_millis(100);
-/// Buffer size of all producers. A commit must first send everything in the buffer. With a buffer of many megabytes,
-/// transactions would take much longer than [`COMMIT_INTERVAL`].
+/// Buffer size of each producer. Kept small because a commit must first drain the buffer, which would otherwise stretch
+/// transactions far beyond [`COMMIT_INTERVAL`].
 const BUFFER_BYTES: usize = 8 << 20;
-/// Maximum number of batches that wait for an acknowledgement in each partition. This is the default of an idempotent
-/// producer, but a plain one would use 1.
+/// Maximum number of unacknowledged batches per partition. Set for all producers alike, because the default is 5 with
+/// idempotence and 1 without.
 const IN_FLIGHT: usize = 5;
-/// Size of the data that is written in transactions and read with both isolation levels, in MB (10^6 bytes).
+/// Megabytes (10^6 bytes) of transactional data used to compare the read speed of the two isolation levels.
 const READ_MEGABYTES: u64 = 500;
-/// Number of transactions that are measured. Before each one, a flush of the same disk is measured.
+/// Number of transactions whose latency is measured.
 const TRANSACTIONS: usize = 400;
-/// Number of transactions before the measured ones, whose durations do not count.
+/// Number of unmeasured warm-up transactions.
 const WARM_UP: usize = 50;
-/// Number of bytes that are written before each measured flush.
+/// Number of bytes written for each plain disk flush that is timed as a baseline for transaction latency.
 const FLUSH_BYTES: usize = 4096;
 /// Number of consumer groups that commit offsets at the same time.
 const COMMITTERS: usize = 32;
@@ -169,7 +169,8 @@ fn builder(client: &Client, delivery: Delivery) -> ProducerBuilder {
     builder.idempotent(delivery != Delivery::Plain)
 }
 
-/// Produces records until `until`. Returns the time from the first record to the last acknowledgement or commit.
+/// Produces records until the time or record limit `until` is reached. Returns the counts, and the time from the first
+/// send to the last acknowledgement or commit.
 async fn produce(client: &Client, topic: &str, delivery: Delivery, until: Until) -> Result<Produced, Failure> {
     // Number of records after which the producer checks the time.
     const RECORDS_PER_LOOK: usize = 64;
@@ -237,7 +238,7 @@ async fn reading(client: &Client, pairs: u32) -> Result<Vec<String>, Failure> {
     ])
 }
 
-/// Reads this number of records from the beginning of a topic, including every value. Returns the speed in MB/s.
+/// Reads the first `records` records of a topic and accesses each value. Returns the throughput in MB/s.
 async fn read(client: &Client, topic: &str, isolation: Isolation, records: u64) -> Result<f64, Failure> {
     let builder = client.consumer().topic(topic).start_at(StartAt::Earliest).isolation(isolation);
     let mut consumer = builder.build().await?;
@@ -252,8 +253,8 @@ async fn read(client: &Client, topic: &str, isolation: Isolation, records: u64) 
     Ok(bytes as f64 / 1e6 / began.elapsed().as_secs_f64())
 }
 
-/// Measures transactions one after the other. Each writes one record to each of 8 partitions. Before each one, a flush
-/// of a file on the same disk is measured.
+/// Measures the latency of sequential transactions that write one record to each of 8 partitions. As a baseline, times
+/// a plain file flush in `dir` before each transaction.
 async fn transactions(client: &Client, dir: &Path) -> Result<Vec<String>, Failure> {
     let topic = "deliveries-transactions";
     create(client, topic, PARTITIONS).await?;
@@ -311,8 +312,8 @@ impl Times {
     }
 }
 
-/// Measures commits of one offset in each of 8 partitions. First a single consumer group commits again and again, then
-/// many groups commit at the same time.
+/// Measures the rate of offset commits, each covering 8 partitions: first for one consumer group, then for many
+/// concurrent groups.
 async fn offsets(client: &Client) -> Result<Vec<String>, Failure> {
     let topic = "deliveries-commits";
     create(client, topic, PARTITIONS).await?;
@@ -332,7 +333,7 @@ async fn offsets(client: &Client) -> Result<Vec<String>, Failure> {
     ])
 }
 
-/// Number of records in each partition. Offsets up to this number are committed.
+/// Number of records per partition in the offset-commit benchmark. The committed offsets cycle through this range.
 const OFFSETS: i64 = 1_000;
 
 async fn committing(client: &Client, topic: &str, groups: usize) -> Result<f64, Failure> {
@@ -382,8 +383,7 @@ async fn settled(mut member: GroupConsumer) -> Result<GroupConsumer, Failure> {
     Ok(member)
 }
 
-/// Lets a member of a large consumer group leave and a new one join, again and again. Measures how long the partitions
-/// take to have owners again.
+/// Replaces one member of a large consumer group `rounds` times, and measures how long each rebalance takes.
 async fn rebalances(servers: &str, client: &Client, rounds: u32) -> Result<Vec<String>, Failure> {
     let topic = "deliveries-group";
     create(client, topic, GROUP_PARTITIONS).await?;
@@ -428,14 +428,14 @@ async fn rebalances(servers: &str, client: &Client, rounds: u32) -> Result<Vec<S
 /// Owner of each partition, according to the members of the consumer group.
 #[derive(Default)]
 struct Owners {
-    /// Current owners. Locked only to read or change them.
+    /// The group member that currently owns each partition. The lock is held only briefly.
     owned: Mutex<Owned>,
     changed: Notify,
 }
 
 #[derive(Default)]
 struct Owned {
-    /// Number of the member that owns each partition. Partitions without an owner are not in the map.
+    /// Maps each assigned partition to the index of the group member that owns it.
     by: std::collections::BTreeMap<i32, usize>,
 }
 
@@ -473,7 +473,7 @@ impl Owners {
         });
     }
 
-    /// Waits until `is_so` returns true for the current owners. Returns the time when it did.
+    /// Waits until the partition assignment satisfies `is_so`, and returns that instant.
     async fn wait(&self, is_so: impl Fn(&Owned) -> bool) -> Result<Instant, Failure> {
         let waiting = async {
             loop {

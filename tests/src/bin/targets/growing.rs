@@ -1,4 +1,4 @@
-//! Measures a cluster to which a broker is added, and from which another one is removed, while clients write and read.
+//! Measures adding one broker to a cluster and removing another, while clients write and read.
 
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
@@ -11,7 +11,7 @@ use crate::{Cli, Failure};
 
 /// Number of records per second that `flowstone verify` writes. Each record has at least 128 B.
 const RATE: &str = "2000";
-/// Maximum number of rebalances. Each one moves a few partitions, until no more need to be moved.
+/// Maximum number of times that `partition rebalance` is run to balance the cluster. Each run moves a few partitions.
 const ROUNDS_MAX: usize = 20;
 /// Maximum time until the new broker has joined. It is much longer than needed.
 const JOIN_MAX: Duration = Duration::from_secs(120);
@@ -81,8 +81,8 @@ pub(crate) fn grow(cli: &Cli, programs: &Programs, folder: &Folder) -> Result<Ve
     ])
 }
 
-/// Returns the number of bytes that the brokers have copied from each other. The first broker is excluded, because it
-/// leaves the cluster.
+/// Returns the total bytes received through snapshot transfers by brokers 2 to `brokers`. Broker 1 is excluded because
+/// the benchmark removes it.
 fn pulled(cluster: &Cluster, brokers: usize) -> Result<f64, Failure> {
     (2..=brokers).map(|broker| cluster.metric(broker, "flowstone_pulled_bytes_total")).sum()
 }
@@ -91,7 +91,7 @@ fn pulled(cluster: &Cluster, brokers: usize) -> Result<f64, Failure> {
 struct Workload(Child);
 
 impl Workload {
-    /// Ends the workload. Returns its verdict on what it has written and read.
+    /// Stops `flowstone verify` and returns its JSON report.
     fn finish(&mut self) -> Result<Value, Failure> {
         // The standard library can only send SIGKILL, so the command `kill` is used to send SIGINT.
         Command::new("kill").args(["-INT", &self.0.id().to_string()]).status()?;

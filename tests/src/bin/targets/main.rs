@@ -1,5 +1,5 @@
-//! Measures the performance for which Flowstone has targets. If there is another program to compare with, both run in
-//! turn (A B A B ...). The result is then the ratio of the two, with the median and the spread over all pairs of runs.
+//! Benchmarks Flowstone against its performance targets. Where a baseline program exists, the two run alternately, and
+//! the result is the median and range of their ratio over all pairs of runs.
 //!
 //! This program starts `flowstone` and `bare` from its own folder. They use the loopback interface, and files in
 //! `--dir`. At the end, it stops them and deletes the files. Absolute numbers depend on the machine as much as on
@@ -101,7 +101,7 @@ const ALL: [Target; 17] = [
     Target::Compaction,
     Target::Protocols,
 ];
-/// Number of records that the target `latency` measures.
+/// Number of records whose round trip the `latency` benchmark times.
 const ROUND_TRIPS: u64 = 5_000;
 const START_PARTITIONS: u32 = 1_000;
 

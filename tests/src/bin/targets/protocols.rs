@@ -14,14 +14,14 @@ use crate::{Cli, Failure};
 
 const TOPIC: &str = "load";
 const PARTITIONS: usize = 8;
-/// Number of records of 1000 bytes in a batch.
+/// Number of records per batch. Each record's value is 1000 bytes.
 const BATCH_RECORDS: usize = 1000;
-/// Number of batches that are sent and not acknowledged yet.
+/// Maximum number of unacknowledged batches.
 const IN_FLIGHT: usize = 32;
 /// Number of bytes that a reader asks for at a time.
 const READ_BYTES: usize = 8 << 20;
 
-/// A client of one protocol for the topic [`TOPIC`].
+/// A benchmark client that writes and reads [`TOPIC`] over either gRPC or Kafka's protocol.
 trait Client {
     /// Writes a batch `count` times, to the partitions in turn.
     async fn write(&mut self, batch: &Bytes, count: usize) -> Result<(), Failure>;
@@ -47,7 +47,7 @@ pub(crate) fn protocols(cli: &Cli, programs: &Programs, folder: &Folder) -> Resu
     Ok(names.zip(&figures).map(|(name, figures)| figures.line(&name)).collect())
 }
 
-/// Returns the MB/s of writing a new topic and of reading it.
+/// Fills a new topic and reads it back. Returns the write and read throughput in MB/s.
 async fn measure(
     cli: &Cli,
     broker: &Broker,

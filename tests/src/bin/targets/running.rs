@@ -69,7 +69,7 @@ pub(crate) struct Broker {
     child: Child,
     flowstone: PathBuf,
     pub(crate) server: String,
-    /// Address for Kafka clients; `None` for a release that does not serve them.
+    /// Address of the Kafka listener. `None` if the Flowstone version under test has none.
     pub(crate) kafka: Option<String>,
     pub(crate) ready_after: Duration,
 }
@@ -168,7 +168,7 @@ impl Drop for Broker {
     }
 }
 
-/// Returns a free port whose next two ports are free as well, because `flowstone dev` needs three ports.
+/// Returns the first of three consecutive free ports, as `flowstone dev` needs.
 fn free_ports() -> Result<u16, Failure> {
     for _ in 0..100 {
         let first = TcpListener::bind(("127.0.0.1", 0))?;
