@@ -29,11 +29,12 @@ pub use operations::{
 };
 pub use transactions::{TransactionDescription, TransactionState, TransactionSummary};
 
-/// Creates, lists, describes, changes and deletes resources; made by [`Client::admin`](crate::Client::admin).
+/// The admin client, which manages topics, consumer groups, transactions and brokers. Created by
+/// [`Client::admin`](crate::Client::admin).
 ///
-/// Any broker accepts every request. Each call repeats retriable errors until the client's request timeout, so it may
-/// fail with `TIMED_OUT`. If an attempt succeeds but its answer is lost, the call repeats the request and still returns
-/// success.
+/// Any broker accepts every request. Each call retries after retriable errors until the client's request timeout
+/// expires, so it may fail with `TIMED_OUT`. If an attempt succeeds but its response is lost, the call repeats the
+/// request and still returns success.
 ///
 /// ```no_run
 /// # async fn run(client: flowstone_client::Client) -> flowstone_client::Result<()> {
@@ -134,7 +135,7 @@ pub struct PartitionDescription {
     pub leader_epoch: i32,
     /// Ids of the brokers that have a replica, the preferred leader first.
     pub replicas: Vec<i32>,
-    /// Ids of the brokers whose replica votes and has every committed record, as seen by the leader.
+    /// Ids of the brokers whose replica is a Raft voter and has every committed record, according to the leader.
     pub in_sync: Vec<i32>,
     /// Ids of the brokers whose replica is being removed.
     pub leaving: Vec<i32>,
@@ -144,9 +145,9 @@ pub struct PartitionDescription {
     pub high_watermark: i64,
     /// The offset after the last record in the log, committed or not.
     pub end_offset: i64,
-    /// Size of the partition's log on the disk of the broker that answered, in bytes.
+    /// Size of the partition's log on disk, in bytes, on the broker that supplied this description.
     pub log_bytes: u64,
-    /// Number of readable records, without control records.
+    /// Number of readable records, excluding control records.
     pub records: u64,
     /// The reason why the partition cannot serve requests now; `None` if it can.
     pub error: Option<String>,
@@ -158,25 +159,26 @@ pub struct PartitionDescription {
 pub struct ClusterDescription {
     /// Id of the cluster.
     pub cluster_id: String,
-    /// Id of the broker that leads the metadata; `None` if there is no leader.
+    /// Broker id of the controller; `None` if no controller is elected.
     pub controller: Option<i32>,
     /// The cluster's brokers.
     pub brokers: Vec<BrokerDescription>,
-    /// Number of topics, without internal topics.
+    /// Number of topics, excluding internal topics.
     pub topics: i32,
-    /// Number of partitions, without those of internal topics.
+    /// Number of partitions, excluding those of internal topics.
     pub partitions: i32,
     /// The cluster's feature level, which enables new record and file formats.
     pub feature_level: i32,
-    /// Id of the broker that answered the request.
+    /// Id of the broker that supplied this cluster description.
     pub answered_by: i32,
-    /// Milliseconds since the answering broker became ready.
+    /// Uptime of the broker that supplied this description: milliseconds since it became ready.
     pub uptime_ms: i64,
-    /// The latest recoveries of partitions from a single replica, oldest first; at most 256.
+    /// The latest forced recoveries (at most 256), oldest first. Each restored a partition from a single replica.
     pub recoveries: Vec<PartitionRecovery>,
 }
 
-/// A recovery of a partition from a single replica. Acknowledged records may have been lost.
+/// A forced recovery: an operator restored a partition from a single replica after the majority was lost. Acknowledged
+/// records may have been lost.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct PartitionRecovery {
@@ -186,9 +188,9 @@ pub struct PartitionRecovery {
     pub partition: i32,
     /// Time of the recovery, in milliseconds since 1970.
     pub at: i64,
-    /// Id of the broker whose replica was kept.
+    /// Id of the broker whose replica the partition was recovered from.
     pub survivor: i32,
-    /// Ids of the other brokers that had a replica.
+    /// Ids of the brokers whose replicas were abandoned in the forced recovery.
     pub given_up: Vec<i32>,
     /// The operator's reason, and who requested the recovery.
     pub reason: String,
@@ -245,7 +247,7 @@ impl NewTopic {
 }
 
 impl AlterTopic {
-    /// Creates a request for this topic that changes nothing yet.
+    /// Creates an empty request to alter the topic `name`.
     pub fn new(name: impl Into<String>) -> Self {
         Self { request: pb::AlterTopicRequest { name: name.into(), ..Default::default() } }
     }
@@ -339,8 +341,8 @@ impl Admin {
         }
     }
 
-    /// Returns the topic if an earlier attempt of this call created it but the answer was lost. That is so if the topic
-    /// did not exist before and matches the request.
+    /// Returns the topic if an earlier attempt of `request` created it and the response was lost. This is assumed if
+    /// the topic matches `request` and its id differs from `before`, the id seen before the first attempt.
     async fn created_before(
         &self,
         request: &pb::CreateTopicRequest,
@@ -358,7 +360,7 @@ impl Admin {
         (before.as_ref() != Some(&there.topic_id) && as_wanted).then_some(topic)
     }
 
-    /// Returns all topics without internal ones, sorted by name.
+    /// Returns all topics except internal ones, sorted by name.
     ///
     /// # Errors
     /// Only errors that every call may return, such as `TIMED_OUT`.
@@ -529,8 +531,8 @@ impl Admin {
         list_offsets(&self.cluster, queries, false).await
     }
 
-    /// As [`list_offsets`](Self::list_offsets), but each leader first confirms with a majority that it still leads. So
-    /// the returned end is after every record that any client got acknowledged before this call.
+    /// Like [`list_offsets`](Self::list_offsets), but each leader first confirms its leadership with a majority. A
+    /// returned end offset therefore covers every record acknowledged to any client before this call.
     ///
     /// # Errors
     /// As [`list_offsets`](Self::list_offsets); `TIMED_OUT` for a partition without a majority.
@@ -538,7 +540,7 @@ impl Admin {
         list_offsets(&self.cluster, queries, true).await
     }
 
-    /// Looks up the same position in every partition of a topic. The results are in order of the partitions.
+    /// Looks up the offset described by `at` in every partition of a topic. The results are in partition order.
     ///
     /// # Errors
     /// `UNKNOWN_TOPIC`.

@@ -138,9 +138,10 @@ impl ClientBuilder {
         self
     }
 
-    /// Sets whether the client retries up to the request timeout if every server refuses the first connection. Use
-    /// `true` for programs that start together with their brokers. By default [`connect`](Self::connect) fails at once
-    /// in this case, but calls of a client made by [`connect_lazy`](Self::connect_lazy) retry.
+    /// Sets whether to keep retrying, until the request timeout, when all bootstrap servers refuse the initial
+    /// connection. Use `true` for programs that start together with their brokers. By default
+    /// [`connect`](Self::connect) fails immediately in this case, whereas a client created by
+    /// [`connect_lazy`](Self::connect_lazy) retries.
     ///
     /// After one broker has answered, the client always waits for brokers that are down.
     pub fn wait_for_broker(mut self, wait: bool) -> Self {
@@ -148,9 +149,9 @@ impl ClientBuilder {
         self
     }
 
-    /// Sets a function to call when the client, or one of its producers, consumers or group members, has waited for one
-    /// second. It may wait for a broker, a leader or an open transaction, for example. The same wait is reported at
-    /// most once a minute. It is also logged as a `tracing` event of level `INFO`.
+    /// Sets a callback that is invoked when the client, or one of its producers, consumers or group members, has been
+    /// blocked for one second. Typical causes are an unreachable broker, a missing leader or an open transaction. The
+    /// same wait is reported at most once a minute, and is logged as a `tracing` event of level `INFO` as well.
     ///
     /// The function runs on a task of the client and must not block.
     ///

@@ -1,5 +1,5 @@
-//! State that producers, consumers and the admin client share: the metadata cache and one connection per broker for
-//! small requests. Also finds a broker that answers a call.
+//! State shared by a client's producers, consumers and admin API: the metadata cache and one connection per broker for
+//! small requests. Calls made through this module fail over from broker to broker.
 
 use std::collections::{HashSet, VecDeque};
 use std::sync::{Arc, Mutex, Weak};
@@ -24,31 +24,30 @@ type Answered<T> = std::result::Result<tonic::Response<T>, tonic::Status>;
 struct Watched {
     snapshot: Option<Arc<Snapshot>>,
     failure: Option<Error>,
-    /// Configured servers that refused the client's last attempt to connect.
+    /// Bootstrap servers that refused the client's last attempt to connect.
     refused: HashSet<ServerAddress>,
 }
 
-/// The metadata cache and the shared connections to brokers. The background tasks end when the last reference is
-/// dropped.
+/// A client's metadata cache and shared broker connections. Background tasks refresh the cache until the last reference
+/// to this value is dropped.
 #[derive(Debug)]
 pub(crate) struct Cluster {
     connections: ControlConnections,
     bootstrap: Vec<ServerAddress>,
     request_timeout: Duration,
-    /// Whether to retry if every server refuses the first connection.
+    /// Whether to keep retrying when all bootstrap servers refuse the initial connection.
     waits_for_broker: bool,
     watched: watch::Sender<Watched>,
     stale_topics: Arc<StaleTopics>,
     waits: Arc<Waits>,
-    /// Random position at which this client starts in a list of equivalent brokers, so that not all clients ask the
-    /// same broker.
+    /// Random starting index into the broker list, so that different clients send their requests to different brokers.
     spread: usize,
 }
 
 /// Topics whose cached metadata may be stale.
 #[derive(Debug, Default)]
 struct StaleTopics {
-    /// Topics to ask brokers about. The lock is held only to access the set.
+    /// Names of the topics whose metadata needs a refresh. Locked only briefly.
     topics: Mutex<HashSet<Arc<str>>>,
     raised: Notify,
     /// Notified if the broker that streams metadata updates stops responding. The client then subscribes at another
@@ -58,16 +57,16 @@ struct StaleTopics {
     watching: Mutex<Option<ServerAddress>>,
 }
 
-/// Time between two rounds of requests about topics with stale metadata.
+/// Minimum interval between two refreshes of stale topic metadata.
 const REFRESH_INTERVAL: Duration = Duration::from_millis(100);
 const DOUBT_ANSWER_MAX: Duration = Duration::from_millis(500);
-/// Maximum number of brokers asked about stale topics in one round.
+/// Maximum number of brokers queried in one refresh of stale topic metadata.
 const REFRESH_BROKERS_MAX: usize = 3;
-/// Maximum number of topics in one request about stale topics. Brokers accept more than this by default.
+/// Maximum number of topics in one metadata refresh request. This is below the brokers' default limit.
 const REFRESH_TOPICS_MAX: usize = 500;
 
 impl Cluster {
-    /// Creates the shared state and starts its background tasks.
+    /// Creates an empty metadata cache and spawns the tasks that watch the cluster to keep it up to date.
     pub(crate) fn watching(
         bootstrap: Vec<ServerAddress>,
         settings: ConnectionSettings,
@@ -165,8 +164,8 @@ impl Cluster {
         }
     }
 
-    /// Asks brokers for a topic, the controller first. Other brokers may not have applied the creation of a new topic
-    /// yet.
+    /// Fetches a topic's metadata, bypassing the cache. Tries the controller first, because other brokers may not know
+    /// a newly created topic yet.
     ///
     /// # Errors
     /// As [`Cluster::topic`].
@@ -206,8 +205,8 @@ impl Cluster {
         }
     }
 
-    /// Handles a request for a partition that a broker refused or did not answer. Uses the leader that the error names.
-    /// If the error names no leader, other brokers are asked about the topic soon.
+    /// Updates the metadata cache after a request for this partition failed. Switches to the new leader if `error`
+    /// names one. Otherwise schedules a metadata refresh if the error suggests that the leader has moved.
     pub(crate) fn refused(&self, topic: &str, partition: i32, error: &Error) {
         // All batches in flight fail with the same leader hint, so most hints are known already. A known hint does not
         // copy the snapshot.
@@ -246,8 +245,8 @@ impl Cluster {
         });
     }
 
-    /// Returns the brokers to ask, best first: `first`, then known brokers, then configured servers. Brokers that
-    /// failed recently come last.
+    /// Returns the broker addresses in the order to try them: `first`, the brokers in the metadata, then the bootstrap
+    /// servers. Apart from `first`, brokers that failed recently come last.
     fn candidates(&self, first: Option<&ServerAddress>) -> Vec<ServerAddress> {
         let snapshot = self.snapshot();
         let mut known: Vec<_> = snapshot.brokers.iter().map(|(id, broker)| (*id, broker.address.clone())).collect();
@@ -270,9 +269,9 @@ impl Cluster {
         list
     }
 
-    /// Calls brokers in turn until one returns a result or a final error, or the request timeout ends. Starts with
-    /// `first`. If an error names another broker, that broker is called next. Sets `retried` if a failed attempt may
-    /// have been carried out.
+    /// Runs `attempt` against one broker after another, starting with `first`, until it succeeds, fails with a
+    /// non-retriable error or times out. Follows leader hints in errors. Sets `retried` if a failed attempt may have
+    /// taken effect.
     async fn call<T, F: Future<Output = Answered<T>>>(
         &self,
         first: Option<&ServerAddress>,
@@ -360,8 +359,8 @@ impl Cluster {
         self.call(first, |address| Ok(attempt(self.connections.log(address)?)), &mut false).await
     }
 
-    /// Calls a coordinator service on brokers in turn, until one returns a result or a final error, or the request
-    /// times out.
+    /// Sends a group, transaction or coordinator-lookup request to one broker after another, starting with `first`,
+    /// until it succeeds, fails with a non-retriable error or times out.
     pub(crate) async fn call_coordinating<T, F: Future<Output = Answered<T>>>(
         &self,
         first: Option<&ServerAddress>,
@@ -409,8 +408,8 @@ impl Cluster {
     }
 }
 
-/// Returns whether nothing listens at the address, or the address cannot be resolved or reached. Such an error comes at
-/// once and repeats until a broker starts there. Errors of an established connection and timeouts do not count.
+/// Returns whether `error` means that a connection could not be opened: it was refused, or the host is unknown or
+/// unreachable. Returns false for timeouts and for errors on an established connection.
 fn is_refusal(error: &Error) -> bool {
     let mut source = std::error::Error::source(error);
     while let Some(error) = source {
@@ -432,7 +431,7 @@ fn is_refusal(error: &Error) -> bool {
 pub(crate) struct MetadataChanges(watch::Receiver<Watched>);
 
 impl MetadataChanges {
-    /// Waits until the metadata changes again. Never returns once the cluster is dropped.
+    /// Waits for the next metadata change. Never returns once the client's `Cluster` has been dropped.
     pub(crate) async fn changed(&mut self) {
         if self.0.changed().await.is_err() {
             std::future::pending::<()>().await;
@@ -440,8 +439,8 @@ impl MetadataChanges {
     }
 }
 
-/// Keeps the metadata cache up to date until the cluster is dropped. The task holds a weak reference, because a strong
-/// one would keep the cluster alive. `alive` signals that the cluster was dropped.
+/// Keeps the metadata cache up to date by streaming updates from a broker. Holds `cluster` weakly so that it can be
+/// dropped, which closes `alive` and ends this task.
 async fn watch_metadata(cluster: Weak<Cluster>, stale_topics: Arc<StaleTopics>, mut alive: watch::Receiver<Watched>) {
     let mut backoff = Backoff::new(BackoffPolicy::CONNECT);
     loop {
@@ -489,7 +488,8 @@ async fn ended(alive: &mut watch::Receiver<Watched>) {
     while alive.changed().await.is_ok() {}
 }
 
-/// Applies the stream of metadata updates from one broker until it ends, and returns the reason.
+/// Applies metadata updates streamed by the broker at `address`, and returns the error that ends the stream. Sets
+/// `heard` once an update has arrived.
 async fn follow(
     cluster: &Weak<Cluster>,
     address: &ServerAddress,
@@ -519,8 +519,8 @@ async fn follow(
     }
 }
 
-/// Refreshes topics whose metadata may be stale, until the cluster is dropped. Also asks the broker that streams
-/// metadata updates: its next update may be on its way, or it may hang.
+/// Fetches fresh metadata for topics marked as stale, until `cluster` is dropped. Starts with the broker that streams
+/// metadata updates to this client, which reveals whether that broker hangs.
 async fn refresh_stale_topics(
     cluster: Weak<Cluster>,
     stale_topics: Arc<StaleTopics>,

@@ -9,8 +9,8 @@ use flowstone_protocol::pb;
 pub enum ErrorKind {
     /// The same request may succeed later.
     Retriable,
-    /// The transaction or the membership is lost, but the caller can continue: abort the transaction, or join the group
-    /// again.
+    /// The current transaction or group membership has failed, but the caller can recover by aborting the transaction
+    /// or rejoining the group.
     Abortable,
     /// The same request can never succeed.
     Fatal,
@@ -52,12 +52,13 @@ impl fmt::Display for ErrorKind {
     }
 }
 
-/// Declares the codes and maps each to the protocol's code of the same name. Compilation fails if a code exists on only
-/// one side.
+/// Defines `ErrorCode` and its conversions to and from the protocol crate's enum of the same name. Compilation fails if
+/// a code is missing from either enum.
 macro_rules! error_codes {
     ($($(#[$about:meta])* $name:ident = $number:literal,)+) => {
-        /// What happened, as a stable code: numbers and names are never reused. Any version may add codes. Codes of
-        /// newer brokers appear as [`ErrorCode::Unspecified`]; [`ErrorKind`] still states what to do about them.
+        /// Identifies the cause of an error. Codes are stable: numbers and names are never reused, but any version may
+        /// add codes. A code unknown to this client appears as [`ErrorCode::Unspecified`]; the error's [`ErrorKind`]
+        /// still tells how to handle it.
         #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
         #[non_exhaustive]
         #[repr(i32)]
@@ -150,7 +151,7 @@ error_codes! {
     Internal = 49,
     /// Earlier batches of this idempotent producer are missing in the partition.
     OutOfOrderSequence = 50,
-    /// The partition has no state of this idempotent producer.
+    /// The partition has no record of this idempotent producer's id.
     UnknownProducer = 51,
     /// Another producer took over the transactional id, or an operator aborted its transaction.
     ProducerFenced = 52,
@@ -173,7 +174,7 @@ error_codes! {
     FencedInstance = 65,
     /// The consumer group still has members; stop them first.
     GroupNotEmpty = 66,
-    /// The consumer group or its coordinator accepts no more members or offsets.
+    /// The consumer group or its coordinator has reached its limit on members or committed offsets.
     GroupFull = 67,
     /// The partition is assigned to another member of the consumer group.
     NotAssigned = 68,
@@ -181,8 +182,8 @@ error_codes! {
     InvalidPattern = 69,
     /// The metadata of a committed offset is too long.
     OffsetMetadataTooLarge = 70,
-    /// An open transaction contains offsets of the consumer group. The group's position is known when the transaction
-    /// ends.
+    /// An open transaction has pending offset commits for the consumer group, so the group's offsets cannot be read
+    /// until the transaction ends.
     UnstableOffsets = 71,
     /// The previous transaction of this transactional id has not ended yet.
     ConcurrentTransactions = 80,
@@ -194,7 +195,7 @@ error_codes! {
     InvalidTransactionalId = 83,
     /// The transaction timeout is invalid.
     InvalidTransactionTimeout = 84,
-    /// The transactional id was never used, or not for a long time.
+    /// The transactional id was never used, or has expired after a long period of inactivity.
     UnknownTransaction = 85,
 }
 
@@ -240,7 +241,7 @@ impl fmt::Display for ErrorCode {
     }
 }
 
-/// The error for a number that is not the number of an [`ErrorCode`] in this version.
+/// Error returned when converting a number that matches no [`ErrorCode`] known to this version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct UnknownErrorCode(i32);
 

@@ -82,7 +82,7 @@ impl fmt::Display for Compression {
     }
 }
 
-/// The error for a name that is not the name of a [`Compression`] codec.
+/// Error returned when parsing a string that names no [`Compression`] codec.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UnknownCompression(String);
 

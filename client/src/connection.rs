@@ -18,17 +18,18 @@ use tonic::transport::{Channel, Endpoint};
 use crate::address::ServerAddress;
 use crate::error::{Error, ErrorCode, Result, innermost};
 
-/// HTTP/2 window of one stream: bytes that a broker may have in flight to this client. The window is far above the
-/// product of bandwidth and delay of a local network. So the consumer's credit limits a fetch, not the window.
+/// HTTP/2 receive window per stream. It far exceeds the bandwidth-delay product of a local network, so fetches are
+/// limited by the consumer's prefetch setting rather than by HTTP/2.
 const WINDOW_BYTES: u32 = 64 << 20;
 
-/// HTTP/2 window of a whole connection, as [`WINDOW_BYTES`] is for one stream. For each unread frame below 256 bytes,
-/// `h2` charges the missing bytes, and it closes the connection once the charges exceed half of this window. A
-/// consumer's credit does not allow that many small responses.
+/// HTTP/2 receive window per connection; [`WINDOW_BYTES`] is the window per stream.
+///
+/// The `h2` crate adds up how far each unread frame falls short of 256 bytes, and closes the connection when the sum
+/// exceeds half of this window. A consumer's prefetch limit does not allow that many small responses.
 const CONNECTION_WINDOW_BYTES: u32 = 4 * WINDOW_BYTES;
 
-/// Maximum number of bytes that a consumer allows a broker to send ahead. It must fit into the HTTP/2 window, or the
-/// window would limit the prefetch instead.
+/// Upper limit for a consumer's `prefetch_bytes`. It stays below the HTTP/2 stream window, which would otherwise cap
+/// the prefetch.
 pub(crate) const CREDIT_BYTES_MAX: usize = WINDOW_BYTES as usize / 2;
 
 /// Largest payload of one HTTP/2 frame sent to this client. With the default of 16 KiB, 1 MiB of records needs 64
@@ -40,7 +41,7 @@ const FRAME_BYTES: u32 = 1 << 20;
 const CONTROL_PING_AFTER: Duration = Duration::from_secs(2);
 const CONTROL_PONG_MAX: Duration = Duration::from_secs(3);
 
-/// Time for which a broker that did not answer is asked only after all other brokers.
+/// How long an unresponsive broker stays at the end of the list of brokers to try.
 const TROUBLE_REMEMBERED: Duration = Duration::from_secs(10);
 
 /// Settings of all connections of a client.
@@ -108,7 +109,7 @@ impl ControlConnections {
         Self { settings, channels: Mutex::default(), troubles: Mutex::default() }
     }
 
-    /// Clears the broker's last failure, so that it is no longer tried last.
+    /// Records that the broker responded, which restores its normal place in the order in which brokers are tried.
     pub(crate) fn answered(&self, address: &ServerAddress) {
         crate::locked(&self.troubles).remove(address);
     }

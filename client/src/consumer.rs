@@ -61,32 +61,31 @@ type Lookup = (usize, u32, Result<i64>);
 /// ```
 pub struct Consumer {
     settings: ConsumerBuilder,
-    /// Topics whose new partitions are added automatically.
+    /// Topics that are read in full: partitions added to them later are picked up automatically.
     topics: Vec<Arc<str>>,
-    /// All partitions. A partition's index is its fetch id in requests.
+    /// The partitions that this consumer reads. The index in this list is the `fetch_id` in fetch requests.
     partitions: Vec<Partition>,
     by_name: HashMap<(Arc<str>, i32), usize>,
-    /// Whether a consumer group assigns the partitions. Such a consumer waits while it has no partitions.
+    /// Whether this consumer belongs to a consumer group. If so, it waits instead of ending when it has no partitions.
     of_group: bool,
-    /// Indexes in `partitions` of removed partitions, which can be reused.
+    /// Slots in `partitions` that were vacated by unassigned partitions and can be reused.
     free: Vec<usize>,
-    /// Indexes of partitions whose position advanced past control or aborted records only. Used only in consumer
-    /// groups.
+    /// Indexes of the partitions whose position advanced without yielding a record, for example past control or aborted
+    /// records. A group member uses this list to commit the new positions.
     passed_over: Vec<usize>,
     streams: Vec<BrokerStream>,
-    /// Index in `streams` of the stream to poll first.
+    /// Index in `streams` of the fetch stream to poll first. It rotates so that no broker is starved.
     turn: usize,
-    /// The batch from which single records are being returned: the index of its partition, the batch, and the index of
-    /// the next record.
+    /// The batch that is being returned record by record, as (partition index, batch, index of the next record).
     current: Option<(usize, RecordBatch, usize)>,
-    /// Errors to return before any records.
+    /// Queued errors, which the application receives before any further records.
     errors: VecDeque<Error>,
     lookups: FuturesUnordered<BoxFuture<'static, Lookup>>,
     wake_at: Option<(Instant, Pin<Box<Sleep>>)>,
     changed: BoxFuture<'static, MetadataChanges>,
     /// Whether a partition may have to be added to a fetch stream, or moved to another broker's stream.
     dirty: bool,
-    /// Reports to the application why a partition cannot be read, if that lasts.
+    /// Notifies the application when a partition stays unreadable for long, and gives the reason.
     waiting: Waiting,
     transaction_look: TransactionCheck,
 }
@@ -105,8 +104,8 @@ fn next_change(mut changes: MetadataChanges) -> BoxFuture<'static, MetadataChang
 }
 
 impl Consumer {
-    /// Returns the next records of any partition. Returns `None` when every partition has reached its end or was
-    /// stopped by an error that was returned. Dropping the future loses no records.
+    /// Waits for the next batch of records from any partition. Returns `None` once every partition has either reached
+    /// its stop offset or failed with an error. Dropping the future loses no records.
     ///
     /// # Errors
     /// `OFFSET_OUT_OF_RANGE` (see [`OnOutOfRange`]), `LOG_DIVERGED` if the log was recovered with data loss,
@@ -190,7 +189,7 @@ impl Consumer {
         self.dirty = true;
     }
 
-    /// As [`seek`](Self::seek), but looks up the offset first.
+    /// Like [`seek`](Self::seek), but first resolves `to`, such as a timestamp or the log start, to an offset.
     ///
     /// # Errors
     /// As [`seek`](Self::seek); `TIMED_OUT` if no broker answers.
@@ -209,7 +208,8 @@ impl Consumer {
         self.seek(topic, partition, found.first().map_or(0, |info| info.offset))
     }
 
-    /// Creates a consumer for a member of a consumer group, whose partitions change. This consumer never ends.
+    /// Creates the consumer for a group member. It starts without partitions, and waits for assignments instead of
+    /// ending.
     pub(crate) fn of_group(settings: ConsumerBuilder) -> Result<Self> {
         settings.check()?;
         Ok(Self { of_group: true, ..Self::empty(settings) })
@@ -342,8 +342,8 @@ impl Consumer {
         self.partitions.iter().map(position).collect()
     }
 
-    /// Returns the offset after the last readable record of this partition, as a broker last sent it. The offset does
-    /// not decrease when another replica is read, but it may after a recovery with data loss.
+    /// Returns the partition's high watermark as reported by the brokers; `None` if none was reported yet. It does not
+    /// decrease when the consumer switches replicas, but it may after a recovery with data loss.
     ///
     /// # Errors
     /// `UNKNOWN_PARTITION` if this consumer does not read the partition.
@@ -478,7 +478,7 @@ impl Consumer {
         }
     }
 
-    /// Returns the first event of any stream. If there is none, registers the waker with all streams.
+    /// Polls the fetch streams round-robin, and returns the first event together with the index of its stream.
     fn poll_streams(&mut self, context: &mut Context<'_>) -> Poll<(usize, FetchEvent)> {
         let streams = self.streams.len();
         for step in 0..streams {
@@ -659,7 +659,8 @@ impl Consumer {
         (!decoded.batch.is_empty()).then_some((index, decoded.batch))
     }
 
-    /// Handles an error for a partition. The broker sends nothing more for this partition until it is requested again.
+    /// Handles a fetch error for the partition at `index`: retries after a backoff, resets an out-of-range position, or
+    /// stops the partition. The broker sends no more data for the partition until it is requested again.
     fn refused(&mut self, index: usize, error: Error) {
         let snapshot = self.settings.cluster.snapshot();
         let partition = &mut self.partitions[index];

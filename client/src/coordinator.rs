@@ -64,8 +64,8 @@ impl Coordinator {
         locked(&self.known).clone()
     }
 
-    /// Handles a failed call to this address. The next call uses the address that the error names, or asks the brokers
-    /// for the coordinator again.
+    /// Updates the cached coordinator address after a call to `address` failed. Switches to the address that `error`
+    /// names, if any; otherwise the next call looks the coordinator up again.
     pub(crate) fn failed(&self, address: &ServerAddress, error: &Error) {
         let hint = error.leader_hint().and_then(|(_, hint)| ServerAddress::parse(hint).ok());
         let mut known = locked(&self.known);
@@ -74,7 +74,7 @@ impl Coordinator {
         }
     }
 
-    /// Calls the coordinator until it returns a result or a final error, or the request timeout ends.
+    /// Sends a request to the coordinator, retrying until it succeeds, fails with a non-retriable error or times out.
     pub(crate) async fn call<T, F: Future<Output = std::result::Result<tonic::Response<T>, tonic::Status>>>(
         &self,
         attempt: impl Fn(CoordinatorConnection) -> F,
@@ -125,7 +125,7 @@ impl Coordinator {
         }
     }
 
-    /// Returns what the client waits for after the coordinator returned this error.
+    /// Translates a retriable coordinator error into the reason for the delay that is reported to the application.
     fn awaited(&self, error: &Error) -> WaitFor {
         let key = self.key.clone();
         match (self.kind, error.code()) {
@@ -138,7 +138,7 @@ impl Coordinator {
         }
     }
 
-    /// Returns the error that an answer carries in its error field, if there is one.
+    /// Converts the optional error field of a coordinator's response into a `Result`.
     pub(crate) fn told(detail: Option<&pb::ErrorDetail>) -> Result<()> {
         match detail {
             Some(detail) if detail.code() != pb::ErrorCode::Unspecified => Err(Error::from_detail(detail)),
@@ -147,8 +147,8 @@ impl Coordinator {
     }
 }
 
-/// Calls each group coordinator or each transaction coordinator once. If a broker fails, it or its successor is called
-/// again, until the request timeout.
+/// Sends a request to every coordinator of the given `kind`, and returns one response per broker. Failed calls are
+/// retried until the request timeout, following coordinators that move.
 pub(crate) async fn ask_all_coordinators<
     T,
     F: Future<Output = std::result::Result<tonic::Response<T>, tonic::Status>>,

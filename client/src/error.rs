@@ -80,8 +80,8 @@ impl Error {
         self.0.detail.to_detail()
     }
 
-    /// Converts the final gRPC status of a call to this server. Returns the broker's own error if the status has one,
-    /// else an error with gRPC's text.
+    /// Converts the gRPC status of a failed call to `server`. Uses the Flowstone error embedded in the status if there
+    /// is one, and otherwise gRPC's own code and message.
     pub(crate) fn from_status(server: &dyn fmt::Display, status: tonic::Status) -> Self {
         if let Some(error) = flowstone_protocol::Error::from_status(&status) {
             return Self::from(error);
@@ -269,7 +269,7 @@ mod tests {
         assert_eq!(Error::other(boxed).code(), ErrorCode::TransactionAborted);
     }
 
-    /// An error type of a program, with its own text.
+    /// An application-defined error that wraps a client error and has its own message.
     #[derive(Debug)]
     struct Billing(Error);
 

@@ -1,7 +1,7 @@
 //! The client's view of the cluster: brokers, topics, leaders and replicas. A pure state machine without I/O.
 //!
-//! Updates come from several brokers and out of order. They come from the watched broker and the broker watched before
-//! it, and from brokers that were asked because the watched broker seemed to be behind. Two numbers order the updates:
+//! Updates can arrive out of order, because they come from several brokers: the one that streams metadata to this
+//! client, its predecessor, and any that were queried directly. Two numbers order the updates:
 //!
 //! - The metadata offset orders everything except partition leaders.
 //! - The leader epoch orders the leaders of one partition. Brokers learn of an election from each other sooner than
@@ -20,13 +20,13 @@ use crate::error::Error;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct TopicInfo {
     pub(crate) name: Arc<str>,
-    /// The topic's id: 16 bytes, as in messages.
+    /// The topic's 16-byte id, in wire format.
     pub(crate) id: Bytes,
     /// Broker that leads each partition, by partition number; `None` if the partition has no leader.
     pub(crate) leaders: Vec<Option<i32>>,
     /// Leader epoch of each partition, by partition number.
     epochs: Vec<i32>,
-    /// Live brokers that have a replica, for each partition by number.
+    /// Ids of the live brokers that hold a replica, indexed by partition number.
     alive: Vec<Box<[i32]>>,
     pub(crate) internal: bool,
 }
@@ -62,7 +62,7 @@ impl TopicInfo {
         self.id == other.id && self.epochs.iter().zip(&other.epochs).any(|(ours, theirs)| theirs > ours)
     }
 
-    /// Copies the leaders that have a later epoch in `other`.
+    /// Adopts the leader from `other` for each partition whose leader epoch is higher there.
     fn apply_later_leaders(&mut self, other: &Self) {
         if self.id == other.id {
             for (number, epoch) in self.epochs.iter_mut().enumerate().take(other.epochs.len()) {
@@ -83,7 +83,7 @@ pub(crate) struct BrokerInfo {
     pub(crate) rack: Arc<str>,
 }
 
-/// The leader of a partition, as named in the error of a broker that does not lead it.
+/// A leader hint: the broker that an error response names as a partition's current leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Hint {
     number: usize,
@@ -100,8 +100,8 @@ pub(crate) struct Snapshot {
     topics: HashMap<Arc<str>, Arc<TopicInfo>>,
     metadata_offset: i64,
     metadata_recovery: i64,
-    /// Topics that were fetched by name, with the metadata offset of the answer. Streamed metadata updates may lack
-    /// such a topic until they reach that offset.
+    /// Topics that were fetched directly and are newer than the streamed metadata, each with the metadata offset at
+    /// which it was seen. Streamed updates below that offset may still lack the topic.
     ahead: HashMap<Arc<str>, i64>,
 }
 
@@ -182,8 +182,8 @@ impl Snapshot {
         }
     }
 
-    /// Applies a broker's answer to a request for topics by name. Returns whether a leader changed or a topic was
-    /// created or deleted.
+    /// Merges a metadata response for specific topics into the snapshot. Returns whether a leader changed or a topic
+    /// was created or deleted.
     pub(crate) fn learn(&mut self, answer: &pb::MetadataResponse) -> bool {
         if self.cluster_id != answer.cluster_id {
             return false;
@@ -252,8 +252,8 @@ impl Snapshot {
         self.topics.insert(info.name.clone(), Arc::new(info));
     }
 
-    /// Applies only the leaders with later epochs from an answer that is older than the snapshot. Returns whether any
-    /// leader changed.
+    /// Adopts the partition leaders with a higher epoch from an otherwise outdated metadata response. Returns whether
+    /// there were any.
     fn apply_leaders(&mut self, answer: &pb::MetadataResponse) -> bool {
         let mut heeded = false;
         for topic in answer.topics.iter().filter(|topic| topic.error.is_none()) {

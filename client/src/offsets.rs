@@ -30,7 +30,7 @@ impl Position {
     }
 }
 
-/// An offset, with the leader epoch of the record before it; -1 if the epoch is unknown.
+/// An offset and the leader epoch of the preceding record. The epoch is -1 if unknown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct LogPosition {
     pub(crate) offset: i64,
@@ -48,8 +48,8 @@ pub enum OffsetSpec {
     /// The offset of the first record whose timestamp, in milliseconds since 1970, is at least this value. The end of
     /// the partition if there is no such record.
     Timestamp(i64),
-    /// The offset from which this many records remain, or the start of the partition if it has fewer records. Control
-    /// records and records of aborted transactions do not count.
+    /// The offset this many records before the end of the partition, or the log start if there are fewer records.
+    /// Control records and records of aborted transactions do not count.
     FromEnd(u64),
 }
 
@@ -83,7 +83,7 @@ pub struct OffsetInfo {
     /// First offset of the oldest open transaction, or the high watermark if no transaction is open. Consumers with
     /// `read_committed` read up to this offset.
     pub last_stable_offset: i64,
-    /// Number of readable records in the partition, without control records.
+    /// Number of readable records in the partition, excluding control records.
     pub records: u64,
 }
 
@@ -123,7 +123,8 @@ pub(crate) async fn list_offsets_for(
 /// default).
 const QUERIES_PER_CALL: usize = 1_000;
 
-/// Looks up offsets at the partitions' leaders. Accepts every kind of query in the protocol, not only the public ones.
+/// Looks up offsets at the partitions' leaders. Takes raw protocol queries, including kinds that `OffsetSpec` cannot
+/// express.
 pub(crate) async fn query_offsets(
     cluster: &Arc<Cluster>,
     queries: &[(&str, i32, pb::offset_query::At)],

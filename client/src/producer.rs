@@ -124,8 +124,8 @@ impl ProducerBuilder {
         self
     }
 
-    /// Sets whether a record is stored only once even if it is sent several times. On by default with `acks=quorum`.
-    /// `true` with any other acks is an error.
+    /// Sets whether brokers deduplicate retries, so that each record is stored once. On by default with `acks=quorum`.
+    /// Enabling it with any other `acks` is an error.
     pub fn idempotent(mut self, idempotent: bool) -> Self {
         self.idempotent = Some(idempotent);
         self
@@ -151,8 +151,8 @@ impl ProducerBuilder {
         self
     }
 
-    /// Sets the size of the largest accepted record, in bytes with the overhead of its encoding; 16 MiB by default. A
-    /// topic's own limit (`max.message.bytes`) is usually lower.
+    /// Sets the maximum size of a record in bytes, including encoding overhead; 16 MiB by default. A topic's own limit
+    /// (`max.message.bytes`) is usually lower.
     pub fn record_bytes_max(mut self, bytes: usize) -> Self {
         self.record_bytes_max = bytes;
         self
@@ -177,8 +177,8 @@ impl ProducerBuilder {
         self
     }
 
-    /// Sets the maximum number of batches in flight per partition, 1 to 5. The default is 5 with idempotence. Without
-    /// idempotence it is 1, because a batch that is sent again would be stored after later batches.
+    /// Sets the maximum number of batches in flight per partition, 1 to 5. The default is 5 with idempotence, and 1
+    /// without it, because retries could then reorder batches.
     pub fn in_flight(mut self, batches: usize) -> Self {
         self.in_flight = Some(batches);
         self
@@ -329,8 +329,8 @@ impl Producer {
         &self.handle.core
     }
 
-    /// Adds a record to its batch, and waits while the buffer is full. The returned [`Ack`] gives the result. It may be
-    /// dropped if the result of [`flush`](Self::flush) is enough.
+    /// Queues a record for sending, waiting if the producer's buffer is full. Await the returned [`Ack`] for this
+    /// record's result, or drop it and rely on [`flush`](Self::flush) to report failures.
     ///
     /// Records that one task sends to one partition are stored in the order of the calls. If this future is dropped
     /// before it is ready, the record is not sent.
@@ -424,7 +424,8 @@ impl Producer {
     }
 }
 
-/// Buffer space reserved for one record. It is released when the future that waits for it is dropped.
+/// Buffer space reserved for a record that has not been added to a batch yet. Unused space is released on drop, for
+/// example when `send` is cancelled.
 struct Credit<'a> {
     core: &'a ProducerCore,
     bytes: usize,

@@ -207,8 +207,8 @@ pub struct RecordMetadata {
     pub partition: i32,
     /// Offset of the record; -1 with `acks=none`, because the broker sends no answer then.
     pub offset: i64,
-    /// Timestamp of the record, in milliseconds since 1970. If the topic sets timestamps at append, it is the broker's
-    /// time, else the record's own timestamp.
+    /// Timestamp of the record, in milliseconds since 1970: the broker's time if the topic uses log append time,
+    /// otherwise the producer's.
     pub timestamp: i64,
 }
 

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-/// Upper limit for durations in settings, practically unlimited. Longer durations are reduced to it, so that adding one
-/// to a time cannot overflow.
+/// A practically infinite duration. Configured durations are capped at this value, so that computing a deadline cannot
+/// overflow.
 pub(crate) const FOREVER: Duration = Duration::from_secs(100 * 365 * 24 * 60 * 60);
 
 /// How long to wait between attempts. The wait doubles from `first` up to `most`. Each wait is shortened by up to a
@@ -15,12 +15,13 @@ pub(crate) struct BackoffPolicy {
 }
 
 impl BackoffPolicy {
-    /// Policy for the wait between attempts to reach a broker.
+    /// Backoff between attempts to connect to a broker.
     pub(crate) const CONNECT: Self = Self { first: Duration::from_millis(20), most: Duration::from_secs(1) };
-    /// Policy for the wait between attempts of a request that a broker refused for now.
+    /// Backoff before repeating a request that failed with a retriable error.
     pub(crate) const REQUEST: Self = Self { first: Duration::from_millis(10), most: Duration::from_secs(1) };
 
-    /// Returns the wait after this many consecutive failures, at least 1. `chance` is a random number from `0.0..1.0`.
+    /// Returns the delay after `failures` consecutive failures, counted from 1. `chance` is a random number in
+    /// `0.0..1.0` that determines the jitter.
     pub(crate) fn wait(&self, failures: u32, chance: f64) -> Duration {
         let doublings = failures.saturating_sub(1).min(20);
         let whole = self.first.saturating_mul(1 << doublings).min(self.most);
@@ -46,7 +47,7 @@ impl Backoff {
         self.policy.wait(self.failures, rand::random::<f64>())
     }
 
-    /// Records a success: the next wait is the first one again.
+    /// Resets the backoff to its initial delay after a success.
     pub(crate) fn succeeded(&mut self) {
         self.failures = 0;
     }

@@ -25,7 +25,7 @@ use tempfile::TempDir;
 use crate::client::Client;
 use crate::error::{Error, ErrorCode, Result};
 
-/// Time that open calls have to finish when the broker stops.
+/// Grace period for requests in progress when the test broker stops.
 const STOP_MAX: Duration = Duration::from_secs(1);
 
 /// A broker on the loopback interface, with ports chosen by the system and its data in a temporary directory. Dropping
@@ -34,7 +34,7 @@ const STOP_MAX: Duration = Duration::from_secs(1);
 pub struct TestBroker {
     /// The running broker. `None` only between a stop and a start.
     running: Option<RunningBroker>,
-    /// The data directory. Declared after the broker, so that it is dropped after it.
+    /// The data directory. Declared after `running`, so that the broker stops before the directory is deleted.
     dir: TempDir,
     settings: Vec<(String, String)>,
     address: String,

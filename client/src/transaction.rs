@@ -50,8 +50,8 @@ impl TransactionalBuilder {
         self
     }
 
-    /// Sets the time limit for retries; 2 minutes by default. [`TransactionalProducer::transaction`] repeats its
-    /// closure after abortable errors, and repeats a commit that is not answered.
+    /// Sets how long [`TransactionalProducer::transaction`] keeps retrying; 2 minutes by default. The limit covers both
+    /// rerunning the closure after abortable errors and resending an unanswered commit.
     pub fn retry_for(mut self, time: Duration) -> Self {
         self.retry_for = time.min(FOREVER);
         self
@@ -94,8 +94,8 @@ struct TransactionalId {
 }
 
 impl TransactionalId {
-    /// Requests a new producer id and epoch, which fences the current owner of the transactional id. So an initialized
-    /// producer calls this only if the coordinator has deleted the transactional id.
+    /// Requests a new producer id and epoch, which fences any other producer with this transactional id. Called at
+    /// startup, and afterwards only if the transactional id has expired at the coordinator.
     async fn init(&self) -> Result<Identity> {
         let request = pb::InitTransactionsRequest { transactional_id: self.name.clone(), timeout_ms: self.timeout_ms };
         let answer = self
@@ -116,8 +116,8 @@ impl TransactionalId {
         }
     }
 
-    /// Commits or aborts the transaction of this producer id and epoch, and returns those for the next transaction. The
-    /// coordinator answers a repeated request in the same way.
+    /// Commits or aborts the transaction of `identity`, and returns the producer id and epoch for the next transaction.
+    /// The request is idempotent.
     async fn end(&self, identity: Identity, commit: bool) -> Result<Identity> {
         let request = pb::EndTransactionRequest { transaction: Some(self.reference(identity)), commit };
         let answer = self
@@ -130,8 +130,8 @@ impl TransactionalId {
         Identity::from_pb(answer.producer_id, answer.producer_epoch)
     }
 
-    /// Commits the transaction of this producer id and epoch, and returns those for the next transaction. Repeats the
-    /// request until `deadline` if there is no answer.
+    /// Commits the transaction of `identity`, retrying until `deadline`. Returns the producer id and epoch for the next
+    /// transaction.
     async fn commit(&self, identity: Identity, deadline: Instant) -> Result<Identity> {
         loop {
             match self.end(identity, true).await {
@@ -150,8 +150,8 @@ impl TransactionalId {
         }
     }
 
-    /// Aborts the transaction of this producer id and epoch, and returns those for the next transaction. The second
-    /// value is true if the transaction was already committed, by a request whose answer was lost.
+    /// Aborts the transaction of `identity`, and returns the producer id and epoch for the next transaction. The flag
+    /// is true if the abort came too late: an earlier commit had succeeded, but its response was lost.
     async fn abort(&self, identity: Identity) -> Result<(Identity, bool)> {
         let next = match self.end(identity, false).await {
             // The transaction is already committed. Repeating the commit returns the next identity.
@@ -166,9 +166,9 @@ impl TransactionalId {
     }
 }
 
-/// The error type for the closure of [`TransactionalProducer::transaction`]. `?` converts any error or text into it, as
-/// [`Error::other`] does. An [`Error`] keeps its kind, even if another error wraps it, so the closure can run again
-/// after either.
+/// The error type for the closure of [`TransactionalProducer::transaction`]. `?` converts any error or string into it,
+/// as [`Error::other`] does. An [`Error`] keeps its kind even when wrapped in another error, so wrapping does not
+/// prevent the transaction from being retried.
 #[derive(Debug)]
 pub struct BodyError(Error);
 
@@ -209,12 +209,13 @@ impl<E: Into<Box<dyn std::error::Error + Send + Sync>>> From<E> for BodyError {
 pub struct TransactionalProducer {
     producer: Producer,
     id: TransactionalId,
-    /// Producer id and epoch of the open transaction, or of the next one. They change only when the coordinator assigns
-    /// new ones, even if a commit or abort went unanswered. The coordinator recognizes a fenced producer by them.
+    /// Producer id and epoch of the open transaction, or of the next one. The coordinator uses them to detect a fenced
+    /// producer, so they are kept until it assigns new ones, even after an unanswered commit or abort.
     identity: Identity,
     /// Whether a transaction has begun and is not known to have ended.
     open: bool,
-    /// Whether the cluster may know the transaction, because records or offsets were sent in it.
+    /// Whether records or offsets were sent in the current transaction. If not, it can end without contacting the
+    /// coordinator.
     begun: AtomicBool,
     retry_for: Duration,
 }
@@ -240,7 +241,7 @@ impl TransactionalProducer {
     /// would skip them. So run the transaction again, seek back to the start of the batches, or stop and restart from
     /// the group's position. After `NOT_ASSIGNED` this is not necessary: another member reads them.
     ///
-    /// After two errors the whole transaction may still be committed:
+    /// Two kinds of error leave it unknown whether the transaction was committed:
     /// - `TIMED_OUT`: the coordinator did not answer the commit within the [time limit for
     ///   retries](TransactionalBuilder::retry_for). Stop, or run the same transaction again with this producer. If the
     ///   first transaction is committed, the second call fails with `INVALID_TRANSACTION_STATE` before `body` runs.
@@ -361,11 +362,11 @@ pub struct Transaction<'a> {
     consumed: Mutex<Consumed>,
 }
 
-/// Next offset to read by topic id and partition, with the number that identifies the partition's assignment to the
-/// member.
+/// Maps each consumed partition to the offset to commit and the serial number of the partition's assignment to the
+/// group member.
 type Offsets = BTreeMap<Part, (i64, u64)>;
 
-/// Consumed offsets, by name of the consumer group and member id.
+/// Consumer offsets to commit with a transaction, keyed by group name and member id.
 #[derive(Debug, Default)]
 struct Consumed {
     members: BTreeMap<(String, String), (Member, Offsets)>,
@@ -392,9 +393,9 @@ enum Unfinished {
     Fatal(Error),
 }
 
-/// Returns the error for an aborted transaction. A temporary error affects only this transaction, so it becomes
-/// abortable. So does the error for a transactional id that the cluster deleted after long disuse, because the producer
-/// has a new producer id and epoch by now.
+/// Converts the error that made a transaction abort into the error for the caller. Retriable errors and an expired
+/// transactional id become `TRANSACTION_ABORTED`, because a new transaction may succeed. Other errors are returned
+/// unchanged.
 fn aborted_by(error: Error) -> Error {
     if !error.is_retriable() && error.code() != ErrorCode::UnknownTransaction {
         return error;
@@ -423,8 +424,8 @@ impl Transaction<'_> {
         self.producer.producer.flush().await
     }
 
-    /// Adds the offset after this batch to the transaction. The commit of the transaction then sets it as the consumer
-    /// group's position. From now on the group member's own commits skip this partition.
+    /// Marks `batch` as consumed: committing the transaction advances the consumer group's offset past the batch. From
+    /// now on the group member's own commits skip this partition.
     ///
     /// Ignores a batch that was not read by a group member, because it has no consumer group.
     pub fn consumed(&self, batch: &RecordBatch) {
@@ -460,7 +461,8 @@ impl Transaction<'_> {
         })
     }
 
-    /// Commits the transaction, and repeats the request until `deadline`. Aborts the transaction if that fails.
+    /// Flushes and commits the transaction, retrying the commit until `deadline`. Aborts it if flushing fails or the
+    /// commit fails with an abortable error.
     async fn finish(self, deadline: Instant) -> std::result::Result<(), Unfinished> {
         let prepared = self.prepare().await;
         let owned = self.is_owned();

@@ -13,17 +13,18 @@ use tokio::time::Instant;
 use crate::error::{Error, ErrorCode};
 use crate::locked;
 
-/// Time after which a wait is reported to the program.
+/// How long an operation may be blocked before the application is told what it is waiting for.
 const SILENCE_MAX: Duration = Duration::from_secs(1);
-/// Interval of the check for waits that have lasted long enough to be reported.
+/// Interval between checks for operations that have been blocked long enough to notify the application.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 /// Minimum interval between two identical "waiting for" reports.
 const REPEAT_EVERY: Duration = Duration::from_secs(60);
-/// Maximum number of reports remembered to suppress repeats. At this limit, new waits are not reported.
+/// Maximum number of recent "waiting for" messages remembered to suppress duplicates. At the limit, new messages are
+/// suppressed too.
 const REPORTS_MAX: usize = 256;
 
-/// Something that a client has been waiting for, for at least one second. Its [`Display`](fmt::Display) text is a
-/// sentence for people, without a full stop:
+/// Notice that the client has been blocked for at least one second, and on what. Its [`Display`](fmt::Display) form is
+/// a human-readable sentence without a full stop:
 ///
 /// ```text
 /// waiting for a broker: cannot reach the broker at 127.0.0.1:7070: Connection refused (os error 111); is it running?
@@ -46,13 +47,13 @@ pub struct Wait {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum WaitFor {
-    /// The answer of a broker, or a connection to a broker.
+    /// Waiting for a broker to accept a connection or to respond.
     #[non_exhaustive]
     Broker {
         /// `HOST:PORT` of the broker. Several addresses, separated by commas, if any of these brokers may answer.
         address: String,
     },
-    /// A broker that leads a partition and is ready to serve it.
+    /// Waiting for a partition to have a leader that is ready to serve it.
     #[non_exhaustive]
     Leader {
         /// Topic of the partition.
@@ -60,26 +61,26 @@ pub enum WaitFor {
         /// Number of the partition.
         partition: i32,
     },
-    /// The broker that coordinates a consumer group.
+    /// Waiting for the coordinator of a consumer group.
     #[non_exhaustive]
     GroupCoordinator {
         /// Name of the consumer group.
         group: String,
     },
-    /// The broker that coordinates a transactional id.
+    /// Waiting for the coordinator of a transactional id.
     #[non_exhaustive]
     TransactionCoordinator {
-        /// The transactional id that the broker coordinates.
+        /// The transactional id whose coordinator is awaited.
         transactional_id: String,
     },
-    /// Partitions for a group member: other members own all partitions, or are still releasing them.
+    /// A group member is waiting to be assigned partitions: other members own them all, or are still releasing them.
     #[non_exhaustive]
     Assignment {
         /// Name of the consumer group.
         group: String,
     },
-    /// The end of an open transaction. Until then, records after the transaction's first record in a partition cannot
-    /// be read.
+    /// A `read_committed` consumer is waiting for an open transaction to end. It cannot read past the transaction's
+    /// first record until then.
     #[non_exhaustive]
     OpenTransaction {
         /// Topic of the partition.
@@ -87,21 +88,20 @@ pub enum WaitFor {
         /// Number of the partition.
         partition: i32,
     },
-    /// The end of an open transaction that contains offsets of a consumer group. The group's position is known only
-    /// then.
+    /// Waiting for the end of a transaction that has pending offset commits for a consumer group. The group's offsets
+    /// are unknown until then.
     #[non_exhaustive]
     GroupTransaction {
         /// Name of the consumer group.
         group: String,
     },
-    /// The end of the previous transaction of a transactional id. Its markers are still being written to its
-    /// partitions.
+    /// Waiting for the previous transaction of a transactional id to complete: its markers are still being written.
     #[non_exhaustive]
     PreviousTransaction {
         /// The transactional id of the previous transaction.
         transactional_id: String,
     },
-    /// Free space in a producer's buffer.
+    /// Waiting for free space in a producer's buffer.
     #[non_exhaustive]
     BufferSpace {
         /// Size of the whole buffer, in bytes.
@@ -148,7 +148,7 @@ impl fmt::Display for Wait {
     }
 }
 
-/// The program's function that is called for each [`Wait`].
+/// The application's `on_wait` callback, invoked for each [`Wait`].
 #[derive(Clone)]
 pub(crate) struct OnWait(Arc<dyn Fn(&Wait) + Send + Sync>);
 
@@ -169,7 +169,7 @@ impl fmt::Debug for OnWait {
 pub(crate) struct Waits {
     on_wait: Option<OnWait>,
     runtime: tokio::runtime::Handle,
-    /// The recorded waits. The lock is held only to access them, not while the program's function runs.
+    /// The currently blocked operations. The lock is never held while the application's callback runs.
     noted: Mutex<Noted>,
 }
 
@@ -177,9 +177,9 @@ pub(crate) struct Waits {
 struct Noted {
     entries: HashMap<u64, Entry>,
     next_id: u64,
-    /// Whether the task that checks the waits is running.
+    /// Whether the background task that reports long waits to the application is running.
     is_watched: bool,
-    /// Messages that were reported, with the time of each report.
+    /// Recent "waiting for" messages and when each was sent to the application, used to suppress duplicates.
     said: HashMap<String, Instant>,
 }
 
@@ -188,18 +188,19 @@ struct Entry {
     since: Instant,
     what: WaitFor,
     cause: Option<Error>,
-    /// Since when reporting is suspended because the application has records to process; `None` while it is waiting.
+    /// When the application last went from waiting to processing records; `None` while it is waiting. After a second of
+    /// processing, this wait is no longer reported.
     set_aside: Option<Instant>,
 }
 
 impl Waits {
-    /// Creates a tracker without waits. Must be called within a Tokio runtime.
+    /// Creates an empty tracker of blocked operations. Must be called within a Tokio runtime.
     pub(crate) fn new(on_wait: Option<OnWait>) -> Arc<Self> {
         Arc::new(Self { on_wait, runtime: tokio::runtime::Handle::current(), noted: Mutex::default() })
     }
 
-    /// Returns whether waits are reported to the program or logged. If not, requests that only explain a wait can be
-    /// skipped.
+    /// Returns whether long waits are reported at all, through the `on_wait` callback or the log. If not, callers can
+    /// skip requests whose sole purpose is to diagnose a wait.
     pub(crate) fn are_reported(&self) -> bool {
         self.on_wait.is_some() || tracing::enabled!(tracing::Level::INFO)
     }
@@ -214,7 +215,7 @@ impl Waits {
         Waiting { waits: self.clone(), id: None, since: None }
     }
 
-    /// Reports waits that have lasted long enough. Ends when no waits are recorded.
+    /// Periodically reports operations that have been blocked for at least a second. Returns when none is blocked.
     async fn watch(self: Arc<Self>) {
         loop {
             tokio::time::sleep(LOOK_EVERY).await;
@@ -265,14 +266,14 @@ impl Noted {
 #[derive(Debug)]
 pub(crate) struct Waiting {
     waits: Arc<Waits>,
-    /// Id of the recorded wait; `None` if nothing is recorded yet.
+    /// Key of this operation's entry in `Waits`; `None` until the operation has recorded what it is waiting for.
     id: Option<u64>,
     /// Start of the wait, if timing began before its reason was known.
     since: Option<Instant>,
 }
 
 impl Waiting {
-    /// Records what the client waits for and why. The start of the wait does not change.
+    /// Records what the operation is waiting for, and the error behind it. Does not reset the elapsed time.
     pub(crate) fn note(&mut self, what: WaitFor, cause: Option<Error>) {
         let mut noted = locked(&self.waits.noted);
         match self.id.and_then(|id| noted.entries.get_mut(&id)) {
@@ -290,13 +291,14 @@ impl Waiting {
         }
     }
 
-    /// Records a failed attempt that will be repeated. If the error reports that a partition has no leader, the client
-    /// waits for that leader, else for `what`.
+    /// Records that the operation is waiting to retry after `error`. It is reported as waiting for `what`, or for a
+    /// partition leader if `error` says that the leader is missing.
     pub(crate) fn failed(&mut self, what: WaitFor, error: &Error) {
         self.note(missing(error).unwrap_or(what), Some(error.clone()));
     }
 
-    /// Records that the client waits for an answer from the broker at `address`. Keeps the cause of an earlier failure.
+    /// Records that the operation is waiting for the broker at `address`. Does nothing if an earlier error is already
+    /// recorded as the cause of the wait.
     pub(crate) fn asks(&mut self, address: &impl fmt::Display) {
         let has_cause = {
             let noted = locked(&self.waits.noted);
@@ -330,7 +332,7 @@ impl Drop for Waiting {
     }
 }
 
-/// Returns a wait for a partition's leader if `error` says that the partition has no usable leader.
+/// Returns `WaitFor::Leader` if `error` says that a partition has no usable leader.
 fn missing(error: &Error) -> Option<WaitFor> {
     let is_leader = matches!(error.code(), ErrorCode::NoLeader | ErrorCode::NotLeader | ErrorCode::LeaderNotReady);
     let (topic, partition) = (error.topic()?, error.partition()?);

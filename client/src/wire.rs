@@ -28,21 +28,22 @@ use tonic::{Code, Status};
 
 /// Size of the prefix of each gRPC message: compression flag and length.
 const PREFIX_BYTES: usize = 5;
-/// Largest payload that is copied into the same frame as its head. Up to this size a copy costs less than a second
-/// frame.
+/// Largest record payload that is copied into the same HTTP/2 frame as the rest of its gRPC message. Up to this size, a
+/// copy is cheaper than a second frame.
 const INLINE_BYTES_MAX: usize = 4 << 10;
 /// Target size of an HTTP/2 frame. No further message is added once it is reached.
 const FRAME_BYTES_AIM: usize = 16 << 10;
 
-/// An outgoing message: its encoded fields up to the payload, and the payload.
+/// An outgoing gRPC message in two parts, to avoid copying records: the `payload`, and the encoded bytes that precede
+/// it (`head`).
 pub(crate) struct Outgoing {
     head: BytesMut,
     payload: Bytes,
 }
 
 impl Outgoing {
-    /// Creates a message whose last field is `payload`, with the field number `tag`. `fields` contains all other
-    /// fields, and its field `tag` is empty.
+    /// Encodes the protobuf message `fields`, and attaches `payload` as its last field, numbered `tag`, without
+    /// copying. That field must be empty in `fields`.
     pub(crate) fn with_payload(fields: &impl Message, tag: u32, payload: Bytes) -> Self {
         let mut head = BytesMut::with_capacity(PREFIX_BYTES + fields.encoded_len() + 16 + inline(&payload));
         head.put_bytes(0, PREFIX_BYTES);
@@ -87,7 +88,7 @@ fn inline(payload: &Bytes) -> usize {
 struct RequestBody<S> {
     /// The messages to send. The stream is fused, because it is polled again after its end.
     messages: Fuse<S>,
-    /// Payload of the last message, if its head has been sent but the payload has not.
+    /// A large payload to send as the next frame. The start of its gRPC message has already been sent.
     payload: Option<Bytes>,
 }
 
@@ -156,7 +157,7 @@ where
     Ok(Incoming { body: response.into_body(), chunks: Chunks::default(), message_bytes_max, _channel: channel })
 }
 
-/// The incoming messages of a stream.
+/// The response side of a streaming gRPC call.
 pub(crate) struct Incoming {
     body: Body,
     chunks: Chunks,
@@ -268,7 +269,7 @@ impl Buf for Chunks {
         }
     }
 
-    /// Returns the next `count` bytes. Does not copy if one piece has all of them, as for a payload in a single frame.
+    /// Returns the next `count` bytes, without copying if they all arrived in the same HTTP/2 frame.
     fn copy_to_bytes(&mut self, count: usize) -> Bytes {
         assert!(count <= self.bytes, "{count} of {} bytes asked for", self.bytes);
         if let Some(front) = self.pieces.front_mut().filter(|front| front.len() >= count) {

@@ -61,8 +61,7 @@ async fn read(member: &mut GroupConsumer, count: usize) -> BTreeMap<i32, Vec<u32
     seen
 }
 
-/// Polls until the member reads all its assigned partitions, and has this number of them. Panics if the member gets a
-/// batch.
+/// Polls until the member has finished rebalancing and owns `partitions` partitions. Panics if it receives a batch.
 async fn settle(member: &mut GroupConsumer, partitions: usize) {
     within("a settled assignment", async {
         while !(member.is_settled() && member.assignment().len() == partitions) {

@@ -153,8 +153,7 @@ async fn requests_wait_until_partition_has_leader() {
     read(&mut consumer, 0..1).await;
 }
 
-/// The leader of a partition is moved as planned. The partition has no leader for a moment, and the old leader refuses
-/// requests.
+/// Simulates a planned leader transfer: the partition is briefly leaderless, and the old leader rejects requests.
 #[tokio::test]
 async fn clients_follow_at_once_when_the_metadata_names_a_leader_again() {
     let cluster = FakeCluster::start(&NO_RACKS, &[("t", 1)]).await;
@@ -385,7 +384,7 @@ async fn reader_follows_leader_without_gaps_or_duplicates() {
     }
 }
 
-/// Starts a cluster whose controller, broker 1, has this fault, and a client.
+/// Starts a fake cluster and a client, and injects `fault` into the controller (broker 1).
 async fn with_fault(fault: AdminFault) -> (FakeCluster, Client) {
     let cluster = FakeCluster::start(&NO_RACKS, &[("old", 2)]).await;
     let client = cluster.client(2).await;

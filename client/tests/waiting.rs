@@ -14,7 +14,7 @@ use support::proxy::Proxy;
 use support::{until, within};
 use tokio::net::TcpSocket;
 
-/// Longer than any test may take. A call with this timeout must not wait for it.
+/// A timeout longer than any test runs, for calls that are expected to return without timing out.
 const NEVER: Duration = Duration::from_secs(3600);
 
 /// The waits that a client has reported.
@@ -30,7 +30,7 @@ impl ReportedWaits {
         })
     }
 
-    /// Waits for a report whose text contains `part`, and returns the text.
+    /// Waits until the client reports a "waiting for" message that contains `part`, and returns the message.
     async fn hears(&self, part: &str) -> String {
         let heard = || self.0.lock().unwrap().iter().find(|(_, told)| told.contains(part)).cloned();
         until(part, || heard().is_some()).await;

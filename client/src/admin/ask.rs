@@ -1,4 +1,4 @@
-//! Sends a request to the broker at one address. Used to check connections from a client's machine.
+//! Probes the broker at a specific address, to check that it is reachable from the client's machine.
 
 use std::time::{Duration, Instant};
 
@@ -17,18 +17,19 @@ pub struct BrokerAnswer {
     /// The cluster as the answering broker sees it. [`answered_by`](ClusterDescription::answered_by) is that broker's
     /// id.
     pub cluster: ClusterDescription,
-    /// `HOST:PORT` of the broker's admin HTTP listener; `None` if the broker's release does not send it. An unspecified
-    /// host, such as `0.0.0.0`, means the host of the client listener.
+    /// `HOST:PORT` of the broker's admin HTTP listener; `None` if the broker is too old to report it. A wildcard host,
+    /// such as `0.0.0.0`, stands for the host of the client listener.
     pub admin_address: Option<String>,
-    /// The broker's clock at the time of the answer, in milliseconds since 1970; `None` if the broker's release does
-    /// not send it.
+    /// The broker's wall-clock time when it responded, in milliseconds since 1970; `None` if the broker is too old to
+    /// report it.
     pub clock_ms: Option<i64>,
     /// Time between sending the request and receiving the answer.
     pub round_trip: Duration,
 }
 
 impl Admin {
-    /// Sends one request to the broker at `address` (`HOST:PORT`), over a new connection, and to no other broker.
+    /// Asks the broker at `address` (`HOST:PORT`) to describe the cluster. Uses a new connection, and never falls back
+    /// to another broker.
     ///
     /// All other calls use any broker that answers. This call shows whether an address leads to the expected broker and
     /// cluster. It also works on a client made by [`connect_lazy`](crate::ClientBuilder::connect_lazy).

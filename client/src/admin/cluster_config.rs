@@ -12,7 +12,7 @@ pub struct AlterClusterConfig {
 }
 
 impl AlterClusterConfig {
-    /// Creates a request that changes nothing yet.
+    /// Creates an empty request to alter the cluster's configuration.
     pub fn new() -> Self {
         Self::default()
     }
@@ -57,7 +57,7 @@ impl Admin {
     /// apply the change when they receive it. A topic keeps the values that its own configuration sets.
     ///
     /// # Errors
-    /// `INVALID_CONFIG`, also if a topic would inherit a value that is invalid for it.
+    /// `INVALID_CONFIG` if a key or value is invalid, or if a topic would inherit a value that it cannot use.
     pub async fn alter_cluster_config(&self, change: AlterClusterConfig) -> Result<Vec<ConfigValue>> {
         let answer = self.cluster.call_admin(|mut admin| {
             let request = change.request.clone();

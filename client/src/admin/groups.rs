@@ -61,8 +61,8 @@ pub struct GroupDescription {
     pub members: Vec<GroupMember>,
     /// The group's committed offsets, sorted by topic and partition.
     pub offsets: Vec<CommittedOffset>,
-    /// Id of the member that assigns the partitions. Empty if the coordinator does. Only groups of Kafka clients have a
-    /// leader.
+    /// Member id of the group leader, which assigns the partitions. Empty if the coordinator assigns them. Only groups
+    /// of Kafka clients have a leader.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub leader: String,
 }
@@ -131,10 +131,11 @@ pub struct PartitionLag {
     pub committed: Option<i64>,
     /// End of the partition: the offset after the last readable record.
     pub end: i64,
-    /// Number of records from `committed` on, without control records. Counts all records if nothing is committed.
+    /// Number of records from the committed offset to the end of the partition, excluding control records. If no offset
+    /// is committed, all records count.
     pub lag: u64,
-    /// Whether members of the group subscribe to the topic, or the group has no members. If `false`, the offsets are
-    /// from an earlier subscription and will expire. The lag then grows with the topic and has no meaning.
+    /// Whether the group still subscribes to this topic; always `true` for a group without members. If `false`, the
+    /// committed offset is left over from an earlier subscription and will expire, so the lag is meaningless.
     pub subscribed: bool,
 }
 
@@ -215,7 +216,8 @@ impl Admin {
         self.lag_of(&self.describe_group(group).await?).await
     }
 
-    /// As [`group_lag`](Self::group_lag), but uses the committed offsets in an existing description of the group.
+    /// Like [`group_lag`](Self::group_lag), but computes the lag from the committed offsets in `described` instead of
+    /// fetching them again.
     ///
     /// # Errors
     /// `TIMED_OUT` if a partition has no leader.

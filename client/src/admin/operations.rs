@@ -12,10 +12,10 @@ use crate::error::{Error, ErrorCode, Result};
 pub struct ClusterHealth {
     /// Whether every partition has a leader and all its replicas, and accepts records.
     pub healthy: bool,
-    /// Why the cluster is not healthy, the most serious cause first. Always empty if the controller runs a release that
-    /// does not send causes.
+    /// Reasons why the cluster is unhealthy, most serious first. Always empty if the controller's version is too old to
+    /// report them.
     pub causes: Vec<HealthCause>,
-    /// Id of the broker that leads the metadata; `None` if there is no leader.
+    /// Broker id of the controller; `None` if no controller is elected.
     pub controller: Option<i32>,
     /// All brokers, sorted by id.
     pub brokers: Vec<BrokerHealth>,
@@ -40,13 +40,13 @@ impl ClusterHealth {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct HealthCause {
-    /// Text for people that says what is wrong.
+    /// Human-readable description of the problem.
     pub what: String,
-    /// Text for people that says what to do about the problem.
+    /// Human-readable advice on how to fix the problem.
     pub remedy: String,
-    /// Id of the broker that causes the problem; `None` if it is not a single broker.
+    /// Id of the broker that causes the problem; `None` if no single broker is responsible.
     pub broker: Option<i32>,
-    /// Number of partitions that lack a replica or a leader for this reason.
+    /// Number of partitions that this problem leaves under-replicated or leaderless.
     pub partitions: i32,
 }
 
@@ -89,7 +89,7 @@ pub struct BrokerHealth {
     pub disk_total_bytes: u64,
     /// Milliseconds since the broker's last heartbeat; `None` if the controller never received one.
     pub silent_ms: Option<i64>,
-    /// Text for people with other problems of the broker; empty if there are none.
+    /// Human-readable description of any further problems on the broker; empty if there are none.
     pub detail: String,
 }
 
@@ -120,7 +120,7 @@ pub struct PartitionHealth {
     pub replicas: Vec<i32>,
     /// Ids of the brokers whose replica has every committed record.
     pub in_sync: Vec<i32>,
-    /// Text for people that says which replica is missing or behind, and why if that is known.
+    /// Human-readable description of which replica is missing or lagging, including the cause if known.
     pub detail: String,
 }
 
@@ -140,7 +140,7 @@ pub struct PlannedMove {
     pub bytes: u64,
 }
 
-/// A change of a partition's replicas in progress.
+/// Progress of an ongoing partition reassignment.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct MoveDescription {
@@ -156,11 +156,11 @@ pub struct MoveDescription {
     pub bytes_done: u64,
     /// Size of the leader's log, in bytes.
     pub bytes_total: u64,
-    /// Text for people that describes the state of the move.
+    /// Human-readable state of the partition move.
     pub state: String,
 }
 
-/// Changes that a rebalance makes or would make.
+/// The replica moves and leader transfers that balance the load across brokers, either started or just planned.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct RebalancePlan {
@@ -170,17 +170,17 @@ pub struct RebalancePlan {
     pub leader_transfers: i32,
 }
 
-/// State of a partition after a recovery from one replica, or the expected state if the recovery is only planned.
+/// State of a partition after a forced recovery from one replica. For a dry run, the state that would result.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct RecoveredPartition {
-    /// The offset after the last record of the kept replica; `None` if the replica's log cannot be opened before the
-    /// recovery.
+    /// Log end offset of the replica that the partition is recovered from; `None` if its log cannot be opened before
+    /// the recovery.
     pub end_offset: Option<i64>,
-    /// Leader epoch of the kept replica's last record; `None` if the replica's log cannot be opened before the
-    /// recovery.
+    /// Leader epoch of the last record in the replica that the partition is recovered from; `None` if the replica's log
+    /// cannot be opened before the recovery.
     pub last_epoch: Option<i32>,
-    /// Text for people that says what is kept and what may be lost.
+    /// Human-readable summary of which data the recovery keeps and which may be lost.
     pub detail: String,
 }
 
@@ -226,7 +226,8 @@ impl Admin {
         self.drain(pb::DrainBrokerRequest { broker_id: broker, validate_only: true, ..Default::default() }).await
     }
 
-    /// Allows a broker to have replicas again. Replicas that have already moved away do not return.
+    /// Stops draining a broker, so that it can be assigned replicas again. Replicas that have already moved away do not
+    /// return.
     ///
     /// # Errors
     /// `INVALID_REQUEST` for an unknown broker.
@@ -239,8 +240,8 @@ impl Admin {
         Ok(planned(answer.moves))
     }
 
-    /// Removes a broker without replicas from the cluster permanently. Its data directory can never join the cluster
-    /// again.
+    /// Permanently removes a broker from the cluster. The broker must hold no replicas, and can never rejoin with its
+    /// old data directory.
     ///
     /// # Errors
     /// `INVALID_REQUEST` if the broker is unknown, still has replicas, or is alive and not drained.
@@ -271,7 +272,7 @@ impl Admin {
         done.await.map(drop)
     }
 
-    /// Moves all replicas of a dead broker to another one.
+    /// Reassigns all replicas of the dead broker `old` to the broker `new`.
     ///
     /// # Errors
     /// `INVALID_REQUEST` if a broker is unknown, the old broker is alive, or the new one is not.
@@ -426,8 +427,8 @@ impl Admin {
         Ok(RebalancePlan { moves: planned(answer.moves), leader_transfers: answer.leader_transfers })
     }
 
-    /// Restores a partition from the replica of the broker `from`, after the majority of its replicas is permanently
-    /// lost. **Acknowledged records may be lost**: all that this replica does not have.
+    /// Restores a partition that has permanently lost its majority, using the replica on broker `from`. **Acknowledged
+    /// records may be lost**: any record missing from that replica is gone.
     ///
     /// # Errors
     /// `UNKNOWN_TOPIC`, `UNKNOWN_PARTITION`; `INVALID_REQUEST` if the partition has a majority, or the broker `from`
@@ -496,7 +497,7 @@ fn broker_id(id: i32) -> Option<i32> {
     (id >= 0).then_some(id)
 }
 
-/// Returns the move in an answer, or an error if the answer has none.
+/// Extracts the partition move from a broker's response. Fails if the broker left it out.
 fn told(planned: Option<pb::PlannedMove>) -> Result<PlannedMove> {
     let planned = planned.map(PlannedMove::from_pb);
     planned.ok_or_else(|| Error::new(ErrorCode::Internal, "the broker answered without the move; report this"))

@@ -13,7 +13,7 @@ use crate::connection::CoordinatorConnection;
 use crate::coordinator::{Coordinator, ask_all_coordinators};
 use crate::error::{ErrorCode, Result};
 
-/// State of a transactional id, given by its latest transaction.
+/// State of the latest transaction of a transactional id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]

@@ -1,4 +1,4 @@
-//! Decodes fetched messages into batches. The records are slices of the received bytes.
+//! Decodes fetch responses into record batches. The records are slices of the received bytes.
 
 use std::sync::Arc;
 
@@ -26,7 +26,7 @@ pub struct ConsumerRecord {
     pub key: Option<Bytes>,
     /// Value of the record; `None` for null.
     pub value: Option<Bytes>,
-    /// Headers of the record as key and value, in order, with duplicates.
+    /// The record's headers as (key, value) pairs, in order. A key may occur more than once.
     pub headers: Vec<(Bytes, Option<Bytes>)>,
 }
 
@@ -42,7 +42,7 @@ impl ConsumerRecord {
     }
 }
 
-/// Records of one partition, in order, as received in one message. Records borrow from the batch, so nothing is copied.
+/// The records of one partition from one fetch response, in order. Records borrow from the batch, so nothing is copied.
 #[derive(Clone, Debug)]
 pub struct RecordBatch {
     topic: Arc<str>,
@@ -51,16 +51,15 @@ pub struct RecordBatch {
     high_watermark: i64,
     start_offset: i64,
     next_offset: i64,
-    /// Memory of the records: slices of the message for uncompressed batches, decompressed bytes for compressed
-    /// batches.
+    /// Buffers that hold the record data: slices of the fetch response, or decompressed copies of compressed batches.
     chunks: Vec<Bytes>,
     places: Vec<RecordLocation>,
     /// The group member that received the batch; `None` if the batch was read without a consumer group.
     member: Option<Member>,
 }
 
-/// Location of a record: positions and lengths within one chunk, which is shorter than 2 GiB. A length of -1 means
-/// null.
+/// Byte positions and lengths of a record's fields within one of the batch's buffers (`chunks`), each below 2 GiB. A
+/// length of -1 means null.
 #[derive(Clone, Copy, Debug)]
 struct RecordLocation {
     offset: i64,
@@ -106,13 +105,13 @@ impl RecordBatch {
         self.places.is_empty()
     }
 
-    /// Returns the offset after the last readable record at the time when the broker sent the batch.
+    /// Returns the partition's high watermark at the time the broker sent this batch.
     pub fn high_watermark(&self) -> i64 {
         self.high_watermark
     }
 
-    /// Returns the offset from which the batch was requested. There are no records for this reader between that offset
-    /// and the first record of the batch.
+    /// Returns the offset at which this batch was fetched. The first record may have a higher offset, but no record
+    /// visible to this consumer lies in between.
     pub fn start_offset(&self) -> i64 {
         self.start_offset
     }
@@ -191,7 +190,7 @@ impl<'a> RecordRef<'a> {
         self.batch.slice(self.place.chunk, self.place.value_at, self.place.value_bytes)
     }
 
-    /// Returns the record's headers, in order, with duplicates.
+    /// Returns the record's headers as (key, value) pairs, in order. A key may occur more than once.
     pub fn headers(&self) -> impl Iterator<Item = (&'a [u8], Option<&'a [u8]>)> + use<'a> {
         let chunk = &self.batch.chunks[self.place.chunk as usize];
         headers_at(chunk, self.place.headers_at as usize, self.place.header_count as usize)
@@ -262,22 +261,21 @@ impl<'a> IntoIterator for &'a RecordBatch {
 /// Range of offsets to keep when a fetch response is decoded, and the limit for decompression.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct WantedOffsets {
-    /// First wanted offset. A fetched batch may start before it.
+    /// First offset to keep. A fetched batch may start earlier.
     pub(crate) from: i64,
-    /// Offset at which the wanted records end; the record at this offset is not wanted.
+    /// Exclusive end of the range of offsets to keep.
     pub(crate) until: i64,
     /// Largest size of one batch after decompression, in bytes.
     pub(crate) decompressed_bytes_max: usize,
 }
 
-/// Aborted transactions that have batches in a fetched message. The broker lists the producer id and first offset of
-/// each. A transaction ends with the next abort marker of its producer.
+/// Tracks aborted transactions while a fetch response is decoded, so that their batches can be skipped. Each extends
+/// from the first offset listed by the broker to its producer's next abort marker.
 #[derive(Debug, Default)]
 pub(crate) struct Aborted {
-    /// Transactions that start later in the message, as (first offset, producer id) in descending order: the next one
-    /// is last.
+    /// Aborted transactions that decoding has not reached yet, as (first offset, producer id), in descending order.
     ahead: Vec<(i64, i64)>,
-    /// Ids of the producers with an aborted transaction at the current offset.
+    /// Ids of the producers whose aborted transaction spans the offset being decoded.
     within: Vec<i64>,
 }
 
@@ -312,18 +310,18 @@ fn is_abort_marker(bytes: Bytes, decompressed_bytes_max: usize) -> std::result::
     Ok(record?.key.is_some_and(|key| key.get(2..4) == Some(&[0, 0])))
 }
 
-/// Result of decoding a fetched message.
+/// Result of decoding a fetch response.
 #[derive(Debug)]
 pub(crate) struct Decoded {
     pub(crate) batch: RecordBatch,
-    /// Leader epoch of the last batch in the message; -1 if the message has no batch.
+    /// Leader epoch of the last batch decoded from the fetch response; -1 if there was none.
     pub(crate) last_epoch: i32,
     /// Error that ended the decoding early. Records before the error are still valid.
     pub(crate) failure: Option<Error>,
 }
 
-/// Decodes a message: verifies every CRC, skips control batches and batches of `aborted` transactions, and locates
-/// every record.
+/// Decodes the batches of a fetch response: verifies each CRC, skips control batches and `aborted` transactions, and
+/// indexes the remaining records.
 pub(crate) fn decode(
     topic: &Arc<str>,
     (topic_id, partition): (&Bytes, i32),

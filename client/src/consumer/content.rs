@@ -1,4 +1,4 @@
-//! Converts consumed records: to text, from JSON, and into a record to send again.
+//! Reads consumed records as text or JSON, and copies them into new records for forwarding.
 
 use std::borrow::Cow;
 
@@ -9,12 +9,12 @@ use crate::error::{Error, ErrorCode, Result};
 use crate::record::Record;
 
 impl<'a> RecordRef<'a> {
-    /// Returns the key as text to show to people. Invalid UTF-8 is replaced, and null becomes empty.
+    /// Returns the key as text for display. Invalid UTF-8 is replaced, and a null key yields an empty string.
     pub fn key_text(&self) -> Cow<'a, str> {
         text(self.key_bytes())
     }
 
-    /// Returns the value as text to show to people. Invalid UTF-8 is replaced, and null becomes empty.
+    /// Returns the value as text for display. Invalid UTF-8 is replaced, and a null value yields an empty string.
     pub fn value_text(&self) -> Cow<'a, str> {
         text(self.value_bytes())
     }
@@ -56,8 +56,8 @@ impl<'a> RecordRef<'a> {
         json(self.value_bytes()).map_err(|error| unreadable(self.topic(), self.partition(), self.offset(), error))
     }
 
-    /// Returns a record for another topic with the key, value, headers and timestamp of this record. Use it to copy a
-    /// record, or to store a record that cannot be processed in a separate topic.
+    /// Returns a copy of this record (key, value, headers and timestamp) addressed to `topic`. Use it to mirror records
+    /// or to fill a dead-letter topic.
     ///
     /// ```no_run
     /// # use flowstone_client::{Producer, RecordRef, Result};
@@ -76,12 +76,12 @@ impl<'a> RecordRef<'a> {
 }
 
 impl ConsumerRecord {
-    /// Returns the key as text to show to people. Invalid UTF-8 is replaced, and null becomes empty.
+    /// Returns the key as text for display. Invalid UTF-8 is replaced, and a null key yields an empty string.
     pub fn key_text(&self) -> Cow<'_, str> {
         text(self.key_bytes())
     }
 
-    /// Returns the value as text to show to people. Invalid UTF-8 is replaced, and null becomes empty.
+    /// Returns the value as text for display. Invalid UTF-8 is replaced, and a null value yields an empty string.
     pub fn value_text(&self) -> Cow<'_, str> {
         text(self.value_bytes())
     }
@@ -94,7 +94,7 @@ impl ConsumerRecord {
         json(self.value_bytes()).map_err(|error| unreadable(&self.topic, self.partition, self.offset, error))
     }
 
-    /// Returns a record for another topic with the key, value, headers and timestamp of this record: see
+    /// Returns a copy of this record (key, value, headers and timestamp) addressed to `topic`: see
     /// [`RecordRef::forward_to`].
     pub fn forward_to<'r>(&'r self, topic: &'r str) -> Record<'r> {
         let record = forwarded(topic, self.timestamp).key(self.key_bytes()).value(self.value_bytes());
@@ -102,8 +102,8 @@ impl ConsumerRecord {
     }
 }
 
-/// Creates a record with this timestamp, or without one if it is negative. Some programs store records without a
-/// timestamp as -1, which producers refuse.
+/// Creates an empty record for `topic` that keeps a consumed record's timestamp. A negative timestamp is dropped: some
+/// clients store -1 for "no timestamp", and this crate's producer would reject that.
 fn forwarded(topic: &str, timestamp: i64) -> Record<'_> {
     match timestamp {
         0.. => Record::to(topic).timestamp_millis(timestamp),

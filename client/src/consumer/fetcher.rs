@@ -1,6 +1,6 @@
-//! The fetch stream from one broker: connection, credit and responses. The stream has no task of its own: the consumer
-//! polls it. While the consumer is not polled, received data stays in the connection, limited by the credit given to
-//! the broker.
+//! The fetch stream from one broker, including reconnection and flow control. The stream has no task of its own: the
+//! consumer polls it. Unread data waits in the connection, bounded by the number of bytes (the credit) that the
+//! consumer has allowed the broker to send.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -26,16 +26,16 @@ pub(crate) struct BrokerStream {
     window_bytes: usize,
     /// Bytes delivered to the application that have not been returned to the broker as flow-control credit yet.
     owed_bytes: usize,
-    /// Error of the last stream, or of the last attempt to connect; `None` while the stream works.
+    /// Error that ended the last fetch stream or connection attempt; `None` while connected.
     trouble: Option<Error>,
 }
 
 enum StreamState {
-    /// There is no stream, and none is needed yet.
+    /// No fetch stream to the broker is open, and none is needed yet.
     Idle,
     Connecting(BoxFuture<'static, Result<Open>>),
     Open(Box<Open>),
-    /// The last stream or connection attempt failed. The next attempt follows after this time.
+    /// Backing off after the fetch stream or a connection attempt failed. Reconnecting must wait for this timer.
     Waiting(Pin<Box<Sleep>>),
 }
 
@@ -47,12 +47,12 @@ struct Open {
 
 /// An event of a [`BrokerStream`], for the consumer.
 pub(crate) enum FetchEvent {
-    /// The stream is connected. No partition is requested on it yet.
+    /// The fetch stream has connected. No partitions have been added to it yet.
     Up,
     Response(pb::FetchResponse),
-    /// The stream ended, and with it the requests for all its partitions. A new attempt is possible after a wait.
+    /// The fetch stream failed, so all its partitions must be requested again. It can reconnect after a backoff.
     Down(Error),
-    /// The wait after a failure is over, so the stream can connect again.
+    /// The backoff after a failure has elapsed, so the fetch stream can reconnect.
     BackoffElapsed,
 }
 
@@ -62,7 +62,7 @@ impl BrokerStream {
         Self { broker, state: StreamState::Idle, backoff, window_bytes, owed_bytes: 0, trouble: None }
     }
 
-    /// Returns why there is no stream; `None` if the last attempt did not fail.
+    /// Returns the error that ended the last fetch stream or connection attempt; `None` while connected.
     pub(crate) fn trouble(&self) -> Option<&Error> {
         self.trouble.as_ref()
     }
@@ -75,7 +75,7 @@ impl BrokerStream {
         matches!(self.state, StreamState::Idle)
     }
 
-    /// Starts to connect, unless the stream is connected or waiting.
+    /// Starts opening the fetch stream, unless it is already open, connecting or backing off.
     pub(crate) fn connect(&mut self, settings: &ConnectionSettings, address: Option<&ServerAddress>) {
         if !self.is_idle() {
             return;

@@ -1,4 +1,4 @@
-//! Finds out why a consumer gets no records, to report what the consumer waits for.
+//! Diagnoses why a consumer receives no records, so that the reason can be reported to the application.
 
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -14,17 +14,17 @@ use crate::offsets::{OffsetInfo, OffsetSpec, list_offsets};
 use crate::retry::BackoffPolicy;
 use crate::waiting::WaitFor;
 
-/// How long the consumer waits without a record before each check for an open transaction.
+/// Backoff between an idle consumer's checks for open transactions that block its partitions.
 const LOOKS: BackoffPolicy = BackoffPolicy { first: Duration::from_secs(1), most: Duration::from_secs(60) };
 /// Maximum number of partitions in one check for open transactions.
 const LOOK_PARTITIONS_MAX: usize = 100;
 
-/// Result of a check for open transactions: the partition's index, the serial number of its fetch position, and its
-/// offsets at the leader.
+/// One partition's result in a check for open transactions: its index in the consumer, its `session` counter when the
+/// check began, and the offsets reported by its leader.
 type CheckedPartition = (usize, u32, OffsetInfo);
 
-/// Finds open transactions that started after the consumer had read everything. The broker does not announce such
-/// transactions. So the consumer asks the leaders, at growing intervals, while no record arrives.
+/// Periodic check for open transactions that block a caught-up consumer. Fetch responses do not reveal such
+/// transactions, so an idle consumer queries the partition leaders at growing intervals.
 #[derive(Default)]
 pub(super) struct TransactionCheck {
     looks: u32,
@@ -90,7 +90,7 @@ impl Consumer {
         }
     }
 
-    /// Updates the reported reason why the consumer is waiting, from the first partition that cannot be read.
+    /// Finds the first partition that cannot be read, and records the cause for the application's `on_wait` callback.
     pub(super) fn note_wait(&mut self) {
         let obstacle = self.partitions.iter().find_map(|partition| self.obstacle(partition));
         match obstacle {

@@ -20,46 +20,47 @@ pub(super) struct Partition {
     pub(super) fetch_position: i64,
     /// Offset at which reading of the partition ends.
     pub(super) until: i64,
-    /// Serial number of the current position, sent with each request. Answers with an older number are ignored.
+    /// Counter that is incremented whenever fetching restarts, for example after a seek. Fetch responses echo it, so
+    /// outdated ones can be ignored.
     pub(super) session: u32,
     pub(super) last_epoch: i32,
     pub(super) paused: bool,
     pub(super) failures: u32,
     /// Error that the broker returned for the last request.
     pub(super) trouble: Option<Error>,
-    /// The highest high watermark that any broker sent. It does not decrease when another replica is read.
+    /// Largest high watermark reported by any broker, so that switching to a lagging replica does not lower it.
     pub(super) high_watermark: Option<i64>,
     /// Whether an open transaction at the fetch position blocks committed records after it.
     pub(super) is_held_up: bool,
-    /// A broker in the consumer's rack that did not serve this partition, and the time until which it is not asked
-    /// again.
+    /// A broker from which fetching this partition failed, and the time until which rack-aware replica selection skips
+    /// it.
     pub(super) avoided: Option<(i32, Instant)>,
     pub(super) state: Fetching,
 }
 
-/// Time for which a follower that did not serve a partition is skipped.
+/// How long the consumer avoids a follower after fetching a partition from it has failed.
 const AVOIDED_FOR: Duration = Duration::from_secs(5);
-/// Time between two checks of a partition without a leader.
+/// How long the consumer waits before checking again whether a leaderless partition has a leader.
 pub(super) const LEADERLESS_WAIT: Duration = Duration::from_millis(200);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Fetching {
-    /// The partition is on no fetch stream. It must be added to that of its leader, or of a replica in the consumer's
-    /// rack.
+    /// The partition is not being fetched. It still has to be requested from its leader, or from a replica in the
+    /// consumer's rack.
     Unset,
     /// The partition is being fetched from the broker with this id.
     Set(i32),
-    /// Fetching the partition is retried at this time.
+    /// Backing off after an error: fetching is retried at the given time.
     Waiting(Instant),
-    /// The partition has no leader. This is checked again at this time, or when the metadata names a leader.
+    /// The partition has no leader. The consumer retries at the given time, or as soon as the metadata names a leader.
     Leaderless(Instant),
-    /// The partition's new position is being looked up.
+    /// The position was out of range, and the offset to reset it to is being looked up.
     LookedUp,
-    /// An error that was returned to the program stopped the partition. A seek resumes it.
+    /// Fetching stopped because of an error, which is returned to the application. A seek resumes it.
     Stopped,
     /// The partition has been read up to its end offset.
     Done,
-    /// The partition was removed. Its index in `partitions` can be reused.
+    /// The partition was unassigned from the consumer. Its slot in the consumer's partition list can be reused.
     Gone,
 }
 
@@ -106,7 +107,7 @@ impl Partition {
         snapshot.nearest(&self.topic, self.partition, rack, avoided).or_else(leader)
     }
 
-    /// Records that this broker did not serve the partition. Another replica is then used for some time.
+    /// Records that fetching this partition from `broker` failed, so that other replicas are preferred for a while.
     pub(super) fn avoid(&mut self, broker: i32) {
         self.avoided = Some((broker, Instant::now() + AVOIDED_FOR));
     }

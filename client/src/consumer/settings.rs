@@ -41,7 +41,7 @@ pub enum StopAt {
     /// Never stops: the consumer continues with new records.
     #[default]
     Never,
-    /// Stops at the end that the partition has when the consumer is built.
+    /// Stops at the partition's end offset as of the time the consumer is built.
     End,
     /// Stops before this offset.
     Offset(i64),
@@ -64,7 +64,7 @@ pub enum OnOutOfRange {
     Latest,
 }
 
-/// Which records of transactions a consumer returns.
+/// Isolation level: whether a consumer sees records of open and aborted transactions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Isolation {
@@ -153,13 +153,13 @@ impl ConsumerBuilder {
         self
     }
 
-    /// Adds one partition, read from the start that [`start_at`](Self::start_at) sets.
+    /// Adds one partition to read, starting at the position set by [`start_at`](Self::start_at).
     pub fn partition(mut self, topic: impl Into<String>, partition: i32) -> Self {
         self.partitions.push((topic.into(), partition, None));
         self
     }
 
-    /// Adds one partition, read from the given start.
+    /// Adds one partition to read, with its own start position.
     pub fn partition_at(mut self, topic: impl Into<String>, partition: i32, start_at: StartAt) -> Self {
         self.partitions.push((topic.into(), partition, Some(start_at)));
         self
@@ -178,7 +178,7 @@ impl ConsumerBuilder {
         self
     }
 
-    /// Sets what to do if a position cannot be read; [`OnOutOfRange::Error`] by default.
+    /// Sets what to do when the consumer's offset is out of range; [`OnOutOfRange::Error`] by default.
     pub fn on_out_of_range(mut self, policy: OnOutOfRange) -> Self {
         self.on_out_of_range = policy;
         self
@@ -206,13 +206,13 @@ impl ConsumerBuilder {
         self
     }
 
-    /// Sets which records of transactions are returned; [`Isolation::ReadCommitted`] by default.
+    /// Sets the transaction isolation level; [`Isolation::ReadCommitted`] by default.
     pub fn isolation(mut self, isolation: Isolation) -> Self {
         self.isolation = isolation;
         self
     }
 
-    /// Checks the settings that do not depend on partitions.
+    /// Checks that `prefetch_bytes` and `decompressed_bytes_max` are within their allowed ranges.
     pub(super) fn check(&self) -> Result<()> {
         let invalid = |message: &str| Err(Error::new(ErrorCode::InvalidRequest, message));
         if !(1..=CREDIT_BYTES_MAX).contains(&self.prefetch_bytes) {

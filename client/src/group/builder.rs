@@ -117,7 +117,7 @@ impl GroupBuilder {
         self
     }
 
-    /// Sets how the group assigns partitions. If not set, the group keeps its own setting.
+    /// Sets the partition assignment strategy. If not set, the group keeps its current strategy.
     pub fn assignor(mut self, assignor: Assignor) -> Self {
         self.assignor = Some(assignor);
         self
@@ -131,7 +131,8 @@ impl GroupBuilder {
         self
     }
 
-    /// Sets how long this member may take to release partitions. If not set, the broker's default applies.
+    /// Sets how long this member may take to release revoked partitions during a rebalance. If not set, the broker's
+    /// default applies.
     pub fn rebalance_timeout(mut self, timeout: Duration) -> Self {
         self.rebalance_timeout = Some(timeout);
         self
@@ -152,7 +153,7 @@ impl GroupBuilder {
         self
     }
 
-    /// Sets which records of transactions are returned; [`Isolation::ReadCommitted`] by default.
+    /// Sets the transaction isolation level; [`Isolation::ReadCommitted`] by default.
     pub fn isolation(mut self, isolation: Isolation) -> Self {
         self.consumer = self.consumer.isolation(isolation);
         self
@@ -172,13 +173,13 @@ impl GroupBuilder {
         self
     }
 
-    /// Sets what to do if a position cannot be read: see [`ConsumerBuilder::on_out_of_range`].
+    /// Sets what to do when the consumer's offset is out of range: see [`ConsumerBuilder::on_out_of_range`].
     pub fn on_out_of_range(mut self, policy: OnOutOfRange) -> Self {
         self.consumer = self.consumer.on_out_of_range(policy);
         self
     }
 
-    /// Joins the group. Returns when the group has accepted this member; it assigns partitions afterwards.
+    /// Joins the group. Returns once the coordinator has accepted this member; partitions are assigned later.
     ///
     /// # Errors
     /// `INVALID_REQUEST` for invalid settings; `INVALID_GROUP`, `INVALID_PATTERN`, `GROUP_FULL`; `TIMED_OUT` if no

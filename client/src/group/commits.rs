@@ -1,5 +1,4 @@
-//! Tracks a member's commits until they are answered: which to send now, which to send again, and who waits for the
-//! result.
+//! Queues a group member's offset commits, retries them, and delivers the results to waiting callers.
 //!
 //! ```text
 //!   oldest first:  | in flight | in flight | refused for now | waiting: takes later commits |
@@ -18,7 +17,8 @@ use super::membership::Part;
 use crate::error::{Error, Result};
 use crate::offsets::LogPosition;
 
-/// Maximum number of unanswered commits. Later commits are merged until there is an answer. The broker accepts 64.
+/// Maximum number of offset commits in flight; the broker allows 64. At the limit, further commits are merged into one
+/// that waits for a free slot.
 pub(super) const COMMITS_IN_FLIGHT_MAX: usize = 16;
 
 /// Positions to commit, by partition.
@@ -30,29 +30,29 @@ pub(super) type Failures = BTreeMap<Part, Error>;
 /// Sends the result of a commit to the program that waits for it.
 pub(super) type ReplySender = oneshot::Sender<Result<()>>;
 
-/// The unanswered commits, oldest first: commits in flight, then commits that wait to be sent.
+/// A group member's pending offset commits, oldest first: those in flight, then those not sent yet.
 #[derive(Debug, Default)]
 pub(super) struct Commits {
     queue: VecDeque<Commit>,
     last_request: u64,
 }
 
-/// A commit that has not been answered yet.
+/// An offset commit that is queued or awaiting the coordinator's response.
 #[derive(Debug, Default)]
 struct Commit {
     attempt: Attempt,
     offsets: Offsets,
-    /// Errors of partitions that will not be committed, for example because they were reassigned.
+    /// Partitions dropped from this commit, for example because they were reassigned, each with the error to report.
     failures: Failures,
     /// Error of the last attempt, if the commit will be sent again.
     trouble: Option<Error>,
     replies: Vec<Arc<Reply>>,
 }
 
-/// State of the last attempt to send a commit on the current stream.
+/// Send state of an offset commit on the current stream to the coordinator.
 #[derive(Clone, Copy, Debug, Default)]
 enum Attempt {
-    /// The commit is not sent yet: it waits for other commits or for a stream.
+    /// Not sent yet, because too many commits are in flight or the coordinator is not connected.
     #[default]
     Waiting,
     /// The commit was sent with this request id and member epoch.
@@ -62,8 +62,8 @@ enum Attempt {
     Stale { epoch: i32 },
 }
 
-/// A caller that waits for the result of a commit. If a later commit contains some of the same partitions, the caller
-/// waits for both commits. It gets an error if either commit fails for one of its partitions.
+/// A caller awaiting the result of an offset commit. If a later commit supersedes some of the caller's partitions, the
+/// caller awaits both commits. A failure of any of the caller's partitions in either commit is an error.
 #[derive(Debug)]
 struct Reply {
     sender: ReplySender,
@@ -95,8 +95,8 @@ impl Commit {
         matches!(self.attempt, Attempt::Waiting)
     }
 
-    /// Sends the commit's result to the callers that await it. If a partition failed that no caller awaits, returns its
-    /// error.
+    /// Sends the commit's result to all waiting callers. Returns the error of a failed partition if no caller was
+    /// waiting for that partition.
     fn settle(self) -> Option<Error> {
         let Self { failures, replies, .. } = self;
         let is_asked_for = |part: &Part| replies.iter().any(|reply| reply.parts.contains(part));
@@ -111,11 +111,11 @@ impl Commit {
 pub(super) enum Answer {
     /// The commit was sent with an old member epoch. It is sent again with the current epoch.
     Stale,
-    /// The coordinator moved or cannot write now. The commit is sent again on the next stream or after the next
-    /// heartbeat.
+    /// The commit failed with a retriable error, for example because the coordinator moved. It is resent after
+    /// reconnecting or after the next heartbeat.
     Later(Error),
-    /// The commit has ended: some positions are stored, others may have been refused. Pass the value to
-    /// [`Ended::settle`].
+    /// The result is final: each offset was either stored or rejected. Call [`Ended::settle`] to notify the waiting
+    /// callers.
     Ended(Ended),
 }
 
@@ -133,8 +133,8 @@ impl Ended {
         &self.commit.offsets
     }
 
-    /// Sends the commit's result to the callers that await it. If a partition failed that no caller awaits, returns its
-    /// error.
+    /// Sends the commit's result to all waiting callers. Returns the error of a failed partition if no caller was
+    /// waiting for that partition.
     pub(super) fn settle(mut self) -> Option<Error> {
         self.commit.failures.extend(self.refused);
         self.commit.settle()
@@ -154,7 +154,7 @@ impl Commits {
         }
     }
 
-    /// Returns the requests for commits that wait to be sent, up to the limit of unanswered commits.
+    /// Marks queued commits as sent under member epoch `epoch`, up to the in-flight limit, and returns their requests.
     pub(super) fn requests(&mut self, epoch: i32) -> Vec<pb::SessionRequest> {
         let in_flight = self.queue.iter().filter(|commit| !commit.is_waiting()).count();
         let most = COMMITS_IN_FLIGHT_MAX.saturating_sub(in_flight);
@@ -170,7 +170,7 @@ impl Commits {
         requests
     }
 
-    /// Handles a new stream: all unanswered commits are sent again, in their order.
+    /// Marks all pending commits for resending, in order, after the member has reconnected to the coordinator.
     pub(super) fn stream_began(&mut self) {
         for commit in &mut self.queue {
             commit.attempt = Attempt::Waiting;
@@ -192,8 +192,9 @@ impl Commits {
         unasked
     }
 
-    /// Queues the commit at index `at` again, without partitions that a later commit contains. Its callers then also
-    /// wait for the later commits. Returns false if no partition is left.
+    /// Requeues the commit at index `at` for a retry. Partitions superseded by a later commit are dropped from it, and
+    /// its callers wait for that later commit too. If no partition remains, returns false and adds any error that no
+    /// caller awaits to `unasked`.
     fn wait_again(&mut self, at: usize, unasked: &mut Vec<Error>) -> bool {
         let Some(mut commit) = self.queue.remove(at) else { return false };
         for later in self.queue.range_mut(at..) {
@@ -212,8 +213,8 @@ impl Commits {
         true
     }
 
-    /// Handles the coordinator's answer to a commit. Returns `None` if the commit is no longer known. The second value
-    /// contains the errors for which no caller waits.
+    /// Handles the coordinator's response to a commit. Returns the outcome, plus any commit errors that no caller
+    /// awaits; `None` if the response matches no commit in flight.
     pub(super) fn answered(&mut self, answer: &pb::Committed) -> Option<(Answer, Vec<Error>)> {
         let is_it = |attempt: Attempt| match attempt {
             Attempt::Sent { request_id, epoch } if request_id == answer.request_id => Some(epoch),
@@ -272,17 +273,17 @@ impl Commits {
         failed.collect()
     }
 
-    /// Returns the error of the last attempt of an unanswered commit, if there is one.
+    /// Returns the error because of which a pending offset commit is being retried, if any.
     pub(super) fn trouble(&self) -> Option<&Error> {
         self.queue.iter().find_map(|commit| commit.trouble.as_ref())
     }
 
-    /// Returns whether a commit of this partition is unanswered.
+    /// Returns whether an offset commit for this partition is queued or in flight.
     pub(super) fn has(&self, part: &Part) -> bool {
         self.queue.iter().any(|commit| commit.offsets.contains_key(part))
     }
 
-    /// Returns whether all commits are answered.
+    /// Returns whether no offset commit is queued or in flight.
     pub(super) fn is_empty(&self) -> bool {
         self.queue.is_empty()
     }

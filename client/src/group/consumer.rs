@@ -39,26 +39,26 @@ use crate::offsets::{LogPosition, Position, check_range};
 /// When partitions move to another member, the program first finishes its current records. The partitions are released
 /// when the program requests the next batch.
 ///
-/// Dropping the consumer leaves the group, even at the end of the program. [`close`](Self::close) also commits the
-/// returned records.
+/// Dropping the consumer leaves the group, even when the program exits. Use [`close`](Self::close) to commit the
+/// offsets of all returned records before leaving.
 pub struct GroupConsumer {
     shared: Arc<SharedMember>,
     coordinator: Arc<Coordinator>,
     consumer: Consumer,
-    /// The batch from which single records are being returned.
+    /// The batch that is being returned to the application record by record.
     current: Option<Current>,
 }
 
 /// Offsets to commit that the application has named explicitly or set by a seek.
 #[derive(Debug, Default)]
 struct ExplicitPositions {
-    /// Positions by partition, each with the topic's name and the number that identifies the partition's assignment to
-    /// this member.
+    /// For each partition: the topic name, the serial number of its assignment to this member, and the position to
+    /// commit.
     owned: BTreeMap<Part, (String, u64, LogPosition)>,
-    /// Positions after the last known end of the log. The partitions' leaders must confirm that the log reaches them.
+    /// Positions beyond the last known high watermark. They are validated with the partition leaders before the commit.
     unseen: Vec<Position>,
-    /// Whether the positions come from a seek, and were not named by the program for this commit. A commit made after
-    /// the seek takes precedence.
+    /// Whether these positions are seek targets rather than arguments of `commit_positions`. A seek target is skipped
+    /// if its partition has been committed since the seek.
     is_seek: bool,
 }
 
@@ -140,8 +140,8 @@ impl GroupConsumer {
         Self { shared, coordinator, consumer, current: None }
     }
 
-    /// Waits for the next records of any partition and returns them. Returns `None` after it has returned the error
-    /// that ended the membership. Dropping the future loses no records.
+    /// Waits for the next batch of records from any assigned partition. If an error ends the group membership, returns
+    /// that error once and `None` from then on. Dropping the future loses no records.
     ///
     /// # Errors
     /// `FENCED_INSTANCE` if another member took over the instance id, and any other error that ends the membership.
@@ -150,8 +150,8 @@ impl GroupConsumer {
         std::future::poll_fn(|context| self.poll_next_batch(context)).await
     }
 
-    /// Returns the next record, as [`next_batch`](Self::next_batch) returns batches. The record counts as processed
-    /// when the next record is requested.
+    /// Like [`next_batch`](Self::next_batch), but returns a single record. The record counts as processed when the next
+    /// one is requested.
     ///
     /// # Errors
     /// As [`next_batch`](Self::next_batch).
@@ -203,7 +203,7 @@ impl GroupConsumer {
         }
     }
 
-    /// Marks the records that were returned last as processed.
+    /// Marks the records most recently returned to the application as processed.
     fn finish_processing(&self) {
         if self.shared.state().finish_processing(Instant::now()) {
             self.shared.work.notify_one();
@@ -288,9 +288,9 @@ impl GroupConsumer {
         }
     }
 
-    /// Commits all returned records, and waits for the answer. A call before the records are processed gives
-    /// at-most-once delivery, a call afterwards at-least-once. Skips partitions whose batches were passed to
-    /// [`Transaction::consumed`](crate::Transaction::consumed).
+    /// Commits the offsets of all records returned so far, and waits for the coordinator's response. Call it before
+    /// processing the records for at-most-once delivery, or afterwards for at-least-once. Skips partitions whose
+    /// batches were passed to [`Transaction::consumed`](crate::Transaction::consumed).
     ///
     /// # Errors
     /// - `NOT_ASSIGNED`, `UNKNOWN_MEMBER` if a partition was reassigned: nothing was committed for it, and its new
@@ -304,9 +304,9 @@ impl GroupConsumer {
         self.commit_async()
     }
 
-    /// Commits all returned records without waiting. The returned future gives the answer and need not be awaited, with
-    /// one exception: after a [seek](Self::seek) beyond all fetched records, the future checks that position and
-    /// commits it.
+    /// Starts committing the offsets of all records returned so far. The future yields the result, but the commit
+    /// proceeds even if it is not awaited. The exception is a [seek](Self::seek) beyond all fetched records: that
+    /// position is validated and committed only when the future is awaited.
     pub fn commit_async(&self) -> impl Future<Output = Result<()>> + Send + 'static + use<> {
         let (reply, answered) = oneshot::channel();
         let mut unseen = ExplicitPositions::default();
@@ -330,7 +330,8 @@ impl GroupConsumer {
         }
     }
 
-    /// Commits these positions instead of the returned records. The offset of each position is the next offset to read.
+    /// Commits the given positions, regardless of which records have been returned. Each offset is the next one to
+    /// read.
     ///
     /// # Errors
     /// As [`commit`](Self::commit); `UNKNOWN_PARTITION` if this member does not own the partition;
@@ -366,14 +367,14 @@ impl GroupConsumer {
         Ok(placed)
     }
 
-    /// Returns whether the log reaches this offset, as far as the log's end is known from fetched data.
+    /// Returns whether `offset` lies between 0 and the partition's last known high watermark.
     fn has_seen(&self, topic: &str, partition: i32, offset: i64) -> Result<bool> {
         let end = self.consumer.high_watermark(topic, partition)?.unwrap_or(0);
         Ok((0..=end).contains(&offset))
     }
 
-    /// Returns the events of this member's partitions from now on. While the returned stream exists, a partition moves
-    /// to another member only after its `Revocation` is dropped.
+    /// Subscribes to rebalance events: partitions assigned to, revoked from or lost by this member. While the returned
+    /// stream exists, a revoked partition moves to another member only after its `Revocation` is dropped.
     pub fn events(&self) -> GroupEvents {
         GroupEvents::new(self.shared.subscribe())
     }
@@ -491,7 +492,7 @@ impl GroupConsumer {
         self.consumer.pause(topic, partition)
     }
 
-    /// Returns records of a paused partition again, as [`Consumer::resume`].
+    /// Resumes a paused partition, like [`Consumer::resume`].
     ///
     /// # Errors
     /// As [`Consumer::resume`].
@@ -515,8 +516,8 @@ impl GroupConsumer {
         self.consumer.position(topic, partition)
     }
 
-    /// Commits the returned records (unless commits are manual), leaves the group and waits for the coordinator's
-    /// confirmation. The group keeps the partitions of a static member for its session timeout.
+    /// Commits the offsets of all returned records (unless commits are manual), leaves the group and waits for the
+    /// coordinator's confirmation. A static member's partitions stay reserved for it until its session times out.
     ///
     /// # Errors
     /// The error of the last commit. `TIMED_OUT` if `timeout` was too short: the commit may or may not have succeeded,

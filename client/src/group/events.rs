@@ -28,7 +28,7 @@ pub enum GroupEvent {
 #[must_use = "dropping it releases the partitions"]
 pub struct Revocation {
     partitions: Vec<(String, i32)>,
-    /// Releases the partitions when this value is dropped.
+    /// Releases the revoked partitions to the group when dropped.
     _guard: Guard,
 }
 
@@ -38,7 +38,7 @@ impl Revocation {
         &self.partitions
     }
 
-    /// Releases the partitions. Dropping the value does the same.
+    /// Releases the revoked partitions so that other members can take them over. Equivalent to dropping the value.
     pub fn done(self) {}
 }
 

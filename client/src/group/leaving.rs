@@ -1,10 +1,11 @@
-//! Leaves the group if the program ends before the member's session task does.
+//! Makes a member leave its consumer group when the program exits while the member's background task is still running.
 //!
 //! 1. `main` returns or unwinds, and its [`GroupConsumer`](crate::GroupConsumer) is dropped.
 //! 2. The runtime drops the session task and its connections before the task has told the coordinator.
 //! 3. The group would keep the member's partitions for a whole session timeout.
 //!
-//! So a session task that is dropped waits for a short time, while a thread with its own runtime tells the coordinator.
+//! To prevent this, dropping the session task blocks briefly while a thread with its own runtime notifies the
+//! coordinator.
 
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -12,7 +13,7 @@ use std::time::{Duration, Instant};
 use super::session::Session;
 use crate::locked;
 
-/// Time limit for leaving groups at the end of a program, shared by all its members.
+/// Total time that an exiting program waits for its group members to leave their groups.
 const LEAVE_MAX: Duration = Duration::from_secs(1);
 
 /// Runs a member's session to its end. Leaves the group if the task is dropped earlier.
@@ -24,7 +25,8 @@ pub(crate) async fn run(session: Session) {
     leaving.0 = None;
 }
 
-/// Leaves the group when dropped. Holds the session until it has ended, and `None` afterwards.
+/// Guard that leaves the consumer group if it is dropped while the session is still running. Contains `None` once the
+/// session has ended normally.
 struct LeaveWhenDropped(Option<Arc<Session>>);
 
 impl Drop for LeaveWhenDropped {

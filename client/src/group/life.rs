@@ -1,4 +1,4 @@
-//! The stages of a group membership: active, leaving, ended. Each stage holds the error that the program gets for it.
+//! Lifecycle of a group membership: active, leaving, ended. Each stage can hold an error to report to the application.
 
 use crate::error::Error;
 
@@ -16,21 +16,21 @@ pub(crate) enum Closing {
 pub(crate) enum Life {
     /// The member is joining its group or is part of it.
     Active {
-        /// An error that does not end the membership. Kept until the program gets it.
+        /// An error that does not end the membership and has not been returned to the application yet.
         failure: Option<Error>,
     },
     /// The member commits its last offsets and leaves the group.
     Leaving {
         how: Closing,
-        /// Whether the member's last commits were queued.
+        /// Whether the leaving member has queued its final offset commits.
         is_committing: bool,
-        /// The reason why one of the last commits failed.
+        /// Error from one of the final offset commits that the member makes before leaving.
         failure: Option<Error>,
     },
     /// The membership has ended.
     Ended {
-        /// The reason for the end, kept until the program gets it. `None` if the member left and its last commits
-        /// succeeded.
+        /// Error that ended the membership, kept until it is returned to the application. `None` if the member left
+        /// voluntarily and its final commits succeeded.
         failure: Option<Error>,
     },
 }
@@ -49,7 +49,7 @@ impl Life {
         matches!(self, Self::Ended { .. })
     }
 
-    /// Returns how the member leaves; `None` if it is not leaving, or has already left.
+    /// Returns whether the leaving consumer was closed or dropped; `None` if it is still active or has already left.
     pub(crate) fn leaving(&self) -> Option<Closing> {
         match self {
             Self::Leaving { how, .. } => Some(*how),
@@ -57,8 +57,8 @@ impl Life {
         }
     }
 
-    /// Starts to leave the group. If the member is already leaving, only the way it leaves changes: it counts as
-    /// dropped if the program stops waiting for `close`.
+    /// Starts leaving the group. If the member is already leaving, just records the new `closing`; this happens when
+    /// the application abandons `close` and the consumer is dropped.
     pub(crate) fn leave(&mut self, closing: Closing) {
         match self {
             Self::Active { .. } => *self = Self::Leaving { how: closing, is_committing: false, failure: None },
@@ -67,7 +67,8 @@ impl Life {
         }
     }
 
-    /// Returns true if a leaving member must queue its last commits. Returns true only once.
+    /// Returns true on the first call after the member has started leaving. The caller must then queue the final offset
+    /// commits.
     pub(crate) fn begins_last_commits(&mut self) -> bool {
         match self {
             Self::Leaving { is_committing, .. } => !std::mem::replace(is_committing, true),
@@ -82,8 +83,8 @@ impl Life {
         }
     }
 
-    /// Records the error of a commit for which no caller waits. Only `close` reports it. For an active member, the next
-    /// commit contains the same offsets; after a drop, the program cannot receive the error.
+    /// Stores the error of an offset commit that no caller awaits, so that a running `close` can return it. At other
+    /// times the error is ignored: an active member commits the offsets again, and a dropped one has no caller.
     pub(crate) fn commit_failed(&mut self, error: Error) {
         if let Self::Leaving { how: Closing::Closed, failure, .. } = self {
             failure.get_or_insert(error);
@@ -100,7 +101,7 @@ impl Life {
         *self = Self::Ended { failure };
     }
 
-    /// Returns the error for the program, and clears it.
+    /// Takes the error that is waiting to be returned to the application, if any.
     pub(crate) fn take_failure(&mut self) -> Option<Error> {
         match self {
             Self::Active { failure } | Self::Ended { failure } => failure.take(),

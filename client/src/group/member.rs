@@ -41,15 +41,16 @@ impl Member {
         self.serial
     }
 
-    /// Returns the member's id and epoch if it has owned all these partitions without interruption since the
-    /// assignments with the given numbers. Otherwise returns `None`, even if it owns a partition again.
+    /// Returns the member's id and epoch if it still holds each of `parts` under the given assignment serial number.
+    /// Returns `None` if any partition was lost in the meantime, even if it was later assigned back.
     pub(crate) fn owner<'a>(&self, parts: impl IntoIterator<Item = (&'a Part, u64)>) -> Option<(String, i32)> {
         let state = self.shared.state();
         let owned = parts.into_iter().all(|(part, serial)| state.owns(part, serial));
         owned.then(|| (state.membership.member_id().to_owned(), state.membership.epoch()))
     }
 
-    /// Marks a partition whose offsets are committed only with transactions from now on.
+    /// Excludes the partition from the member's own offset commits, because transactions commit its offsets from now
+    /// on.
     pub(crate) fn in_transactions(&self, part: &Part) {
         self.shared.state().in_transactions(part);
     }

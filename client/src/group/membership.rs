@@ -17,13 +17,13 @@ use flowstone_protocol::pb::session_response::Response as Heard;
 
 use crate::error::{Error, ErrorCode};
 
-/// A partition: topic id and number.
+/// A partition, as (topic id, partition number).
 pub(crate) type Part = (Bytes, i32);
 
 /// An action that the caller of [`Membership`] must carry out.
 #[derive(Debug, PartialEq)]
 pub(crate) enum Step {
-    /// Send this request on the member's session stream.
+    /// Send this request to the group coordinator.
     Send(Box<pb::SessionRequest>),
     /// Start reading this partition, which the member now owns. The string is the topic's name.
     Begin(Part, String),
@@ -39,7 +39,7 @@ pub(crate) enum Step {
 pub(crate) enum SessionStatus {
     /// The session continues.
     Up,
-    /// The stream cannot be used any more. Joining again may help.
+    /// The stream to the coordinator has failed; the member should reconnect and rejoin.
     Again(Error),
     /// The membership has ended permanently.
     Over(Error),
@@ -51,8 +51,8 @@ enum Phase {
     Away,
     /// The join request was sent, but not answered yet.
     Joining,
-    /// The coordinator has accepted the member on this stream, but has not sent the assignment for this epoch yet. A
-    /// report of owned partitions would now release partitions that the member does not know yet.
+    /// The coordinator has accepted the join but has not sent the assignment yet. The member must not report its owned
+    /// partitions in this phase: assigned partitions missing from the report would count as released.
     Joined,
     /// The member has received its assignment.
     Assigned,
@@ -71,21 +71,23 @@ pub(crate) struct Membership {
     epoch_before: i32,
     /// Partitions that the coordinator assigned to the member.
     assigned: BTreeSet<Part>,
-    /// Whether the coordinator has received the subscription in `join`.
+    /// Whether the member's current subscription has been sent to the coordinator.
     is_subscribed: bool,
     /// Partitions that the member owns, including those that it is releasing.
     owned: BTreeSet<Part>,
-    /// Partitions of `owned` that the member is releasing. No more records of them are returned.
+    /// Revoked partitions that the member has not released yet; a subset of `owned`. Their records are no longer
+    /// returned to the application.
     revoking: BTreeSet<Part>,
     session_timeout: Duration,
     heartbeat_interval: Duration,
-    /// Time of the last message from the coordinator. The coordinator's own session timeout started no later than this.
+    /// When the last message from the coordinator arrived. The member measures its session timeout from this time; the
+    /// coordinator's timer started no later.
     heard: Instant,
     /// Time of the last message to the coordinator.
     said: Instant,
 }
 
-/// Session timeout and heartbeat interval until the coordinator sends its own values.
+/// Session timeout that applies until the coordinator's join response supplies the real value.
 const FIRST_SESSION_TIMEOUT: Duration = Duration::from_secs(45);
 const FIRST_HEARTBEAT_INTERVAL: Duration = Duration::from_secs(3);
 /// Time limit for the coordinator to answer a join request.
@@ -132,8 +134,8 @@ impl Membership {
         matches!(self.phase, Phase::Joined | Phase::Assigned)
     }
 
-    /// Returns whether the member has its assignment and owns exactly the assigned partitions. `held` is the number of
-    /// partitions with a known position.
+    /// Returns whether the member owns exactly its assigned partitions and knows where to read each. `held` is the
+    /// number of partitions whose position is known.
     pub(crate) fn is_settled(&self, held: usize) -> bool {
         self.phase == Phase::Assigned && self.owned == self.assigned && self.owned.len() == held
     }
@@ -148,7 +150,8 @@ impl Membership {
         &self.join.topics
     }
 
-    /// Handles a new stream: returns the request to join the group or to continue the membership.
+    /// Returns the join request to send on a newly opened stream to the coordinator. The request resumes the existing
+    /// membership, if there is one.
     pub(crate) fn connected(&mut self, now: Instant) -> Step {
         self.phase = Phase::Joining;
         self.said = now;
@@ -158,12 +161,13 @@ impl Membership {
         send(Say::Join(join))
     }
 
-    /// Handles the end of the stream. The membership continues until the session timeout.
+    /// Records that the stream to the coordinator broke. The membership lasts until the session timeout.
     pub(crate) fn broken(&mut self) {
         self.phase = Phase::Away;
     }
 
-    /// Handles a message from the coordinator. The caller handles answers to commits.
+    /// Handles a message from the coordinator, and returns the actions to perform and the session's status. Responses
+    /// to offset commits are left to the caller.
     pub(crate) fn heard(&mut self, response: pb::SessionResponse, now: Instant) -> (Vec<Step>, SessionStatus) {
         self.heard = now;
         match response.response {
@@ -305,8 +309,8 @@ impl Membership {
         }
     }
 
-    /// Returns when a silent stream counts as broken: after three heartbeat intervals without an answer, which is
-    /// before the session timeout. The answer to a join request may take longer.
+    /// Returns the time at which the stream to the coordinator counts as broken if nothing arrives; `None` while
+    /// disconnected. Allows three heartbeat intervals, capped at half the session timeout, or longer during a join.
     pub(crate) fn stream_deadline(&self) -> Option<Instant> {
         let patience = (self.heartbeat_interval * 3).min(self.session_timeout / 2).max(Duration::from_millis(100));
         match self.phase {

@@ -35,23 +35,23 @@ pub(crate) struct Session {
     pub(crate) isolation: Isolation,
     /// Time between two automatic commits; `None` if automatic commits are off.
     pub(crate) commit_every: Option<Duration>,
-    /// Whether the group keeps the member's partitions when it leaves, as for static members.
+    /// Whether the member's partitions stay reserved for it after it leaves. True for static members.
     pub(crate) keep_place: bool,
 }
 
-/// Longest time that a dropped member waits for its commits, and that any member waits for the confirmation that it
-/// left.
+/// Timeout for the coordinator to confirm that a member has left. A dropped consumer uses the same timeout for its
+/// final offset commits.
 const LEAVE_MAX: Duration = Duration::from_secs(5);
 /// Maximum number of partitions in one lookup of start positions.
 const LOOKUP_MAX: usize = 1000;
 
-/// Result of a lookup of start positions. Partitions that were not found are looked up again.
+/// Result of looking up the start offsets of newly assigned partitions. Failed lookups are retried.
 struct LookupResult {
     wanted: Vec<StartLookup>,
     /// Number of consecutive failed attempts to look up the start positions.
     failures: u32,
     found: Vec<Start>,
-    /// The reason why some partitions were not found.
+    /// Error that prevented finding the start offsets of some partitions.
     error: Option<Error>,
     /// Reports to the application if the lookup of start positions takes long.
     waiting: Waiting,
@@ -136,7 +136,7 @@ impl Session {
         }
     }
 
-    /// Opens the stream and sends a request to join or to continue the membership.
+    /// Opens a stream to the coordinator at `address`, and sends the request to join or rejoin the group.
     async fn open(
         &self,
         address: &ServerAddress,
@@ -160,7 +160,8 @@ impl Session {
         Err(error)
     }
 
-    /// Leaves the group over a new connection. The other connections ended with the runtime that created them.
+    /// Leaves the group over a new connection. Used at program exit, when the existing connections have been closed
+    /// along with their Tokio runtime.
     ///
     /// # Errors
     /// The reason why the coordinator did not receive the request.
@@ -184,7 +185,8 @@ impl Session {
         !state.life.is_ended() && state.membership.epoch() > 0
     }
 
-    /// Handles timeouts and lookups while there is no stream. Returns when a closing member can stop.
+    /// Handles the session timeout and start-offset lookups while the coordinator is disconnected. Returns once the
+    /// member is closing and no longer needs the coordinator.
     async fn without_stream(&self, lookups: &mut Lookups) {
         loop {
             let next = {
@@ -304,8 +306,8 @@ impl Session {
         }
     }
 
-    /// Returns the group's name if the group has assigned no partitions to this member although a subscribed topic
-    /// exists.
+    /// Returns the group's name if this member is idle: a subscribed topic exists, but the member was assigned no
+    /// partitions.
     fn waits_for_partitions(&self) -> Option<String> {
         let state = self.shared.state();
         let membership = &state.membership;
@@ -315,7 +317,8 @@ impl Session {
         waits.then(|| membership.group().to_owned())
     }
 
-    /// Leaves the group. All commits are answered by now, or the time limit for them has passed.
+    /// Sends the leave request and waits for the coordinator to confirm it. Called after all offset commits have
+    /// finished or timed out.
     async fn leave(
         &self,
         outbound: mpsc::UnboundedSender<pb::SessionRequest>,

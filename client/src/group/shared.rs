@@ -23,7 +23,7 @@ use crate::group::membership::{Membership, Part, SessionStatus, Step};
 use crate::locked;
 use crate::offsets::LogPosition;
 
-/// A change that the consumer must apply before it returns more records.
+/// An assignment change that the consumer must apply before it returns more records.
 #[derive(Debug)]
 pub(crate) enum Change {
     /// Read this partition, starting at `place`.
@@ -35,11 +35,11 @@ pub(crate) enum Change {
 /// Origin of a partition's start offset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum StartOrigin {
-    /// The group had committed the position.
+    /// The start offset is the group's committed offset.
     Committed,
-    /// The partition's leader returned the position.
+    /// The group has no committed offset, so the start offset was looked up at the partition's leader.
     Found,
-    /// The consumer's settings name the offset. It may be beyond the end of the log.
+    /// The start offset was configured with `StartAt::Offset`. It may be beyond the end of the log.
     Asked,
 }
 
@@ -52,17 +52,16 @@ pub(crate) struct OwnedPartition {
     pub(crate) serial: u64,
     /// Position up to which the program has processed all records.
     pub(crate) processed: LogPosition,
-    /// Last offset sent in a commit, or the committed or configured start offset; used to skip redundant commits. -1 if
-    /// there is none, and after a seek, so that the new position is always committed.
+    /// Offset most recently submitted for commit, used to skip redundant commits. Initially the start offset, or -1 if
+    /// that was looked up at the leader. A seek resets it to -1 to force the next commit.
     committed: i64,
-    /// Last offset that the coordinator confirmed, or a start position that was committed or configured; -1 if there is
-    /// none.
+    /// Last committed offset that the coordinator confirmed. Initially the start offset, or -1 if that was looked up at
+    /// the leader.
     acknowledged: i64,
     /// Position after the last record returned to the program.
     pub(crate) returned: LogPosition,
-    /// Target of a seek after all fetched records. It is committed only after a record from there arrives, or after the
-    /// leader has confirmed that the log reaches it. Otherwise the group would skip records that are written later
-    /// before this offset.
+    /// Seek target that may lie beyond the end of the log. It is not committed until a fetched record or the leader
+    /// confirms that it exists. Otherwise the group could skip records later written below this offset.
     unseen: Option<i64>,
     /// Whether the partition is being revoked. Its records are then no longer returned. The partition is released once
     /// its returned records are processed and the program holds no revocation for it.
@@ -70,9 +69,9 @@ pub(crate) struct OwnedPartition {
     /// Number of `Revocation` values for this partition that the application has not dropped yet. Each delays the
     /// release.
     guards: usize,
-    /// Whether the partition's offsets are committed only with transactions.
+    /// Whether transactions commit this partition's offsets, so that the member's own commits must skip it.
     in_transactions: bool,
-    /// Whether records were returned that no commit contains yet.
+    /// Whether the application has received records whose offsets have not been submitted for commit yet.
     is_owed: bool,
 }
 
@@ -133,7 +132,7 @@ impl Drop for Guard {
     }
 }
 
-/// An event to send to the program after the lock is released.
+/// A rebalance event, to be sent to the application once the member's state is unlocked.
 #[derive(Debug)]
 enum PendingEvent {
     Assigned(Vec<(String, i32)>),
@@ -159,8 +158,8 @@ pub(crate) struct MemberState {
     /// Assignments and revocations that the consumer must still apply. There is at most one per partition: a later one
     /// replaces an earlier one.
     changes: HashMap<Part, Change>,
-    /// The requests that must be sent on the session stream. While there is a stream, only heartbeats and the commits
-    /// in flight are queued.
+    /// Requests waiting to be sent to the coordinator. The queue stays short while connected: it holds only heartbeats
+    /// and a limited number of offset commits.
     pub(crate) outgoing: VecDeque<pb::SessionRequest>,
     /// Partitions whose start position must be looked up next.
     pub(crate) to_begin: Vec<StartLookup>,
@@ -177,7 +176,7 @@ pub(crate) struct MemberState {
 
 /// State that a group consumer shares with its background task, and the signals with which they wake each other.
 pub(crate) struct SharedMember {
-    /// The lock is held only briefly, never across an await.
+    /// The group member's state. Locked only briefly, never across an await.
     state: Mutex<MemberState>,
     /// Notifies the session task about new work.
     pub(crate) work: Notify,
@@ -229,8 +228,8 @@ impl SharedMember {
         self.work.notify_one();
     }
 
-    /// Changes the state and notifies the session task. Then releases the lock and sends the events that the change
-    /// caused.
+    /// Runs `change` on the locked member state. Then wakes the consumer and the session task, and sends any resulting
+    /// rebalance events to the application after unlocking.
     pub(crate) fn update<T>(self: &Arc<Self>, change: impl FnOnce(&mut MemberState) -> T) -> T {
         let (result, told, events) = {
             let mut state = self.state();
@@ -274,7 +273,7 @@ impl SharedMember {
         receiver
     }
 
-    /// Ends the stream of events.
+    /// Closes the application's stream of rebalance events.
     pub(crate) fn end_events(&self) {
         let events = self.state().events.take();
         // Drop the sender without holding the lock. Its queue may contain a revocation, and dropping that needs the
@@ -334,8 +333,8 @@ impl SharedMember {
         });
     }
 
-    /// Waits until no commit of this partition is unanswered. If the partition's offsets are committed with
-    /// transactions, no other commit follows.
+    /// Waits until the member has no pending offset commit for this partition. Once transactions commit the partition's
+    /// offsets, the member starts no further commit for it.
     pub(crate) async fn commits_answered(&self, part: &Part) {
         loop {
             let answered = self.answered.notified();
@@ -463,7 +462,7 @@ impl MemberState {
         self.delay.clone().filter(|_| !self.beginning.is_empty())
     }
 
-    /// Returns whether the start position of this lookup is still needed.
+    /// Returns whether the partition is still waiting for this start-offset lookup, and was not revoked meanwhile.
     pub(crate) fn is_beginning(&self, (part, _, serial): &StartLookup) -> bool {
         self.beginning.get(part) == Some(serial)
     }
@@ -472,7 +471,7 @@ impl MemberState {
         std::mem::take(&mut self.changes)
     }
 
-    /// Returns whether the member reads all its assigned partitions, and the consumer has received all changes.
+    /// Returns whether the member is reading all its assigned partitions, with no assignment changes left to apply.
     pub(crate) fn is_settled(&self) -> bool {
         self.membership.is_settled(self.held.len()) && self.changes.is_empty()
     }
@@ -495,7 +494,8 @@ impl MemberState {
         self.give_up(done, now);
     }
 
-    /// Removes a partition from this member. Keeps an error if records of it were returned but not committed.
+    /// Removes a partition from this member. If the application received records from it that were not committed,
+    /// stores an error for the next explicit commit to return.
     fn remove_partition(&mut self, part: &Part) -> Option<OwnedPartition> {
         let held = self.held.remove(part)?;
         if held.is_owed && !held.in_transactions {
@@ -509,7 +509,8 @@ impl MemberState {
         self.forfeited.take()
     }
 
-    /// Releases these partitions, and all partitions that only waited for the answers to their commits.
+    /// Hands revoked partitions back to the coordinator: those in `done`, and those whose final offset commits have
+    /// completed.
     fn give_up(&mut self, mut done: Vec<Part>, now: Instant) {
         let answered: Vec<Part> = self.leaving.iter().filter(|part| !self.commits.has(part)).cloned().collect();
         for part in answered {
@@ -524,8 +525,8 @@ impl MemberState {
         }
     }
 
-    /// Commits the processed positions that have changed, for one partition or all. Does nothing if automatic commits
-    /// are off.
+    /// Auto-commits the processed position of the partition `of`, or of all partitions if it is `None`. Skips unchanged
+    /// positions, and does nothing if automatic commits are off.
     pub(crate) fn commit_processed(&mut self, of: Option<&Part>) {
         if !self.auto_commit {
             return;
@@ -550,7 +551,8 @@ impl MemberState {
         }
     }
 
-    /// Commits the positions after all returned records. Omits [seek positions](Self::unseen) that are not confirmed.
+    /// Commits the offsets of all records returned to the application. Skips [seek targets](Self::unseen) that may lie
+    /// beyond the end of the log.
     pub(crate) fn commit_returned(&mut self, reply: ReplySender) {
         let mut offsets = BTreeMap::new();
         for (part, held) in &self.held {
@@ -568,8 +570,8 @@ impl MemberState {
         self.commit_asked(offsets, reply);
     }
 
-    /// Commits positions that the program named. They count as processed, even if the program is still processing
-    /// records before them. Otherwise the next automatic commit would move the group's position back.
+    /// Commits `offsets` at the application's request. Marks them as processed right away, so that the next automatic
+    /// commit does not move the group's offsets backwards.
     pub(crate) fn commit_asked(&mut self, offsets: Offsets, reply: ReplySender) {
         for (part, place) in &offsets {
             if let Some(held) = self.held.get_mut(part) {
@@ -579,15 +581,15 @@ impl MemberState {
         self.commit(offsets, Some(reply));
     }
 
-    /// Returns seek positions that the partitions' leaders must confirm before they are committed. The result is by
-    /// partition, with the topic's name and the number that identifies the partition's assignment.
+    /// Returns the seek targets that may lie beyond the end of the log, and so must be validated before a commit. Each
+    /// value is (topic name, assignment serial number, seek target).
     pub(crate) fn unseen(&self) -> BTreeMap<Part, (String, u64, LogPosition)> {
         let unseen = self.held.iter().filter(|(_, held)| !held.in_transactions && held.is_unseen(held.returned));
         unseen.map(|(part, held)| (part.clone(), (held.topic.to_string(), held.serial, held.returned))).collect()
     }
 
-    /// Queues a commit. It is sent again if the stream breaks. The caller must know that the logs reach these
-    /// positions.
+    /// Queues an offset commit, which is resent if the coordinator connection breaks. The caller must ensure that no
+    /// offset lies beyond the end of its log.
     pub(crate) fn commit(&mut self, offsets: Offsets, reply: Option<ReplySender>) {
         for (part, place) in &offsets {
             if let Some(held) = self.held.get_mut(part) {
@@ -600,14 +602,14 @@ impl MemberState {
         self.send_commits();
     }
 
-    /// Sends queued commits if there is a stream, up to the limit of unanswered commits.
+    /// Sends queued offset commits, up to the in-flight limit, if the member is connected to its coordinator.
     fn send_commits(&mut self) {
         if self.membership.is_member() {
             self.outgoing.extend(self.commits.requests(self.membership.epoch()));
         }
     }
 
-    /// Sends commits again that were refused because of an older member epoch, if there is a new epoch.
+    /// Resends the offset commits that were rejected for a stale member epoch, once a newer epoch is known.
     fn resend_stale_commits(&mut self) {
         let unasked = self.commits.epoch_began(self.membership.epoch());
         self.note_failed_commits(unasked);
@@ -653,12 +655,12 @@ impl MemberState {
         }
     }
 
-    /// Returns the error of the last attempt of an unanswered commit, if there is one.
+    /// Returns the error because of which a pending offset commit is being retried, if any.
     pub(crate) fn trouble(&self) -> Option<&Error> {
         self.commits.trouble()
     }
 
-    /// Returns whether any commit is unanswered.
+    /// Returns whether any offset commit is queued or in flight.
     pub(crate) fn is_committing_any(&self) -> bool {
         !self.commits.is_empty()
     }
@@ -684,8 +686,9 @@ impl MemberState {
         revoking
     }
 
-    /// Records that records up to position `next` are being returned to the application. `serial` identifies the
-    /// partition's assignment when the batch's first record was returned. Returns `None` if the partition was revoked.
+    /// Notes that the partition's records before `next` are being handed to the application. Returns the serial number
+    /// of the partition's assignment, or `None` if it was revoked. To continue a batch, pass the number returned
+    /// earlier as `serial`.
     pub(crate) fn begin_processing(&mut self, part: &Part, next: LogPosition, serial: Option<u64>) -> Option<u64> {
         if self.changes.contains_key(part) {
             return None;
@@ -706,7 +709,8 @@ impl MemberState {
         Some(serial)
     }
 
-    /// Sets a partition's position to the start of a batch of which no record was returned yet.
+    /// Rewinds the partition's `returned` position to `offset`, the start of a batch that is about to be handed to the
+    /// application record by record.
     pub(crate) fn hold_at(&mut self, part: &Part, offset: i64) {
         self.processing.take_if(|known| known == part);
         if let Some(held) = self.held.get_mut(part) {
@@ -726,7 +730,8 @@ impl MemberState {
         }
     }
 
-    /// Handles a seek. `is_seen` is true if the log is known to reach the offset.
+    /// Moves the partition's position to `offset` after a seek. `is_seen` is false if the offset may lie beyond the end
+    /// of the log.
     pub(crate) fn moved_to(&mut self, part: &Part, offset: i64, is_seen: bool) {
         self.processing.take_if(|known| known == part);
         if let Some(held) = self.held.get_mut(part) {
@@ -743,7 +748,8 @@ impl MemberState {
         self.held.get(part).is_some_and(|held| held.committed < 0 && !held.in_transactions)
     }
 
-    /// Marks a partition whose offsets are committed only with transactions from now on.
+    /// Excludes the partition from the member's own offset commits, because transactions commit its offsets from now
+    /// on.
     pub(crate) fn in_transactions(&mut self, part: &Part) {
         if let Some(held) = self.held.get_mut(part) {
             held.in_transactions = true;
@@ -775,7 +781,7 @@ impl MemberState {
     }
 }
 
-/// Returns the error for a partition for which this member cannot commit offsets any more.
+/// Builds the `NOT_ASSIGNED` error for an offset commit on a partition that this member has lost.
 pub(crate) fn not_assigned(topic: &str, partition: i32) -> Error {
     let message = "the partition may belong to another member now, which continues at the last committed offset";
     Error::new(ErrorCode::NotAssigned, message).at(topic, partition)

@@ -11,8 +11,8 @@ use crate::record::RecordMetadata;
 /// Result of sending a batch.
 #[derive(Debug)]
 pub(crate) enum Outcome {
-    /// The batch is stored. The offset is -1 if it is unknown: with `acks=none`, or for a duplicate that is older than
-    /// the broker remembers.
+    /// The batch is stored. `base_offset` is -1 if unknown: with `acks=none`, or for a duplicate so old that the broker
+    /// no longer has its offset.
     Stored { base_offset: i64, log_append_time: Option<i64> },
     /// The batch failed. None of its records is known to be stored.
     Failed(Error),
@@ -20,7 +20,7 @@ pub(crate) enum Outcome {
     Split { at: i32, halves: [Arc<Delivery>; 2] },
 }
 
-/// A function that sends the batches of a partition that are due, on the calling thread.
+/// Callback that immediately sends a partition's ready batches, on the calling thread.
 #[derive(Clone)]
 pub(crate) struct SendNow(Arc<dyn Fn() + Send + Sync>);
 
@@ -42,12 +42,12 @@ pub(crate) struct Delivery {
     topic: Arc<str>,
     partition: i32,
     outcome: OnceLock<Outcome>,
-    /// Wakers of the futures that await the outcome. Each future has one index, however often it is polled. The lock
-    /// prevents a registration between setting the outcome and waking the futures. It is not held across an await.
+    /// Wakers of the futures that await the batch's outcome, one slot per future. The outcome is set under this lock,
+    /// so no wakeup is lost. Never locked across an await.
     waiting: Mutex<Vec<Waker>>,
-    /// Whether a future awaits the outcome. The batch must then not wait for more records.
+    /// Whether the batch's outcome is being awaited. If so, the batch is sent without lingering.
     wanted: AtomicBool,
-    /// Called when the first future awaits the outcome.
+    /// Callback that sends the batch without lingering. Invoked when its outcome is first awaited.
     send_now: SendNow,
 }
 
@@ -68,7 +68,7 @@ impl Delivery {
         self.wanted.load(Ordering::Acquire)
     }
 
-    /// Marks the outcome as awaited. Returns whether it was not marked before.
+    /// Marks the batch's outcome as awaited, which ends its linger. Returns true on the first call.
     pub(crate) fn want(&self) -> bool {
         !self.wanted.swap(true, Ordering::AcqRel)
     }
@@ -87,8 +87,8 @@ impl Delivery {
         }
     }
 
-    /// Returns the outcome, or registers the waker if there is none yet. `place` is the index of the future in
-    /// `waiting`.
+    /// Returns the batch's outcome, or registers the waker if there is none yet. `place` remembers the caller's slot in
+    /// the waker list between polls.
     fn poll_outcome(&self, place: &mut Option<usize>, context: &mut Context<'_>) -> Poll<&Outcome> {
         if let Some(outcome) = self.outcome.get() {
             return Poll::Ready(outcome);

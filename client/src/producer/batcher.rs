@@ -30,8 +30,8 @@ use crate::producer::ack::{Delivery, Outcome, SendNow};
 use crate::record::Record;
 use crate::retry::BackoffPolicy;
 
-/// Buffer space that a batch of a busy partition reserves at a time. It is larger than most records, so that the shared
-/// counter is not changed for every record.
+/// Size of the steps in which a busy partition reserves space in the producer's buffer. A step covers several typical
+/// records, which avoids updating the shared counter for each.
 const RESERVE_STEP_BYTES: usize = 16 << 10;
 
 #[derive(Clone, Debug)]
@@ -45,9 +45,8 @@ pub(crate) struct BatchSettings {
     pub(crate) idempotent: bool,
     /// Whether the broker answers requests; false with `acks=none`.
     pub(crate) answered: bool,
-    /// Whether the batches are part of a transaction. All batches of a transaction use one producer id and epoch, and
-    /// one sequence. So a permanent failure fails the transaction, and the sequence restarts only with
-    /// [`PartitionBatches::begin_transaction`].
+    /// Whether the producer is transactional. It cannot bump its epoch within a transaction, so a permanently failed
+    /// batch fails the whole transaction. Sequence numbers restart only in [`PartitionBatches::begin_transaction`].
     pub(crate) transactional: bool,
 }
 
@@ -100,7 +99,7 @@ pub(crate) struct Built {
 }
 
 impl Unbuilt {
-    /// Compresses the batch and completes its header. This needs the most time, so it runs without a lock.
+    /// Compresses the batch and completes its header. This is expensive, so it is called without the partition's lock.
     pub(crate) fn build(self) -> Built {
         let records = self.builder.record_count();
         Built { batch: Batch { records, ..self.batch }, bytes: self.builder.build() }
@@ -116,8 +115,8 @@ struct Sent {
     batch: Batch,
     bytes: Bytes,
     state: SentState,
-    /// Whether an earlier attempt may have stored the batch. False if the batch was never sent, or if a later error
-    /// shows that it is not stored. The attempt in flight does not count.
+    /// Whether the broker may have stored the batch in an earlier attempt, not counting the one in flight. Reset when
+    /// an error response proves that the batch is not stored.
     maybe_stored: bool,
 }
 
@@ -126,7 +125,7 @@ impl Sent {
         Self { batch, bytes, state: SentState::Unsent, maybe_stored: false }
     }
 
-    /// Returns whether the batch is certainly not stored, so that it may get another sequence number.
+    /// Returns whether the broker has definitely not stored the batch, so that changing its sequence number is safe.
     fn is_absent(&self) -> bool {
         self.state == SentState::Unsent && !self.maybe_stored
     }
@@ -149,7 +148,7 @@ pub(crate) enum Next {
     At(Instant),
     /// Send this batch now, then call [`PartitionBatches::sent`].
     Send { number: u64, bytes: Bytes },
-    /// Build this batch, then pass it to [`PartitionBatches::built`].
+    /// Compress and encode this batch, then pass it to [`PartitionBatches::built`].
     Build(Box<Unbuilt>),
     /// Request a new producer id and pass it to [`PartitionBatches::set_identity`]: the current id has no epochs left.
     NewProducerId,
@@ -160,7 +159,7 @@ pub(crate) enum Next {
 pub(crate) struct Added {
     pub(crate) delivery: Arc<Delivery>,
     pub(crate) index: i32,
-    /// Number and due time of the batch, if this record is its first.
+    /// If the record started a new batch: that batch's number and the time at which its linger expires.
     pub(crate) opened: Option<(u64, Instant)>,
     /// Whether a batch was closed because it was full.
     pub(crate) sealed: bool,
@@ -178,19 +177,19 @@ pub(crate) struct PartitionBatches {
     open: Option<Unbuilt>,
     ready: VecDeque<Unbuilt>,
     sent: VecDeque<Sent>,
-    /// The batch that is being built without the lock. To keep the order, no other build may start before this one is
-    /// done.
+    /// Pending result of the batch that is being compressed outside the partition's lock. Only one batch is compressed
+    /// at a time, to preserve their order.
     building: Option<Arc<Delivery>>,
-    /// The error with which all batches failed, if they did. A batch that is being built at that time also fails with
-    /// this error, once it is built.
+    /// Error passed to `fail_all`, if it was called. Kept so that a batch that was being compressed at the time fails
+    /// with the same error.
     closed: Option<Error>,
-    /// Whether a request failed and all requests in flight must be answered before anything is sent.
+    /// Whether sending is paused after a failed request, until all requests in flight have been answered.
     draining: bool,
     /// Whether the sequence numbers have a gap, so that the producer epoch must be bumped before a new batch is sent.
     renew: bool,
-    /// Whether the current producer id cannot be used any more.
+    /// Whether the producer id was fenced, so that a new one must be requested.
     id_spent: bool,
-    /// Whether the broker may know this producer id and epoch, because one of their batches is or may be stored.
+    /// Whether the broker may have stored any batch under the current producer id and epoch.
     known: bool,
     identity: Option<Identity>,
     next_sequence: Sequence,
@@ -320,7 +319,7 @@ impl PartitionBatches {
         self.open.is_some()
     }
 
-    /// Returns whether there are no batches that must be sent or answered.
+    /// Returns whether the partition has no batches waiting to be sent or acknowledged.
     pub(crate) fn is_idle(&self) -> bool {
         self.open.is_none() && self.ready.is_empty() && self.sent.is_empty() && self.building.is_none()
     }
@@ -384,8 +383,8 @@ impl PartitionBatches {
         self.sent.iter().filter(|sent| sent.state != SentState::Unsent).count()
     }
 
-    /// Accepts a batch from [`Next::Build`] after it was built. The batch is sent next. It fails if all batches have
-    /// failed meanwhile.
+    /// Queues a batch for sending once the caller has compressed it, as requested by [`Next::Build`]. Returns the batch
+    /// as failed instead if `fail_all` was called in the meantime.
     pub(crate) fn built(&mut self, built: Built) -> Ended {
         self.building = None;
         let Built { batch, bytes } = built;
@@ -396,8 +395,8 @@ impl PartitionBatches {
         Vec::new()
     }
 
-    /// Records that a batch from [`Next::Send`] was sent with this request id. With `acks=none` it returns the batch,
-    /// whose delivery ends when the connection has taken it.
+    /// Marks the batch from [`Next::Send`] as in flight under `request_id`. With `acks=none` no response will come, so
+    /// the batch is removed and returned for the caller to complete.
     pub(crate) fn sent(&mut self, number: u64, request_id: u64) -> Option<Batch> {
         let at = self.sent.iter().position(|sent| sent.batch.number == number && sent.state == SentState::Unsent)?;
         if !self.settings.answered {
@@ -407,7 +406,8 @@ impl PartitionBatches {
         None
     }
 
-    /// Handles the answer to a request. The answer has the base offset and the append time, or an error.
+    /// Handles a produce response, and returns the batches that it completes. `answer` is the base offset and log
+    /// append time, or an error. `chance` is a random number for the backoff jitter.
     pub(crate) fn answered(
         &mut self,
         request_id: u64,
@@ -569,8 +569,8 @@ impl PartitionBatches {
         }
     }
 
-    /// Gives the remaining batches new sequence numbers with the next producer epoch. Returns false if no epochs are
-    /// left.
+    /// Bumps the producer epoch and renumbers the unacknowledged batches from sequence 0. Returns false if a new
+    /// producer id is needed instead.
     ///
     /// Must be called only if nothing is in flight and the oldest batch, if there is one, is certainly not stored. Then
     /// no later batch is stored either, because the broker accepts the batches of one sequence only in order.
@@ -1173,9 +1173,8 @@ mod tests {
         assert_eq!(bench.outcome(&deliveries[1]), Some(Err(ErrorCode::UnknownProducer)));
     }
 
-    /// Creates a partition with two batches that were in flight when the connection broke, so both may be stored. After
-    /// the retry the leader refused the first batch for now, and a sequence gap proved that the second batch is not
-    /// stored. The second batch has two records.
+    /// Sets up two batches that were resent after a broken connection. The leader rejected the first with a retriable
+    /// error, and the second as out of order, which proves that it is not stored. The second batch has two records.
     fn with_batch_behind_gap() -> (Bench, Arc<Delivery>) {
         let mut bench = Bench::new(settings());
         bench.add_batches(1);

@@ -45,7 +45,7 @@ impl std::fmt::Debug for PartitionQueue {
 pub(crate) struct Link {
     pub(super) broker: i32,
     state: Mutex<LinkState>,
-    /// Notified if there is something to send but no stream.
+    /// Signals the connection task to open a produce stream, because batches are waiting for this broker.
     pub(super) needed: Notify,
 }
 
@@ -54,24 +54,25 @@ struct LinkState {
     outbound: Option<mpsc::UnboundedSender<Outbound>>,
     /// Id of the last produce request that was sent to this broker.
     last_request: u64,
-    /// Requests that have not been answered yet, by request id, with the partition of each.
+    /// Maps the id of each unanswered produce request to its partition's queue.
     pending: HashMap<u64, Arc<PartitionQueue>>,
     /// Id of the last request at the previous check for stalled requests. A request up to this id that is still pending
     /// has been unanswered for a whole check interval.
     looked_at: u64,
 }
 
-/// An outgoing message. The number of messages is limited by the batches in flight per partition, or by the buffer with
-/// `acks=none`.
+/// A produce request queued for a broker. The number of queued requests is bounded by the in-flight limit per partition
+/// or, with `acks=none`, by the producer's buffer size.
 #[derive(Debug)]
 pub(super) struct Outbound {
-    /// The produce request, with an empty batch. The batch is in the field `batch`.
+    /// The produce request without its record data, which is kept separately in `batch` to avoid a copy.
     pub(super) request: pb::ProduceRequest,
     pub(super) batch: Bytes,
     pub(super) unanswered: Option<Unanswered>,
 }
 
-/// A batch sent with `acks=none`. It succeeds when the connection takes it, and fails if it is dropped before that.
+/// A batch sent with `acks=none`. It counts as delivered once it is handed to the connection, and as failed if this
+/// value is dropped first.
 pub(super) struct Unanswered {
     pub(super) batch: Option<Batch>,
     pub(super) report: ReportUnanswered,
@@ -113,8 +114,9 @@ impl Link {
         locked(&self.state).outbound.is_some()
     }
 
-    /// Queues a message on the stream. First calls `message` with the request id, under the lock, so that no answer can
-    /// arrive earlier. `requests` counts the requests on all links. Returns false if there is no stream.
+    /// Queues a produce request for this broker; returns false if disconnected. Draws a request id from the
+    /// producer-wide counter `requests` and passes it to `message`, which builds the request. `message` runs under the
+    /// lock, so it finishes before any response is handled.
     pub(super) fn push(
         &self,
         requests: &AtomicU64,
@@ -160,7 +162,7 @@ impl Link {
         state.pending.remove(&oldest).map(|queue| (oldest, queue))
     }
 
-    /// Ignores all answers for this partition from now on.
+    /// Forgets the partition's in-flight requests to this broker, so that their responses are ignored.
     pub(super) fn abandon(&self, queue: &Arc<PartitionQueue>) {
         locked(&self.state).pending.retain(|_, pending| !Arc::ptr_eq(pending, queue));
     }
@@ -169,7 +171,7 @@ impl Link {
         locked(&self.state).outbound = Some(outbound);
     }
 
-    /// Marks the stream as closed. Returns the partitions that have requests in flight.
+    /// Marks the produce stream as closed. Returns the partitions that had requests in flight on it.
     pub(super) fn down(&self) -> Vec<Arc<PartitionQueue>> {
         let mut state = locked(&self.state);
         state.outbound = None;
@@ -183,7 +185,7 @@ impl Link {
     }
 }
 
-/// Queue of produce requests to one broker. gRPC takes from it when the connection has space.
+/// Queue of produce requests to one broker, which gRPC drains as fast as the connection allows.
 pub(super) struct OutboundStream(pub(super) mpsc::UnboundedReceiver<Outbound>);
 
 impl Stream for OutboundStream {

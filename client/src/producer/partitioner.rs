@@ -24,9 +24,8 @@ enum Choice {
 type Custom = dyn Fn(&Record<'_>, i32) -> i32 + Send + Sync;
 
 impl Partitioner {
-    /// Returns the default partitioner, which Kafka's Java client uses too. It uses the murmur2 hash of the key, so
-    /// both send a key to the same partition. Records without a key fill the batch of one partition, then the batch of
-    /// another partition.
+    /// Returns the default partitioner. It hashes the key with murmur2, and so maps each key to the same partition as
+    /// Kafka's Java client. Records without a key stick to one partition for a batch, then move to another.
     ///
     /// In contrast, librdkafka and the Python, Go and .NET clients based on it hash keys with CRC32, unless their
     /// `partitioner` is `murmur2_random`.
@@ -95,8 +94,8 @@ impl StickyPartition {
         self.0.fetch_add(1, Ordering::Relaxed).rem_euclid(partitions)
     }
 
-    /// Switches to the next partition that has a leader, after a batch of the partition `from` was closed, full or not.
-    /// Does nothing if another thread has already switched.
+    /// Moves the sticky partition from `from` to the next partition that has a leader. Called when a batch for `from`
+    /// is closed. Does nothing if another thread has already moved it.
     pub(crate) fn move_on(&self, from: i32, leaders: &[Option<i32>]) {
         let partitions = i32::try_from(leaders.len()).unwrap_or(i32::MAX);
         let now = self.0.load(Ordering::Relaxed);

@@ -56,8 +56,8 @@ pub(crate) struct ProducerCore {
     pub(crate) cluster: Arc<Cluster>,
     batching: Arc<BatchSettings>,
     settings: SenderSettings,
-    /// Producer id and epoch for new partitions. Changes with each transaction. The lock is held only to access the
-    /// value.
+    /// Producer id and epoch that newly created partition queues start with. Changes with each transaction. Locked only
+    /// briefly.
     identity: Mutex<Option<Identity>>,
     /// Abort reason of the current transaction, set when one of its records has failed. The lock is held only to access
     /// it.
@@ -66,7 +66,7 @@ pub(crate) struct ProducerCore {
     must_abort: AtomicBool,
     runtime: tokio::runtime::Handle,
     topics: RwLock<HashMap<Arc<str>, Arc<ProducerTopic>>>,
-    /// All partitions of all known topics.
+    /// One batch queue for each partition of every topic that this producer has used.
     queues: RwLock<Vec<Arc<PartitionQueue>>>,
     links: Mutex<HashMap<i32, Arc<Link>>>,
     /// Number of produce requests, from which request ids are derived. The streams to all brokers share one counter, so
@@ -79,20 +79,20 @@ pub(crate) struct ProducerCore {
     /// Whether the producer has stopped. Readable without a lock.
     stopped: AtomicBool,
     stop: watch::Sender<bool>,
-    /// Deadline for sending the remaining batches after the producer has stopped. `None` means [`LEAVE_MAX`] after the
-    /// stop. The lock is held only to access the value.
+    /// Deadline, set by `close`, for brokers to receive the last `acks=none` batches. If `None`, the deadline is
+    /// [`LEAVE_MAX`] after the producer stops. Locked only briefly.
     leave_by: Mutex<Option<tokio::time::Instant>>,
     /// Number of running tasks that serve a produce stream, one per broker.
     links_running: watch::Sender<usize>,
-    /// Number of batches that were started and have no outcome yet.
+    /// Number of batches that have been created but are neither acknowledged nor failed yet.
     outstanding: AtomicUsize,
-    /// The first failure that no flush has returned yet.
+    /// First delivery error since the last flush. The next flush returns it.
     failure: Mutex<Option<Error>>,
     /// Reports to the application why batches cannot be sent or are not answered. The lock is held only to access it.
     waiting: Mutex<Waiting>,
     pub(crate) counters: Counters,
     report_unanswered: ReportUnanswered,
-    /// Weak reference to this value, from which closures in the partition queues call it.
+    /// Weak reference to `self`, for the callbacks stored in the partition queues.
     this: Weak<Self>,
 }
 
@@ -104,7 +104,7 @@ pub(crate) struct Counters {
     pub(crate) bytes_sent: AtomicU64,
 }
 
-/// A topic as this producer uses it. The value is immutable, and replaced when the topic's metadata changes.
+/// A topic's metadata, sticky partition and batch queues. Replaced as a whole when the metadata changes.
 #[derive(Debug)]
 struct ProducerTopic {
     info: Arc<TopicInfo>,
@@ -225,7 +225,8 @@ impl ProducerCore {
         Attempt::Added(Ack::new(delivery, index, timestamp))
     }
 
-    /// Sends further records without a key to another partition, because this partition has no open batch any more.
+    /// Moves the topic's sticky partition, which receives keyless records, away from `queue` after its batch was
+    /// closed.
     fn move_on(&self, queue: &PartitionQueue) {
         let topics = self.topics.read().unwrap_or_else(PoisonError::into_inner);
         if let Some(topic) = topics.get(&queue.topic) {
@@ -282,7 +283,8 @@ impl ProducerCore {
         let _ = stop.wait_for(|stop| *stop).await;
     }
 
-    /// Waits until every stream has ended. The batches on it were then received by the broker or lost.
+    /// Waits until the produce streams to all brokers have closed. By then, every batch sent was either received or
+    /// lost.
     pub(crate) async fn left(&self) {
         let mut running = self.links_running.subscribe();
         // This producer holds the sender, so only a change of the value ends this wait.
@@ -485,8 +487,8 @@ impl ProducerCore {
         }
     }
 
-    /// Runs `end` on a partition's batches, and completes the futures of the batches that it finishes. Returns whether
-    /// there were any.
+    /// Runs `end` under the partition's lock, then reports the outcomes of the batches that `end` returns. Returns
+    /// whether there were any.
     fn end_batches(&self, queue: &PartitionQueue, end: impl FnOnce(&mut PartitionBatches) -> Ended) -> bool {
         let ended = {
             let mut state = locked(&queue.state);
@@ -511,7 +513,8 @@ impl ProducerCore {
         }
     }
 
-    /// Reports the outcome of batches and frees their buffer space. Their failures must already be recorded.
+    /// Completes the acknowledgements of finished batches and frees their buffer space. The caller must have passed
+    /// them to `note_failures` first.
     fn finish(&self, ended: Ended) {
         for (batch, outcome) in ended {
             match &outcome {
@@ -559,8 +562,8 @@ impl ProducerCore {
         }
     }
 
-    /// Corrects an error for an unknown partition. The broker's metadata may be older than this client's, so the error
-    /// is retriable if this client's metadata has the topic. Newer metadata will show whether the topic was deleted.
+    /// Makes an unknown-topic or unknown-partition error retriable if this client's metadata still has the topic,
+    /// because the broker's metadata may be behind. Returns other errors unchanged.
     fn judged(&self, queue: &PartitionQueue, error: Error) -> Error {
         let unknown = matches!(error.code(), ErrorCode::UnknownTopic | ErrorCode::UnknownPartition);
         let there = || {
@@ -573,9 +576,9 @@ impl ProducerCore {
         error
     }
 
-    /// Fails the oldest unanswered request, because its message was too large for the broker. The broker ends the
-    /// stream only after it has answered all earlier messages, so the oldest request is the cause. Sending it again
-    /// unchanged would end every stream.
+    /// Fails the oldest unanswered request after the broker closed the produce stream with `MESSAGE_TOO_LARGE`. That
+    /// request is the oversized one, because the broker answers all earlier ones first. Resending it unchanged would
+    /// close the next stream too.
     fn refuse_oldest(&self, link: &Arc<Link>, error: &Error) {
         let Some((request_id, queue)) = link.take_oldest() else { return };
         let now = Instant::now();
@@ -628,13 +631,14 @@ impl ProducerCore {
         locked(&self.failure).take()
     }
 
-    /// Refuses new records, and sets the deadline for sending the batches in flight.
+    /// Starts closing the producer: rejects new records, and allows the remaining batches to be sent until `until`.
     pub(crate) fn begin_close_by(&self, until: tokio::time::Instant) {
         *locked(&self.leave_by) = Some(until);
         self.begin_close();
     }
 
-    /// Refuses new records. The producer's tasks end once all results are reported.
+    /// Starts closing the producer: rejects new records and sends the buffered ones. The producer's tasks end once
+    /// every batch is acknowledged or has failed.
     pub(crate) fn begin_close(&self) {
         self.closing.store(true, Ordering::SeqCst);
         self.send_everything();
@@ -651,7 +655,7 @@ impl ProducerCore {
         self.stop();
     }
 
-    /// Updates the known topics from the metadata. Returns the names of topics that the metadata does not have.
+    /// Updates the producer's topics from the metadata cache. Returns the names of those missing from the cache.
     fn refresh(&self) -> Vec<Arc<str>> {
         let snapshot = self.cluster.snapshot();
         let known: Vec<Arc<ProducerTopic>> =
@@ -682,7 +686,7 @@ impl ProducerCore {
         queues.retain(|queue| !topic.queues.iter().any(|gone| Arc::ptr_eq(gone, queue)));
     }
 
-    /// Checks whether a topic that is missing in the metadata was really deleted.
+    /// Asks the brokers about a topic that is missing from the metadata cache, and fails its batches if it was deleted.
     async fn check_missing(&self, name: Arc<str>) {
         match self.cluster.topic(&name).await {
             Ok(info) => self.set_topic(info),
@@ -691,8 +695,8 @@ impl ProducerCore {
         }
     }
 
-    /// Fails batches that are too old. Marks a topic's metadata as stale if a partition has no leader or its leader
-    /// does not answer.
+    /// Fails batches whose delivery timeout has expired. Requests fresh metadata for partitions whose leader is missing
+    /// or unresponsive.
     fn sweep(&self, now: Instant) {
         let links: Vec<_> = locked(&self.links).values().cloned().collect();
         let mut obstacle = None;
@@ -730,7 +734,7 @@ impl ProducerCore {
         }
     }
 
-    /// Returns the wait reason to report while this broker does not respond.
+    /// Builds the "waiting for broker" notice that the application receives while the broker of `link` is unresponsive.
     fn answer_of(&self, link: &Link) -> WaitFor {
         let address = self.cluster.snapshot().address(link.broker).map(ToString::to_string);
         WaitFor::Broker { address: address.unwrap_or_else(|| format!("an unknown address (broker {})", link.broker)) }
@@ -801,12 +805,11 @@ pub(crate) async fn init_producer(cluster: &Arc<Cluster>) -> Result<Identity> {
     Identity::from_pb(response.producer_id, response.producer_epoch)
 }
 
-/// Longest time between two checks of requests in flight. A broker that has not answered for one to two such intervals
-/// causes a refresh of the metadata.
+/// Maximum interval between checks for expired batches and stalled requests. A request that stays unanswered from one
+/// check to the next triggers a metadata refresh.
 const SWEEP_MAX: Duration = Duration::from_millis(500);
 
-/// Time that a broker has to end its side of a stream after the producer ended its own side. Applies if the producer
-/// was dropped and not closed.
+/// How long a producer that was dropped without `close` waits for a broker to finish reading its produce stream.
 const LEAVE_MAX: Duration = Duration::from_secs(5);
 
 /// Keeps a stream to one broker open while there is something to send to that broker.
@@ -867,7 +870,8 @@ async fn run_link(core: Arc<ProducerCore>, link: Arc<Link>) {
     }
 }
 
-/// Opens one stream and serves it until it ends. Returns the reason for the end.
+/// Opens a produce stream to the broker of `link` and handles its responses. Returns the error that ends the stream.
+/// Sets `answered` once a response has arrived.
 async fn serve_link(core: &Arc<ProducerCore>, link: &Arc<Link>, answered: &mut bool) -> Error {
     let address = core.cluster.snapshot().address(link.broker).cloned();
     let Some(address) = address else {

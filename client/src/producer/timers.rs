@@ -19,10 +19,10 @@ pub(super) struct Timers {
 
 #[derive(Debug, Default)]
 struct TimerState {
-    /// Open batches with their due times, earliest first. All batches have the same linger, so this is also their order
-    /// of creation.
+    /// Open batches as (linger deadline, batch number, partition), in order of creation. All batches linger equally
+    /// long, so the earliest deadline comes first.
     lingering: VecDeque<(Instant, u64, Arc<PartitionQueue>)>,
-    /// Ends of the retry backoffs, each with its partition. There are few of them.
+    /// Partitions that are backing off after an error, each with the time of its retry. The list is short.
     alarms: Vec<(Instant, Arc<PartitionQueue>)>,
     /// Deadline until which the timer task sleeps. `None` if it sleeps without a deadline, or is running.
     armed: Option<Instant>,
@@ -63,7 +63,7 @@ impl Timers {
         }
     }
 
-    /// Returns the partitions whose timers have expired, and the next deadline, which is `latest` at most.
+    /// Returns the partitions whose timers have expired, and the next wake-up time, which is no later than `latest`.
     pub(super) fn take_due(
         &self,
         now: Instant,

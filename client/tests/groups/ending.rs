@@ -1,4 +1,4 @@
-//! Tests how members of consumer groups end, and what members wait for after others have ended.
+//! Tests how members leave consumer groups, and what the remaining members wait for afterwards.
 
 use std::time::Duration;
 
@@ -100,7 +100,7 @@ async fn position_of_deleted_topic_counts_as_reached() {
     broker.stop().await;
 }
 
-/// Starts a transaction with this transactional id that contains an offset of the group, and leaves it open.
+/// Starts a transaction under the transactional id `id`, adds an offset commit for the group, and leaves it open.
 async fn hold_offset(broker: &TestBroker, client: &Client, id: &str) {
     let address = format!("http://{}", broker.address());
     // Building a producer creates the coordinators and the transactional id.

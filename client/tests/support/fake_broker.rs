@@ -35,7 +35,7 @@ pub enum Verdict {
     EndStream(flowstone_client::ErrorCode),
 }
 
-/// Returns an error with the code that a test has set.
+/// Builds the error that the fake broker returns when a test injects `code`.
 fn as_wanted(code: flowstone_client::ErrorCode) -> Error {
     Error::new(ErrorCode::try_from(i32::from(code)).unwrap(), "as the test wants it")
 }
@@ -98,7 +98,7 @@ struct Member {
 /// State of one fake broker: its view of the cluster, its faults and its counters.
 struct Own {
     judge: Option<Judge>,
-    /// Whether to answer at once without storing anything. This measures only the client.
+    /// Whether to acknowledge produce requests without storing them, to benchmark the client alone.
     discard: bool,
     fetched_bytes: u64,
     /// Number of bytes that the broker may still send to the consumer that it served last.
@@ -108,14 +108,14 @@ struct Own {
     offset_calls: usize,
     metadata_calls: usize,
     watches: usize,
-    /// Old metadata that this broker returns instead of the current metadata, with its offset.
+    /// Stale metadata, and its metadata offset, that this broker serves instead of the current metadata.
     frozen: Option<(pb::MetadataResponse, i64)>,
-    /// Broker that this broker names as the leader when it refuses a request. If `None`, it names the real leader.
+    /// Broker id to send as the leader hint when rejecting a request. If `None`, the real leader's id is sent.
     hint: Option<i32>,
     /// Highest offset that this broker, as a follower, knows to be committed.
     committed: Option<i64>,
-    /// Whether a consumer that has seen a higher high watermark than this follower gets a retriable error instead of
-    /// waiting.
+    /// Whether this follower returns a retriable error, instead of waiting to catch up, when a consumer knows a higher
+    /// high watermark.
     impatient: bool,
     /// High watermarks that were sent to consumers, in order.
     watermarks: Vec<i64>,
@@ -123,7 +123,7 @@ struct Own {
     admin_calls: usize,
 }
 
-/// A fault in the handling of admin requests that change something.
+/// A fault to inject into the next admin request that modifies the cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum AdminFault {
     #[default]
@@ -132,7 +132,7 @@ pub enum AdminFault {
     LoseAnswer,
     /// The next request is lost.
     LoseRequest,
-    /// The next request is lost. Each partition without a leader gets its first replica as the leader.
+    /// The next admin request is lost, and meanwhile each leaderless partition elects its first replica as leader.
     LeadAgain,
 }
 
@@ -199,7 +199,7 @@ impl Shared {
         self.grown.send_modify(|grown| *grown += 1);
     }
 
-    /// Sets the controller.
+    /// Makes `broker` the controller of the fake cluster.
     pub fn set_controller(&self, broker: i32) {
         self.state.lock().unwrap().controller = broker;
     }
@@ -282,7 +282,7 @@ impl FakeBroker {
         self.own().frozen = Some((seen, offset));
     }
 
-    /// Sets the broker that this one names as the leader of partitions that it does not lead.
+    /// Overrides the leader hint that this broker sends for partitions that it does not lead.
     pub fn hint_at(&self, broker: Option<i32>) {
         self.own().hint = broker;
     }
@@ -527,7 +527,7 @@ impl State {
 }
 
 impl Service {
-    /// Returns an error if this broker's old metadata does not have the partition.
+    /// Returns an error if a test has frozen this broker's metadata and the partition is missing from it.
     fn check_heard(&self, topic_id: &[u8], partition: i32) -> Result<(), Error> {
         let own = self.own.lock().unwrap();
         let Some((seen, _)) = &own.frozen else { return Ok(()) };
@@ -572,8 +572,7 @@ impl Service {
         }
     }
 
-    /// Carries out an admin request, or applies the fault that is set and clears it. Only the controller carries out
-    /// requests.
+    /// Runs the admin operation `act` if this broker is the controller. An injected fault is applied once and cleared.
     fn administer<T>(&self, act: impl FnOnce(&mut State) -> Result<T, Error>) -> Result<Response<T>, Status> {
         let mut own = self.own.lock().unwrap();
         own.admin_calls += 1;
@@ -601,7 +600,7 @@ impl Service {
         if fault == AdminFault::LoseAnswer { Err(lost()) } else { done.map(Response::new) }
     }
 
-    /// Answers an admin request that changes nothing. Faults do not apply to such requests.
+    /// Answers a read-only admin request with the result of `look`. Injected faults do not apply.
     fn tell<T>(&self, look: impl FnOnce(&mut State) -> Result<T, Error>) -> Result<Response<T>, Status> {
         let mut state = self.shared.state.lock().unwrap();
         look(&mut state).map(Response::new).map_err(|error| error.to_status())

@@ -7,7 +7,7 @@ use flowstone_client::{Client, Result};
 
 pub struct FakeCluster {
     pub shared: Shared,
-    /// The brokers with their proxies, by id from 1 on.
+    /// The brokers and their proxies. Index 0 holds broker 1.
     brokers: Vec<(FakeBroker, Proxy)>,
 }
 

@@ -11,8 +11,8 @@ use crate::error::{ErrorCode, Result};
 use crate::offsets::{OffsetInfo, Position, query_offsets};
 
 impl Admin {
-    /// Returns the positions that the group has not reached: records before them are not committed yet. Omits positions
-    /// in deleted topics.
+    /// Returns those of `positions` that the group's committed offsets have not reached yet. Ignores positions in
+    /// deleted topics.
     pub(crate) async fn not_committed(&self, group: &str, mut positions: Vec<Position>) -> Result<Vec<Position>> {
         loop {
             let error = match self.not_committed_of_known(group, positions.clone()).await {
