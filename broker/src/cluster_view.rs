@@ -19,8 +19,8 @@ use crate::node::Node;
 /// Pause after each update to a metadata watcher, so that several changes are sent in one update.
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// Snapshot of the cluster metadata. It shares its entries with the [`MetadataTable`] instead of copying them. Building
-/// a response takes long, and must not block the replica that updates the table.
+/// Snapshot of the cluster metadata, from which responses are built without blocking updates to the [`MetadataTable`].
+/// Entries are shared with the table, not copied.
 #[derive(Debug)]
 pub(crate) struct ClusterView {
     pub(crate) brokers: Vec<Arc<BrokerEntry>>,
@@ -52,8 +52,8 @@ impl ClusterView {
         node.table.with(Self::of_table)
     }
 
-    /// Creates a view of the newest metadata that this broker has. If it does not know one of the topics `names`, it
-    /// first waits briefly for newer metadata, because another broker may have created the topic a moment ago.
+    /// Takes a snapshot of this broker's metadata. If a topic in `names` is unknown, first waits briefly for the
+    /// metadata to catch up, because the topic may have just been created.
     pub(crate) async fn with_topics(node: &Node, names: &[String]) -> Self {
         let is_known = |name: &String| node.table.with(|table| table.topic_named(name).is_some());
         if !names.iter().all(is_known) {
@@ -72,7 +72,7 @@ impl ClusterView {
         }
     }
 
-    /// Returns the topics that the caller may see, internal topics only if `include_internal` is set.
+    /// Returns the topics that the caller may see. Internal topics are left out unless `include_internal` is set.
     pub(crate) fn topics<'a>(
         &'a self,
         caller: &'a Caller,
@@ -127,8 +127,8 @@ impl ClusterView {
         !self.dead.contains(&broker)
     }
 
-    /// Returns the partition's leader and its epoch. If the metadata names a dead broker as leader and no other source
-    /// confirms it, returns no leader.
+    /// Returns the partition's leader and leader epoch. The leader is `None` if its broker is fenced, unless the local
+    /// replica still receives messages from it.
     fn leader(&self, node: &Node, tp: TopicPartition, entry: &PartitionEntry) -> (Option<BrokerId>, LeaderEpoch) {
         let led = node.led(tp, entry.leader());
         (led.alive(|leader| !self.is_alive(leader)), led.epoch)
@@ -147,8 +147,8 @@ pub(crate) struct Watcher {
     include_internal: bool,
     /// Offset up to which metadata was sent to the client; `None` before the first update.
     told: Option<Offset>,
-    /// Last forced recovery of the metadata log as of the previous update. After another one, the client gets a full
-    /// update.
+    /// Id of the last forced recovery of the metadata log that this watcher has seen. When the id changes, the client
+    /// is sent the full metadata again.
     recovery: i64,
     /// Leader and leader epoch of each partition in the last update.
     leaders: HashMap<TopicPartition, (Option<BrokerId>, LeaderEpoch)>,

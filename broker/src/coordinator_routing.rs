@@ -175,8 +175,8 @@ async fn settled(
     }
 }
 
-/// Submits a command to a coordinator, and returns a future for the committed result that borrows nothing, so that it
-/// can be spawned.
+/// Submits a command to a coordinator, and returns a future of the committed result. The future owns its arguments, so
+/// it can be spawned.
 pub(crate) fn submit_owned(
     node: Arc<Node>,
     kind: InternalTopic,

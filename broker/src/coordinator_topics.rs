@@ -21,7 +21,7 @@ use crate::node::Node;
 /// client has to try again.
 const FIRST_USE_MAX: Duration = Duration::from_secs(10);
 
-/// Returns the id and number of partitions of an internal topic. Has the controller create the topic if it does not
+/// Returns the id and number of partitions of an internal topic. Asks the controller to create the topic if it does not
 /// exist yet.
 pub(crate) async fn ensured(node: &Arc<Node>, kind: InternalTopic) -> Result<Known, Error> {
     if let Some(known) = known(node, kind) {
@@ -39,7 +39,7 @@ pub(crate) async fn ensured(node: &Arc<Node>, kind: InternalTopic) -> Result<Kno
     })
 }
 
-/// Whether a task of this broker is creating each of the internal topics.
+/// One flag per internal topic, set while a background task on this broker is creating that topic.
 #[derive(Debug, Default)]
 pub(crate) struct Creations {
     groups: AtomicBool,
@@ -55,7 +55,8 @@ impl Creations {
     }
 }
 
-/// Like [`ensured`], but does not wait for the creation.
+/// Returns the id and number of partitions of an internal topic. Unlike [`ensured`], creates a missing topic in the
+/// background instead of waiting for it.
 ///
 /// # Errors
 /// `NO_LEADER` until this broker knows the topic.

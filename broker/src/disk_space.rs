@@ -10,9 +10,8 @@ use flowstone_protocol::{Error, ErrorCode};
 use flowstone_storage::Disk;
 use tokio::time::MissedTickBehavior;
 
-/// Interval between measurements of the free disk space. A measurement costs almost nothing at this rate. A disk that
-/// fills up faster, at a gigabyte per second, still causes no failed write: the log reserves its space beforehand, and
-/// returns `DISK_FULL`.
+/// Interval between measurements of the free disk space. No write fails halfway if the disk fills up in between: the
+/// log reserves space before writing, and returns `DISK_FULL` if it cannot.
 const INTERVAL: Duration = Duration::from_millis(500);
 
 /// Free disk space of the data directory's file system, as last measured.

@@ -70,25 +70,25 @@ pub(crate) struct Metrics {
     errors: Family<ErrorLabels, Counter>,
     /// Number of times that a produce request had to wait for buffer space in its shard.
     pub(crate) produce_waits: Counter,
-    /// Open client connections.
+    /// Number of open client connections.
     pub(crate) connections: Gauge,
-    /// Client connections refused because a limit was reached.
+    /// Number of client connections refused because a limit was reached.
     pub(crate) connections_refused: Counter,
-    /// Client connections closed because a deadline expired.
+    /// Number of client connections closed because a deadline expired.
     pub(crate) connections_timed_out: Counter,
-    /// Connections that could not be accepted, for example because no file descriptors were left.
+    /// Number of connections that could not be accepted, for example because no file descriptors were left.
     pub(crate) accept_errors: Counter,
-    /// Reads at the end of a partition that wait in a shard until new records are committed.
+    /// Number of reads that are waiting at the end of a partition for new records to be committed.
     reads_parked: Gauge,
-    /// Number of times that a consumer group's partitions were assigned anew to its members.
+    /// Number of consumer group rebalances.
     pub(crate) group_rebalances: Counter,
-    /// Members removed from consumer groups because they sent no heartbeats or gave up partitions too slowly.
+    /// Number of members removed from consumer groups because they sent no heartbeats or gave up partitions too slowly.
     pub(crate) group_members_removed: Counter,
-    /// Consumer offsets that were committed on this broker.
+    /// Number of consumer offsets committed on this broker.
     pub(crate) group_commits: Counter,
 }
 
-/// Counts one read that waits in a shard for new records. Dropping the value ends the count.
+/// Guard that counts one read as waiting for new records. Dropping it decrements the gauge.
 #[derive(Debug)]
 pub(crate) struct ParkedRead(Gauge);
 
@@ -184,7 +184,7 @@ impl Metrics {
         self.registry.write().register_collector(Box::new(collector));
     }
 
-    /// Adds metrics that another module keeps.
+    /// Calls `add` with the registry, so that another module can register its own metrics.
     pub(crate) fn register(&self, add: impl FnOnce(&mut Registry)) {
         add(&mut self.registry.write());
     }
@@ -201,8 +201,8 @@ impl Metrics {
         }
     }
 
-    /// Counts the bytes of a response, and records its latency since `since`. Pass `None` if the response was meant to
-    /// wait, for example for new records.
+    /// Counts the bytes of a response, and records the time elapsed from `since` as its latency. Pass `None` if the
+    /// response was delayed on purpose, for example to wait for new records.
     pub(crate) fn sent(&self, api: Api, since: Option<Instant>, bytes: usize) {
         self.sent_bytes[api as usize].inc_by(bytes as u64);
         if let Some(since) = since {
@@ -215,7 +215,7 @@ impl Metrics {
         self.sent_bytes[api as usize].inc_by(bytes as u64);
     }
 
-    /// Counts a read that will wait in a shard for new records, until the result is dropped.
+    /// Counts a read as waiting for new records until the returned guard is dropped.
     pub(crate) fn read_parks(&self) -> ParkedRead {
         self.reads_parked.inc();
         ParkedRead(self.reads_parked.clone())

@@ -38,14 +38,15 @@ pub(crate) struct Node {
     /// True while the broker is shutting down or has no session with its cluster. Open streams then end, and new
     /// requests are refused.
     pub(crate) drain: watch::Receiver<bool>,
-    /// True when the broker shuts down for good.
+    /// True once the broker is shutting down. Unlike `drain`, it is not set by a lost session with the controller.
     pub(crate) stops: watch::Receiver<bool>,
     pub(crate) metrics: Arc<Metrics>,
     /// Clock that coordinators use to delete expired data.
     pub(crate) expiry_clock: ExpiryClock,
     /// Free disk space of the data directory.
     pub(crate) disk_space: DiskSpace,
-    /// Limits how many large batches are checked at the same time. A check may decompress and compress the batch.
+    /// Limits how many large produced batches are validated at the same time. Validation may decompress and recompress
+    /// a batch.
     pub(crate) checks: Arc<Semaphore>,
     pub(crate) ready_since: Instant,
 }

@@ -25,7 +25,8 @@ impl Readiness {
         Self { reasons: Arc::default(), replicas }
     }
 
-    /// Marks the broker as not ready because of `concern`. Replaces an earlier reason for the same concern.
+    /// Marks the broker as not ready. `reason` is stored under the key `concern`, such as `shutdown`, and replaces any
+    /// earlier reason under that key.
     pub(crate) fn hold(&self, concern: &'static str, reason: impl Into<String>) {
         let mut reasons = self.reasons.write();
         reasons.retain(|(held, _)| *held != concern);
@@ -37,7 +38,8 @@ impl Readiness {
         self.reasons.write().retain(|(held, _)| *held != concern);
     }
 
-    /// Returns the reasons set by [`Readiness::hold`]. The health of single replicas is not included.
+    /// Returns the reasons why the broker is not ready, as set by [`Readiness::hold`]. Unhealthy replicas are not
+    /// included.
     pub(crate) fn held(&self) -> Vec<String> {
         self.reasons.read().iter().map(|(concern, reason)| format!("{concern}: {reason}")).collect()
     }
@@ -89,7 +91,8 @@ impl Readiness {
     }
 }
 
-/// Returns the first [`UNHEALTHY_NAMED_MAX`] descriptions in alphabetical order, and the number of the others.
+/// Sorts the descriptions of unhealthy replicas, keeps the first [`UNHEALTHY_NAMED_MAX`], and replaces the rest with
+/// "and N more".
 fn named(mut unhealthy: Vec<String>) -> Vec<String> {
     unhealthy.sort();
     let more = unhealthy.len().saturating_sub(UNHEALTHY_NAMED_MAX);

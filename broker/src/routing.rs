@@ -29,9 +29,8 @@ impl Led {
         Self { by: told.map(|leader| leader.broker), epoch, is_heard: false }
     }
 
-    /// Returns the leader according to the state of a replica on broker `me`. Returns `told`, the leader according to
-    /// the metadata, if that is newer. The replica usually has newer information than the metadata, unless it fell
-    /// behind.
+    /// Returns the newer of two views of a partition's leader: that of the local replica on broker `me` (`role`,
+    /// `epoch`, `leader`), and that of the metadata (`told`). The replica's view is usually newer.
     fn seen(me: BrokerId, role: Role, epoch: LeaderEpoch, leader: Option<BrokerId>, told: Self) -> Self {
         match role {
             Role::Leader => Self { by: Some(me), epoch, is_heard: true },
@@ -53,8 +52,8 @@ impl Led {
 }
 
 impl Node {
-    /// Returns the leader of `tp`. `told` is the leader according to the metadata. It is used if this broker has no
-    /// replica, or a replica that fell behind.
+    /// Returns the leader of `tp` according to this broker's replica. Falls back to `told`, the leader in the metadata,
+    /// if there is no local replica or its information is older.
     pub(crate) fn led(&self, tp: TopicPartition, told: Option<Leader>) -> Led {
         let told = Led::told(told);
         let Some(LocalReplica::Open(partition)) = self.replicas.get(tp) else { return told };
@@ -191,7 +190,7 @@ pub(crate) fn local_replica(node: &Node, tp: TopicPartition) -> Result<Arc<OpenP
     Err(Error::new(code, what).with_topic(name).with_partition(tp.partition))
 }
 
-/// Returns whether this broker knows the partition. If not, another broker may have created it a moment ago.
+/// Returns whether this broker knows the partition. An unknown partition may still exist if it was just created.
 pub(crate) fn is_known(node: &Node, tp: TopicPartition) -> bool {
     let is_unknown = |error: Error| matches!(error.code, ErrorCode::UnknownTopic | ErrorCode::UnknownPartition);
     !local_replica(node, tp).is_err_and(is_unknown)

@@ -20,11 +20,12 @@ use crate::peer::PeerNetwork;
 use crate::readiness::Readiness;
 use crate::telemetry::LogLevel;
 
-/// Maximum time for connections to end after the broker has cut them off.
+/// Maximum time that a shutdown waits for connections to close after it has aborted their calls.
 const CUT_MAX: Duration = Duration::from_secs(2);
 /// Number of leaderships that are transferred at the same time during a shutdown.
 const HANDED_OVER_AT_ONCE: usize = 64;
-/// Maximum time for transferring leaderships during a shutdown. The rest of the deadline is for answers and flushes.
+/// Maximum time for transferring leaderships during a shutdown. The remaining time is needed to finish requests and
+/// flush the logs.
 const HAND_OVER_MAX: Duration = Duration::from_secs(4);
 
 /// A running broker. Dropping it stops it immediately: calls in progress are cut off, but acknowledged records are not
@@ -129,9 +130,9 @@ impl RunningBroker {
         report
     }
 
-    /// Transfers each leadership to another broker that can take it, the one of the metadata last. So a planned
-    /// shutdown makes no partition wait for an election timeout. Leaderships that were not transferred in the time
-    /// `within` stay with this broker until it stops.
+    /// Transfers the leadership of all partitions to other brokers, so that a planned shutdown does not make them wait
+    /// for an election timeout. The metadata log goes last. Gives up after `within`; this broker then leads the
+    /// remaining partitions until it stops.
     async fn hand_over(&self, within: Duration) {
         let led = |metadata: bool| -> Vec<Replica> {
             let open = self.replicas.all().into_iter().filter_map(|(tp, slot)| match slot {
@@ -206,8 +207,8 @@ impl BrokerTasks {
         }
     }
 
-    /// Spawns a server as a task. If the server ends with an error, the broker counts as failed. `listener` names it in
-    /// the reason.
+    /// Spawns a server as a task. If the server ends with an error, the broker counts as failed. `listener` is the
+    /// server's name in the error message.
     pub(crate) fn serve<E: std::fmt::Display>(
         &self,
         listener: &'static str,

@@ -31,7 +31,7 @@ pub enum TelemetryError {
     Level {
         /// The configured log level.
         level: String,
-        /// Explanation of the mistake, and a correct form.
+        /// What is wrong with the log level, and how to write it correctly.
         reason: String,
     },
     /// Logging was already initialized in this process.

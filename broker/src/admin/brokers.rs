@@ -176,8 +176,8 @@ impl Runs<calls::ReplaceBroker> for Node {
     }
 }
 
-/// Returns the partitions that have a replica on the removed broker `gone`, and whose Raft group has no majority to
-/// replace that replica.
+/// Returns the partitions that cannot replace their replica on the removed broker `gone`, because their Raft group has
+/// no majority.
 fn stuck(node: &Node, gone: BrokerId) -> Vec<(String, TopicPartition)> {
     let table = node.table.with(MetadataTable::clone);
     let stuck = table.entries().filter_map(|(topic, tp, entry)| {

@@ -7,7 +7,7 @@ use flowstone_protocol::{BrokerId, pb};
 /// A cause of unhealthy partitions. The variants are ordered by severity, the most severe first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Cause {
-    /// The broker is down and has replicas.
+    /// The broker is down, and replicas are still assigned to it.
     Down(BrokerId),
     /// The broker's disk accepts no more writes.
     DiskFull(BrokerId),
@@ -19,16 +19,17 @@ pub(super) enum Cause {
     NoLeader,
     /// The broker was decommissioned, but a partition still has a replica there according to the metadata.
     Decommissioned(BrokerId),
-    /// The broker lost its data directory. Its replicas are created again.
+    /// The broker came back with a new data directory, so its replicas must be rebuilt from other brokers.
     Emptied(BrokerId),
-    /// Replicas on the broker are being copied, or are behind the leader.
+    /// Replicas on the broker are not in sync: they are still receiving a snapshot transfer, or lag behind their
+    /// leaders.
     Behind(BrokerId),
     /// A replica on the broker was replaced, but is still a voter of its Raft group.
     Leaving(BrokerId),
 }
 
 impl Cause {
-    /// Returns whether this cause can be the reason for a partition without a leader.
+    /// Returns whether this cause can leave a partition without a leader.
     fn silences(&self) -> bool {
         !matches!(self, Self::Behind(_) | Self::Leaving(_) | Self::NoLeader)
     }
@@ -95,8 +96,8 @@ impl Cause {
     }
 }
 
-/// All causes that were found. Each has the number of partitions that it affects, and a description for the first of
-/// them.
+/// Causes of bad cluster health found so far. For each cause, stores the number of affected partitions and details
+/// about the first one.
 #[derive(Debug, Default)]
 pub(super) struct Causes {
     found: BTreeMap<Cause, (i32, String)>,
@@ -108,7 +109,8 @@ impl Causes {
         self.found.entry(cause).or_default();
     }
 
-    /// Records why one partition has no leader or lacks a replica. Each cause comes with a description.
+    /// Counts one leaderless or under-replicated partition under each of its `causes`. The strings are details for the
+    /// operator.
     pub(super) fn concern(&mut self, causes: impl IntoIterator<Item = (Cause, String)>, is_leaderless: bool) {
         // A map, because one cause may affect two replicas of the partition and must be counted only once.
         let mut causes: BTreeMap<Cause, String> = causes.into_iter().collect();

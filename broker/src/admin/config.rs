@@ -55,7 +55,7 @@ impl Runs<calls::AlterClusterConfig> for Node {
     }
 }
 
-/// Changes of a topic's settings, or of the defaults for all topics. Values are not checked yet.
+/// Requested changes to a topic's settings or to the defaults for all topics. The values have not been validated.
 #[derive(Debug, Default)]
 pub(crate) struct Changes {
     pub(crate) set: TopicOverrides,

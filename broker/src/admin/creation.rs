@@ -1,4 +1,5 @@
-//! Creates topics and partitions for clients that may assign the replicas, and that set their own time limit.
+//! Creates topics and partitions the way Kafka's admin requests do: with an optional replica assignment, and a timeout
+//! that the client chooses.
 //!
 //! Functions return once the change is committed. [`wait_for_leaders`] then waits for many topics at once.
 
@@ -29,9 +30,9 @@ pub(crate) struct NewTopic {
 /// Partitions and replicas of a new topic.
 #[derive(Debug)]
 pub(crate) enum Layout {
-    /// The controller chooses the brokers. 0 stands for the default number.
+    /// The controller assigns the replicas to brokers. A count of 0 selects the default.
     Counted { partitions: i32, replicas: i32 },
-    /// The brokers of each partition.
+    /// The client assigns the replicas: one list of brokers for each partition.
     Assigned(Vec<AssignedBrokers>),
 }
 

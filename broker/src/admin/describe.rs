@@ -74,7 +74,7 @@ pub(crate) fn described(node: &Node, topic: &Topic, reports: &Reports) -> pb::To
     }
 }
 
-/// Describes a partition for which no leader has sent a report, using the state of this broker's replica.
+/// Describes a partition from the state of this broker's replica. Used when no status was fetched from its leader.
 fn partition_here(node: &Node, tp: TopicPartition, entry: &PartitionEntry) -> pb::PartitionDescription {
     let led = node.led(tp, entry.leader());
     let mut description = empty(tp, entry, led);
@@ -133,8 +133,8 @@ fn stale(why: String) -> pb::ErrorDetail {
         .to_detail()
 }
 
-/// Returns the brokers whose replica of the partition is a voter and has all committed entries. This is the leader's
-/// view. A broker that reports its own replica as out of service is left out.
+/// Returns the ids of the brokers with an in-sync replica: a voter that has all committed entries according to
+/// `report`, the leader's status. Leaves out replicas that their own broker reports as out of service in `rows`.
 pub(crate) fn in_sync(
     (tp, entry): (TopicPartition, &PartitionEntry),
     leader: BrokerId,
@@ -149,15 +149,15 @@ pub(crate) fn in_sync(
     entry.replicas().iter().filter(is_in_sync).map(|place| place.broker.get()).collect()
 }
 
-/// Returns whether the leader of a partition receives answers from a majority of its voters. `leader` is the leader's
-/// report.
+/// Returns whether a partition's leader is in contact with a majority of the voters, according to its status `leader`.
 pub(super) fn confirmed(leader: &ReplicaReport) -> bool {
     let voters = || leader.members.iter().filter(|member| !member.is_learner);
     let active = voters().filter(|member| member.is_active || member.replica_id == leader.replica_id).count();
     active > voters().count() / 2
 }
 
-/// Returns the topic with this name. If this broker does not know it, reads the newest metadata first.
+/// Returns the topic with this name. If the name is unknown, waits briefly for the local metadata to catch up and looks
+/// again.
 pub(super) async fn named(node: &Node, name: &str) -> Result<Arc<Topic>, Error> {
     well_named(name)?;
     let look = || node.table.with(|table| table.topic_named(name).cloned());

@@ -8,7 +8,7 @@ use super::partitions::{partition_of, transfer};
 use crate::access::{Caller, Operation, Resource};
 use crate::node::Node;
 
-/// The replica that an operator wants as leader.
+/// Type of leader election that an operator requests, as in Kafka's `ElectLeaders`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Election {
     /// The partition's first replica.
@@ -23,7 +23,7 @@ pub(crate) enum Elected {
     Done,
     /// The partition already has the wanted leader.
     NotNeeded,
-    /// The wanted replica cannot lead, for this reason.
+    /// The requested replica cannot become leader. Contains the reason.
     Impossible(String),
 }
 

@@ -28,8 +28,8 @@ pub(crate) async fn health(
 }
 
 impl Runs<calls::ClusterHealth> for Node {
-    /// Runs on the controller, which knows when each broker last sent a heartbeat. It requests all other information
-    /// from the live brokers.
+    /// Builds the cluster's health report. Runs on the controller, which knows when each broker last sent a heartbeat
+    /// and asks the live brokers for the status of their replicas.
     async fn run(&self, _caller: &Caller, _call: calls::ClusterHealth) -> Result<pb::ClusterHealthResponse, Error> {
         if !self.control.leads() {
             return Err(self.control.not_controller());

@@ -21,7 +21,7 @@ pub(crate) mod topics;
 
 use flowstone_protocol::{Error, ErrorCode};
 
-/// Returns the error for a reply of the controller that does not fit the command.
+/// Returns the internal error for a controller reply of an unexpected type.
 pub(crate) fn odd_answer() -> Error {
     Error::new(ErrorCode::Internal, "unexpected reply from the controller; report this bug")
 }

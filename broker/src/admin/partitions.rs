@@ -25,14 +25,13 @@ use crate::node::Node;
 use crate::partitions::calls::transfer as transfer_here;
 use crate::partitions::open::LocalReplica;
 
-/// Maximum time for a leader to transfer its leadership, if its Raft group is healthy.
+/// Timeout for asking another broker to transfer the leadership of a partition. A healthy Raft group needs less.
 const TRANSFER_MAX: Duration = Duration::from_secs(10);
-/// Maximum time that a response waits until this broker knows the result of a change, such as a new leader.
+/// Maximum time that an admin response is delayed so that this broker can learn the outcome, such as the new leader.
 const FOLLOW_UP_MAX: Duration = Duration::from_secs(2);
-/// Maximum number of brokers that are asked one after another to transfer a leadership, if each names another one as
-/// the leader.
+/// Maximum number of brokers that a leadership transfer tries while it follows redirects to the current leader.
 const HOPS_MAX: usize = 4;
-/// Maximum number of replica moves that one `Rebalance` call starts. Another call continues.
+/// Maximum number of replica moves that one `Rebalance` call starts. The remaining moves need another call.
 const MOVES_MAX: usize = 100;
 /// Number of leaderships that a `Rebalance` call transfers at the same time.
 const TRANSFERS_AT_ONCE: usize = 16;
@@ -63,7 +62,7 @@ impl Runs<calls::MovePartition> for Node {
     }
 }
 
-/// Starts a move. This broker must be the controller.
+/// Starts moving a partition's replicas to the brokers in `request`. This broker must be the controller.
 pub(super) async fn begin_move(node: &Node, request: pb::MovePartitionRequest) -> Result<Vec<PlannedMove>, Error> {
     let command = MovePartition {
         topic: request.topic,
@@ -139,14 +138,14 @@ pub(crate) async fn list_moves(
     Ok(pb::ListMovesResponse { moves: moves.collect() })
 }
 
-/// Returns whether replicas may have been added to the partition without replacing others. The metadata shows such a
-/// change as complete at once, even if the new replicas are not voters yet.
+/// Returns whether an increase of the partition's replication factor may still be in progress. The metadata cannot tell
+/// for sure: it shows the increase as complete before the new replicas are voters.
 fn may_grow(entry: &PartitionEntry) -> bool {
     entry.replicas().iter().any(|place| !entry.is_founder(place.replica))
 }
 
-/// Returns the replicas of the partition that are not voters yet, according to its leader. Returns none if the leader's
-/// report does not contain the members of its Raft group.
+/// Returns the partition's replicas that are not voters yet, according to the leader's status `leader`. Returns an
+/// empty list if that status lacks the members of the Raft group.
 fn learning(entry: &PartitionEntry, leader: &ReplicaReport) -> Vec<Place> {
     if leader.members.is_empty() {
         return Vec::new();
@@ -362,9 +361,8 @@ pub(crate) async fn recover_partition(
     recovery::handle_request(&node.control, caller, request).await
 }
 
-/// Checks whether a partition may be recovered from the replica `survivor` on broker `on`. Returns the reason if it
-/// must not. That is the case if the replica is still being copied, or if it is not a voter yet and another replica has
-/// more data.
+/// Returns a reason to refuse force-recovering a partition from the replica `survivor` on broker `on`, if there is one:
+/// the replica is still receiving a snapshot transfer, or it is a learner and another replica in `all` has more data.
 fn better_than<'a>(
     survivor: &ReplicaReport,
     on: BrokerId,

@@ -1,4 +1,5 @@
-//! Starts and cancels moves of replicas for clients that send a plan for many partitions, and may send it again.
+//! Starts and cancels partition reassignments, as in Kafka's `AlterPartitionReassignments`. A client may safely submit
+//! the same assignment again.
 
 use flowstone_coordination::metadata::table::Topic;
 use flowstone_protocol::{Error, ErrorCode, pb};
@@ -24,17 +25,18 @@ pub(crate) enum NotReassigned {
     Moving,
     #[error("no replica is leaving the partition; to undo added replicas, assign it to its previous brokers")]
     NotMoving,
-    /// The controller's reason why the move can no longer be cancelled.
+    /// The reassignment can no longer be cancelled. Contains the controller's explanation.
     #[error("{0}")]
     TooLate(String),
-    /// The controller's reason why the brokers cannot have the replicas.
+    /// The controller has rejected the target brokers. Contains its explanation.
     #[error("{0}")]
     UnfitBrokers(String),
     #[error(transparent)]
     Other(#[from] Error),
 }
 
-/// Starts to move a partition. Succeeds without a change if it is on the wanted brokers or on its way there.
+/// Starts moving a partition's replicas to the requested brokers. Succeeds without a change if the replicas are already
+/// there or are being moved there.
 pub(crate) async fn reassign(
     node: &Node,
     caller: &Caller,

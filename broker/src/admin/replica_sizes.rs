@@ -17,12 +17,14 @@ pub(crate) struct ReplicaSize {
     pub(crate) topic: Arc<str>,
     pub(crate) tp: TopicPartition,
     pub(crate) bytes: u64,
-    /// Number of committed offsets that a replica lacks while it is being copied; 0 for other replicas.
+    /// Number of offsets by which a new replica that is still catching up trails the leader's high watermark; 0 for
+    /// other replicas.
     pub(crate) lag: i64,
     end: Offset,
 }
 
-/// Returns the sizes of the open replicas among `wanted`, or of all if that is `None`, sorted by topic and partition.
+/// Returns the sizes of this broker's open replicas, sorted by topic and partition. `wanted` selects the partitions;
+/// `None` selects all.
 pub(crate) async fn replica_sizes(
     node: &Node,
     caller: &Caller,

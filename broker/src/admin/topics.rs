@@ -23,8 +23,8 @@ use crate::node::{Node, shutting_down};
 use crate::partitions::open::LocalReplica;
 use crate::routing::local_replica;
 
-/// Maximum time that a response waits until the brokers have applied a change of a topic. The change is already
-/// committed. Until then, clients that use the topic get an error that they can retry.
+/// Maximum time that an admin response is delayed so that the brokers can apply a committed topic change. Clients that
+/// use the topic before the change is applied get a retriable error.
 pub(super) const FOLLOW_UP_MAX: Duration = Duration::from_secs(10);
 /// Maximum number of brokers to which a `TrimPartition` request is forwarded, one after another.
 const HOPS_MAX: usize = 3;
@@ -59,8 +59,9 @@ pub(crate) async fn create(
     Ok(pb::CreateTopicResponse { topic })
 }
 
-/// Returns whether a name looks like the name of an internal topic, such as `__word`. Released clients rely on the
-/// refusal of such names. Names like `__debezium-heartbeat.orders` are allowed, because tools use them.
+/// Returns whether `name` looks like an internal topic's: it starts with `__` and contains no `.` or `-`. Existing
+/// clients expect such names to be refused. Names like `__debezium-heartbeat.orders` are allowed, because tools use
+/// them.
 fn looks_internal(name: &str) -> bool {
     name.starts_with("__") && !name.contains(['.', '-'])
 }
@@ -164,7 +165,8 @@ pub(crate) async fn reached(node: &Node, id: TopicId, partitions: usize) {
     served(node, id, partitions).await;
 }
 
-/// Like [`reached`], but does not ask the controller for the newest metadata first.
+/// Waits until the topic has at least `partitions` partitions in the local metadata, and each has a leader or has
+/// failed to open. Unlike [`reached`], does not catch up with the controller first.
 pub(super) async fn served(node: &Node, id: TopicId, partitions: usize) {
     let (mut replicas, mut changes) = (node.replicas.changes(), node.table.changes());
     let is_served = |tp: TopicPartition, entry: &PartitionEntry| {
@@ -220,7 +222,7 @@ impl Runs<calls::DeleteTopic> for Node {
     }
 }
 
-/// Deletes a topic, but never a newer one with the same name. Returns the name.
+/// Deletes the topic with this id and returns its name. A newer topic with the same name is not affected.
 pub(crate) async fn delete_by_id(node: &Node, caller: &Caller, id: TopicId) -> Result<String, Error> {
     let name = || node.table.with(|table| table.topic(id).map(|topic| topic.name.clone()));
     if name().is_none() {

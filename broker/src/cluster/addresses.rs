@@ -17,8 +17,8 @@ use crate::peer::{PeerBook, PeerEntry, PeerIdentity, PeerNetwork};
 /// Interval at which the seed brokers are asked for the addresses of other brokers.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Adds an initial voter to the address book. This broker then accepts connections from the voter's data directory even
-/// before the voter is registered.
+/// Adds `founder`, an initial voter of the metadata, to the address book. Its connections are then accepted even before
+/// it has registered with the controller.
 pub(crate) fn enter(book: &PeerBook, founder: &MetadataMember) {
     let entry = PeerEntry { address: founder.peer_address.clone(), directory: Some(founder.directory) };
     book.set(founder.broker, entry);
@@ -30,12 +30,12 @@ enum Probe {
     NoAnswer,
     /// The broker at the address has no cluster, or belongs to a different one.
     OtherCluster,
-    /// The broker at the address belongs to this cluster. The list has all brokers that it knows.
+    /// The broker at the address belongs to this cluster. Contains its response and all brokers that it knows.
     Member(Box<SeedResponse>, Vec<KnownBroker>),
 }
 
-/// Asks the seeds for the addresses of the cluster's brokers again and again, until aborted. This is for a broker that
-/// cannot reach the controller at the addresses that it knows.
+/// Polls the seed brokers for the other brokers' addresses and stores them in `book`, until the task is aborted. A
+/// broker needs this when it cannot reach the controller at any known address.
 pub(crate) async fn discover_addresses<H, A>(
     seeds: Vec<String>,
     own_address: String,

@@ -35,17 +35,18 @@ const VOTERS: usize = 3;
 const VOTERS_OF_MANY: usize = 5;
 /// Interval at which each seed is asked. A seed that has answered is asked again, because its answer may change.
 const ASK_EVERY: Duration = Duration::from_millis(200);
-/// Maximum age of an answer on which a bootstrap may be based. All seeds must be running at the same time.
+/// Maximum age of the seeds' responses when a new cluster is bootstrapped. The limit ensures that all seeds are running
+/// at about the same time.
 const ANSWER_AGE_MAX: Duration = Duration::from_secs(10);
 
-/// An initial voter of the metadata.
+/// A broker and its replica of the metadata log, for example an initial voter in the bootstrap record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct MetadataMember {
     pub(crate) broker: BrokerId,
     pub(crate) directory: DirectoryId,
-    /// Id of this voter's replica of the metadata.
+    /// Id of the broker's replica of the metadata log.
     pub(crate) replica: ReplicaId,
-    /// Address of the voter's peer listener at the time of the bootstrap.
+    /// Address of the broker's peer listener when this entry was created.
     pub(crate) peer_address: String,
 }
 
@@ -158,13 +159,14 @@ impl SeedResponse {
 pub(crate) enum Decision {
     /// Bootstrap the cluster by calling [`Discovery::found`].
     Bootstrap,
-    /// Join the existing cluster. This data directory is one of its initial voters.
+    /// Join the existing cluster as one of its initial voters: the bootstrap record lists this data directory.
     Follow(BootstrapRecord),
     /// Join the existing cluster by registering with it.
     Join(BootstrapRecord),
-    /// Wait and ask again. The text is the reason, which the readiness check shows.
+    /// Wait, then poll the seeds again. Contains the reason for waiting, which the readiness probe shows.
     Wait(String),
-    /// Stop, because this broker can never join the cluster as it is configured. The text says what to do.
+    /// Abort the start, because this broker can never join with its current configuration. Contains the error message
+    /// for the operator.
     Refuse(String),
 }
 
@@ -172,7 +174,7 @@ pub(crate) enum Decision {
 struct Seed {
     address: String,
     asked: Option<Instant>,
-    /// When the request was sent whose result is in `state`.
+    /// Send time of the `Hello` request that produced `state`.
     requested_at: Option<Instant>,
     state: SeedState,
 }
@@ -209,7 +211,7 @@ impl Discovery {
         Self { me, seeds: seeds.collect() }
     }
 
-    /// Returns the index and address of each seed that must be asked now, and marks them as asked.
+    /// Returns the index and address of each seed that is due for a `Hello` request, and marks those seeds as asked.
     pub(crate) fn ask(&mut self, now: Instant) -> Vec<(usize, String)> {
         let due = |seed: &Seed| seed.asked.is_none_or(|asked| now.saturating_duration_since(asked) >= ASK_EVERY);
         let mut asked = Vec::new();
@@ -227,16 +229,16 @@ impl Discovery {
         self.seeds.iter().filter_map(|seed| seed.asked.map(|asked| asked + ASK_EVERY)).min()
     }
 
-    /// Stores a seed broker's response to the request that was sent at `at`. Ignores it if the seed has already
-    /// answered a later request.
+    /// Stores the response of the seed with index `number` to the `Hello` request sent at `at`. Does nothing if the
+    /// result of a later request is already stored.
     pub(crate) fn heard(&mut self, number: usize, response: SeedResponse, at: Instant) {
         if let Some(seed) = self.seeds.get_mut(number).filter(|seed| seed.is_latest(at)) {
             (seed.state, seed.requested_at) = (SeedState::Answered { response, at }, Some(at));
         }
     }
 
-    /// Records that a seed did not answer the request that was sent at `at`, or that its name could not be resolved.
-    /// This discards the seed's earlier answer, unless that contained a bootstrap record, which never changes.
+    /// Records that the `Hello` request sent at `at` to the seed with index `number` failed. The seed's previous
+    /// response is discarded unless it contained a bootstrap record, which never becomes outdated.
     pub(crate) fn failed(&mut self, number: usize, at: Instant, reason: String) {
         if let Some(seed) = self.seeds.get_mut(number).filter(|seed| seed.is_latest(at)) {
             let is_member = matches!(&seed.state, SeedState::Answered { response, .. } if response.founding.is_some());
@@ -258,7 +260,7 @@ impl Discovery {
         response.directory == self.me.directory && response.incarnation == self.me.incarnation
     }
 
-    /// Returns what this broker must do next, given the answers so far.
+    /// Decides from the seeds' responses so far whether to bootstrap a cluster, join one, wait or give up.
     pub(crate) fn decide(&self, now: Instant) -> Decision {
         if self.seeds.is_empty() {
             return Decision::Bootstrap;
@@ -317,7 +319,8 @@ impl Discovery {
         None
     }
 
-    /// Returns an error if the answers contradict each other in a way that waiting cannot resolve.
+    /// Returns an error message if the seeds' responses show a conflict that waiting cannot resolve, such as a
+    /// duplicate broker id or two different clusters.
     fn contradiction(&self) -> Option<String> {
         if let Some(duplicate_identity) = self.duplicate_identity() {
             return Some(duplicate_identity);
@@ -388,7 +391,7 @@ impl Discovery {
         }
     }
 
-    /// Returns which conditions for a bootstrap are not met yet. `None` if all are met.
+    /// Returns a message that explains why a new cluster cannot be bootstrapped yet, or `None` if it can.
     fn unmet_conditions(&self, now: Instant) -> Option<String> {
         let mine: Vec<&str> = self.seeds.iter().map(|seed| seed.address.as_str()).collect();
         let mut unmet_conditions = Vec::new();
@@ -480,7 +483,7 @@ pub(super) mod tests {
         numbers.iter().map(|number| address(*number)).collect()
     }
 
-    /// Returns the answer of the broker with this number.
+    /// Returns the `Hello` response of broker `number`, whose seed list has the brokers in `seeds`.
     fn says(number: i32, seeds: &[i32]) -> SeedResponse {
         let me = me(number);
         SeedResponse {
@@ -509,7 +512,7 @@ pub(super) mod tests {
         BootstrapRecord { cluster: ClusterId::new(cluster), voters: voters.collect(), feature_level: 1 }
     }
 
-    /// What a seed did before a test case asks for a decision.
+    /// How a seed broker reacted to the `Hello` request in a test case.
     enum Did {
         Nothing,
         Failed(&'static str),

@@ -35,7 +35,7 @@ pub(crate) trait BrokerCall: Clone + Send + Sync + Sized {
 
     fn to_message(&self) -> ForwardRequest;
 
-    /// Decodes the request of a message with this call's name.
+    /// Decodes the call from a forwarded message whose `method` equals `NAME`.
     ///
     /// # Errors
     /// `INVALID_REQUEST` if the request is malformed.
@@ -69,7 +69,8 @@ impl<M: Message + Default> Response for M {
 /// Position up to which the metadata is committed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct MetadataPosition {
-    /// Number of the last metadata recovery; 0 if there was none. Offsets from before and after it are not comparable.
+    /// Id of the last forced recovery of the metadata log; 0 if there was none. Offsets from before and after a
+    /// recovery are not comparable.
     pub(crate) recovery: i64,
     /// Exclusive end offset of the committed metadata.
     pub(crate) end: Offset,
@@ -126,7 +127,7 @@ macro_rules! declare {
     )*};
 }
 
-/// Declares the calls that a broker answers only after it has begun to serve clients, and the function that runs them.
+/// Declares forwarded calls that need a fully started broker, and generates `run_forwarded` to dispatch them.
 macro_rules! forwarded {
     ($($(#[$doc:meta])* $name:ident($request:ty) -> $response:ty, $again:ident, $wire:literal $(, id = $id:ident)?;)*) => {
         declare! { $($(#[$doc])* $name($request) -> $response, $again, $wire $(, id = $id)?;)* }
@@ -163,7 +164,7 @@ forwarded! {
     CreateTopic(pb::CreateTopicRequest) -> pb::CreateTopicResponse, Harmless, "CreateTopic", id = request_id;
     /// Creates one of the internal topics of the coordinators if it does not exist. Clients cannot call this.
     EnsureInternalTopic(pb::CreateTopicRequest) -> pb::CreateTopicResponse, Harmless, "EnsureInternalTopic";
-    /// Creates a topic on the brokers that the client has chosen.
+    /// Creates a topic whose replica assignment the client has specified.
     CreateAssignedTopic(CreateAssignedTopicRequest) -> pb::TopicDescription, Harmless, "CreateAssignedTopic";
     AddTopicPartitions(AddTopicPartitionsRequest) -> pb::TopicDescription, Harmful, "AddTopicPartitions";
     DeleteTopicById(DeleteTopicByIdRequest) -> (), Harmful, "DeleteTopicById";
@@ -175,12 +176,13 @@ forwarded! {
     DecommissionBroker(pb::DecommissionBrokerRequest) -> pb::DecommissionBrokerResponse, Harmful, "DecommissionBroker";
     ReplaceBroker(pb::ReplaceBrokerRequest) -> pb::ReplaceBrokerResponse, Harmful, "ReplaceBroker";
     MovePartition(pb::MovePartitionRequest) -> pb::MovePartitionResponse, Harmful, "MovePartition";
-    /// Like [`MovePartition`], but does not ask all brokers for the number of bytes to copy.
+    /// Starts moving a partition to other brokers. Unlike [`MovePartition`], it does not estimate the bytes to copy,
+    /// which takes a request to every broker.
     BeginMove(pb::MovePartitionRequest) -> (), Harmful, "BeginMove";
     CancelMove(pb::CancelMoveRequest) -> pb::CancelMoveResponse, Harmful, "CancelMove";
     Rebalance(pb::RebalanceRequest) -> pb::RebalanceResponse, Harmful, "Rebalance";
     RecoverPartition(pb::RecoverPartitionRequest) -> pb::RecoverPartitionResponse, Harmful, "RecoverPartition";
-    /// Trims a partition. The called broker must lead it.
+    /// Deletes the oldest records of a partition. The called broker must be the partition's leader.
     TrimPartition(pb::TrimPartitionRequest) -> pb::TrimPartitionResponse, Harmful, "TrimPartition";
     /// Looks up offsets in partitions that the called broker leads.
     ListOffsets(pb::ListOffsetsRequest) -> pb::ListOffsetsResponse, Harmless, "ListOffsets";
@@ -190,9 +192,10 @@ forwarded! {
 
 // Calls that a broker answers before it serves clients.
 declare! {
-    /// Forwards the heartbeat of a broker that cannot reach the controller. The request names that broker.
+    /// Relays the heartbeat of a broker that cannot reach the controller directly. The request names the original
+    /// sender.
     HandOnHeartbeat(BrokerHeartbeatRequest) -> BrokerHeartbeatResponse, Harmless, "HandOnHeartbeat";
-    /// Recovers the metadata from the replica on the called broker.
+    /// Force-recovers the metadata log after its majority is lost: the called broker's replica becomes the only voter.
     RecoverMetadata(pb::RecoverPartitionRequest) -> pb::RecoverPartitionResponse, Harmful, "RecoverMetadata";
 }
 

@@ -76,8 +76,8 @@ pub(crate) async fn register(
     }))
 }
 
-/// Handles a broker's heartbeat. Everything new in the heartbeat is committed when this returns. Returns an error if
-/// this broker is not the controller.
+/// Handles a broker's heartbeat. Returns after the changes that it reports are committed to the metadata log. Returns
+/// an error if this broker is not the controller.
 pub(crate) async fn heartbeat(
     joined: &JoinedCluster,
     from: BrokerId,

@@ -9,7 +9,8 @@ use tokio::sync::watch;
 
 use crate::readiness::Readiness;
 
-/// State of this broker's session with the controller. Client listeners refuse requests after the session has ended.
+/// State of this broker's session with the controller. The session lasts while the controller accepts this broker's
+/// heartbeats. Without it, client requests are refused.
 #[derive(Debug)]
 pub(crate) struct ClusterSession {
     readiness: Readiness,
@@ -24,8 +25,8 @@ impl ClusterSession {
         Arc::new(Self { readiness, refusal: RwLock::new(None), ends: watch::Sender::new(false) })
     }
 
-    /// Records that the session has ended. Clients are refused from now on, because the metadata and logs on this
-    /// broker may be out of date.
+    /// Records that this broker's session with the controller has ended. Clients are refused from now on, because the
+    /// metadata and logs on this broker may be out of date.
     pub(super) fn lose(&self, why: &Error) {
         self.readiness.hold("registration", format!("the session with the cluster has ended: {why}"));
         let text =
@@ -51,7 +52,8 @@ impl ClusterSession {
         self.ends.subscribe()
     }
 
-    /// Returns the error for client calls. `None` if this broker has a session.
+    /// Returns the error with which client calls are refused, or `None` while this broker has a session with the
+    /// controller.
     pub(crate) fn refusal(&self) -> Option<Error> {
         self.refusal.read().clone()
     }

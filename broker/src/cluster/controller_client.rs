@@ -1,5 +1,5 @@
-//! Client of the controller. It has this broker's replica of the metadata, the committed metadata table, and the calls
-//! to the controller.
+//! Finds the controller and sends calls to it. Also gives access to this broker's replica of the metadata log and to
+//! the committed metadata.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -34,11 +34,12 @@ const LOOK_UP_MAX: Duration = Duration::from_secs(2);
 /// Interval at which a call looks for the controller again if the status of the metadata replica does not change.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 
-/// Request to reopen this broker's replica of the metadata under a new id, as the only voter.
+/// Request for a forced recovery of the metadata log: this broker's replica is reopened under a new id, as the only
+/// voter.
 #[derive(Debug)]
 pub(crate) struct MetadataRecovery {
     pub(crate) survives_as: ReplicaId,
-    /// Completed once the replica is open.
+    /// Signalled once the metadata replica has been reopened under its new id.
     pub(crate) done: oneshot::Sender<()>,
 }
 
@@ -46,8 +47,8 @@ pub(crate) struct MetadataRecovery {
 #[derive(Debug)]
 pub(crate) struct ControllerClient {
     pub(crate) me: BrokerId,
-    /// Id and handle of this broker's replica of the metadata. It accepts commands while it leads. The controller may
-    /// assign a different replica to this broker, so readers clone the handle.
+    /// Id and handle of this broker's replica of the metadata log. Readers clone the handle, because the replica is
+    /// replaced when the controller assigns a new one.
     metadata: RwLock<(ReplicaId, Replica)>,
     /// The committed metadata.
     pub(crate) table: Published<MetadataTable>,
@@ -57,15 +58,16 @@ pub(crate) struct ControllerClient {
     pub(crate) peers: PeerClient,
     /// Addresses of the other brokers, any of which may know the controller.
     pub(crate) book: PeerBook,
-    /// Requests to recover the metadata from this broker's replica, as the only voter.
+    /// Channel for requesting a forced recovery, which makes this broker's metadata replica the only voter.
     pub(crate) recover: mpsc::Sender<MetadataRecovery>,
-    /// Held during a recovery of the metadata, which takes several steps.
+    /// Lock that keeps two forced recoveries of the metadata log from running at the same time.
     pub(crate) recovering: tokio::sync::Mutex<()>,
-    /// Counter that chooses which broker is asked next while the controller is unknown.
+    /// Round-robin counter for choosing the next broker to try while the controller is unknown.
     asked: AtomicUsize,
-    /// The controller that this broker could not reach, and when it noticed. Never held across an `await`.
+    /// Last controller that this broker failed to reach, and the time of the failure. The lock is never held across an
+    /// `await`.
     cut: Mutex<Option<(BrokerId, Instant)>>,
-    /// When a controller last answered this broker. Each answered heartbeat updates this time. Never held across an
+    /// When this broker last got a response from a controller, usually to a heartbeat. The lock is never held across an
     /// `await`.
     answered: Mutex<Instant>,
 }
@@ -109,8 +111,8 @@ impl ControllerClient {
         *self.metadata.write() = (id, replica);
     }
 
-    /// Returns another broker that may know the controller, a different one for each call. This broker may not know the
-    /// controller itself: a replica that was removed from the metadata's Raft group receives no more updates.
+    /// Returns the next broker, in round-robin order, to ask who the controller is. The local metadata replica may not
+    /// know: it receives no updates once it has been removed from its Raft group.
     fn next_candidate(&self) -> Option<BrokerId> {
         let known = self.book.all();
         if known.is_empty() {
@@ -278,9 +280,9 @@ impl ControllerClient {
         self.at_controller(C::AGAIN, run).await
     }
 
-    /// Runs `call` with the id of the controller. If the called broker is not the controller or is not ready, this
-    /// tries the next candidate. If a response was lost, the call may have been executed; `again` determines whether it
-    /// is repeated.
+    /// Finds the controller and runs `call` with its broker id. Tries another broker if the called one is not the
+    /// controller or is not ready. `again` determines whether to retry after a timeout, when the call may already have
+    /// been executed.
     ///
     /// # Errors
     /// The controller's error, or an error saying that there is no controller.

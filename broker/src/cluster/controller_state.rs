@@ -1,5 +1,5 @@
-//! What the controller knows about brokers in addition to the metadata. It is lost when another broker becomes the
-//! controller.
+//! The controller's in-memory state: broker liveness, disk usage and lost replicas. It is not in the metadata log, so
+//! it is lost when another broker becomes the controller.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -16,17 +16,17 @@ use parking_lot::Mutex;
 /// Maximum number of partitions that are moved off a draining broker at the same time. Each move copies data and so
 /// slows down clients.
 const MOVES_AT_ONCE: usize = 8;
-/// Time for which an unreachable broker is not called again.
+/// How long a broker relays its heartbeats through other brokers before it tries the controller directly again.
 pub(crate) const UNREACHABLE_FOR: Duration = Duration::from_secs(5);
-/// Time for which a broker's heartbeats must arrive through another broker before that is reported as a problem. A
-/// shorter time may be due to a single late response.
+/// How long a broker's heartbeats must have been relayed by another broker before the cluster health shows a problem. A
+/// single late response can cause relaying for a shorter time.
 const DETOUR_MIN: Duration = UNREACHABLE_FOR.saturating_add(Duration::from_secs(1));
 
 /// In-memory state of the controller. It is dropped when another broker becomes the controller.
 #[derive(Debug)]
 pub(crate) struct ControllerState {
     session_timeout: Duration,
-    /// The lock is never held across an `await`.
+    /// What the brokers have reported in their heartbeats. The lock is never held across an `await`.
     state: Mutex<BrokerReports>,
 }
 
@@ -52,7 +52,7 @@ pub(crate) struct Disk {
     pub(crate) is_slow: bool,
 }
 
-/// A replica that can never vote again or has no data yet, as reported by its broker.
+/// A replica that, according to its broker's heartbeat, may have lost acknowledged data or has no data yet.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Lost {
     tp: TopicPartition,
@@ -101,8 +101,8 @@ impl ControllerState {
         }
     }
 
-    /// Stores which replicas on broker `by` are lost or still empty. `lost` must be complete: an earlier report of an
-    /// empty replica is forgotten unless it is repeated.
+    /// Records which replicas broker `by` reports as having lost data or being still empty. `lost` must be the full
+    /// list: a replica that is missing from it no longer counts as empty.
     pub(crate) fn lost(&self, by: BrokerId, lost: impl IntoIterator<Item = Lost>) {
         let mut state = self.state.lock();
         state.lost.heard(by);
@@ -111,7 +111,7 @@ impl ControllerState {
         }
     }
 
-    /// Returns the replicas of a partition that were reported as lost.
+    /// Returns the replicas of `tp` that their brokers have reported as having lost data.
     pub(crate) fn known_lost(&self, tp: TopicPartition) -> Vec<ReplicaId> {
         self.state.lock().lost.known_lost(tp)
     }
@@ -133,27 +133,26 @@ impl ControllerState {
         }
     }
 
-    /// Returns the broker that forwards the heartbeats of `broker`, if `broker` cannot reach the controller directly.
-    /// Returns `None` until the direct connection has been tried again, because a single late answer also makes a
-    /// broker relay its heartbeats.
+    /// Returns the broker that relays the heartbeats of `broker` to the controller, if any. Relaying counts only once
+    /// it has lasted for `DETOUR_MIN`, because a single late response is enough to start it.
     pub(crate) fn detour(&self, broker: BrokerId, now: Instant) -> Option<BrokerId> {
         let state = self.state.lock();
         let (by, since) = state.detours.get(&broker)?;
         (now.saturating_duration_since(*since) > DETOUR_MIN).then_some(*by)
     }
 
-    /// Returns the timeout of a heartbeat. After it, there is enough time to send the heartbeat through another broker
-    /// before the session ends.
+    /// Returns how long a broker waits for the response to a heartbeat. This leaves enough of the session timeout to
+    /// retry through another broker.
     pub(crate) fn answer_max(&self) -> Duration {
         self.session_timeout / 3
     }
 
-    /// Returns the brokers whose disks are full, without fenced brokers.
+    /// Returns the unfenced brokers whose disks are full.
     pub(crate) fn full(&self, table: &MetadataTable) -> Vec<BrokerId> {
         self.alive_with(table, |disk| disk.is_full)
     }
 
-    /// Returns the brokers whose disks are slow, without fenced brokers.
+    /// Returns the unfenced brokers whose disks are slow.
     pub(crate) fn slow(&self, table: &MetadataTable) -> Vec<BrokerId> {
         self.alive_with(table, |disk| disk.is_slow)
     }
@@ -182,8 +181,8 @@ impl ControllerState {
         *self.state.lock() = BrokerReports::default();
     }
 
-    /// Returns the commands that the controller must submit now: for broker sessions, lost replicas and the requests of
-    /// an operator.
+    /// Returns the metadata commands that the controller must submit now, for example to fence silent brokers, replace
+    /// lost replicas or continue draining a broker.
     pub(super) fn due(&self, table: &MetadataTable, now: Instant) -> Vec<MetadataCommand> {
         let mut state = self.state.lock();
         let session_timeout = self.session_timeout;
@@ -201,8 +200,7 @@ impl ControllerState {
         due
     }
 
-    /// Returns whether the process with this incarnation sent the last heartbeat that this controller received from the
-    /// broker.
+    /// Returns whether the last heartbeat received from `broker` came from the process identified by `incarnation`.
     pub(crate) fn hears(&self, broker: BrokerId, incarnation: u64) -> bool {
         self.state.lock().liveness.as_ref().is_some_and(|liveness| liveness.hears(broker, incarnation))
     }

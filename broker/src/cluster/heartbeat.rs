@@ -1,5 +1,5 @@
 //! Sends this broker's heartbeats to the controller every half second. A heartbeat lists the partitions that this
-//! broker leads, the progress of replica changes, and replicas that can never vote again.
+//! broker leads, the progress of replica changes, and replicas that must be replaced because they may have lost data.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -33,16 +33,18 @@ use crate::peer::is_unanswered;
 
 /// Interval between heartbeats if nothing has changed.
 const HEARTBEAT_EVERY: Duration = Duration::from_millis(500);
-/// Delay between a change and the heartbeat that reports it, so that one heartbeat reports several changes.
+/// Delay between a change in a local replica's status and the next heartbeat, so that one heartbeat can report several
+/// changes.
 const REPORT_DELAY: Duration = Duration::from_millis(20);
-/// Timeout of the call that announces this broker's address. It is announced again with a later heartbeat.
+/// Timeout of the `Hello` call that announces this broker's address to another broker. A failed announcement is
+/// repeated later.
 const HELLO_MAX: Duration = Duration::from_secs(2);
-/// Minimum interval between log messages about an ended session.
+/// Minimum interval between log messages saying that this broker has lost its session with the controller.
 const LOG_EVERY: Duration = Duration::from_secs(10);
-/// Time after which a leadership is reported again if the metadata still lacks it. The controller may have lost the
-/// first report, or may not have known the replica then.
+/// Time after which this broker tells the controller again that it leads a partition, if the metadata still does not
+/// show that. The controller may have lost the first heartbeat, or may not have known the replica yet.
 const REPORT_AGAIN_AFTER: Duration = Duration::from_secs(5);
-/// Maximum number of other brokers through which one heartbeat is tried, one after another.
+/// Maximum number of brokers that are asked in turn to relay a heartbeat when the controller is unreachable.
 const DETOURS_MAX: usize = 2;
 /// Maximum number of leaderships reported in one heartbeat.
 const ROWS_MAX: usize = 10_000;
@@ -50,7 +52,7 @@ const ROWS_MAX: usize = 10_000;
 /// What this broker has reported to the controller.
 #[derive(Debug, Default)]
 struct Reported {
-    /// Last reported epoch of each partition, and when it was reported.
+    /// Leader epoch last reported to the controller for each partition, and when it was reported.
     leaders: HashMap<TopicPartition, (LeaderEpoch, Instant)>,
     /// Identifies the last forced recovery of the metadata log, as of the last accepted heartbeat; 0 if there was none.
     recovery: i64,
@@ -72,7 +74,7 @@ pub(crate) struct Heartbeats {
     pub(crate) stopping: watch::Receiver<bool>,
     /// Id of the metadata replica that the controller assigned to this broker.
     pub(crate) metadata_replica: watch::Sender<ReplicaId>,
-    /// Registration request of this process, for registering again.
+    /// Copy of the registration request sent at startup, kept in case this broker must register again.
     pub(crate) registration: RegisterRequest,
     pub(crate) session: Arc<ClusterSession>,
 }
@@ -104,8 +106,8 @@ impl Heartbeats {
         }
     }
 
-    /// Sends one heartbeat with everything that must be reported. If the controller does not accept it, a later
-    /// heartbeat reports the same again.
+    /// Sends one heartbeat to the controller, with new leaderships, the progress of replica moves, and lost replicas.
+    /// If it fails, a later heartbeat reports them again.
     async fn heartbeat(&self, reported: &mut Reported) {
         if self.lacks_kafka_listeners() && !*self.stopping.borrow() {
             match self.register().await {
@@ -220,8 +222,8 @@ impl Heartbeats {
         }
     }
 
-    /// Returns whether this broker's registration has no addresses for Kafka clients, although all brokers can read
-    /// them. The broker then registered before the last broker of an older release was replaced.
+    /// Returns whether this broker must register again to add its Kafka listeners to the metadata. They are missing if
+    /// it registered during a rolling upgrade, before the cluster's feature level supported them.
     fn lacks_kafka_listeners(&self) -> bool {
         let incarnation = self.joined.identity().incarnation;
         !self.registration.kafka_listeners.is_empty()
@@ -273,7 +275,8 @@ impl Heartbeats {
             .collect()
     }
 
-    /// Returns the leaderships to report: new ones, and earlier ones that the metadata still lacks.
+    /// Returns the partitions that the next heartbeat must report as led by this broker: those with a new leader epoch,
+    /// and those reported a while ago that the metadata still does not show.
     fn leads(
         &self,
         open: &[Arc<OpenPartition>],
@@ -305,8 +308,8 @@ impl Heartbeats {
     }
 }
 
-/// Returns whether the leadership `leads` must be reported. `known` is the partition's leader according to the local
-/// metadata. `reported` is the last reported epoch, and when it was reported.
+/// Returns whether the controller must be told that this broker leads a partition in the epoch in `leads`. `known` is
+/// the leader according to the local metadata. `reported` is the last reported epoch, and when it was reported.
 fn must_report(leads: Leader, known: Option<Leader>, reported: Option<(LeaderEpoch, Instant)>, now: Instant) -> bool {
     match reported {
         Some((epoch, at)) if epoch == leads.epoch => {
@@ -335,7 +338,7 @@ pub(crate) async fn tell(
 }
 
 /// Sends the heartbeat to the controller directly, or through another broker if the controller cannot be reached.
-/// Without the second way, a single broken connection would end the session of a broker that works.
+/// Without relaying, a single broken connection would get a healthy broker fenced.
 async fn send_direct_or_relayed(
     control: &ControllerClient,
     joined: &JoinedCluster,
@@ -375,7 +378,8 @@ async fn send_direct_or_relayed(
     Err(why)
 }
 
-/// Returns the report for the controller if the replica can never vote again under its id.
+/// Returns a heartbeat entry that asks the controller to replace this replica, if it may have lost acknowledged data.
+/// Such a replica must not vote again. Returns `None` for any other replica.
 pub(crate) fn lost(partition: &OpenPartition) -> Option<LostReplica> {
     let Health::Lost { message, lost_memory, last_term, last_index } = partition.replica.status().health else {
         return None;
@@ -391,8 +395,9 @@ pub(crate) fn lost(partition: &OpenPartition) -> Option<LostReplica> {
     })
 }
 
-/// Returns the report for the controller if the replica is still being copied and the partition's flush mode allows
-/// data loss. Such a replica has no data with which the partition could be recovered.
+/// Returns a heartbeat entry that marks this replica as empty, so that the controller does not recover the partition
+/// from it. Returns `None` unless the replica is receiving a snapshot transfer and its topic's flush policy is
+/// `Relaxed`, which can lose data.
 fn empty_replica_report(partition: &OpenPartition) -> Option<LostReplica> {
     if partition.replica.status().role != Role::Pulling || partition.config().flush != FlushPolicy::Relaxed {
         return None;

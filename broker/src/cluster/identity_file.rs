@@ -16,8 +16,8 @@ use super::bootstrap::{BootstrapRecord, MetadataMember, member_from_message, mem
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ClusterIdentity {
     pub(crate) founding: BootstrapRecord,
-    /// Id of this broker's replica of the metadata. `None` until the broker first registers, unless it is an initial
-    /// voter.
+    /// Id of this broker's replica of the metadata log. An initial voter has one from the start; on other brokers this
+    /// is `None` until their first registration.
     pub(crate) metadata_replica: Option<ReplicaId>,
     /// Previous id of this broker's metadata replica, if a forced recovery made it the only voter under a new id.
     /// Persisted before the recovery begins, so that a restart can complete it.
@@ -25,7 +25,8 @@ pub(crate) struct ClusterIdentity {
     /// Brokers that were registered when the file was written. A starting broker uses their addresses until it can read
     /// the metadata, because the initial voters in `founding` may have been replaced.
     pub(crate) brokers: Vec<MetadataMember>,
-    /// Last forced recovery of the metadata log for which the local replica folders have been reconciled.
+    /// Id of the last forced recovery of the metadata log for which this broker has checked its replica folders against
+    /// the recovered metadata.
     pub(crate) settled_recovery: i64,
 }
 
@@ -33,8 +34,8 @@ pub(crate) struct ClusterIdentity {
 #[derive(Debug)]
 pub(crate) struct IdentityFile {
     data_dir: Arc<DataDir>,
-    /// Current cluster identity. It stays locked while the file is written, on a thread that may block, so that the
-    /// file always contains the last change.
+    /// Current cluster identity. The lock is held while the file is written (on a blocking thread), so that writes
+    /// cannot overtake each other.
     state: Mutex<ClusterIdentity>,
 }
 
@@ -73,7 +74,7 @@ impl IdentityFile {
 }
 
 impl ClusterIdentity {
-    /// Returns the identity of `broker` in the cluster that `founding` bootstrapped.
+    /// Creates the cluster identity of `broker` from the cluster's bootstrap record, `founding`.
     pub(crate) fn new(founding: BootstrapRecord, broker: BrokerId, data_dir: &DataDir) -> Self {
         let metadata_replica = founding.founder(broker, data_dir.id()).map(|founder| founder.replica);
         Self { founding, metadata_replica, recovered_from: None, brokers: Vec::new(), settled_recovery: 0 }
@@ -95,7 +96,7 @@ impl ClusterIdentity {
     }
 
     /// Reads the persisted identity. Returns `None` if the data directory has no cluster yet. `level` is the newest
-    /// feature level that this release supports, with which a single-broker cluster begins.
+    /// feature level that this release supports. A single-broker cluster starts at that level.
     ///
     /// # Errors
     /// The file cannot be read or is damaged. The text says what to do.

@@ -13,11 +13,12 @@ use crate::readiness::Readiness;
 
 /// Timeout of a call to a seed.
 pub(super) const ANSWER_MAX: Duration = Duration::from_secs(2);
-/// Time after which waiting for other brokers is logged. Brokers that start together usually need less.
+/// How long a starting broker waits for the seeds before it logs why. Brokers that start together usually find each
+/// other sooner.
 const LOG_AFTER: Duration = Duration::from_secs(2);
-/// Interval at which an unchanged reason for waiting is logged again.
+/// Interval at which a starting broker logs again why it is waiting for the seeds, if the reason is unchanged.
 const LOG_EVERY: Duration = Duration::from_secs(60);
-/// Minimum interval between log messages if the reason for waiting changes.
+/// Minimum interval between log messages about waiting for the seeds, if the reason has changed.
 const LOG_NEWS_EVERY: Duration = Duration::from_secs(5);
 
 /// Finds the cluster, or bootstraps it. Returns the bootstrap record, which the caller must make durable before it does
@@ -102,7 +103,8 @@ where
     }
 }
 
-/// Returns the answer of the seed at `address`. The error says why there is no answer, and what to do.
+/// Waits for `answer`, the `Hello` response of the seed at `address`. On failure, returns a message that says why and
+/// what to do.
 async fn answer_of(
     address: &str,
     answer: impl Future<Output = Result<HelloResponse, Error>>,
@@ -129,8 +131,8 @@ async fn answer_of(
     }
 }
 
-/// Checks that a broker which already has a cluster may start. Asks all seeds in parallel for their cluster. Also asks
-/// at this broker's own `earlier` addresses whether another broker uses its identity.
+/// Checks that a restarting broker may rejoin its cluster. Asks all seeds in parallel which cluster they belong to.
+/// Also probes `earlier`, this broker's previous addresses, for a second broker with the same identity.
 ///
 /// Seeds that do not answer are ignored, because a cluster must be able to start while some brokers are down. Brokers
 /// of other clusters at earlier addresses are ignored too, because addresses are reused.
@@ -152,7 +154,7 @@ where
     }
 }
 
-/// Asks the broker at each address once. The returned [`Discovery`] has their answers.
+/// Sends one `Hello` request to each address, and returns a [`Discovery`] that contains the responses.
 async fn ask_once<H, A>(me: &ThisBroker, addresses: &[String], hello: &H) -> Discovery
 where
     H: Fn(String) -> A,

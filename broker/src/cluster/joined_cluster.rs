@@ -1,5 +1,5 @@
-//! Cluster membership of this broker. Calls from other brokers are answered from it, even before this broker has
-//! joined.
+//! What this broker knows about its cluster, in memory. The peer listener uses this state to answer other brokers, even
+//! before this broker has joined.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
@@ -50,7 +50,7 @@ impl JoinedCluster {
         *self.founding.write() = Some(founding);
     }
 
-    /// Sets the network on which other brokers connect.
+    /// Stores a weak reference to this broker's peer network.
     pub(crate) fn attach(&self, network: &Arc<PeerNetwork>) {
         self.network.get_or_init(|| Arc::downgrade(network));
     }
@@ -109,7 +109,7 @@ impl JoinedCluster {
         Ok(founding)
     }
 
-    /// Returns the network on which other brokers connect, or `None` if it does not run.
+    /// Returns this broker's peer network, or `None` if it is not running.
     pub(super) fn network(&self) -> Option<Arc<PeerNetwork>> {
         self.network.get().and_then(Weak::upgrade)
     }

@@ -47,9 +47,8 @@ impl PeerService {
         self.node.get().ok_or_else(|| self.joined.starting())
     }
 
-    /// Handles a heartbeat that another broker sends because it cannot reach the controller. Processes the heartbeat if
-    /// this broker is the controller. Otherwise forwards it to the controller, but only if it came directly from the
-    /// broker it belongs to.
+    /// Handles a relayed heartbeat of a broker that cannot reach the controller directly. The controller processes the
+    /// heartbeat. Any other broker forwards it to the controller, unless it has already been relayed once.
     async fn hand_on_heartbeat(
         &self,
         from: PeerIdentity,

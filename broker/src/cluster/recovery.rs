@@ -32,9 +32,10 @@ use super::controller_client::{ControllerClient, MetadataRecovery};
 use crate::access::{Caller, Operation, Resource};
 use crate::partitions::calls::group;
 
-/// Maximum wait until the surviving replica leads. It is the only voter, so it leads as soon as its log is recovered.
+/// Maximum time that a forced recovery waits for the surviving metadata replica to become leader. As the only voter,
+/// the replica leads as soon as its log is open.
 const RECOVERY_MAX: Duration = Duration::from_secs(30);
-/// Time without an answer after which a broker counts as dead.
+/// Timeout of the `Hello` calls that find out, before a forced recovery, which brokers are still running.
 const HELLO_MAX: Duration = Duration::from_secs(2);
 /// Timeout of a metadata recovery request that is forwarded to the surviving broker.
 const FORWARD_MAX: Duration = Duration::from_secs(60);
@@ -43,8 +44,8 @@ fn refused(text: String) -> Error {
     Error::new(ErrorCode::InvalidRequest, text).with_topic(METADATA_TOPIC)
 }
 
-/// Recovers the metadata from the replica on the broker that `request` names. Forwards the request if that is another
-/// broker.
+/// Handles an operator's request to force-recover the metadata log from one broker's replica. Forwards the request to
+/// that broker unless it is this one.
 ///
 /// # Errors
 /// The recovery is not necessary or not possible. The text says what to do.
@@ -137,9 +138,8 @@ fn check_no_controller(control: &ControllerClient) -> Result<(), Error> {
     }
 }
 
-/// Asks every known broker whether its replica can vote and whether it knows a controller. Returns an error if the
-/// metadata has a majority. A recovery would then create a second copy of the metadata, and both copies would elect a
-/// leader for every partition.
+/// Returns an error if another broker knows a controller, or if a majority of the metadata voters is running. A forced
+/// recovery would then split the cluster: it would have two controllers, and two leaders for every partition.
 async fn check_no_majority(control: &ControllerClient) -> Result<(), Error> {
     let known =
         control.book.all().into_iter().filter(|(broker, entry)| *broker != control.me && !entry.address.is_empty());

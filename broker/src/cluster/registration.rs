@@ -11,9 +11,9 @@ use crate::readiness::Readiness;
 pub(crate) const ANSWER_MAX: Duration = Duration::from_secs(5);
 /// Interval between two attempts to register.
 const REGISTER_EVERY: Duration = Duration::from_millis(100);
-/// Time after which a missing registration is logged. Brokers that start together usually need less.
+/// How long registering may take before the delay is logged. Brokers that start together usually register sooner.
 const LOG_AFTER: Duration = Duration::from_secs(3);
-/// Interval at which a missing registration is logged again.
+/// Interval between log messages saying that this broker is still not registered.
 const LOG_EVERY: Duration = Duration::from_secs(30);
 
 /// Registers this broker with the controller. Tries the brokers that `contacts` returns, one of which is the
@@ -90,7 +90,7 @@ mod tests {
     use super::*;
     use crate::partitions::open::LocalReplicas;
 
-    /// Registers with broker 2. `say` returns its answer to each attempt, which is numbered.
+    /// Registers with a fake controller, broker 2. `say` maps the number of each attempt to the controller's response.
     async fn register_at(
         patience: Duration,
         say: impl Fn(u32) -> Result<RegisterResponse, Error>,

@@ -15,19 +15,19 @@ use crate::partitions::open::{LocalReplica, OpenPartition};
 
 /// Timeout for asking a broker for the status of its replicas. A broker that takes longer counts as unresponsive.
 const ANSWER_MAX: Duration = Duration::from_secs(5);
-/// Timeout of the request for the status of a replica's Raft group. The report then lacks that status, so that one
-/// faulty disk does not delay the whole report.
+/// Timeout for asking a local replica for the status of its Raft group. After a timeout the replica is described
+/// without that status, so that one faulty disk does not hold up the admin request.
 const GROUP_MAX: Duration = Duration::from_millis(200);
-/// Role of a replica whose log is being opened.
+/// Role name reported for a replica whose log is being opened.
 const OPENING: &str = "opening";
-/// Role of a replica that is being copied from another one.
+/// Role name reported for a replica that is receiving a snapshot transfer from another broker.
 const PULLING: &str = "pulling";
-/// Role of a replica that could not be opened.
+/// Role name reported for a replica that could not be opened.
 const FAILED: &str = "failed";
 /// Maximum number of Raft groups whose status is requested in parallel.
 const AT_ONCE: usize = 64;
 
-/// Returns this broker's report on its replicas of `topics`, or on all its replicas if `topics` is empty.
+/// Returns the status of this broker's replicas of `topics`, or of all its replicas if `topics` is empty.
 pub(crate) async fn of_this_broker(node: &Node, topics: &[TopicId]) -> ReportResponse {
     let wanted: HashSet<TopicId> = topics.iter().copied().collect();
     let slots = node.replicas.all().into_iter().filter(|(tp, _)| wanted.is_empty() || wanted.contains(&tp.topic));
@@ -125,7 +125,7 @@ pub(crate) fn health_error(health: &Health) -> Option<Error> {
     }
 }
 
-/// Replica reports of several brokers.
+/// Status of replicas (role, offsets, health), collected from several brokers.
 #[derive(Debug, Default)]
 pub(crate) struct Reports {
     pub(crate) by_broker: HashMap<BrokerId, ReportResponse>,
@@ -134,7 +134,8 @@ pub(crate) struct Reports {
 }
 
 impl Reports {
-    /// Requests the reports of `brokers` in parallel. Skips fenced brokers.
+    /// Asks `brokers` in parallel for the status of their replicas of `topics` (all topics if empty). Skips fenced
+    /// brokers.
     pub(crate) async fn of(node: &Node, brokers: impl IntoIterator<Item = BrokerId>, topics: &[TopicId]) -> Self {
         // A fenced broker would only use up the timeout.
         let is_up =
@@ -175,14 +176,14 @@ impl Reports {
         })
     }
 
-    /// Indexes the reports by broker, partition and replica id.
+    /// Builds an index for looking up a replica's status by broker, partition and replica id.
     pub(crate) fn rows(&self) -> Rows<'_> {
         let rows = self.replicas().map(|(broker, tp, row)| ((broker, tp, row.replica_id), row)).collect();
         Rows { answered: &self.by_broker, rows }
     }
 
-    /// Returns each partition's report by its leader. If several replicas report that they lead a partition, the one
-    /// with the latest term counts.
+    /// Returns, for each partition, the leading broker and the status of its replica. If several replicas claim to lead
+    /// a partition, the one with the highest term wins.
     pub(crate) fn leaders(&self) -> HashMap<TopicPartition, (BrokerId, &ReplicaReport)> {
         let mut leaders: HashMap<TopicPartition, (BrokerId, &ReplicaReport)> = HashMap::new();
         for (broker, tp, report) in self.replicas().filter(|(_, _, report)| report.role == "leader") {
@@ -208,9 +209,9 @@ impl Rows<'_> {
         self.rows.get(&(place.broker, tp, place.replica.get())).copied()
     }
 
-    /// Returns whether the given replica is out of service: its own broker reports that it is being opened or copied,
-    /// or has failed. The partition's leader may not have noticed this yet, for example after a restart. Returns
-    /// `false` if the broker did not answer.
+    /// Returns whether the replica at `place` is out of service according to its own broker: it is missing, is being
+    /// opened, is receiving a snapshot transfer, or has failed. The partition's leader may not have noticed yet.
+    /// Returns `false` if the broker did not answer.
     pub(crate) fn is_away(&self, tp: TopicPartition, place: &Place) -> bool {
         let takes_part = |row: &ReplicaReport| !matches!(row.role.as_str(), OPENING | PULLING | FAILED);
         self.answered.contains_key(&place.broker) && !self.of(tp, place).is_some_and(takes_part)
@@ -223,7 +224,7 @@ pub(crate) mod tests {
 
     use super::*;
 
-    /// Returns the place of a replica. All places in these tests have the same data directory.
+    /// Returns the location of a replica. All replicas in these tests have the same data directory id.
     pub(crate) fn place(broker: i32, replica: u64) -> Place {
         Place {
             broker: BrokerId::new(broker),

@@ -1,6 +1,7 @@
-//! Remembers the open transactions that contain a partition, so that only their first batch waits for the coordinator.
+//! Caches which open transactions a partition has been added to, so that only the first batch of a transaction waits
+//! for the coordinator.
 //!
-//! An outdated entry does no harm: the partition refuses batches whose epoch or number a marker has ended.
+//! An outdated entry does no harm: the partition refuses batches of a transaction that a marker has already ended.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -8,9 +9,11 @@ use std::time::{Duration, Instant};
 use flowstone_protocol::{LeaderEpoch, ProducerEpoch, ProducerId, TransactionNumber};
 use parking_lot::Mutex;
 
-/// Maximum number of remembered producers. At this limit all are removed, and the coordinator is asked again.
+/// Maximum number of producers cached per partition. At this limit the cache is cleared, so each producer's next batch
+/// is checked with the transaction coordinator again.
 const ADDED_MAX: usize = 10_000;
-/// Time after which the coordinator is asked again, because the transaction may have ended long ago.
+/// How long a coordinator's confirmation of an open transaction is cached. After that, the transaction may have ended,
+/// so the coordinator is asked again.
 const ADDED_FOR: Duration = Duration::from_secs(60);
 
 /// A coordinator's confirmation that an open transaction contains the partition.
@@ -18,14 +21,15 @@ const ADDED_FOR: Duration = Duration::from_secs(60);
 pub(crate) struct Confirmation {
     pub(crate) epoch: ProducerEpoch,
     pub(crate) number: Option<TransactionNumber>,
-    /// Leader epoch of the partition at that time. In a later one, another broker may have written the marker.
+    /// Leader epoch of the partition when the coordinator confirmed the transaction. The confirmation is void in later
+    /// epochs, because another leader may have ended the transaction.
     pub(crate) leader_epoch: LeaderEpoch,
 }
 
-/// Recent confirmations for one partition, by producer.
+/// Cache of the open transactions that one partition has been added to, as confirmed by their coordinators.
 #[derive(Debug, Default)]
 pub(crate) struct AddedTransactions {
-    /// Locked only briefly; no `await` while it is held.
+    /// Each producer's confirmed transaction, and when it was cached. The lock is never held across an `await`.
     added: Mutex<HashMap<ProducerId, (Confirmation, Instant)>>,
 }
 
@@ -48,7 +52,8 @@ impl AddedTransactions {
         added.insert(producer, (confirmation, Instant::now()));
     }
 
-    /// Makes the producer's next batch ask the coordinator, because its transaction has ended.
+    /// Removes the producer's transaction from the cache after it has ended. The producer's next batch is then checked
+    /// with the coordinator.
     pub(crate) fn remove(&self, producer: ProducerId) {
         self.added.lock().remove(&producer);
     }

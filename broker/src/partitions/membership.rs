@@ -24,14 +24,14 @@ use crate::partitions::calls::{answer, group, transfer};
 use crate::partitions::membership_exchange::{MembershipExchange, Progress};
 use crate::partitions::open::{LocalReplica, LocalReplicas, Replica};
 
-/// Interval at which Raft groups with pending changes are checked.
+/// Interval at which pending membership changes of Raft groups are advanced.
 const STEP_EVERY: Duration = Duration::from_millis(150);
-/// Interval at which all Raft groups led on this broker are checked.
+/// Interval at which the members of all Raft groups led by this broker are compared with the metadata.
 const SURVEY_EVERY: Duration = Duration::from_secs(2);
 /// Maximum number of Raft groups whose status is requested in parallel.
 const AT_ONCE: usize = 64;
-/// Maximum number of Raft groups that change at the same time. A group that makes no progress blocks others for at most
-/// [`STEPS_MAX`] steps.
+/// Maximum number of Raft groups whose members are changed at the same time. A group that makes no progress blocks
+/// others for at most [`STEPS_MAX`] steps.
 const STEPPING_MAX: usize = 256;
 /// Timeout of the request for the status of a Raft group. A group that takes longer is left to the next check.
 const VIEW_MAX: Duration = Duration::from_secs(1);
@@ -51,16 +51,17 @@ pub(crate) struct MembershipDriver {
     exchange: Arc<MembershipExchange>,
     /// Whether leadership returns to the preferred leaders automatically.
     restores_preferred: bool,
-    /// Time since which the preferred leader of each partition has been in sync again.
+    /// For each partition that waits to return to its preferred leader: the time since which that replica has been in
+    /// sync.
     in_sync_since: HashMap<TopicPartition, Instant>,
     /// Partitions whose Raft group did not match the metadata at the last check of all groups.
     mismatched: HashSet<TopicPartition>,
-    /// Idle (quiesced) Raft groups whose members matched the metadata at offset `settled_by`, each with the time when
-    /// it became idle. The periodic check skips them.
+    /// Quiesced (idle) Raft groups that the periodic check skips, because their members matched the metadata at offset
+    /// `settled_by`. The value is the tick at which the group was quiesced.
     settled: HashMap<TopicPartition, u64>,
     settled_by: Offset,
     steps: JoinSet<()>,
-    /// Raft groups that are being changed, with the task that does it.
+    /// Id of the task that is changing the members of each partition's Raft group, while there is one.
     stepping: HashMap<TopicPartition, task::Id>,
     /// Transfers of leadership to preferred leaders that are in progress.
     transfers: JoinSet<()>,
@@ -103,7 +104,7 @@ impl MembershipDriver {
         }
     }
 
-    /// Returns this broker's replica of the partition if it leads.
+    /// Returns this broker's replica of `tp`, or `None` if that replica is not the leader.
     fn leader(&self, tp: TopicPartition) -> Option<Replica> {
         match self.replicas.get(tp)? {
             LocalReplica::Open(partition) if partition.replica.status().is_ready() => Some(partition.replica.clone()),
@@ -111,8 +112,8 @@ impl MembershipDriver {
         }
     }
 
-    /// Begins to change every Raft group that needs it and is not being changed yet. The groups change in parallel, so
-    /// that a slow one does not delay the others.
+    /// Spawns a task for each Raft group whose members must change, unless one is already running. The tasks run in
+    /// parallel, so that a slow group does not delay the others.
     fn step_all(&mut self) {
         while let Some(ended) = self.steps.try_join_next_with_id() {
             let ended = ended.map_or_else(|error| error.id(), |(id, ())| id);
@@ -256,7 +257,8 @@ impl MembershipDriver {
     }
 }
 
-/// Carries out up to [`STEPS_MAX`] steps that bring one Raft group closer to `goal`.
+/// Makes up to [`STEPS_MAX`] membership changes to bring the Raft group of `replica` closer to `goal`, the members that
+/// the metadata assigns.
 async fn step(replica: &Replica, goal: &GroupGoal, exchange: &MembershipExchange) -> Result<(), Error> {
     for _ in 0..STEPS_MAX {
         let view = group(replica).await?;

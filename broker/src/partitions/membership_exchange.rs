@@ -7,20 +7,22 @@ use flowstone_protocol::{BrokerId, ReplicaId, TopicPartition};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-/// Passes the progress of replica moves to the heartbeat task, and the controller's lists of full and slow disks back.
+/// State shared by the membership task and the heartbeat task. The first stores the progress of replica moves for the
+/// controller. The second stores the controller's lists of brokers with full or slow disks.
 #[derive(Debug, Default)]
 pub(crate) struct MembershipExchange {
     /// Number of Raft groups in which an assigned replica is missing or not in sync.
     pub(super) under_replicated: AtomicUsize,
-    /// Progress of replica changes, by partition. Never held across an `await`.
-    progress: Mutex<HashMap<TopicPartition, Progress>>,
-    /// Brokers with a full disk, according to the controller. No leadership is transferred to them. Never held across
+    /// Progress of each partition's replica move, waiting to be sent to the controller. The lock is never held across
     /// an `await`.
+    progress: Mutex<HashMap<TopicPartition, Progress>>,
+    /// Brokers with a full disk, according to the controller. No leadership is transferred to them. The lock is never
+    /// held across an `await`.
     full: Mutex<HashSet<BrokerId>>,
-    /// Brokers with a slow disk, according to the controller. Leadership does not return to them. Never held across an
-    /// `await`.
+    /// Brokers with a slow disk, according to the controller. They are not restored as preferred leaders. The lock is
+    /// never held across an `await`.
     slow: Mutex<HashSet<BrokerId>>,
-    /// Signalled when there is progress that must be reported.
+    /// Wakes the heartbeat task when a replica move has made progress.
     news: Notify,
 }
 
@@ -38,8 +40,8 @@ impl MembershipExchange {
         self.under_replicated.load(Ordering::Relaxed)
     }
 
-    /// Removes and returns the progress that must be reported. If the report is lost, the next check of all groups
-    /// finds the same progress again.
+    /// Removes and returns the progress of replica moves, for the next heartbeat. If that heartbeat is lost, the
+    /// periodic check of the Raft groups records the same progress again.
     pub(crate) fn take_progress(&self) -> Vec<(TopicPartition, Progress)> {
         self.progress.lock().drain().collect()
     }
@@ -48,7 +50,7 @@ impl MembershipExchange {
         !self.progress.lock().is_empty()
     }
 
-    /// Waits until there is progress that must be reported.
+    /// Waits until a replica move has made progress that must be sent to the controller.
     pub(crate) async fn has_news(&self) {
         self.news.notified().await;
     }
@@ -65,7 +67,7 @@ impl MembershipExchange {
         *self.slow.lock() = slow;
     }
 
-    /// Returns the brokers with a full or slow disk. Leadership does not return to them.
+    /// Returns the brokers with a full or slow disk. They are not restored as preferred leaders.
     pub(super) fn unfit(&self) -> HashSet<BrokerId> {
         &self.full() | &*self.slow.lock()
     }

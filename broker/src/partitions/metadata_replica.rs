@@ -1,5 +1,5 @@
-//! This broker's replica of the metadata. It is opened before any metadata can be read. If the controller assigns a
-//! different replica to this broker, that one replaces it.
+//! Opens this broker's replica of the metadata log, and replaces it when the controller assigns a new one. Unlike other
+//! replicas, it must be opened before any metadata can be read.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -40,7 +40,8 @@ pub(crate) struct MetadataReplacement {
 }
 
 impl MetadataReplacement {
-    /// Persists the id `next`, closes the `earlier` replica, and opens the new one.
+    /// Replaces this broker's metadata replica: persists the new id `next`, closes the `earlier` replica, and opens the
+    /// new one.
     pub(super) async fn take(
         self,
         next: ReplicaId,

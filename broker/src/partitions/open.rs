@@ -1,4 +1,4 @@
-//! Replicas that are open on this broker, and what the services need to know about them.
+//! Registry of the replicas on this broker, in which request handlers look up partitions.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use super::added_transactions::AddedTransactions;
 /// Handle of a partition's replica on this broker.
 pub(crate) type Replica = ReplicaHandle<PartitionMachine>;
 
-/// An open replica of a partition, with what the services need to know about the topic.
+/// An open replica on this broker, together with the name and settings of its topic.
 #[derive(Debug)]
 pub(crate) struct OpenPartition {
     pub(crate) tp: TopicPartition,
@@ -58,7 +58,7 @@ impl OpenPartition {
         }
     }
 
-    /// Returns this partition with `view` as the committed state of its state machine.
+    /// Sets `view`, through which the committed state of the replica's state machine is read.
     #[must_use]
     pub(crate) fn viewed(self, view: MachineView) -> Self {
         Self { view, ..self }
@@ -101,13 +101,13 @@ pub(crate) enum LocalReplica {
     Refused(Box<Error>),
 }
 
-/// All replicas on this broker. The services look up partitions here.
+/// All replicas on this broker. Request handlers look up partitions here.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct LocalReplicas {
-    /// Replicas by partition. Only the reconciler adds and removes them. Readers clone an entry and do not `await`
-    /// while they hold the lock.
+    /// State of each partition's local replica. Only the reconciler adds and removes them. Readers clone an entry and
+    /// do not `await` while they hold the lock.
     slots: Arc<RwLock<HashMap<TopicPartition, LocalReplica>>>,
-    /// Number of changes so far. Watchers are notified of each change.
+    /// Counter that is incremented to notify watchers when a replica is added or removed, or its status changes.
     changes: Arc<watch::Sender<u64>>,
 }
 

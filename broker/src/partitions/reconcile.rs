@@ -37,7 +37,7 @@ const START_OPENINGS_MAX: Duration = Duration::from_secs(120);
 /// Reads the committed metadata and makes this broker's replicas match it.
 #[derive(Debug)]
 pub(crate) struct Reconciler {
-    /// A weak reference, so that the broker can stop the shards at any time.
+    /// Shards that run the replicas. The reference is weak, so that the broker can stop them at any time.
     pub(crate) shards: Weak<Shards<PartitionMachine>>,
     pub(crate) data_dir: Arc<DataDir>,
     pub(crate) table: Published<MetadataTable>,
@@ -45,18 +45,18 @@ pub(crate) struct Reconciler {
     pub(crate) directory: DirectoryId,
     /// Settings for the state machines of the internal topics.
     pub(crate) machine_rules: MachineRules,
-    /// Metadata offset up to which the replicas match the metadata. `None` until they were compared for the first time.
+    /// Metadata offset up to which the local replicas have been reconciled. `None` before the first reconciliation.
     done: Option<Offset>,
-    /// Last forced recovery of the metadata log as of the last reconciliation. After another one, all replicas are
-    /// reconciled again.
+    /// Id of the last forced recovery of the metadata log that the reconciler has seen. When the id changes, all
+    /// replicas are reconciled from scratch.
     recovery: i64,
     /// Tasks that open replicas. When a task ends, its replica is compared with the metadata again, because a change
     /// could not be applied while the replica was being opened.
     openings: JoinSet<(TopicPartition, LocalReplica)>,
     /// Handle of the task that opens the replica of each partition. Removing the replica aborts the task.
     opening: HashMap<TopicPartition, AbortHandle>,
-    /// Tasks that close replicas which this broker no longer has. A new replica of the same partition is opened only
-    /// after its task has ended.
+    /// Tasks that close replicas which are no longer assigned to this broker. A new replica of the same partition is
+    /// not opened until the old one is closed.
     clearings: JoinSet<()>,
     clearing: HashMap<TopicPartition, task::Id>,
     /// The task that notifies watchers when the leadership or health of a replica changes.
@@ -69,7 +69,8 @@ pub(crate) struct Reconciler {
     recoveries: Option<mpsc::Receiver<MetadataRecovery>>,
 }
 
-/// Waits until the controller assigns a different metadata replica to this broker. Never returns if there is no sender.
+/// Waits until the controller assigns a different metadata replica to this broker. Never returns if `wanted` is `None`
+/// or closed.
 async fn metadata_replica_changed(wanted: &mut Option<watch::Receiver<ReplicaId>>) {
     if let Some(wanted) = wanted
         && wanted.changed().await.is_ok()
@@ -79,7 +80,8 @@ async fn metadata_replica_changed(wanted: &mut Option<watch::Receiver<ReplicaId>
     std::future::pending().await
 }
 
-/// Returns the next request to recover the metadata from this broker. Never returns if there is no sender.
+/// Waits for the next request to force-recover the metadata log from this broker's replica. Never returns if
+/// `recoveries` is `None` or closed.
 async fn next_recovery(recoveries: &mut Option<mpsc::Receiver<MetadataRecovery>>) -> MetadataRecovery {
     if let Some(recoveries) = recoveries
         && let Some(recovery) = recoveries.recv().await
@@ -128,10 +130,12 @@ impl Reconciler {
         }
     }
 
-    /// Compares all replicas with the metadata for the first time, and waits for the replicas that this opens.
+    /// Runs the first reconciliation at startup: opens the replicas that the metadata assigns to this broker, and waits
+    /// for them.
     ///
-    /// Returns when every local replica has failed or is open, and those without peers lead. Returns after
-    /// [`START_OPENINGS_MAX`] at the latest, so that one faulty folder does not make all other partitions unavailable.
+    /// Returns when every local replica has failed or is open, and every single-replica partition has elected its
+    /// leader. Returns after [`START_OPENINGS_MAX`] at the latest, so that one faulty folder does not make all other
+    /// partitions unavailable.
     pub(crate) async fn catch_up(&mut self) {
         let identity_file = self.replacement.as_ref().map(|replacement| Arc::clone(&replacement.identity_file));
         remove_unassigned(&self.table, &self.data_dir, identity_file).await;
@@ -171,7 +175,7 @@ impl Reconciler {
         }
     }
 
-    /// Applies all changes of the metadata since the last call to this broker's replicas.
+    /// Opens, reconfigures and removes local replicas to match the metadata changes since the last call.
     fn pass(&mut self) {
         let Differences { applied, recovery, wanted, gone, removal } = self.compare();
         let Some(shards) = self.shards.upgrade() else { return };
@@ -244,8 +248,8 @@ impl Reconciler {
         }
     }
 
-    /// Begins to manage this broker's replica of the metadata, which was opened before any metadata existed. The
-    /// reconciler replaces it when the controller assigns a different one.
+    /// Puts this broker's metadata replica, which was opened earlier during startup, under the reconciler's control.
+    /// The reconciler replaces the replica when the controller assigns a new one.
     pub(crate) fn adopt(
         &mut self,
         partition: &Arc<OpenPartition>,
@@ -257,8 +261,8 @@ impl Reconciler {
         self.recoveries = Some(recoveries);
     }
 
-    /// Recovers the metadata from the replica on this broker. An operator requests this after a majority is lost for
-    /// good.
+    /// Force-recovers the metadata log by reopening this broker's replica as the only voter. An operator requests this
+    /// after a majority of the voters is lost for good.
     fn recover(&mut self, recovery: MetadataRecovery) {
         let Some(replacement) = &self.replacement else { return };
         let Some(LocalReplica::Open(earlier)) = self.replicas.get(METADATA_PARTITION) else { return };
@@ -367,8 +371,8 @@ impl Reconciler {
         })
     }
 
-    /// Returns the replicas on this broker that the recovered metadata does not contain, or for which it contains an
-    /// earlier replica.
+    /// Returns the partitions whose local replica is missing from `table` after a forced recovery of the metadata log.
+    /// This includes replicas for which `table` has an outdated id.
     fn unknown_to(&self, table: &MetadataTable) -> Vec<TopicPartition> {
         let is_known = |tp: TopicPartition, slot: &LocalReplica| {
             let Some(entry) = table.partition(tp) else { return false };
@@ -539,8 +543,8 @@ struct Differences {
 enum Removal {
     /// The files are deleted, because the topic was deleted or the replica was moved to another broker.
     Deleted,
-    /// The files are moved to the folder `set-aside`. The metadata does not contain the replica, but may have lost it
-    /// in a forced recovery.
+    /// The files are moved to the folder `set-aside` instead of being deleted, because a forced recovery of the
+    /// metadata log may have lost the replica's assignment.
     Unknown,
 }
 

@@ -12,8 +12,8 @@ use flowstone_storage::{DataDir, DataDirError, ReplicaIdentity};
 
 use crate::cluster::identity_file::IdentityFile;
 
-/// Folder for replicas that the metadata no longer contains after a recovery with possible data loss. The broker does
-/// not read these files again.
+/// Folder that keeps the files of replicas which are missing from the metadata after a forced recovery of the metadata
+/// log. The broker never reads these files again.
 pub(crate) const SET_ASIDE: &str = "set-aside";
 
 /// Removes folders of replicas that the metadata does not assign to this data directory. Such folders remain if the

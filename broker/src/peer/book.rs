@@ -14,8 +14,8 @@ pub struct PeerEntry {
     /// Address of the broker's peer listener, as `host:port`. If it is empty, the address is unknown and no connection
     /// is opened.
     pub address: String,
-    /// Data directory with which the broker is registered. If it is `None`, the directory is unknown and the broker's
-    /// streams are refused.
+    /// Id of the data directory with which the broker is registered. `None` if unknown; Raft streams from the broker
+    /// are then refused.
     pub directory: Option<DirectoryId>,
 }
 
@@ -80,8 +80,8 @@ impl PeerBook {
         });
     }
 
-    /// Changes a broker's address to the one that the broker itself has sent. Stores `directory` only if the broker's
-    /// data directory is unknown, because a registration takes precedence.
+    /// Stores the address that a broker has announced for itself. `directory` is stored only if none is known yet,
+    /// because the registered directory takes precedence.
     pub fn introduce(&self, broker: BrokerId, address: &str, directory: DirectoryId) {
         self.change(|entries| {
             let entry = entries.entry(broker).or_insert_with(|| PeerEntry { address: String::new(), directory: None });
@@ -92,8 +92,8 @@ impl PeerBook {
         });
     }
 
-    /// Stores the process with which a broker is registered, and the broker's address. If a different process of the
-    /// broker has open streams, they end.
+    /// Records the incarnation and address with which `broker` is registered. Open Raft streams from any other
+    /// incarnation of that broker are closed.
     pub fn set_registered_process(&self, broker: BrokerId, incarnation: u64, address: &str) {
         let start = RegisteredProcess { incarnation, address: address.to_owned() };
         self.change(|_| {
@@ -104,8 +104,8 @@ impl PeerBook {
         });
     }
 
-    /// Records that a process of a broker has opened a stream to this one. If it is the registered process, this
-    /// restores its registered address.
+    /// Resets the address of `broker` to its registered address, if `incarnation` is its registered process. Called
+    /// when that broker opens a Raft stream to this one.
     ///
     /// Why the address may be wrong:
     ///

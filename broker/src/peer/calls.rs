@@ -6,8 +6,8 @@ use flowstone_replication::{GroupMessage, Machine, PullAnswer, PullRequest, Repl
 
 use super::identity::PeerIdentity;
 
-/// Answers calls from other brokers. Each method states which checks the caller has passed. An error is sent with its
-/// code and leader hint, so the calling [`super::PeerClient`] returns the same error.
+/// Handlers for calls from other brokers. The network verifies the caller's identity first; each method says what it
+/// may assume. Errors reach the calling [`super::PeerClient`] unchanged, including their code and leader hint.
 #[tonic::async_trait]
 pub trait PeerCalls: Send + Sync + 'static {
     /// Returns this broker's identity and cluster. The caller may have no cluster, or belong to a different one.
@@ -23,18 +23,18 @@ pub trait PeerCalls: Send + Sync + 'static {
         request: pb::BrokerHeartbeatRequest,
     ) -> Result<pb::BrokerHeartbeatResponse, Error>;
 
-    /// Runs a call that another broker forwards to this one. The caller is registered.
+    /// Runs a call that another broker forwards to this one. Only registered brokers can call this.
     async fn forward(&self, from: PeerIdentity, request: pb::ForwardRequest) -> Result<pb::ForwardResponse, Error>;
 
-    /// Returns the state of the replicas on this broker. The caller is registered.
+    /// Returns the state of the replicas on this broker. Only registered brokers can call this.
     async fn report(&self, from: PeerIdentity, request: pb::ReportRequest) -> Result<pb::ReportResponse, Error>;
 
-    /// Transfers the leadership of a partition on this broker, or force-recovers it from the local replica. The caller
-    /// is registered.
+    /// Transfers the leadership of a partition from this broker to another replica. Only registered brokers can call
+    /// this.
     async fn instruct(&self, from: PeerIdentity, request: pb::InstructRequest) -> Result<pb::InstructResponse, Error>;
 
     /// Adds partitions to transactions that this broker coordinates. It is called before the first write to these
-    /// partitions. The caller is registered.
+    /// partitions. Only registered brokers can call this.
     async fn add_to_transaction(
         &self,
         _from: PeerIdentity,
@@ -46,8 +46,8 @@ pub trait PeerCalls: Send + Sync + 'static {
         ))
     }
 
-    /// Writes the markers that end committed or aborted transactions, in partitions that this broker leads. The caller
-    /// is registered.
+    /// Writes transaction commit or abort markers to partitions that this broker leads. Only registered brokers can
+    /// call this.
     async fn write_markers(
         &self,
         _from: PeerIdentity,
@@ -61,9 +61,9 @@ pub trait PeerCalls: Send + Sync + 'static {
 pub trait PeerEvents: Send + Sync + 'static {
     /// Handles Raft messages that have arrived from another broker.
     fn deliver(&self, from: BrokerId, messages: Vec<GroupMessage>);
-    /// Handles the loss of messages to a broker. Their queue was full, or their stream broke.
+    /// Called when Raft messages to `broker` were dropped, because the send queue was full or the stream broke.
     fn unreachable(&self, broker: BrokerId);
-    /// Handles a connection that the other broker has closed or reset. Most likely that broker's process has ended.
+    /// Called when `broker` has closed or reset its connection, most likely because its process has ended.
     fn peer_gone(&self, broker: BrokerId);
     /// Serves another broker's request for a checkpoint or a range of a log, as in a snapshot transfer.
     fn serve_pull(&self, request: PullRequest, reply: Reply<Result<PullAnswer, Error>>);

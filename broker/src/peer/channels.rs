@@ -6,8 +6,8 @@ use flowstone_protocol::BrokerId;
 use parking_lot::Mutex;
 use tonic::transport::Channel;
 
-/// Connections for calls to other brokers. They are opened when needed. Ranges of logs are copied on a separate
-/// connection, so that small calls do not wait behind them.
+/// Connections for calls to other brokers. They are opened when needed. Snapshot transfers use a separate connection,
+/// so that small calls do not wait behind them.
 #[derive(Debug, Default)]
 pub(crate) struct Channels {
     /// Open connections, each with the address to which it was opened. Locked for single reads and changes only.

@@ -96,7 +96,7 @@ impl PeerClient {
         ReportResponse
     );
     call!(
-        /// Asks a broker to transfer the leadership of a partition, or to force-recover it from its own replica.
+        /// Asks the leader of a partition to transfer its leadership to another replica.
         instruct,
         InstructRequest,
         InstructResponse
@@ -116,7 +116,7 @@ impl PeerClient {
         WriteMarkersResponse
     );
 
-    /// Requests a range of a log from a broker that has a replica of it.
+    /// Fetches a checkpoint or a log range from broker `to`, as part of a snapshot transfer.
     pub(crate) async fn pull(
         &self,
         to: BrokerId,
@@ -129,7 +129,8 @@ impl PeerClient {
         self.heard(to, Lane::Ranges, &address, answer).await
     }
 
-    /// Returns a client for calls to broker `to`, and the broker's address.
+    /// Returns the address of broker `to` and a gRPC client for it. `lane` selects the connection: one is for snapshot
+    /// transfers, the other for all other calls.
     fn to(&self, to: BrokerId, lane: Lane) -> Result<(String, GrpcClient<Channel>), Error> {
         let address = match self.shared.book.get(to) {
             Some(entry) if !entry.address.is_empty() => entry.address,
@@ -151,7 +152,8 @@ impl PeerClient {
         Ok((address, grpc(channel)))
     }
 
-    /// Returns the answer of broker `to`, unless it was sent by a different broker that now uses the same address.
+    /// Passes on `answer`, the result of a call to broker `to`. If the call was refused, first checks whether a
+    /// different broker has taken over `address`.
     ///
     /// The address may have led to another broker when the connection was opened. So after a refusal, the next call
     /// opens a new connection. If the refusal came from another broker, it is replaced by a retriable error.
@@ -185,8 +187,8 @@ impl PeerClient {
         }
     }
 
-    /// Returns a description of the broker that now uses the `address` of broker `to`. Returns `None` if `to` still
-    /// uses it, or if nothing answers.
+    /// Checks whether another broker has taken over `address` from broker `to`, and returns a message that names it.
+    /// Returns `None` if `to` still listens there, or if nothing answers.
     pub(crate) async fn other_broker(&self, to: BrokerId, address: &str) -> Option<String> {
         let answer = self.hello(address, pb::HelloRequest::default(), PROBE_TIMEOUT).await.ok()?;
         let there = PeerIdentity::from_caller(answer.answerer.as_ref()).ok()?;
@@ -253,12 +255,13 @@ async fn answered_at<T>(
 /// Text in the error of every call that did not reach its broker. [`is_unanswered`] looks for it.
 const UNREACHED: &str = "cannot be reached";
 
-/// Returns whether a call got no answer at all, neither from the called broker nor from a broker in between.
+/// Returns whether `error` means that a call timed out or could not reach its broker.
 pub(crate) fn is_unanswered(error: &Error) -> bool {
     error.code == ErrorCode::TimedOut || (error.code == ErrorCode::NoLeader && error.message.contains(UNREACHED))
 }
 
-/// Returns the error of a failed call. This is the called broker's error if it sent one.
+/// Converts the gRPC status of a failed call to an error. An error sent by the called broker is returned unchanged.
+/// `whom` names that broker in messages.
 fn error_of(whom: &str, status: &Status) -> Error {
     if let Some(error) = Error::from_status(status) {
         return error;

@@ -4,25 +4,25 @@ use std::time::Duration;
 
 use crate::config::LimitsConfig;
 
-/// Settings of a [`super::PeerNetwork`]. Brokers use those from [`PeerConfig::new`], tests also use others.
+/// Settings of a [`super::PeerNetwork`]. Brokers use the values from [`PeerConfig::new`]; only tests change them.
 #[derive(Clone, Debug)]
 pub struct PeerConfig {
-    /// Limits of the peer listener. They are those of the client listener, except for the number of connections.
+    /// Limits of the peer listener: those of the client listener, adjusted for traffic between brokers.
     pub limits: LimitsConfig,
     /// Limits of the queue for votes, heartbeats and their answers. There is one such queue for each other broker.
     pub votes_queue: QueueLimits,
     /// Limits of the queue for appends and their answers. There is one such queue for each other broker.
     pub appends_queue: QueueLimits,
-    /// Maximum size of a stream message. The largest one has a single batch of the maximum size.
+    /// Maximum size of one gRPC message on a Raft stream. It must be enough for one record batch of the maximum size.
     pub message_bytes_max: usize,
     /// Time limit for opening a connection.
     pub connect_timeout: Duration,
-    /// Time limit for the first message of a new stream, which identifies the sender, and for the answer to it.
+    /// Timeout of the handshake on a new Raft stream, in which both brokers identify themselves.
     pub hello_timeout: Duration,
     /// Interval between HTTP/2 pings on a connection.
     pub keepalive_interval: Duration,
-    /// Time without an answer to a ping after which a connection is closed. TCP itself would retry for minutes, with
-    /// growing pauses, and would continue long after the network has recovered.
+    /// How long an HTTP/2 ping may go unanswered before the connection is closed. Without this, TCP would back off for
+    /// minutes and resume long after the network has recovered.
     pub keepalive_timeout: Duration,
     /// Pause after the first failed attempt to connect. It doubles with each further failure.
     pub backoff_min: Duration,
@@ -45,14 +45,15 @@ pub struct QueueLimits {
     pub bytes_max: usize,
 }
 
-/// Maximum size of the response to a call. Large responses are the checkpoint of the metadata with very many
-/// partitions, a range with one very large batch, and a report on very many replicas.
+/// Maximum size of a response from another broker. It must be enough for the metadata checkpoint of a huge cluster, a
+/// log range with one very large batch, or the status of very many replicas.
 pub(crate) const RESPONSE_BYTES_MAX: usize = 256 << 20;
 /// Maximum number of connections from other brokers. Each broker has four, two of which are for streams.
 const CONNECTIONS_MAX: usize = 4096;
 /// Maximum number of open calls on one connection.
 const STREAMS_PER_CONNECTION: u32 = 64;
-/// Maximum size of a batch. Only the metadata of very many partitions needs it; batches of clients are smaller.
+/// Maximum size of a record batch sent between brokers. Only metadata batches get this large; batches from clients are
+/// smaller.
 const BATCH_BYTES_MAX: usize = 64 << 20;
 /// Maximum size of everything in a message except its batches.
 const MESSAGE_OVERHEAD_BYTES: usize = 1 << 20;
@@ -62,7 +63,8 @@ const _: () = assert!(RESPONSE_BYTES_MAX > BATCH_BYTES_MAX + MESSAGE_OVERHEAD_BY
 const CALL_OVERHEAD_BYTES: usize = 4 << 10;
 
 impl PeerConfig {
-    /// Returns the settings of a broker with the limits in its configuration.
+    /// Creates the peer network's settings. Size and connection limits are derived from `limits`, the broker's
+    /// configured limits; all other values are fixed.
     pub fn new(limits: &LimitsConfig) -> Self {
         let mut limits = limits.clone();
         let message_bytes_max = limits.request_bytes.max(BATCH_BYTES_MAX) + MESSAGE_OVERHEAD_BYTES;

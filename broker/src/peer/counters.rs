@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::net::connections::ConnectionMetrics;
 
-/// Values of the peer network's counters since its start, and current values.
+/// Snapshot of the peer network's metrics: counters since the start, and gauges.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PeerStats {
     /// Number of Raft messages sent, including heartbeats.
@@ -17,13 +17,13 @@ pub struct PeerStats {
     pub bytes_received: u64,
     /// Number of messages that were dropped because their queue was full or their stream broke.
     pub messages_dropped: u64,
-    /// Number of streams that this broker has opened and others have accepted.
+    /// Number of Raft streams that this broker has successfully opened to other brokers.
     pub streams_opened: u64,
     /// Number of streams and calls from other brokers that this broker has refused.
     pub refused: u64,
-    /// Number of bytes that this broker has copied from the logs of others.
+    /// Number of bytes that this broker has received in snapshot transfers.
     pub pulled_bytes: u64,
-    /// Number of bytes that other brokers have copied from logs on this one.
+    /// Number of bytes that this broker has sent in snapshot transfers.
     pub served_bytes: u64,
     /// Number of brokers to which both the vote stream and the append stream are open.
     pub brokers_connected: u64,

@@ -25,11 +25,12 @@ pub struct PeerIdentity {
 /// Condition that the caller must meet before a broker answers a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Trust {
-    /// The caller has the same protocol version. This is enough for calls of brokers that look for their cluster.
+    /// Any broker with the same protocol version may call. Used for `Hello`, which brokers send before they have joined
+    /// a cluster.
     Anyone,
     /// The caller belongs to the same cluster. It need not be registered.
     SameCluster,
-    /// The caller is registered in the same cluster, with the data directory that it names.
+    /// The caller must be registered in this cluster, and its data directory id must match the registration.
     Registered,
 }
 
@@ -136,7 +137,7 @@ pub(crate) fn check_caller(
     Ok(from)
 }
 
-/// Checks whether a broker is registered with the data directory that it names.
+/// Checks that the calling broker's data directory id matches its registration.
 ///
 /// # Errors
 /// The broker is not registered, or is registered with a different data directory.

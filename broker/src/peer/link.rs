@@ -22,11 +22,12 @@ pub(crate) struct Link {
     pub(super) kind: StreamKind,
     pub(super) queue: Queue,
     pub(super) connected: AtomicBool,
-    /// Notified when the other broker is running again. This ends the pause before the next attempt to connect.
+    /// Notified when the other broker is known to be running again, to cut the reconnect backoff short.
     pub(super) retry: Notify,
     /// Notified when the other broker has left the cluster.
     pub(super) over: Notify,
-    /// Decides when to log that the broker is unreachable. Shared by its vote and append streams; locked only briefly.
+    /// Decides when to log that the other broker is unreachable. The vote stream and the append stream to that broker
+    /// share this state. Locked only briefly.
     pub(super) reach: Arc<Mutex<Reachability>>,
 }
 
@@ -63,7 +64,7 @@ impl Link {
         self.queue.waiting()
     }
 
-    /// Ends the current pause before an attempt to connect, or the next pause if there is none now.
+    /// Cuts the current reconnect backoff short. If none is in progress, the next one is skipped.
     pub(crate) fn retry_now(&self) {
         self.retry.notify_one();
     }

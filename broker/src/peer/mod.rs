@@ -1,5 +1,5 @@
 //! The network between brokers. Each broker has two streams to each other broker, which carry the messages of all Raft
-//! groups. It also copies ranges of logs and makes calls. See `docs/internals/network.md`.
+//! groups. The network also carries snapshot transfers and gRPC calls. See `docs/internals/network.md`.
 //!
 //! What the network guarantees:
 //!

@@ -25,7 +25,7 @@ use super::shared::{NetworkState, Peer};
 use super::stream_kind::StreamKind;
 use super::{sending, server};
 
-/// All connections between this broker and the others: message streams, copied ranges of logs, and calls. The network
+/// All connections between this broker and the others: Raft streams, snapshot transfers, and gRPC calls. The network
 /// stops when this is dropped.
 #[derive(Debug)]
 pub struct PeerNetwork {
@@ -62,8 +62,7 @@ impl PeerNetwork {
         }
     }
 
-    /// Sets the cluster to which this broker belongs. The broker then names it in every call and at the start of every
-    /// stream.
+    /// Sets this broker's cluster id, which is then sent with every call and at the start of every Raft stream.
     pub fn set_cluster(&self, cluster: ClusterId) {
         self.shared.identity.write().cluster = Some(cluster);
     }
@@ -100,9 +99,8 @@ impl PeerNetwork {
         server::serve(Arc::clone(&self.shared), listener, calls, client_address, drain, cut).await
     }
 
-    /// Checks whether the process that sent `from` may act for its broker. It may not if a different process is
-    /// registered for this broker and has open streams to this one. One of the two processes then runs on a copied data
-    /// directory, and both would vote with the same replica ids.
+    /// Refuses the caller `from` if another process is registered under the same broker id and is still connected to
+    /// this broker. One of the two then runs on a copied data directory, and both would vote with the same replica ids.
     ///
     /// # Errors
     /// The registered process has open streams to this broker.
@@ -122,7 +120,7 @@ impl PeerNetwork {
         self.shared.accepted.lock().retain(|(from, _), _| *from != broker);
     }
 
-    /// Returns the counters and current values of this network.
+    /// Returns a snapshot of this network's metrics.
     pub fn figures(&self) -> PeerStats {
         let connected = |peer: &&Arc<Peer>| peer.votes.is_connected() && peer.appends.is_connected();
         let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);

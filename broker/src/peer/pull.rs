@@ -17,13 +17,13 @@ use tokio::time::{Instant, sleep_until, timeout};
 use super::client::PeerClient;
 use super::shared::NetworkState;
 
-/// Maximum size of one response, unless it has a single batch that is larger.
+/// Maximum size of one snapshot transfer response. A single batch may exceed it.
 const PULL_BYTES_MAX: u32 = 16 << 20;
-/// Assumed size of a checkpoint before it has arrived. The rate limit needs it.
+/// Number of bytes charged to the rate limit for fetching a checkpoint, until its real size is known.
 const CHECKPOINT_BYTES_GUESS: u32 = 64 << 10;
 /// Maximum time for which another broker's snapshot transfer request is queued before it is refused.
 const TURN_MAX: Duration = Duration::from_secs(5);
-/// Copies one range of a log from broker `from`. Passes the result to `asked`, also after an error.
+/// Fetches a checkpoint or a log range from broker `from`, and sends the result or the error to `asked`.
 pub(crate) async fn run(shared: Arc<NetworkState>, from: BrokerId, request: PullRequest, asked: PendingReply) {
     let answer = pull(&shared, from, request).await;
     asked.answer(answer);
@@ -52,7 +52,7 @@ async fn pull(shared: &Arc<NetworkState>, from: BrokerId, request: PullRequest) 
     from_pb(from, request, response?)
 }
 
-/// Answers the request of another broker for a range of a log. The caller has already been checked.
+/// Serves another broker's request for a checkpoint or a log range. That broker's identity must already be verified.
 pub(crate) async fn serve(shared: &NetworkState, request: &pb::PullRequest) -> Result<pb::PullResponse, Error> {
     let request = request_of(request)?;
     let Ok(Ok(_turn)) = timeout(TURN_MAX, shared.serve_limits.turns.acquire()).await else {

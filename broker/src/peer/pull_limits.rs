@@ -44,12 +44,12 @@ impl ServeLimits {
     }
 }
 
-/// Limits the average number of bytes that are copied per second.
+/// Rate limiter for the bytes that this broker fetches in snapshot transfers.
 #[derive(Debug)]
 pub(super) struct Rate {
     /// Maximum number of bytes per second. 0 means that there is no limit.
     bytes_per_second: u64,
-    /// Earliest time at which the next range may be copied. Locked for single reads and changes only.
+    /// Earliest time at which the next snapshot transfer request may be sent. Locked for single reads and changes only.
     next: Mutex<Option<Instant>>,
 }
 
@@ -58,7 +58,7 @@ impl Rate {
         Self { bytes_per_second, next: Mutex::new(None) }
     }
 
-    /// Reserves `bytes` bytes. Returns the time from which they may be copied.
+    /// Charges `bytes` to the rate limit, and returns the earliest time at which they may be fetched.
     pub(super) fn take(&self, bytes: usize, now: Instant) -> Instant {
         if self.bytes_per_second == 0 {
             return now;
@@ -70,7 +70,7 @@ impl Rate {
         begin
     }
 
-    /// Corrects a reservation of `taken` bytes after `actual` bytes were copied.
+    /// Adjusts the rate limiter after a request that was charged `taken` bytes but transferred `actual` bytes.
     pub(super) fn correct(&self, taken: usize, actual: usize) {
         let mut next = self.next.lock();
         let Some(at) = *next else { return };

@@ -1,4 +1,4 @@
-//! Queue of the messages that wait for one stream to another broker.
+//! Send queue for the Raft messages of one stream to another broker.
 
 use std::collections::VecDeque;
 use std::task::{Context, Poll};
@@ -20,7 +20,7 @@ pub(crate) struct Queue {
     limits: QueueLimits,
     /// Messages in the queue. Locked only to add or remove messages, never while waiting.
     waiting: Mutex<Waiting>,
-    /// The task that sends the messages.
+    /// Waker of the task that sends the queued messages.
     task: AtomicWaker,
 }
 
@@ -64,8 +64,8 @@ impl Queue {
         left
     }
 
-    /// Moves the oldest messages to `into`. Moves at least one message, and then as many as fit into `items_max` items
-    /// and `bytes_aim` bytes.
+    /// Moves the oldest messages to `into`, up to `bytes_aim` bytes and `items_max` items (messages and their log
+    /// entries). The first message is moved even if it exceeds these limits.
     pub(crate) fn take(&self, into: &mut Vec<GroupMessage>, items_max: usize, bytes_aim: usize) {
         let (mut items, mut bytes) = (0, 0);
         let mut waiting = self.waiting.lock();
@@ -84,8 +84,8 @@ impl Queue {
         }
     }
 
-    /// Returns ready if the queue has messages, or if dropped messages must be reported. Otherwise wakes the task of
-    /// `cx` when that is so.
+    /// Returns `Ready` if there are messages to send or dropped messages to report. Otherwise the task of `cx` is woken
+    /// when there are.
     pub(crate) fn poll_work(&self, cx: &mut Context<'_>) -> Poll<()> {
         self.task.register(cx.waker());
         let waiting = self.waiting.lock();

@@ -5,18 +5,19 @@ use std::time::{Duration, Instant};
 
 use super::stream_kind::StreamKind;
 
-/// Duration after which an interruption is logged. Starting brokers connect sooner.
+/// How long connections with another broker must keep failing before a warning is logged. Starting brokers normally
+/// connect sooner.
 const LOG_AFTER: Duration = Duration::from_secs(5);
-/// Interval at which a lasting interruption is logged again.
+/// Interval at which the warning is repeated while connections with another broker keep failing.
 const LOG_AGAIN_AFTER: Duration = Duration::from_mins(5);
 
-/// Maximum gap between two refusals of other brokers that count as one lasting problem.
+/// Maximum time between two refused calls or streams for both to count as the same ongoing problem.
 const REFUSED_AGAIN_WITHIN: Duration = Duration::from_secs(15);
 
 /// Tracks for how long another broker has been unreachable, to limit warnings about it.
 #[derive(Debug, Default)]
 pub(crate) struct Reachability {
-    /// When each stream first failed. `None` for a stream that works.
+    /// Times since which the vote stream and the append stream have been failing. `None` for a stream that works.
     broken: [Option<Instant>; 2],
     reported_at: Option<Instant>,
 }
@@ -26,8 +27,8 @@ impl Reachability {
         &mut self.broken[usize::from(kind == StreamKind::Appends)]
     }
 
-    /// Records that a stream broke or could not be opened. If this must be logged now, returns how long the
-    /// interruption has lasted.
+    /// Records that a stream to the other broker broke or could not be opened. If a warning is due, returns how long
+    /// the stream has been failing.
     pub(crate) fn fails(&mut self, kind: StreamKind, now: Instant) -> Option<Duration> {
         let since = *self.broken(kind).get_or_insert(now);
         let lasts = now.saturating_duration_since(since);
@@ -53,13 +54,13 @@ impl Reachability {
 /// Tracks for how long this broker has been refusing streams and calls of other brokers, to limit warnings about it.
 #[derive(Debug, Default)]
 pub(crate) struct Refusals {
-    /// Times of the first and the last refusal in the current series.
+    /// Times of the first and the latest refused call or stream in the current run of refusals.
     run: Option<(Instant, Instant)>,
     reported_at: Option<Instant>,
 }
 
 impl Refusals {
-    /// Records a refusal. Returns whether it must be logged now.
+    /// Records that this broker refused a call or stream from another broker. Returns whether a warning is due.
     pub(crate) fn refused(&mut self, now: Instant) -> bool {
         let goes_on = |(_, last): &(Instant, Instant)| now.saturating_duration_since(*last) <= REFUSED_AGAIN_WITHIN;
         let first = self.run.filter(goes_on).map_or(now, |(first, _)| first);

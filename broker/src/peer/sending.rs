@@ -39,22 +39,23 @@ use super::shared::NetworkState;
 use super::stream_kind::StreamKind;
 use super::wire::{self, PREFIX_BYTES};
 
-/// Target size of a stream message. The message is one HTTP/2 frame, and large enough to make the cost per frame
-/// negligible.
+/// Target size of the gRPC messages into which Raft messages are packed. Each is sent as one HTTP/2 frame, and this
+/// size makes the cost per frame negligible.
 pub(crate) const MESSAGE_BYTES_AIM: usize = 1 << 20;
-/// Maximum number of items in one stream message. Items are Raft messages, heartbeats and log entries. A single message
-/// with more items is sent alone.
+/// Maximum number of items (Raft messages, heartbeats and log entries) packed into one gRPC message. A Raft message
+/// that exceeds this limit by itself is sent alone.
 const MESSAGE_ITEMS_MAX: usize = 8 << 10;
 /// Maximum number of bytes that HTTP/2 buffers before it writes them to the socket.
 const SEND_BUFFER_BYTES: usize = 2 << 20;
-/// Maximum size of an answer to a stream. The other broker only accepts the stream, or says why it refuses it.
+/// Maximum size of a response on an outgoing Raft stream. Responses are small: they either accept the stream or contain
+/// an error.
 const ANSWER_BYTES_MAX: usize = 16 << 10;
-/// HTTP/2 window for answers to a stream.
+/// HTTP/2 flow-control window for the responses on an outgoing Raft stream.
 const ANSWER_WINDOW_BYTES: u32 = 64 << 10;
 /// Minimum interval between two `unreachable` events while messages are dropped because of a full queue.
 const REPORT_EVERY: Duration = Duration::from_millis(100);
-/// Pause between connection attempts while a different broker uses the address. It ends early if the right broker
-/// connects or its address changes.
+/// Reconnect delay when the wrong broker answers at the target broker's address. The delay ends early if the target
+/// connects to this broker or gets a new address.
 const WRONG_BROKER_PAUSE: Duration = Duration::from_secs(5);
 
 const _: () = assert!(MESSAGE_ITEMS_MAX < wire::ITEMS_MAX);
@@ -163,8 +164,8 @@ impl Link {
         }
     }
 
-    /// Reports that the process of the other broker has ended. Only the stream for votes does so, so that it is
-    /// reported once.
+    /// Raises the `peer_gone` event if `end` shows that the other broker's process has ended. The append stream leaves
+    /// this to the vote stream, so that the event is raised once.
     fn report_end(&self, shared: &NetworkState, end: &End) {
         let is_gone = match end {
             End::Gone(_) => true,
@@ -238,14 +239,14 @@ struct Stream {
     sender: SendStream<Chunks>,
     answers: Answers,
     ping: Option<PingPong>,
-    /// When a ping was sent that is not answered yet.
+    /// Send time of the outstanding HTTP/2 ping, if there is one.
     asked: Option<Instant>,
     keepalive: Interval,
-    /// Messages that are encoded into one stream message. Reused for the next one.
+    /// Reusable buffer for the Raft messages that are packed into the next gRPC message.
     group: Vec<GroupMessage>,
-    /// Whether messages were dropped that have not been reported to Raft yet.
+    /// Whether the queue has dropped messages and Raft has not been notified yet.
     has_unreported_drops: bool,
-    /// When dropped messages were last reported.
+    /// When Raft was last notified of dropped messages.
     reported_at: Option<Instant>,
 }
 
@@ -339,7 +340,7 @@ impl Stream {
         Ok(())
     }
 
-    /// Reports dropped messages to the shards: the first ones at once, further ones every [`REPORT_EVERY`].
+    /// Notifies Raft that a full queue has dropped messages, at most once per [`REPORT_EVERY`].
     fn report_overflow(&mut self, shared: &NetworkState) {
         if self.has_unreported_drops && self.reported_at.is_none_or(|reported_at| reported_at.elapsed() >= REPORT_EVERY)
         {
@@ -380,7 +381,8 @@ impl Stream {
     }
 }
 
-/// Returns whether the other broker accepts a message of this size. Larger messages should never have been created.
+/// Returns whether `message` is within the receiver's size limits. An oversized message is a bug; it is logged and
+/// counted as dropped.
 fn fits(shared: &NetworkState, message: &GroupMessage) -> bool {
     let (bytes, items) = (wire::bytes_of(message), wire::items_of(message));
     if bytes <= shared.config.message_bytes_max && items <= wire::ITEMS_MAX {
@@ -396,7 +398,8 @@ fn fits(shared: &NetworkState, message: &GroupMessage) -> bool {
     false
 }
 
-/// Answers of the other broker to a stream. It accepts the stream, or says why it refuses or ends it.
+/// Reads the responses on an outgoing Raft stream. A response either accepts the stream or says why the other broker
+/// refuses or ends it.
 struct Answers {
     response: Option<ResponseFuture>,
     body: Option<RecvStream>,
@@ -404,7 +407,7 @@ struct Answers {
 }
 
 impl Answers {
-    /// Returns the next answer. Returns an error once the stream has ended.
+    /// Polls for the other broker's next response. Returns an error once the Raft stream has ended.
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<pb::StreamAnswer, End>> {
         loop {
             if let Some(response) = &mut self.response {

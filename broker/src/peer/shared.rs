@@ -31,9 +31,9 @@ pub(crate) struct NetworkState {
     pub(crate) book: PeerBook,
     pub(super) runtime: Handle,
     pub(super) events: OnceLock<Arc<dyn PeerEvents>>,
-    /// Streams to the brokers to which this one has sent a message.
+    /// Outgoing Raft streams, keyed by the receiving broker. They are created when the first message is sent.
     pub(super) peers: RwLock<HashMap<BrokerId, Arc<Peer>>>,
-    /// The newest stream of each kind from each broker. A newer stream replaces the older one, which then ends.
+    /// Incoming Raft streams, keyed by sending broker and kind. A newer stream replaces the older one, which then ends.
     pub(super) accepted: Mutex<HashMap<(BrokerId, StreamKind), Accepted>>,
     pub(crate) receive_limits: ReceiveLimits,
     pub(crate) serve_limits: ServeLimits,
@@ -65,7 +65,8 @@ pub(crate) struct Peer {
 pub(super) struct Accepted {
     /// Identifies the process of the other broker that opened the stream.
     incarnation: u64,
-    /// Closed when the stream has ended. Dropping it ends the stream.
+    /// Tied to the lifetime of the incoming Raft stream: dropping this sender ends the stream, and the channel closes
+    /// when the stream ends.
     until: oneshot::Sender<()>,
 }
 
@@ -90,7 +91,8 @@ impl NetworkState {
         }
     }
 
-    /// Counts a refused stream or call of another broker. Logs a warning if there are many refusals.
+    /// Counts a stream or call that this broker has refused. Logs a warning if refusals persist. `what` describes the
+    /// stream or call in the log.
     pub(crate) fn refused(&self, what: &str, broker: Option<BrokerId>, error: &Error) {
         self.counters.refused.fetch_add(1, Ordering::Relaxed);
         let broker = broker.map(BrokerId::get);
@@ -107,7 +109,8 @@ impl NetworkState {
         2 * self.peers.read().len()
     }
 
-    /// Returns an error if a different process is registered for the sender's broker and has open streams to this one.
+    /// Refuses the caller `from` if another process is registered under the same broker id and has an open Raft stream
+    /// to this broker.
     pub(crate) fn check_incarnation(&self, from: &PeerIdentity) -> Result<(), Error> {
         let Some(registered) = self.book.incarnation_of(from.broker).filter(|start| *start != from.incarnation) else {
             return Ok(());
@@ -132,8 +135,8 @@ impl NetworkState {
         ))
     }
 
-    /// Records an accepted stream. The stream must end when the returned receiver completes. An older stream of the
-    /// same kind from the same broker ends now.
+    /// Registers an incoming Raft stream, and ends any older stream of the same kind from the same broker. The new
+    /// stream must end when the returned receiver completes.
     pub(crate) fn accept(&self, from: BrokerId, incarnation: u64, kind: StreamKind) -> oneshot::Receiver<()> {
         let (until, superseded) = oneshot::channel();
         self.accepted.lock().insert((from, kind), Accepted { incarnation, until });

@@ -1,5 +1,5 @@
-//! Receives the messages on a stream from another broker. The body of the response does all the work: when HTTP/2 polls
-//! it, it reads messages and passes them to the shards, in the same task.
+//! Receives Raft messages on a stream from another broker. There is no separate task: whenever HTTP/2 polls the
+//! response body, the body reads incoming messages and passes them to the shards.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -29,7 +29,7 @@ const HELLO_BYTES_MAX: usize = 4 << 10;
 /// Number of messages that are handled before other tasks get their turn.
 const MESSAGES_PER_TURN: usize = 64;
 
-/// Answers one call of `Votes` or `Appends`, which is a stream of Raft messages.
+/// Handles an incoming stream of Raft messages, that is, one `Votes` or `Appends` call.
 pub(crate) fn serve(
     shared: Arc<NetworkState>,
     kind: StreamKind,
@@ -66,7 +66,7 @@ struct Session {
     shared: Arc<NetworkState>,
     kind: StreamKind,
     messages: Body,
-    /// Buffer space of the messages that are being received.
+    /// Buffer space reserved for messages that are still arriving.
     held: CallReservations,
     received: Chunks,
     /// Length of the message at the start of `received`. `None` until the message's prefix has been read.
@@ -75,9 +75,9 @@ struct Session {
     /// Time by which the sender must have identified itself.
     deadline: Pin<Box<Sleep>>,
     drained: Pin<Box<dyn Future<Output = ()> + Send>>,
-    /// Answer that has not been sent yet.
+    /// Pending response that accepts or refuses the other broker's Raft stream.
     answer: Option<pb::StreamAnswer>,
-    /// Status that ends the stream after `answer` was sent.
+    /// gRPC status with which the Raft stream is closed once the pending response in `answer` has been sent.
     end: Option<Status>,
     ended: bool,
 }
@@ -85,16 +85,17 @@ struct Session {
 /// The broker that opened a stream, after its identity was verified.
 struct Sender {
     identity: PeerIdentity,
-    /// Version of the address book when the sender was checked. After a change, the sender is checked again.
+    /// Version of the address book when the sender's identity was last verified. A new version triggers another check.
     book_version: u64,
-    /// Incarnation with which the sender's broker was registered when the sender was checked.
+    /// Registered incarnation of the sending broker at the time of the last identity check.
     registered: Option<u64>,
     /// Completes when the same broker has opened a newer stream of this kind.
     superseded: oneshot::Receiver<()>,
 }
 
 impl Session {
-    /// Handles the messages that have arrived. Returns ready when there is an answer to send.
+    /// Processes incoming messages. Returns `Ready` when the sending broker must be told that its stream is accepted,
+    /// or that it ends with an error.
     fn poll_read(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Error>> {
         if self.drained.as_mut().poll(cx).is_ready() {
             return Poll::Ready(Err(Error::new(ErrorCode::ShuttingDown, "this broker is shutting down")));

@@ -256,7 +256,7 @@ impl Node {
         }
     }
 
-    /// Waits until `count` messages have arrived, and returns them by sender.
+    /// Waits until `count` messages have arrived, and returns them grouped by sender.
     async fn delivered(&mut self, count: usize) -> HashMap<BrokerId, Vec<GroupMessage>> {
         let mut delivered: HashMap<BrokerId, Vec<GroupMessage>> = HashMap::new();
         while delivered.values().map(Vec::len).sum::<usize>() < count {

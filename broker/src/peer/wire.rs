@@ -28,10 +28,10 @@ use super::chunks::Chunks;
 pub(crate) const PREFIX_BYTES: usize = 5;
 /// Maximum number of items in one `StreamMessage`. Items are Raft messages, heartbeats and log entries.
 pub(crate) const ITEMS_MAX: usize = 1 << 16;
-/// Maximum size of an entry's data that is copied into the encoded message. For small data, a reference would cost more
-/// and would keep the received frame in memory.
+/// Log entry data up to this size is copied; larger data is shared by reference. For small data, a reference would cost
+/// more than a copy and would keep the whole received frame in memory.
 const COPY_BYTES_MAX: usize = 2 << 10;
-/// Initial capacity for the fields of one message before its data.
+/// Buffer space reserved for encoding one Raft message, not counting the data of its log entries.
 const HEAD_BYTES: usize = 256;
 
 /// Field numbers in `peer.proto`.
@@ -64,7 +64,8 @@ mod field {
         pub(in super::super) const ENDED: u32 = 19;
         pub(in super::super) const BEAT: u32 = 20;
         pub(in super::super) const BEAT_ANSWER: u32 = 21;
-        /// Only `HeartbeatRow` has these two fields. Its other fields have the same numbers as in `GroupMessage`.
+        /// Field number of the commit index in `HeartbeatRow`. Apart from this field and `ROW_LANE`, that message uses
+        /// the field numbers of `GroupMessage`.
         pub(in super::super) const ROW_COMMIT: u32 = 7;
         pub(in super::super) const ROW_LANE: u32 = 8;
     }
@@ -75,7 +76,7 @@ mod field {
         pub(in super::super) const SUM: u32 = 4;
         pub(in super::super) const JOINS: u32 = 5;
         pub(in super::super) const LEAVES: u32 = 6;
-        /// Only answers to group heartbeats have these two fields.
+        /// This field number and `LEFT` are used only in responses to group heartbeats.
         pub(in super::super) const IS_KNOWN: u32 = 4;
         pub(in super::super) const LEFT: u32 = 5;
     }

@@ -16,7 +16,7 @@ pub enum StartError {
     /// The broker cannot listen on an address.
     #[error("cannot listen on listen.{listener} = `{address}`: {source}; {remedy}")]
     Bind {
-        /// Name of the listener: `client`, `peer` or `admin`.
+        /// Name of the listener: `client`, `peer`, `admin` or `kafka`.
         listener: &'static str,
         /// Address in the configuration.
         address: String,
@@ -36,7 +36,7 @@ pub enum StartError {
     /// The broker cannot join the cluster as it is configured. The text says what to do.
     #[error("cannot join the cluster: {0}")]
     Cluster(String),
-    /// The log of the metadata cannot be opened or led, or the controller refuses this broker.
+    /// This broker's metadata replica cannot be opened or cannot become leader, or the controller refuses this broker.
     #[error("cannot open the cluster metadata: {0}")]
     Metadata(Error),
     /// The operating system refused a thread or another resource.

@@ -22,11 +22,11 @@ use crate::readiness::Readiness;
 
 /// Time without an answer after which a seed counts as unreachable.
 const HELLO_MAX: Duration = Duration::from_secs(2);
-/// Number of session timeouts for which a refused registration is retried. In that time, the session of an earlier
-/// process with the same broker id may end.
+/// How long a refused registration is retried, as a multiple of the session timeout. This gives the session of an
+/// earlier process with the same broker id time to expire.
 const REGISTRATION_SESSIONS: u32 = 3;
 
-/// A starting broker that can already call other brokers.
+/// State of a starting broker while it joins its cluster. Its peer network is already running.
 #[derive(Debug)]
 pub(super) struct Joining {
     pub(super) config: Config,
@@ -104,8 +104,8 @@ impl Joining {
         }
     }
 
-    /// Registers this broker with the controller. Pass `control` if the metadata is already open, because it may know
-    /// the controller.
+    /// Registers this broker with the controller. Pass `control` if the local metadata replica is already open, so that
+    /// its leader is tried first.
     pub(super) async fn register(
         &self,
         control: Option<&Arc<ControllerClient>>,
@@ -179,7 +179,7 @@ impl Joining {
 pub(super) struct AbortOnDrop(pub(super) JoinHandle<()>);
 
 impl AbortOnDrop {
-    /// Returns the task's handle. The task then continues until it is aborted.
+    /// Returns the task's plain handle, which does not abort the task when dropped.
     pub(super) fn keep(self) -> JoinHandle<()> {
         let mut kept = tokio::spawn(std::future::ready(()));
         let mut this = self;

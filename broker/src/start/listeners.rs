@@ -78,7 +78,8 @@ pub(super) fn advertised(advertise: &str, listen: &str, bound: SocketAddr) -> St
     }
 }
 
-/// Returns the advertised addresses of the Kafka listeners that were bound to `bound`.
+/// Returns the advertised address of each Kafka listener. `bound` has their socket addresses, in the order of the
+/// configuration.
 pub(super) fn kafka_advertised(config: &KafkaConfig, bound: &[SocketAddr]) -> Vec<Listener> {
     let address = |KafkaAddress { name, address }: &KafkaAddress, bound: SocketAddr| {
         let told = config.advertise.iter().find(|told| told.name == *name);

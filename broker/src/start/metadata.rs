@@ -29,7 +29,7 @@ use crate::partitions::calls::{close, open_handle, settled};
 use crate::partitions::metadata_replica::metadata_spec;
 use crate::partitions::open::{OpenPartition, Replica};
 
-/// Interval at which a starting broker reports a lost metadata replica to the controller.
+/// Interval at which a starting broker asks the controller to replace a local metadata replica that has lost data.
 const TELL_EVERY: Duration = Duration::from_millis(200);
 /// Time without new metadata after which a starting broker registers again. It doubles with each registration.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
@@ -204,8 +204,8 @@ impl Joining {
         Ok(OpenMetadata { replica_id, peers, replica, table })
     }
 
-    /// Reports to the controller if the local metadata replica can never vote again. Repeats this until the controller
-    /// assigns a different replica.
+    /// If the local metadata replica may have lost acknowledged data, asks the controller for a replacement until one
+    /// is assigned. Returns the registration `response`, updated with the id of the replica to use.
     async fn exchange(
         &self,
         opened: &OpenMetadata,
@@ -290,8 +290,8 @@ impl Joining {
         Ok(true)
     }
 
-    /// Reopens the local metadata replica under a new id, as the only voter. The request for the recovery then waits
-    /// until this replica leads.
+    /// Force-recovers the metadata log during startup: reopens the local replica under a new id, as the only voter.
+    /// Does not wait for the replica to become leader.
     async fn recover_metadata(
         &self,
         shards: &Weak<Shards<PartitionMachine>>,
@@ -328,8 +328,9 @@ impl Joining {
     }
 }
 
-/// Returns the form of the log's control batches in new topics. Kafka's tools need offsets without gaps. A broker with
-/// a configuration of release 0.1.0 keeps that release's form, since its programs may expect a first record at offset 1.
+/// Returns whether Raft's control batches take up offsets in new topics. By default they do not if a Kafka listener is
+/// configured, because Kafka's tools need offsets without gaps. Otherwise they do, as in release 0.1.0, whose
+/// applications may expect the first record at offset 1.
 fn control_format_of_new_topics(config: &Config) -> ControlFormat {
     if config.cluster.dense_offsets.unwrap_or(!config.kafka.listen.is_empty()) {
         ControlFormat::WithoutOffset

@@ -303,8 +303,8 @@ async fn start(config: Config, listeners: Listeners, feature_level: i32) -> Resu
     })
 }
 
-/// Starts serving Kafka clients. Their connections wait until the cluster's feature level allows the data that they may
-/// store.
+/// Starts serving Kafka clients. Connections wait until the cluster's feature level supports the data that Kafka
+/// clients write.
 fn serve_kafka(life: &mut BrokerTasks, node: &Arc<Node>, listeners: Vec<(Arc<str>, TcpListener)>, space: &BufferSpace) {
     if listeners.is_empty() {
         return;

@@ -16,13 +16,14 @@ use crate::records::write::REQUEST_BYTES_MIN;
 /// Number of hard-state files in a new data directory. It cannot change later. Several files can be flushed in
 /// parallel.
 const HARD_STATE_FILES: u32 = 8;
-/// Maximum number of requests in one shard's inbox that do not write batches.
+/// Number of extra slots in each shard's inbox for requests other than appends.
 const OTHER_REQUESTS_MAX: usize = 1 << 16;
-/// Maximum number of reads that wait for new records at the end of one log. It is high enough for all possible calls.
+/// Maximum number of reads that wait for new records at the end of one log. It is set so high that it should never be
+/// reached.
 const PARKED_READS_MAX: usize = 1 << 16;
 
-/// Opens the data directory, or creates it. If the broker is `alone`, it has a single-broker cluster, whose id is saved
-/// before anything else. So an interrupted start continues with the same id.
+/// Opens or creates the data directory. `alone` means that this broker forms a cluster by itself. The cluster id is
+/// then saved right away, so that an interrupted start continues with the same id.
 pub(super) async fn open_data_dir(disk: Arc<dyn Disk>, path: PathBuf, alone: bool) -> Result<DataDir, StartError> {
     let opening = tokio::task::spawn_blocking(move || {
         let refused = |reason: String| StartError::DataDir { path: path.clone(), reason };

@@ -1,4 +1,4 @@
-//! Tests of calls between brokers, and of copying ranges of logs.
+//! Tests of gRPC calls and snapshot transfers between brokers.
 
 use flowstone_protocol::pb as client_pb;
 use flowstone_protocol::{Offset, Term};
@@ -106,7 +106,7 @@ async fn address_without_the_brokers_directory_counts_as_left() {
     assert!(client.has_left(&nowhere.to_string(), directory(2)).await);
 }
 
-/// Answers each request for a range of a log with values from the request.
+/// Returns a fake snapshot transfer response that is derived from `request`.
 fn range(request: PullRequest) -> Result<PullAnswer, Error> {
     Ok(match request.what {
         PullWhat::Checkpoint => PullAnswer::Checkpoint {

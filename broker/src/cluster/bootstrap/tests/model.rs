@@ -65,11 +65,11 @@ struct Question {
 /// Counts how often the simulation reached each rare scenario. The test fails if one of them never occurred.
 #[derive(Debug, Default)]
 struct Coverage {
-    /// The broker that bootstrapped the cluster was killed while only its own disk had the record.
+    /// Number of times that the bootstrapping broker was killed while it had the only copy of the bootstrap record.
     killed_with_only_record: u32,
-    /// The broker that bootstrapped the cluster also lost its disk, and the cluster was bootstrapped again.
+    /// Number of times that the only copy of the bootstrap record was lost and the cluster was bootstrapped again.
     bootstrapped_again: u32,
-    /// The broker that bootstrapped the cluster lost its disk, and learned of the cluster from other brokers.
+    /// Number of times that the bootstrapping broker lost its disk and learned of the cluster from other brokers.
     rejoined_after_wipe: u32,
 }
 
@@ -78,7 +78,7 @@ struct Model {
     random: SmallRng,
     start: Instant,
     now: Duration,
-    /// Events by time. The number orders events that have the same time.
+    /// Scheduled events, keyed by their time and a sequence number that breaks ties.
     events: BTreeMap<(Duration, u64), Event>,
     brokers: Vec<Broker>,
     /// Next unused number for events, incarnations, directories, clusters and replicas.
@@ -285,8 +285,8 @@ impl Model {
         SeedResponse { directory: me.directory, incarnation, seeds: self.list(), founding, ..says(place as i32, &[]) }
     }
 
-    /// Returns the answer of a broker. Returns `None` if the broker is down or is writing its bootstrap record. In the
-    /// second case it must not answer that it has no cluster.
+    /// Returns the `Hello` response of the broker with index `place`. Returns `None` if the broker is down or is
+    /// writing its bootstrap record. In the second case it must not answer that it has no cluster.
     fn answer(&self, place: SeedIndex) -> Option<SeedResponse> {
         let broker = &self.brokers[place];
         let process = broker.process.as_ref().filter(|process| !matches!(process.state, State::Persisting(_)))?;
