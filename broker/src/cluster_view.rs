@@ -4,7 +4,7 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use flowstone_coordination::metadata::change::{PartitionEntry, Place};
+use flowstone_coordination::metadata::change::{PartitionEntry, ReplicaLocation};
 use flowstone_coordination::metadata::commands::unknown_topic;
 use flowstone_coordination::metadata::table::{BrokerEntry, MetadataTable, Topic};
 use flowstone_protocol::{
@@ -42,9 +42,9 @@ pub(crate) struct PartitionView<'a> {
     pub(crate) leader: Option<BrokerId>,
     /// Epoch of the leader; [`LeaderEpoch::NONE`] if unknown.
     pub(crate) leader_epoch: LeaderEpoch,
-    pub(crate) replicas: &'a [Place],
+    pub(crate) replicas: &'a [ReplicaLocation],
     /// Replicas that a move in progress will remove. One of them may still be the leader.
-    pub(crate) leaving: &'a [Place],
+    pub(crate) leaving: &'a [ReplicaLocation],
 }
 
 impl ClusterView {

@@ -120,6 +120,6 @@ mod tests {
         let error = filter("info,=x=y").expect_err("malformed").to_string();
         assert!(error.contains("log.level"), "{error}");
         let error = filter("inof").expect_err("a slip").to_string();
-        assert!(error.contains("`inof` is no level"), "{error}");
+        assert!(error.contains("`inof` is not a log level"), "{error}");
     }
 }

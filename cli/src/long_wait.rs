@@ -14,13 +14,13 @@ const SAY_AGAIN_AFTER: Duration = Duration::from_secs(10);
 #[derive(Debug)]
 pub(crate) struct LongWait {
     progress: Progress,
-    said: Said,
+    said: PrintedNote,
 }
 
 impl LongWait {
     /// Creates the "waiting for" display and starts its clock.
     pub(crate) fn new() -> Self {
-        Self { progress: Progress::new(), said: Said { began: Instant::now(), last: None } }
+        Self { progress: Progress::new(), said: PrintedNote { began: Instant::now(), last: None } }
     }
 
     /// Shows what the command is waiting for now. `what` is a text such as `3 partitions to move`.
@@ -34,12 +34,12 @@ impl LongWait {
 }
 
 #[derive(Debug)]
-struct Said {
+struct PrintedNote {
     began: Instant,
     last: Option<(Instant, String)>,
 }
 
-impl Said {
+impl PrintedNote {
     fn is_due(&mut self, what: &str, now: Instant) -> bool {
         let is_due = match &self.last {
             None => now.saturating_duration_since(self.began) >= SAY_AFTER,
@@ -59,7 +59,7 @@ mod tests {
     #[test]
     fn wait_is_shown_after_a_second_and_changes_every_ten() {
         let began = Instant::now();
-        let mut said = Said { began, last: None };
+        let mut said = PrintedNote { began, last: None };
         let mut is_due = |what: &str, seconds: u64| said.is_due(what, began + Duration::from_secs(seconds));
         assert!(!is_due("a", 0));
         assert!(is_due("a", 1));

@@ -47,9 +47,9 @@ use flowstone_storage::injected_bugs::{Bug, is_injected};
 use flowstone_storage::{AbortedTransaction, LogStart};
 use prost::Message;
 
-use forgotten::{Forgotten, Rest};
+use forgotten::{Forgotten, RemovedProducer};
 pub use producer::ActiveProducer;
-use producer::{BATCHES_MAX, Batch, Producer, Said};
+use producer::{BATCHES_MAX, Batch, Producer, ProducerChange};
 use transactions::Transactions;
 
 /// Maximum number of producers that one partition remembers, and of transactions that may be open in it.
@@ -75,7 +75,7 @@ pub struct Producers {
 
 /// Content of the last log start entry: the new log start, and the end of the records before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct LetGo {
+struct LoggedStart {
     log_start: Offset,
     /// Offset after the last record before the log start.
     records_end: Offset,
@@ -91,7 +91,7 @@ struct Known {
     forgotten: Forgotten,
     /// Content of the last log start entry. `None` if the log start never moved, or if the entry lacks the end of the
     /// records.
-    let_go: Option<LetGo>,
+    logged_start: Option<LoggedStart>,
 }
 
 impl Known {
@@ -109,7 +109,7 @@ impl Known {
         self.producers.insert(id, producer);
     }
 
-    fn take(&mut self, said: &Said) {
+    fn take(&mut self, said: &ProducerChange) {
         let id = said.id();
         let first = || self.forgotten.resumed(id).unwrap_or_else(Producer::unknown);
         let producer = self.producers.entry(id).or_insert_with(first);
@@ -122,7 +122,7 @@ impl Known {
         }
         match (before, producer.open, said) {
             (None, Some(first), _) => self.transactions.open(first, id),
-            (Some(first), None, Said::Ended { ended, .. }) => {
+            (Some(first), None, ProducerChange::Ended { ended, .. }) => {
                 self.transactions.end(first, ended.offset, ended.commit);
             }
             _ => {}
@@ -145,7 +145,7 @@ impl Known {
         };
         let gone: Vec<(Offset, ProducerId)> = self.transactions.open_below(log_start).filter(is_gone).collect();
         for (first, id) in gone {
-            self.transactions.let_go(first);
+            self.transactions.logged_start(first);
             if let Some(producer) = self.producers.get_mut(&id) {
                 producer.open = None;
                 self.idle.insert(producer.last_index, id);
@@ -155,15 +155,15 @@ impl Known {
 
     /// Stores the content of a log start entry, unless a higher log start is known.
     fn note_let_go(&mut self, LogStart { offset: log_start, records_end }: LogStart) {
-        if self.let_go.is_none_or(|known| log_start > known.log_start) {
-            self.let_go = records_end.map(|records_end| LetGo { log_start, records_end });
+        if self.logged_start.is_none_or(|known| log_start > known.log_start) {
+            self.logged_start = records_end.map(|records_end| LoggedStart { log_start, records_end });
         }
     }
 
     /// Removes a producer's state, unless it has an open transaction.
     fn forget(&mut self, id: ProducerId) {
         let Some(producer) = self.producers.get(&id).filter(|producer| producer.open.is_none()) else { return };
-        let rest = Rest::of(producer);
+        let rest = RemovedProducer::of(producer);
         self.idle.remove(&producer.last_index);
         self.producers.remove(&id);
         self.forgotten.push(id, rest);
@@ -374,19 +374,19 @@ impl Producers {
     }
 
     /// Returns the change of a producer's state that an entry contains; `None` if it contains none.
-    fn said(entry: &MachineEntry<'_>) -> Option<Said> {
+    fn said(entry: &MachineEntry<'_>) -> Option<ProducerChange> {
         if let MachineBody::Records(batch) = entry.body
             && entry.header.attributes.is_control()
         {
             return match decode_marker(batch) {
-                Ok(marker) => Some(Said::ended(entry, &marker)),
+                Ok(marker) => Some(ProducerChange::ended(entry, &marker)),
                 Err(error) => {
                     tracing::error!(offset = entry.base_offset.get(), %error, "ignoring a malformed marker");
                     None
                 }
             };
         }
-        Said::wrote(entry)
+        ProducerChange::wrote(entry)
     }
 
     /// Adds an entry that the leader has appended, but that is not committed yet.
@@ -472,8 +472,8 @@ impl Producers {
 
     /// Returns the offset after the last record below `log_start`, or `log_start` if that offset is not known.
     pub fn records_end(&self, log_start: Offset) -> Offset {
-        let told = self.committed.let_go.filter(|let_go| let_go.log_start == log_start);
-        told.map_or(log_start, |let_go| let_go.records_end.min(log_start))
+        let told = self.committed.logged_start.filter(|logged_start| logged_start.log_start == log_start);
+        told.map_or(log_start, |logged_start| logged_start.records_end.min(log_start))
     }
 
     /// Returns the aborted transactions that overlap the offsets from `from` to before `to`; only the last `count_max`.

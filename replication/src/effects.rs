@@ -198,7 +198,7 @@ pub struct Effects<M: Machine> {
     pub count: Option<CountOrder>,
     /// Snapshot transfer to start: the leader cannot send the missing entries as appends, so this replica must copy the
     /// committed log up to an index.
-    pub offered: Option<Offered>,
+    pub offered: Option<SnapshotRequest>,
     /// Whether this replica gives up leadership because a flush of its disk takes too long.
     pub is_disk_slow: bool,
     /// Error that stopped the replica; `None` while it is running. A stopped replica must not be used again. `answers`
@@ -455,7 +455,7 @@ pub enum LookupWork {
 
 /// A leader's request that a follower catch up by snapshot transfer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Offered {
+pub struct SnapshotRequest {
     /// Leader that requested the snapshot transfer.
     pub leader: ReplicaId,
     /// Index of the last entry to copy.

@@ -19,7 +19,7 @@ pub(crate) enum Refused<T> {
 #[derive(Debug)]
 pub(crate) struct Inbox<T> {
     // Locked only to push an item or to swap the queue.
-    state: Mutex<State<T>>,
+    state: Mutex<InboxState<T>>,
     wake: Condvar,
     // Length of the queue, readable without the lock.
     waiting: AtomicUsize,
@@ -27,7 +27,7 @@ pub(crate) struct Inbox<T> {
 }
 
 #[derive(Debug)]
-struct State<T> {
+struct InboxState<T> {
     queue: Vec<T>,
     asleep: bool,
     closed: bool,
@@ -36,7 +36,7 @@ struct State<T> {
 impl<T> Inbox<T> {
     pub(crate) fn new(requests_max: usize) -> Self {
         Self {
-            state: Mutex::new(State { queue: Vec::new(), asleep: false, closed: false }),
+            state: Mutex::new(InboxState { queue: Vec::new(), asleep: false, closed: false }),
             wake: Condvar::new(),
             waiting: AtomicUsize::new(0),
             requests_max,
@@ -44,11 +44,11 @@ impl<T> Inbox<T> {
     }
 
     // Recovers from a poisoned lock: a push is a single step, so the queue is intact.
-    fn lock(&self) -> MutexGuard<'_, State<T>> {
+    fn lock(&self) -> MutexGuard<'_, InboxState<T>> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn put(&self, mut state: MutexGuard<'_, State<T>>, item: T) {
+    fn put(&self, mut state: MutexGuard<'_, InboxState<T>>, item: T) {
         state.queue.push(item);
         self.waiting.store(state.queue.len(), Ordering::Relaxed);
         let asleep = std::mem::take(&mut state.asleep);

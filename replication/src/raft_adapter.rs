@@ -95,7 +95,7 @@ pub(crate) const QUIESCED_FOLLOWERS_MAX: usize = 4;
 
 /// Summary of an idle replica's Raft state, with which the shard handles heartbeats without waking the replica.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Rest {
+pub(crate) struct QuiescedGroup {
     pub(crate) leads: bool,
     /// Ids of the followers if this replica leads; otherwise the id of the leader.
     pub(crate) others: [ReplicaId; QUIESCED_FOLLOWERS_MAX],
@@ -474,7 +474,7 @@ impl RaftAdapter {
 
     /// Returns a summary of the Raft state if the group is idle, otherwise `None`. Until the replica's next step, the
     /// shard can use the summary to handle heartbeats and their responses itself.
-    pub(crate) fn rest(&self) -> Option<Rest> {
+    pub(crate) fn rest(&self) -> Option<QuiescedGroup> {
         let raft = &self.node.raft;
         let (term, commit) = (Term::new(raft.term), RaftIndex::new(raft.raft_log.committed));
         let mut others = [ReplicaId::new(raft::INVALID_ID); QUIESCED_FOLLOWERS_MAX];
@@ -485,7 +485,7 @@ impl RaftAdapter {
                     && self.gone.is_none() =>
             {
                 others[0] = ReplicaId::new(raft.leader_id);
-                Some(Rest { leads: false, others, term, commit, timeout: self.timeout as u64 })
+                Some(QuiescedGroup { leads: false, others, term, commit, timeout: self.timeout as u64 })
             }
             StateRole::Leader if raft.lead_transferee.is_none() && raft.pending_read_count() == 0 => {
                 let last = raft.raft_log.last_index();
@@ -497,7 +497,7 @@ impl RaftAdapter {
                         && !progress.ins.full();
                     *others.get_mut(at).filter(|_| fits)? = ReplicaId::new(id);
                 }
-                Some(Rest { leads: true, others, term, commit, timeout: 0 })
+                Some(QuiescedGroup { leads: true, others, term, commit, timeout: 0 })
             }
             _ => None,
         }

@@ -52,7 +52,7 @@ use self::state::compaction::Compacting;
 use self::state::quiescence::{HeartbeatSessions, QuiescedState};
 use self::state::repair::Repairs;
 use self::state::scrub::Scrubbing;
-use self::state::slot::{Slot, State};
+use self::state::slot::{ReplicaSlot, State};
 use self::state::timers::Timers;
 use crate::effects::{Answer, Event, FlushOrder};
 use crate::hard_state_writer::HardStateWriter;
@@ -117,7 +117,7 @@ pub(crate) struct Shard<M: Machine> {
     /// Writers of the shard's hard-state files, keyed by file number. A sorted map keeps the order of writes
     /// deterministic.
     hard_states: BTreeMap<u32, HardStateWriter>,
-    slots: Vec<Slot<M>>,
+    slots: Vec<ReplicaSlot<M>>,
     free: Vec<u32>,
     by_partition: HashMap<TopicPartition, u32>,
     touched: Vec<u32>,

@@ -20,11 +20,11 @@ pub const JOBS_WAITING_MAX: usize = 65_536;
 /// A thread pool with a fixed number of threads. It runs jobs in the order in which they were submitted.
 #[derive(Debug)]
 pub struct FlushPool {
-    shared: Arc<Shared>,
+    shared: Arc<FlushPoolState>,
     threads: Vec<JoinHandle<()>>,
 }
 
-struct Shared {
+struct FlushPoolState {
     /// Waiting jobs, and whether the pool is closing. Locked only to push or pop; jobs run without the lock.
     queue: Mutex<Queue>,
     /// Notified when a job is added, or when the pool is closing.
@@ -38,7 +38,7 @@ struct Queue {
     closing: bool,
 }
 
-impl std::fmt::Debug for Shared {
+impl std::fmt::Debug for FlushPoolState {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Shared").finish_non_exhaustive()
     }
@@ -47,7 +47,7 @@ impl std::fmt::Debug for Shared {
 impl FlushPool {
     /// Starts a pool of `threads` threads (at least one), named `<name>-<number>`.
     pub fn new(name: &str, threads: usize) -> std::io::Result<Self> {
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(FlushPoolState {
             queue: Mutex::new(Queue { jobs: VecDeque::new(), closing: false }),
             not_empty: Condvar::new(),
             not_full: Condvar::new(),
@@ -88,7 +88,7 @@ impl Drop for FlushPool {
     }
 }
 
-impl Shared {
+impl FlushPoolState {
     fn work(&self) {
         while let Some(job) = self.next_job() {
             if catch_unwind(AssertUnwindSafe(job)).is_err() {

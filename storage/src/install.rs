@@ -48,7 +48,7 @@ pub struct Install {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
     incoming: PathBuf,
-    first: Place,
+    first: EntryStart,
     target: Checkpoint,
     /// Temporary log that holds the entries received so far. It is opened from a synthetic checkpoint at the end of the
     /// flushed entries.
@@ -60,7 +60,7 @@ pub struct Install {
 
 /// Index of a log entry, and the offset at which the entry begins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Place {
+struct EntryStart {
     index: RaftIndex,
     offset: Offset,
 }
@@ -71,9 +71,9 @@ struct Progress {
     identity: ReplicaIdentity,
     /// Applied index of the checkpoint that is installed.
     applied: RaftIndex,
-    first: Place,
+    first: EntryStart,
     /// Index and offset of the entry after the last flushed one.
-    flushed_to: Place,
+    flushed_to: EntryStart,
 }
 
 impl Progress {
@@ -93,7 +93,7 @@ impl Progress {
         let mut fields = Fields(body);
         let identity = ReplicaIdentity::take(&mut fields, version)?;
         let applied = RaftIndex::new(fields.u64()?);
-        let mut place = || Ok(Place { index: RaftIndex::new(fields.u64()?), offset: Offset::new(fields.i64()?) });
+        let mut place = || Ok(EntryStart { index: RaftIndex::new(fields.u64()?), offset: Offset::new(fields.i64()?) });
         let (first, flushed_to) = (place()?, place()?);
         fields.end()?;
         Ok(Self { identity, applied, first, flushed_to })
@@ -116,7 +116,7 @@ impl Install {
         config: LogConfig,
     ) -> Result<Self, StorageError> {
         let target = Checkpoint::decode(checkpoint).map_err(|detail| not_installable(dir, detail))?;
-        let first = Place { index: first_index, offset: first_offset };
+        let first = EntryStart { index: first_index, offset: first_offset };
         Self::begin_at(disk, dir, identity, checkpoint, (target, first), None, config)
     }
 
@@ -132,7 +132,7 @@ impl Install {
         config: LogConfig,
     ) -> Result<Self, StorageError> {
         let target = Checkpoint::decode(checkpoint).map_err(|detail| not_installable(dir, detail))?;
-        let first = Place { index: target.applied.next(), offset: target.end_offset_at_applied };
+        let first = EntryStart { index: target.applied.next(), offset: target.end_offset_at_applied };
         Self::begin_at(disk, dir, identity, checkpoint, (target, first), Some(start), config)
     }
 
@@ -141,11 +141,11 @@ impl Install {
         dir: &Path,
         identity: ReplicaIdentity,
         checkpoint: &Bytes,
-        (target, first): (Checkpoint, Place),
+        (target, first): (Checkpoint, EntryStart),
         copied: Option<(Offset, RaftIndex)>,
         config: LogConfig,
     ) -> Result<Self, StorageError> {
-        let start = copied.map_or(first, |(offset, index)| Place { index, offset });
+        let start = copied.map_or(first, |(offset, index)| EntryStart { index, offset });
         check_start(&target, start).map_err(|detail| not_installable(dir, detail))?;
         // A complete install takes effect before a new one begins.
         swap_in(disk, dir)?;
@@ -362,7 +362,7 @@ impl Install {
             copying.flush()?;
         }
         let flushed = self.log.flush()?;
-        let flushed_to = Place { index: flushed.next(), offset: self.log.end_offset() };
+        let flushed_to = EntryStart { index: flushed.next(), offset: self.log.end_offset() };
         let progress =
             Progress { identity: *self.log.identity(), applied: self.target.applied, first: self.first, flushed_to };
         write_progress(&self.disk, &self.incoming, &progress)
@@ -414,9 +414,9 @@ fn not_installable(dir: &Path, detail: String) -> StorageError {
 }
 
 /// Checks that a log that starts at `first` is consistent with the checkpoint `target` and leaves no gap to it.
-fn check_start(target: &Checkpoint, first: Place) -> Result<(), String> {
+fn check_start(target: &Checkpoint, first: EntryStart) -> Result<(), String> {
     let Checkpoint { applied, log_start, end_offset_at_applied, epochs, .. } = target;
-    let Place { index, offset } = first;
+    let EntryStart { index, offset } = first;
     let begins_right = match index {
         index if index <= CREATION_INDEX => false,
         index if index == CREATION_INDEX.next() => offset == Offset::ZERO,
@@ -436,7 +436,7 @@ fn check_start(target: &Checkpoint, first: Place) -> Result<(), String> {
 
 /// Builds a synthetic checkpoint for opening a partly received log, using the leader epochs of `target`. The log begins
 /// at `first`, and its flushed part ends at `flushed_to`.
-fn checkpoint_before(target: &Checkpoint, first: Place, flushed_to: Place) -> Checkpoint {
+fn checkpoint_before(target: &Checkpoint, first: EntryStart, flushed_to: EntryStart) -> Checkpoint {
     let applied = RaftIndex::new(flushed_to.index.get() - 1);
     let epochs: Vec<EpochStart> = target.epochs.iter().copied().filter(|start| start.index <= applied).collect();
     Checkpoint {

@@ -20,7 +20,7 @@ use crate::epochs::Epochs;
 use crate::error::{ReadError, StorageError};
 use crate::log::{EntryBody, EntryMeta, Log, LogEntry};
 use crate::read::{
-    CountTicket, FoundRecord, Lookup, LookupTicket, Place, Question, Read, ReadBytes, ReadTicket, RecordCount,
+    CountTicket, FilePosition, FoundRecord, Lookup, LookupTicket, Question, Read, ReadBytes, ReadTicket, RecordCount,
     RecordsBefore, Source, Span, read_now,
 };
 use crate::segment::SegmentMap;
@@ -60,7 +60,7 @@ impl Log {
         let which = self.segment_of_offset(from);
         let name = self.name_of(which);
         if from >= below.min(self.high_watermark) {
-            let place = Place { segment: name, position: 0 };
+            let place = FilePosition { segment: name, position: 0 };
             return Ok(Read::Bytes(ReadBytes::new(Vec::new(), from, from, place)));
         }
         match self.with_slots(which, false, |slots, view| view.extent(slots, from, max_bytes, below)) {

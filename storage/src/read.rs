@@ -62,23 +62,23 @@ pub struct ReadBytes {
     pub first: Offset,
     /// Offset after the last batch, at which the next read continues.
     pub next: Offset,
-    place: Place,
+    place: FilePosition,
 }
 
 /// Position of bytes in a segment's file.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Place {
+pub(crate) struct FilePosition {
     pub(crate) segment: SegmentName,
     pub(crate) position: u64,
 }
 
 impl ReadBytes {
-    pub(crate) fn new(chunks: Vec<Bytes>, first: Offset, next: Offset, place: Place) -> Self {
+    pub(crate) fn new(chunks: Vec<Bytes>, first: Offset, next: Offset, place: FilePosition) -> Self {
         Self { chunks, first, next, place }
     }
 
     pub(crate) fn of_extent(segment: SegmentName, extent: Extent, bytes: Bytes) -> Self {
-        Self::new(vec![bytes], extent.first, extent.next, Place { segment, position: extent.position })
+        Self::new(vec![bytes], extent.first, extent.next, FilePosition { segment, position: extent.position })
     }
 
     /// Returns the total number of bytes.

@@ -86,7 +86,7 @@ pub struct SimCounts {
 /// A simulated disk. All clones of the value share the same state.
 #[derive(Clone, Debug)]
 pub struct SimDisk {
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<DiskState>>,
     open_logs: Arc<AtomicUsize>,
 }
 
@@ -94,7 +94,7 @@ pub struct SimDisk {
 type Names = BTreeMap<OsString, u64>;
 
 #[derive(Debug)]
-struct State {
+struct DiskState {
     random: Random,
     dirs: BTreeSet<OsString>,
     /// Directories that were created since their parent was last flushed. A power failure may remove each of them with
@@ -289,7 +289,7 @@ impl SimDisk {
     /// Creates an empty simulated disk. The seed determines its random behaviour.
     pub fn new(seed: u64) -> Self {
         Self {
-            state: Arc::new(Mutex::new(State {
+            state: Arc::new(Mutex::new(DiskState {
                 random: Random(seed),
                 dirs: BTreeSet::new(),
                 new_dirs: BTreeSet::new(),
@@ -462,7 +462,7 @@ impl SimDisk {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, DiskState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -475,7 +475,7 @@ fn system_error(errno: rustix::io::Errno) -> io::Error {
     io::Error::from_raw_os_error(errno.raw_os_error())
 }
 
-impl State {
+impl DiskState {
     fn used(&self) -> u64 {
         self.names.values().filter_map(|number| self.files.get(number)).map(File::used).sum()
     }
@@ -838,7 +838,7 @@ struct SimFile {
 }
 
 impl SimFile {
-    fn state(&self) -> io::Result<MutexGuard<'_, State>> {
+    fn state(&self) -> io::Result<MutexGuard<'_, DiskState>> {
         let state = self.disk.lock();
         if state.crashed || state.life != self.life {
             return Err(crashed());
@@ -846,12 +846,12 @@ impl SimFile {
         Ok(state)
     }
 
-    fn writable(&self) -> io::Result<MutexGuard<'_, State>> {
+    fn writable(&self) -> io::Result<MutexGuard<'_, DiskState>> {
         if self.writable { self.state() } else { Err(system_error(rustix::io::Errno::BADF)) }
     }
 }
 
-impl State {
+impl DiskState {
     /// Returns the simulated file with this inode number, even if it was unlinked while open.
     fn file_mut(&mut self, number: u64) -> &mut File {
         let file = self.files.entry(number).or_default();
@@ -941,7 +941,7 @@ impl DiskFile for SimFile {
         let number = self.number;
         let fails = state.is_faulty(Operation::Sync);
         let (horizon, since) = state.flush_horizon.unwrap_or((u64::MAX, u64::MAX));
-        let State { files, random, .. } = &mut *state;
+        let DiskState { files, random, .. } = &mut *state;
         let file = files.entry(number).or_default();
         if fails {
             // Unwritten bytes count as clean, and no later flush tries again.

@@ -31,13 +31,13 @@ const STRETCHES_MAX: usize = 1_000;
 /// The batches of a segment that overlap `from..to`.
 #[derive(Debug)]
 struct Stretch {
-    place: Place,
+    place: BatchLocation,
     from: Offset,
     to: Offset,
 }
 
 #[derive(Debug)]
-enum Place {
+enum BatchLocation {
     /// A sealed segment. Its index is searched on the thread pool.
     Sealed { files: Arc<SealedFiles>, view: View },
     /// The active segment. The first of `count` batches is at `position` and contains `from`.
@@ -182,13 +182,13 @@ impl Log {
                 continue;
             }
             let place = match which {
-                Which::Sealed(number) => Place::Sealed { files: Arc::clone(&self.sealed[number].files), view },
+                Which::Sealed(number) => BatchLocation::Sealed { files: Arc::clone(&self.sealed[number].files), view },
                 Which::Active => {
                     let slots = &mut ActiveSlots(&self.active.slots);
                     let Ok((first, slot)) = view.batch_of(slots, from) else { continue };
                     let Ok((last, _)) = view.batch_of(slots, to.plus(-1)) else { continue };
                     let (position, offset) = (u64::from(slot.position), slot.base_offset(view.base_offset));
-                    Place::Active { source: self.source_of(which), position, offset, count: last + 1 - first }
+                    BatchLocation::Active { source: self.source_of(which), position, offset, count: last + 1 - first }
                 }
             };
             stretches.push(Stretch { place, from, to });
@@ -203,11 +203,11 @@ impl Stretch {
     fn last_batches(self, count_max: usize) -> Result<Option<Batches>, ReadError> {
         let Self { place, from, to } = self;
         match place {
-            Place::Active { source, position, offset, count } => {
+            BatchLocation::Active { source, position, offset, count } => {
                 let batches = Batches { source, position, offset, count, from, to, is_all: true };
                 Ok(Some(batches).filter(|_| count <= count_max))
             }
-            Place::Sealed { files, view } => {
+            BatchLocation::Sealed { files, view } => {
                 let (slot, count, is_all) = {
                     let slots = &mut WaitingSlots::of(&files);
                     let (first, slot) = view.batch_of(slots, from)?;

@@ -84,7 +84,7 @@ impl Cause {
             ),
             Self::Emptied(broker) => waiting(
                 format!("broker {broker} came back with another data directory"),
-                "its replicas are made anew from the others",
+                "its replicas are copied again from the other brokers",
             ),
             Self::Behind(broker) => {
                 waiting(format!("replicas of broker {broker} are behind"), "they catch up by themselves")

@@ -5,7 +5,7 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use flowstone_coordination::config::topic::TOPIC_KEYS;
-use flowstone_coordination::metadata::change::{PartitionEntry, Place};
+use flowstone_coordination::metadata::change::{PartitionEntry, ReplicaLocation};
 use flowstone_coordination::metadata::commands::unknown_topic;
 use flowstone_coordination::metadata::table::Topic;
 use flowstone_protocol::peer::ReplicaReport;
@@ -106,7 +106,7 @@ fn partition_here(node: &Node, tp: TopicPartition, entry: &PartitionEntry) -> pb
 }
 
 fn empty(tp: TopicPartition, entry: &PartitionEntry, led: Led) -> pb::PartitionDescription {
-    let brokers = |places: &[Place]| places.iter().map(|place| place.broker.get()).collect();
+    let brokers = |places: &[ReplicaLocation]| places.iter().map(|place| place.broker.get()).collect();
     pb::PartitionDescription {
         partition: tp.partition.get(),
         leader_id: led.by.map_or(-1, BrokerId::get),
@@ -145,7 +145,8 @@ pub(crate) fn in_sync(
         let member = report.members.iter().find(|member| member.replica_id == replica.get());
         member.is_some_and(|member| member.in_sync && !member.is_learner)
     };
-    let is_in_sync = |place: &&Place| place.broker == leader || follows(place.replica) && !rows.is_away(tp, place);
+    let is_in_sync =
+        |place: &&ReplicaLocation| place.broker == leader || follows(place.replica) && !rows.is_away(tp, place);
     entry.replicas().iter().filter(is_in_sync).map(|place| place.broker.get()).collect()
 }
 

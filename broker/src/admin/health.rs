@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::time::Instant;
 
-use flowstone_coordination::metadata::change::{PartitionEntry, Place};
+use flowstone_coordination::metadata::change::{PartitionEntry, ReplicaLocation};
 use flowstone_coordination::metadata::table::{BrokerEntry, MetadataTable, Topic};
 use flowstone_protocol::peer::ReplicaReport;
 use flowstone_protocol::{BrokerId, Error, ErrorCode, TopicPartition, pb};
@@ -219,8 +219,12 @@ fn partition_health(
 
 /// Returns the replicas that are being removed from the partition and have stopped, but are still voters. Each of them
 /// reduces the number of broker failures that the partition tolerates.
-fn dead_leavers((tp, entry): (TopicPartition, &PartitionEntry), report: &ReplicaReport, rows: &Rows<'_>) -> Vec<Place> {
-    let is_dead = |place: &&Place| {
+fn dead_leavers(
+    (tp, entry): (TopicPartition, &PartitionEntry),
+    report: &ReplicaReport,
+    rows: &Rows<'_>,
+) -> Vec<ReplicaLocation> {
+    let is_dead = |place: &&ReplicaLocation| {
         let member = report.members.iter().find(|member| member.replica_id == place.replica.get());
         member.is_some_and(|member| !member.is_learner && (!member.in_sync || rows.is_away(tp, place)))
     };

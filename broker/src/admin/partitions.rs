@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use flowstone_coordination::metadata::balance;
-use flowstone_coordination::metadata::change::{PartitionEntry, Place};
+use flowstone_coordination::metadata::change::{PartitionEntry, ReplicaLocation};
 use flowstone_coordination::metadata::commands::{
     MetadataCommand, MetadataReply, MovePartition, PlannedMove, RecoverPartition, unknown_partition,
 };
@@ -146,11 +146,11 @@ fn may_grow(entry: &PartitionEntry) -> bool {
 
 /// Returns the partition's replicas that are not voters yet, according to the leader's status `leader`. Returns an
 /// empty list if that status lacks the members of the Raft group.
-fn learning(entry: &PartitionEntry, leader: &ReplicaReport) -> Vec<Place> {
+fn learning(entry: &PartitionEntry, leader: &ReplicaReport) -> Vec<ReplicaLocation> {
     if leader.members.is_empty() {
         return Vec::new();
     }
-    let votes = |place: &&Place| {
+    let votes = |place: &&ReplicaLocation| {
         let is_it = |replica_id: u64| replica_id == place.replica.get();
         is_it(leader.replica_id) || leader.members.iter().any(|member| is_it(member.replica_id) && !member.is_learner)
     };
@@ -161,7 +161,7 @@ fn describe_move(
     topic: &str,
     tp: TopicPartition,
     entry: &PartitionEntry,
-    joining: &[Place],
+    joining: &[ReplicaLocation],
     down: Option<BrokerId>,
     leader: Option<&ReplicaReport>,
     reports: &Reports,
@@ -458,7 +458,7 @@ impl Runs<calls::RecoverPartition> for Node {
         let lost = match given_up.is_empty() {
             true => String::new(),
             false => {
-                format!("; what only brokers {} had is lost, and their replicas begin anew", given_up.join(", "))
+                format!("; what only brokers {} had is lost, and their replicas start empty", given_up.join(", "))
             }
         };
         Ok(pb::RecoverPartitionResponse { end_offset, last_epoch, detail: format!("{kept}{lost}") })

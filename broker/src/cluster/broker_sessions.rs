@@ -6,7 +6,7 @@ use bytes::Bytes;
 use flowstone_coordination::metadata::commands::{
     Leadership, MetadataCommand, MetadataReply, MoveProgress, Registration, maybe_copy,
 };
-use flowstone_coordination::metadata::table::{KafkaListener, METADATA_PARTITION, MetadataTable, Place};
+use flowstone_coordination::metadata::table::{KafkaListener, METADATA_PARTITION, MetadataTable, ReplicaLocation};
 use flowstone_protocol::peer::{BrokerHeartbeatRequest, BrokerHeartbeatResponse, RegisterRequest, RegisterResponse};
 use flowstone_protocol::{BrokerId, Error, ErrorCode, LeaderEpoch, ReplicaId, TopicPartition};
 
@@ -166,7 +166,7 @@ async fn found(joined: &JoinedCluster, control: &ControllerClient) -> Result<(),
         return Ok(());
     }
     let Some(founding) = joined.founding()? else { return Err(joined.starting()) };
-    let voters = founding.voters.iter().map(|voter| Place {
+    let voters = founding.voters.iter().map(|voter| ReplicaLocation {
         broker: voter.broker,
         directory: voter.directory,
         replica: voter.replica,

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use flowstone_coordination::metadata::commands::{MetadataCommand, feature_level_due};
 use flowstone_coordination::metadata::liveness::Liveness;
-use flowstone_coordination::metadata::lost::{LogEnd, LostReplicas, Told};
+use flowstone_coordination::metadata::lost::{LogEnd, LostReplicas, ReportedLoss};
 use flowstone_coordination::metadata::table::MetadataTable;
 use flowstone_coordination::metadata::upkeep;
 use flowstone_protocol::peer::{BrokerHeartbeatRequest, LostReplica};
@@ -57,7 +57,7 @@ pub(crate) struct Disk {
 pub(crate) struct Lost {
     tp: TopicPartition,
     replica: ReplicaId,
-    told: Told,
+    told: ReportedLoss,
 }
 
 impl Lost {
@@ -67,7 +67,7 @@ impl Lost {
         Some(Self {
             tp: TopicPartition::from_fields(&message.topic_id, message.partition)?,
             replica: ReplicaId::new(message.replica_id),
-            told: Told::of(message.lost_memory, end),
+            told: ReportedLoss::of(message.lost_memory, end),
         })
     }
 }
@@ -215,7 +215,7 @@ impl ControllerState {
 mod tests {
     use flowstone_coordination::coordinator::StateMachine;
     use flowstone_coordination::metadata::commands::{MetadataRules, Registration};
-    use flowstone_coordination::metadata::table::{FEATURE_LEVEL, Place};
+    use flowstone_coordination::metadata::table::{FEATURE_LEVEL, ReplicaLocation};
 
     use super::*;
     use flowstone_protocol::{ClusterId, DirectoryId, Offset, ReplicaId, Timestamp};
@@ -223,7 +223,8 @@ mod tests {
     /// Returns the metadata of a cluster with brokers 1 to 3. Broker 3 is fenced.
     fn metadata() -> MetadataTable {
         let mut table = MetadataTable::new(MetadataRules::default());
-        let voter = Place { broker: BrokerId::new(1), directory: DirectoryId::new(1), replica: ReplicaId::new(1) };
+        let voter =
+            ReplicaLocation { broker: BrokerId::new(1), directory: DirectoryId::new(1), replica: ReplicaId::new(1) };
         let found = MetadataCommand::Found { cluster: ClusterId::new(9), voters: vec![voter], feature_level: 1 };
         let register = |id: i32| {
             MetadataCommand::RegisterBroker(Registration {

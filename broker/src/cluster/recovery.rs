@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use flowstone_coordination::metadata::change::PartitionEntry;
 use flowstone_coordination::metadata::commands::{MetadataCommand, RecoverPartition};
-use flowstone_coordination::metadata::table::{METADATA_PARTITION, METADATA_TOPIC, Place};
+use flowstone_coordination::metadata::table::{METADATA_PARTITION, METADATA_TOPIC, ReplicaLocation};
 use flowstone_protocol::peer::{HelloRequest, HelloResponse};
 use flowstone_protocol::{BrokerId, Error, ErrorCode, ReplicaId, pb};
 use flowstone_replication::{Health, Role};
@@ -162,7 +162,7 @@ async fn check_no_majority(control: &ControllerClient) -> Result<(), Error> {
 fn majority(
     me: BrokerId,
     own: Option<ReplicaId>,
-    voters: &[Place],
+    voters: &[ReplicaLocation],
     said: &[(BrokerId, HelloResponse)],
 ) -> Option<String> {
     if let Some((broker, said)) = said.iter().find(|(_, said)| said.controller_id >= 0) {
@@ -252,7 +252,7 @@ mod tests {
     #[test]
     fn recovery_is_refused_while_majority_or_controller_answers() {
         let (me, own) = (BrokerId::new(3), ReplicaId::new(30));
-        let voters = [1, 2, 3].map(|broker| Place {
+        let voters = [1, 2, 3].map(|broker| ReplicaLocation {
             broker: BrokerId::new(broker),
             directory: DirectoryId::new(broker as u128),
             replica: ReplicaId::new(broker as u64 * 10),

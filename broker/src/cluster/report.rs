@@ -3,7 +3,7 @@
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
-use flowstone_coordination::metadata::change::Place;
+use flowstone_coordination::metadata::change::ReplicaLocation;
 use flowstone_protocol::peer::{MemberReport, ReplicaReport, ReportRequest, ReportResponse};
 use flowstone_protocol::{BrokerId, Error, ErrorCode, TopicId, TopicPartition};
 use flowstone_replication::{Health, Role};
@@ -205,14 +205,14 @@ pub(crate) struct Rows<'a> {
 
 impl Rows<'_> {
     /// Returns the reported status of the given replica. `None` if its broker did not report it.
-    pub(crate) fn of(&self, tp: TopicPartition, place: &Place) -> Option<&ReplicaReport> {
+    pub(crate) fn of(&self, tp: TopicPartition, place: &ReplicaLocation) -> Option<&ReplicaReport> {
         self.rows.get(&(place.broker, tp, place.replica.get())).copied()
     }
 
     /// Returns whether the replica at `place` is out of service according to its own broker: it is missing, is being
     /// opened, is receiving a snapshot transfer, or has failed. The partition's leader may not have noticed yet.
     /// Returns `false` if the broker did not answer.
-    pub(crate) fn is_away(&self, tp: TopicPartition, place: &Place) -> bool {
+    pub(crate) fn is_away(&self, tp: TopicPartition, place: &ReplicaLocation) -> bool {
         let takes_part = |row: &ReplicaReport| !matches!(row.role.as_str(), OPENING | PULLING | FAILED);
         self.answered.contains_key(&place.broker) && !self.of(tp, place).is_some_and(takes_part)
     }
@@ -225,8 +225,8 @@ pub(crate) mod tests {
     use super::*;
 
     /// Returns the location of a replica. All replicas in these tests have the same data directory id.
-    pub(crate) fn place(broker: i32, replica: u64) -> Place {
-        Place {
+    pub(crate) fn place(broker: i32, replica: u64) -> ReplicaLocation {
+        ReplicaLocation {
             broker: BrokerId::new(broker),
             directory: DirectoryId::from_bytes([1; 16]),
             replica: ReplicaId::new(replica),

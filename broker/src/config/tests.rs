@@ -99,7 +99,7 @@ fn mistakes_are_refused_with_remedy() {
     check("", &["security.insecure=maybe"], "true or false");
     check("", &["limits.idle_timeout=5"], "number with a unit");
     check("", &["limits.request_bytes=lots"], "number with a unit");
-    check("", &["topic.retention.ms=soon"], "no duration");
+    check("", &["topic.retention.ms=soon"], "not a duration");
     check("", &["topic.retention.mss=1"], "did you mean `topic.retention.ms`?");
     check("", &["topic.min.insync.replicas=2"], "above the majority");
     check("", &["topic.max.message.bytes=17 MiB"], "limits.request_bytes");

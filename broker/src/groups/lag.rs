@@ -58,7 +58,7 @@ type Counted = (Offset, u64);
 
 /// A partition that a consumer group reads, with the group's position and its lag.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Place {
+struct LagEntry {
     group: Arc<str>,
     tp: TopicPartition,
     /// Next offset that the group will read.
@@ -86,21 +86,21 @@ fn positions(node: &Node, group: &Group) -> BTreeMap<TopicPartition, Offset> {
 fn places(
     names: &[Arc<str>],
     read: impl Fn(&str) -> Option<BTreeMap<TopicPartition, Offset>>,
-    before: &[Place],
+    before: &[LagEntry],
     places_max: usize,
-) -> Vec<Place> {
-    let mut places: Vec<Place> = Vec::new();
+) -> Vec<LagEntry> {
+    let mut places: Vec<LagEntry> = Vec::new();
     for name in names {
         for (tp, from) in read(name).unwrap_or_default() {
             if places.len() >= places_max {
-                let is_cut = |place: &Place| place.group == *name && place.tp.topic == tp.topic;
+                let is_cut = |place: &LagEntry| place.group == *name && place.tp.topic == tp.topic;
                 let whole = places.iter().rposition(|place| !is_cut(place)).map_or(0, |last| last + 1);
                 places.truncate(whole);
                 return places;
             }
             let known = before.binary_search_by(|place| (&place.group, place.tp).cmp(&(name, tp))).ok();
             let counted = known.map(|at| &before[at]).filter(|known| known.from == from).and_then(|it| it.counted);
-            places.push(Place { group: Arc::clone(name), tp, from, counted });
+            places.push(LagEntry { group: Arc::clone(name), tp, from, counted });
         }
     }
     places
@@ -108,7 +108,10 @@ fn places(
 
 /// Sums the unread records by group and topic. Leaves out a topic if the records of one of its partitions were not
 /// counted, because the sum would be too low.
-fn summed<'a>(places: impl IntoIterator<Item = &'a Place>, name: impl Fn(TopicId) -> Option<String>) -> Vec<TopicLag> {
+fn summed<'a>(
+    places: impl IntoIterator<Item = &'a LagEntry>,
+    name: impl Fn(TopicId) -> Option<String>,
+) -> Vec<TopicLag> {
     let mut sums: BTreeMap<(&Arc<str>, TopicId), Option<u64>> = BTreeMap::new();
     for place in places {
         let sum = sums.entry((&place.group, place.tp.topic)).or_insert(Some(0));
@@ -141,7 +144,7 @@ struct Follower {
     node: Arc<Node>,
     /// For each partition of `__consumer_offsets` that this broker leads: the offset up to which it was read, and the
     /// lag entries of its groups.
-    led: BTreeMap<TopicPartition, (Offset, Vec<Place>)>,
+    led: BTreeMap<TopicPartition, (Offset, Vec<LagEntry>)>,
     /// Last known end offset of each partition that another broker leads.
     ends: HashMap<TopicPartition, Offset>,
     news: HashMap<BrokerId, News>,
@@ -410,9 +413,9 @@ mod tests {
         TopicPartition::new(TopicId::new(topic), PartitionId::new(partition))
     }
 
-    fn place(group: &str, tp: TopicPartition, from: i64, counted: Option<(i64, u64)>) -> Place {
+    fn place(group: &str, tp: TopicPartition, from: i64, counted: Option<(i64, u64)>) -> LagEntry {
         let counted = counted.map(|(end, records)| (Offset::new(end), records));
-        Place { group: group.into(), tp, from: Offset::new(from), counted }
+        LagEntry { group: group.into(), tp, from: Offset::new(from), counted }
     }
 
     #[test]

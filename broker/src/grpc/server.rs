@@ -226,7 +226,7 @@ mod tests {
     use std::time::Duration;
 
     use tonic_health::pb::HealthCheckRequest;
-    use tonic_health::pb::health_check_response::ServingStatus as Told;
+    use tonic_health::pb::health_check_response::ServingStatus as ReportedLoss;
     use tonic_health::pb::health_client::HealthClient;
 
     use super::*;
@@ -237,7 +237,9 @@ mod tests {
         let (mut client, drain) = (HealthClient::new(service), watch::Sender::new(false));
         let stops = watch::Sender::new(false);
         tokio::spawn(tell_health(health, drain.subscribe(), stops.subscribe()));
-        for (drains, wanted) in [(false, Told::Serving), (true, Told::NotServing), (false, Told::Serving)] {
+        for (drains, wanted) in
+            [(false, ReportedLoss::Serving), (true, ReportedLoss::NotServing), (false, ReportedLoss::Serving)]
+        {
             drain.send_replace(drains);
             for name in SERVICES {
                 let request = HealthCheckRequest { service: name.to_owned() };
@@ -261,15 +263,15 @@ mod tests {
         tokio::spawn(tell_health(health, drain.subscribe(), stops.subscribe()));
         let watching = async {
             let mut watch = client.watch(HealthCheckRequest::default()).await.expect("a stream").into_inner();
-            while watch.message().await.expect("a status").expect("a status").status() != Told::Serving {}
+            while watch.message().await.expect("a status").expect("a status").status() != ReportedLoss::Serving {}
             stops.send_replace(true);
-            let mut last = Told::Serving;
+            let mut last = ReportedLoss::Serving;
             while let Some(told) = watch.message().await.expect("no error") {
                 last = told.status();
             }
             last
         };
         let last = tokio::time::timeout(Duration::from_secs(120), watching).await.expect("the stream ends");
-        assert_eq!(last, Told::NotServing);
+        assert_eq!(last, ReportedLoss::NotServing);
     }
 }

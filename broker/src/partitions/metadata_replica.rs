@@ -5,7 +5,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use flowstone_coordination::config::topic::TopicConfig;
-use flowstone_coordination::metadata::change::Place;
+use flowstone_coordination::metadata::change::ReplicaLocation;
 use flowstone_coordination::metadata::table::{METADATA_PARTITION, MetadataTable};
 use flowstone_coordination::metadata::wanted_replica::Peers;
 use flowstone_coordination::partition_machine::PartitionMachine;
@@ -102,7 +102,7 @@ pub(crate) fn metadata_spec(data_dir: &DataDir, replica: ReplicaId, peers: Peers
 }
 
 /// Returns all replicas of the metadata: voters, members that are being removed, and observers.
-pub(super) fn metadata_places(table: &MetadataTable) -> impl Iterator<Item = Place> {
+pub(super) fn metadata_places(table: &MetadataTable) -> impl Iterator<Item = ReplicaLocation> {
     let voters = table.partition(METADATA_PARTITION).into_iter().flat_map(|entry| entry.places().copied());
     voters.chain(table.observers())
 }

@@ -1,6 +1,6 @@
 //! Chooses a replica in a consumer's rack, so that fetches do not cross racks.
 
-use flowstone_coordination::metadata::change::Place;
+use flowstone_coordination::metadata::change::ReplicaLocation;
 use flowstone_coordination::metadata::table::BrokerEntry;
 use flowstone_protocol::BrokerId;
 use flowstone_replication::Reply;
@@ -30,7 +30,7 @@ pub(super) async fn preferred_replica(
     partition: &OpenPartition,
     brokers: &[BrokerId],
 ) -> Option<BrokerId> {
-    let places: Vec<Place> = node.table.with(|table| {
+    let places: Vec<ReplicaLocation> = node.table.with(|table| {
         let replicas = table.partition(partition.tp)?.replicas();
         Some(replicas.iter().filter(|place| brokers.contains(&place.broker)).copied().collect())
     })?;

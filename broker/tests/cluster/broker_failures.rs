@@ -321,7 +321,7 @@ async fn copied_directory_of_running_broker_is_refused() {
     copy_at_rest(&mut world, 4, 5).await;
     let error = soon("refusal", world.starting(5)).await.expect_err("the first one runs");
     // Either the controller refuses the copy, or the original broker does if the copy already has its address.
-    let refusals = ["very data directory", "runs on a copy of this data directory"];
+    let refusals = ["same data directory", "runs on a copy of this data directory"];
     assert!(refusals.iter().any(|refusal| error.to_string().contains(refusal)), "{error}");
     // The original broker still works.
     until("it serves", async || {

@@ -49,7 +49,7 @@ pub(crate) async fn until<T>(what: &str, mut look: impl AsyncFnMut() -> Result<T
 
 /// Data directory, address and settings of one broker. They stay the same when the broker restarts.
 #[derive(Debug)]
-pub(crate) struct Place {
+pub(crate) struct BrokerSetup {
     pub(crate) dir: PathBuf,
     pub(crate) peer: String,
     pub(crate) sets: Vec<(String, String)>,
@@ -59,7 +59,7 @@ pub(crate) struct Place {
 
 pub(crate) struct World {
     pub(crate) home: TempDir,
-    pub(crate) places: BTreeMap<i32, Place>,
+    pub(crate) places: BTreeMap<i32, BrokerSetup>,
     pub(crate) running: BTreeMap<i32, RunningBroker>,
     pub(crate) seeds: Vec<String>,
     next_folder: u32,
@@ -94,7 +94,8 @@ impl World {
     pub(crate) async fn add_place(&mut self, id: i32) {
         let peer = free_address().await;
         let dir = self.new_folder();
-        self.places.insert(id, Place { dir, peer, sets: Vec::new(), release: feature_level::NEWEST.cast_signed() });
+        self.places
+            .insert(id, BrokerSetup { dir, peer, sets: Vec::new(), release: feature_level::NEWEST.cast_signed() });
     }
 
     fn new_folder(&mut self) -> PathBuf {

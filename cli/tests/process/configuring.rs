@@ -37,10 +37,10 @@ fn cluster_defaults_apply_to_topics_and_override_files() {
     assert!(broker.run(&["cluster", "config", "list", "-o", "name"]).text().contains("topic.flowstone.flush\n"));
     for (change, says) in [
         (&["set", "topic.retention.mss=1"][..], "did you mean `topic.retention.ms`?"),
-        (&["set", "topic.retention.ms=soon"], "no duration"),
+        (&["set", "topic.retention.ms=soon"], "not a duration"),
         (&["set", "topic.min.insync.replicas=2"], "topic `t`"),
         (&["set", "limits.topics=5"], "is a broker setting"),
-        (&["set", "log.level=inof"], "`inof` is no level"),
+        (&["set", "log.level=inof"], "`inof` is not a log level"),
         (&["set", "novalue"], "key=value"),
         (&["set"], "KEY=VALUE"),
         (&["unset"], "KEY"),

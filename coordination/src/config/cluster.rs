@@ -198,9 +198,9 @@ mod tests {
         check("log.levle", "info", "did you mean `log.level`?");
         check("colour", "red", "known are: log.level, topic.cleanup.policy");
         check("limits.topics", "5", "is a broker setting");
-        check("topic.retention.ms", "soon", "no duration");
+        check("topic.retention.ms", "soon", "not a duration");
         check("log.level", "", "unset log.level");
-        check("log.level", "inof", "`inof` is no level");
+        check("log.level", "inof", "`inof` is not a log level");
         check("log.level", "info,=x=y", "write a level");
         check(&"x".repeat(10_000), "1", "longer than");
         check("log.level", &"x".repeat(10_000), "longer than");

@@ -11,7 +11,7 @@ pub fn parse(level: &str) -> Result<EnvFilter, String> {
     // `EnvFilter` would take a misspelled level for the name of a module, and silence all other modules.
     let is_unknown = |word: &&str| !word.contains(['=', '[']) && word.parse::<LevelFilter>().is_err();
     let parsed = match level.split(',').map(str::trim).find(is_unknown) {
-        Some(word) => Err(format!("`{word}` is no level")),
+        Some(word) => Err(format!("`{word}` is not a log level")),
         None => EnvFilter::builder().parse(level).map_err(|error| error.to_string()),
     };
     parsed

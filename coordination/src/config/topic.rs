@@ -531,13 +531,13 @@ mod tests {
         };
         check("retention.msec", "1", "did you mean `retention.ms`?");
         check("colour", "red", "known are");
-        check("retention.ms", "soon", "no duration");
-        check("retention.ms", "-2", "no duration");
+        check("retention.ms", "soon", "not a duration");
+        check("retention.ms", "-2", "not a duration");
         check("max.message.bytes", "0", "above 0");
         check("max.message.bytes", "3 GiB", "at most");
         check("segment.bytes", "1", "between");
         check("segment.ms", "1", "at least 100 ms");
-        check("segment.ms", "-1", "no duration");
+        check("segment.ms", "-1", "not a duration");
         check("retention.ms", &"9".repeat(10_000), "longer than");
         check("cleanup.policy", "shred", "compact, delete");
         check("cleanup.policy", "", "compact, delete");

@@ -39,7 +39,7 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
         return Ok(Duration::ZERO);
     }
     let complaint =
-        || format!("`{text}` is no duration; write a number with a unit, as in `250ms`, `30s`, `10m`, `7d`");
+        || format!("`{text}` is not a duration; write a number with a unit, as in `250ms`, `30s`, `10m`, `7d`");
     if rest.is_empty() {
         return Err(complaint());
     }

@@ -242,7 +242,7 @@ pub fn stale(asked: i32, current: i32) -> Error {
 }
 
 /// Fails if this partition of `__consumer_offsets` already has the maximum number of groups.
-fn check_room(table: &GroupTable) -> Result<(), Error> {
+fn check_group_limit(table: &GroupTable) -> Result<(), Error> {
     let groups_max = table.rules().groups_max;
     if table.group_count() < groups_max {
         return Ok(());
@@ -278,7 +278,7 @@ fn join(table: &GroupTable, wanted: Join, polls: bool, now: Timestamp) -> Result
         return Err(if place.is_some() { fenced_instance() } else { unknown_member(&wanted.group) });
     }
     let Some(group) = base else {
-        check_room(table)?;
+        check_group_limit(table)?;
         return begin(Draft::new(&wanted.group, None, &table.rules().assignor, now), wanted, polls);
     };
     if let Some(place) = place {

@@ -15,7 +15,7 @@ use crate::metadata::table::{MetadataTable, Topic};
 
 /// Copy of the parts of a group that determine its members' targets.
 #[derive(Clone, Debug)]
-pub struct Wanting {
+pub struct AssignmentInput {
     pub name: Arc<str>,
     epoch: i32,
     assigned_epoch: i32,
@@ -23,7 +23,7 @@ pub struct Wanting {
     members: Vec<(Arc<str>, Arc<Member>)>,
 }
 
-impl Wanting {
+impl AssignmentInput {
     pub fn of(name: &Arc<str>, group: &Group) -> Self {
         Self {
             name: Arc::clone(name),

@@ -12,7 +12,7 @@ use flowstone_protocol::{
 use super::assignment::WantedTopic;
 use super::commands::{Commit, GroupCommand, GroupReply, Install, Join, NewOffset, Report, Subscription, offsets};
 use super::pattern::Patterns;
-use super::plan::Wanting;
+use super::plan::AssignmentInput;
 use super::records::GroupLogRecord;
 use super::state::{Group, GroupRules, GroupTable, Member, TransactionEnd};
 use super::unread::UnreadTopics;
@@ -119,7 +119,7 @@ impl World {
     fn plan(&mut self) -> Option<Install> {
         let name: Arc<str> = GROUP.into();
         let group = self.table.group(GROUP)?;
-        Wanting::of(&name, group).plan(&self.topics, &mut Patterns::default())
+        AssignmentInput::of(&name, group).plan(&self.topics, &mut Patterns::default())
     }
 
     fn assign(&mut self) {

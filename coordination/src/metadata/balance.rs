@@ -95,7 +95,7 @@ pub fn plan(table: &MetadataTable, bytes: &HashMap<TopicPartition, u64>, moves_m
             Planned { topic: Arc::clone(topic), tp, bytes, to: from.clone(), from }
         })
         .collect();
-    let mut state = State { placement, partitions, able, more: false };
+    let mut state = BalanceState { placement, partitions, able, more: false };
     if !leaders_only {
         let moved = state.spread_racks(moves_max);
         state.even_replicas(moves_max - moved, table);
@@ -115,14 +115,14 @@ pub fn plan(table: &MetadataTable, bytes: &HashMap<TopicPartition, u64>, moves_m
 }
 
 #[derive(Debug)]
-struct State {
+struct BalanceState {
     placement: Placement,
     partitions: Vec<Planned>,
     able: HashSet<BrokerId>,
     more: bool,
 }
 
-impl State {
+impl BalanceState {
     /// Returns how many replicas each eligible broker will have after the moves planned so far.
     fn counts(&self, table: &MetadataTable) -> BTreeMap<BrokerId, i64> {
         let mut counts: BTreeMap<BrokerId, i64> =

@@ -18,7 +18,7 @@ use flowstone_protocol::{BrokerId, DirectoryId, LeaderEpoch, ReplicaId};
 
 /// Location of a replica: its broker, its data directory and its id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Place {
+pub struct ReplicaLocation {
     pub broker: BrokerId,
     pub directory: DirectoryId,
     pub replica: ReplicaId,
@@ -57,10 +57,10 @@ pub enum Founders {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Assignment {
     /// Target replicas, the preferred leader first.
-    pub replicas: Vec<Place>,
+    pub replicas: Vec<ReplicaLocation>,
     pub founders: Founders,
     /// Replicas that the current reassignment removes from the partition.
-    pub leaving: Vec<Place>,
+    pub leaving: Vec<ReplicaLocation>,
     /// Replicas before the current reassignment, in their original order; empty if none is in progress.
     pub before: Vec<ReplicaId>,
     /// Whether the leader may remove the `leaving` replicas. Once set, the reassignment cannot be cancelled.
@@ -72,19 +72,19 @@ pub struct Assignment {
 /// hundreds of thousands of partitions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PartitionEntry {
-    replicas: Box<[Place]>,
+    replicas: Box<[ReplicaLocation]>,
     leader: Leader,
     /// Reassignment and recovery state, which few partitions have. `None` if no reassignment is in progress and the
     /// initial voters are the current replicas.
     unsettled: Option<Box<Unsettled>>,
 }
 
-const _: () = assert!(size_of::<PartitionEntry>() == 32 && size_of::<Place>() == 32);
+const _: () = assert!(size_of::<PartitionEntry>() == 32 && size_of::<ReplicaLocation>() == 32);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Unsettled {
     founders: Founders,
-    leaving: Box<[Place]>,
+    leaving: Box<[ReplicaLocation]>,
     before: Box<[ReplicaId]>,
     may_remove: bool,
     recovered: Option<Recovered>,
@@ -115,21 +115,21 @@ impl PartitionEntry {
     }
 
     /// Returns the target replicas, the preferred leader first.
-    pub fn replicas(&self) -> &[Place] {
+    pub fn replicas(&self) -> &[ReplicaLocation] {
         &self.replicas
     }
 
     /// Returns the members of the Raft group that are to be removed.
-    pub fn leaving(&self) -> &[Place] {
+    pub fn leaving(&self) -> &[ReplicaLocation] {
         self.unsettled.as_ref().map_or(&[], |unsettled| &unsettled.leaving)
     }
 
     /// Returns every replica that may be a member of the Raft group: target replicas and leaving ones.
-    pub fn places(&self) -> impl Iterator<Item = &Place> {
+    pub fn places(&self) -> impl Iterator<Item = &ReplicaLocation> {
         self.replicas.iter().chain(self.leaving())
     }
 
-    pub fn place(&self, replica: ReplicaId) -> Option<&Place> {
+    pub fn place(&self, replica: ReplicaId) -> Option<&ReplicaLocation> {
         self.places().find(|place| place.replica == replica)
     }
 
@@ -171,7 +171,7 @@ impl PartitionEntry {
     }
 
     /// Returns the replicas that the current reassignment adds.
-    pub fn joining(&self) -> impl Iterator<Item = &Place> {
+    pub fn joining(&self) -> impl Iterator<Item = &ReplicaLocation> {
         let before = self.before();
         self.replicas.iter().filter(|place| !before.is_empty() && !before.contains(&place.replica))
     }
@@ -183,14 +183,15 @@ impl PartitionEntry {
 
     /// Returns the controller's best guess at the Raft group's voters: the replicas that remain from before the
     /// reassignment, since new ones are promoted last. If there are none, returns the target replicas.
-    pub fn voters(&self) -> Vec<Place> {
-        let old: Vec<Place> = self.before().iter().filter_map(|replica| self.place(*replica).copied()).collect();
+    pub fn voters(&self) -> Vec<ReplicaLocation> {
+        let old: Vec<ReplicaLocation> =
+            self.before().iter().filter_map(|replica| self.place(*replica).copied()).collect();
         if old.is_empty() { self.replicas.to_vec() } else { old }
     }
 
     /// Returns all voter sets that the Raft group could currently have. There are several during a reassignment,
     /// because the controller does not know the leader's exact progress.
-    pub fn possible_voter_sets(&self) -> Vec<Vec<Place>> {
+    pub fn possible_voter_sets(&self) -> Vec<Vec<ReplicaLocation>> {
         let before = self.voters();
         let mut possible_voter_sets = vec![before.clone()];
         if self.is_changing() {
@@ -239,7 +240,7 @@ pub enum NotCancelled {
 
 impl Assignment {
     /// Returns the assignment of a new partition with these replicas.
-    pub fn new(replicas: Vec<Place>) -> Self {
+    pub fn new(replicas: Vec<ReplicaLocation>) -> Self {
         Self {
             replicas,
             founders: Founders::Replicas,
@@ -253,7 +254,7 @@ impl Assignment {
     /// Returns the assignment that starts moving the partition to the replicas `wanted`. No other reassignment may be
     /// in progress. A reassignment that only reorders or adds replicas counts as complete immediately.
     #[must_use]
-    pub fn moved(entry: &PartitionEntry, wanted: Vec<Place>) -> Self {
+    pub fn moved(entry: &PartitionEntry, wanted: Vec<ReplicaLocation>) -> Self {
         let mut next = Self::of_changed(entry);
         next.leaving.extend(entry.replicas().iter().filter(|place| !wanted.contains(place)));
         next.before = ids(entry.replicas());
@@ -302,7 +303,7 @@ impl Assignment {
     /// If `lost` was a voter, removals are allowed immediately, so that it leaves before `fresh` is promoted. A lost
     /// learner does not affect the majority, so the current reassignment continues as before.
     #[must_use]
-    pub fn replaced(entry: &PartitionEntry, lost: Place, fresh: Place) -> Self {
+    pub fn replaced(entry: &PartitionEntry, lost: ReplicaLocation, fresh: ReplicaLocation) -> Self {
         let was_joining = entry.joining().any(|place| *place == lost);
         let mut next = Self::of_changed(entry);
         if next.before.is_empty() {
@@ -319,7 +320,7 @@ impl Assignment {
     /// Returns the assignment for a partition recovered after losing its majority. `survivor` takes over the log of
     /// replica `from` and is the only voter. `others` are new replicas that copy that log.
     #[must_use]
-    pub fn recovered(survivor: Place, from: ReplicaId, others: Vec<Place>) -> Self {
+    pub fn recovered(survivor: ReplicaLocation, from: ReplicaId, others: Vec<ReplicaLocation>) -> Self {
         let mut replicas = vec![survivor];
         replicas.extend(others);
         Self {
@@ -358,13 +359,13 @@ impl Assignment {
     }
 }
 
-fn sorted(places: &[Place]) -> Vec<ReplicaId> {
+fn sorted(places: &[ReplicaLocation]) -> Vec<ReplicaId> {
     let mut ids = ids(places);
     ids.sort_unstable();
     ids
 }
 
-pub fn ids(places: &[Place]) -> Vec<ReplicaId> {
+pub fn ids(places: &[ReplicaLocation]) -> Vec<ReplicaId> {
     places.iter().map(|place| place.replica).collect()
 }
 
@@ -372,11 +373,15 @@ pub fn ids(places: &[Place]) -> Vec<ReplicaId> {
 mod tests {
     use super::*;
 
-    fn place(id: u64) -> Place {
-        Place { broker: BrokerId::new(id as i32), directory: DirectoryId::new(id.into()), replica: ReplicaId::new(id) }
+    fn place(id: u64) -> ReplicaLocation {
+        ReplicaLocation {
+            broker: BrokerId::new(id as i32),
+            directory: DirectoryId::new(id.into()),
+            replica: ReplicaId::new(id),
+        }
     }
 
-    fn places(ids: &[u64]) -> Vec<Place> {
+    fn places(ids: &[u64]) -> Vec<ReplicaLocation> {
         ids.iter().map(|id| place(*id)).collect()
     }
 
@@ -385,7 +390,7 @@ mod tests {
     }
 
     fn numbers(entry: &PartitionEntry) -> (Vec<u64>, Vec<u64>, bool) {
-        let ids = |places: &[Place]| places.iter().map(|place| place.replica.get()).collect();
+        let ids = |places: &[ReplicaLocation]| places.iter().map(|place| place.replica.get()).collect();
         (ids(entry.replicas()), ids(entry.leaving()), entry.may_remove())
     }
 

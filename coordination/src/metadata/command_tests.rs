@@ -7,7 +7,7 @@ use super::commands::{
     AlterClusterConfig, AlterTopic, Leadership, MetadataCommand, MetadataReply, MetadataRules, MovePartition,
     MoveProgress, RecoverPartition, Registration, ReplaceBroker,
 };
-use super::table::{BrokerEntry, METADATA_PARTITION, METADATA_TOPIC, MetadataTable, Place};
+use super::table::{BrokerEntry, METADATA_PARTITION, METADATA_TOPIC, MetadataTable, ReplicaLocation};
 use super::testing::{Cluster, registration, rules};
 use crate::config::topic::{FlushPolicy, TopicConfig, TopicOverrides};
 use crate::coordinator::StateMachine;
@@ -25,7 +25,7 @@ fn only(cluster: &Cluster, topic: &str) -> TopicPartition {
     cluster.topic(topic).entries().next().expect("one").0
 }
 
-fn brokers_of(places: &[Place]) -> Vec<i32> {
+fn brokers_of(places: &[ReplicaLocation]) -> Vec<i32> {
     places.iter().map(|place| place.broker.get()).collect()
 }
 
@@ -42,7 +42,7 @@ fn progress(cluster: &mut Cluster, tp: TopicPartition, may_remove: bool, removed
 fn recovery(
     cluster: &mut Cluster,
     tp: TopicPartition,
-    survivor: Place,
+    survivor: ReplicaLocation,
     known_lost: Vec<ReplicaId>,
 ) -> RecoverPartition {
     let seed = cluster.draw();
@@ -428,7 +428,7 @@ fn metadata_recovery_gives_all_brokers_new_replica_ids() {
     };
     cluster.run(MetadataCommand::RecoverPartition(recover)).expect("it leads already");
     let after = entry(&cluster, METADATA_PARTITION);
-    assert_eq!(after.replicas()[0], Place { replica: ReplicaId::new(77), ..survivor });
+    assert_eq!(after.replicas()[0], ReplicaLocation { replica: ReplicaId::new(77), ..survivor });
     assert_eq!(brokers_of(after.replicas())[..2], [2, 1], "live brokers get new replicas");
     assert!([4, 5].contains(&brokers_of(after.replicas())[2]), "in place of the one that is down");
     assert_eq!(after.founders(), []);
@@ -464,7 +464,7 @@ fn metadata_recovery_accepts_survivor_that_already_leads() {
     let recover = RecoverPartition { survives_as: Some(ReplicaId::new(77)), ..recover };
     cluster.run(MetadataCommand::RecoverPartition(recover)).expect("it is already recovered");
     let after = entry(&cluster, METADATA_PARTITION);
-    assert_eq!(after.replicas()[0], Place { replica: ReplicaId::new(77), ..observer });
+    assert_eq!(after.replicas()[0], ReplicaLocation { replica: ReplicaId::new(77), ..observer });
     assert_eq!(broker(&cluster, 4).metadata_replica, ReplicaId::new(77));
 }
 
@@ -525,7 +525,7 @@ fn wiped_brokers_get_new_replicas_once_partition_has_leader() {
     let survivor = entry(&cluster, tp).replicas().iter().copied().find(|place| place.broker.get() == 3).expect("there");
     let recover = recovery(&mut cluster, tp, survivor, Vec::new());
     cluster.run(MetadataCommand::RecoverPartition(recover)).expect("two of three are gone");
-    let learners: Vec<Place> = entry(&cluster, tp).replicas()[1..].to_vec();
+    let learners: Vec<ReplicaLocation> = entry(&cluster, tp).replicas()[1..].to_vec();
     assert_eq!(learners.len(), 2, "they get new replicas when they return");
     // Both brokers return at the same time, with empty disks.
     for id in [1, 2] {

@@ -17,7 +17,7 @@ use flowstone_protocol::{
     TopicPartition,
 };
 
-use super::table::{KafkaListener, MetadataTable, Place, Topic};
+use super::table::{KafkaListener, MetadataTable, ReplicaLocation, Topic};
 use crate::config::cluster::ClusterConfig;
 use crate::internal_topics::InternalTopic;
 
@@ -31,7 +31,7 @@ pub use replica_count::{REPLICATION_FACTOR_DEFAULT, default_replicas};
 #[derive(Clone, Debug)]
 pub enum MetadataCommand {
     /// Bootstraps the cluster. Succeeds without a change if the cluster exists.
-    Found { cluster: ClusterId, voters: Vec<Place>, feature_level: i32 },
+    Found { cluster: ClusterId, voters: Vec<ReplicaLocation>, feature_level: i32 },
     /// Raises the feature level to the newest one that every registered broker knows.
     RaiseFeatureLevel,
     /// Registers a broker that started.
@@ -233,7 +233,7 @@ pub enum MetadataReply {
         more: bool,
     },
     /// Replicas that the recovery discarded, including the survivor under its old id.
-    Recovered { given_up: Vec<Place> },
+    Recovered { given_up: Vec<ReplicaLocation> },
 }
 
 type Decided = (Vec<Kind>, MetadataReply);

@@ -26,7 +26,7 @@ use flowstone_protocol::{BrokerId, LeaderEpoch, RaftIndex, ReplicaId, Term, Topi
 use super::change::PartitionEntry;
 use super::commands::{MetadataCommand, RecoverPartition, can_replace};
 use super::placement::SeededRandom;
-use super::table::{MetadataTable, Place};
+use super::table::{MetadataTable, ReplicaLocation};
 
 /// Term and index of the last entry in a replica's log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -37,7 +37,7 @@ pub struct LogEnd {
 
 /// Kind of data loss that a broker reports for one of its replicas.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Told {
+pub enum ReportedLoss {
     /// Unflushed entries may be lost (`flowstone.flush = relaxed`). The replica cannot vote, but the partition may be
     /// recovered from its log.
     LostMemory(LogEnd),
@@ -48,7 +48,7 @@ pub enum Told {
     Nothing,
 }
 
-impl Told {
+impl ReportedLoss {
     /// Classifies a replica's data loss. `lost_memory` means that only unflushed entries were lost, and `end` is the
     /// last remaining entry. Returns `Nothing` if `lost_memory` is set and the log is empty.
     pub fn of(lost_memory: bool, end: LogEnd) -> Self {
@@ -62,7 +62,7 @@ impl Told {
 
 #[derive(Clone, Copy, Debug)]
 struct LossReport {
-    told: Told,
+    told: ReportedLoss,
     by: BrokerId,
     /// When the controller first evaluated this loss report, and the partition's leader epoch at that time.
     seen: Option<(Instant, LeaderEpoch)>,
@@ -75,15 +75,15 @@ pub struct LostReplicas {
 }
 
 impl LostReplicas {
-    /// Forgets which replicas broker `by` has reported as empty (`Told::Nothing`). Call this before processing the
+    /// Forgets which replicas broker `by` has reported as empty (`ReportedLoss::Nothing`). Call this before processing the
     /// broker's next heartbeat, which lists the replicas that are still empty.
     pub fn heard(&mut self, by: BrokerId) {
         for told in self.told.values_mut() {
-            told.retain(|_, word| word.told != Told::Nothing || word.by != by);
+            told.retain(|_, word| word.told != ReportedLoss::Nothing || word.by != by);
         }
     }
 
-    pub fn tell(&mut self, by: BrokerId, tp: TopicPartition, replica: ReplicaId, told: Told) {
+    pub fn tell(&mut self, by: BrokerId, tp: TopicPartition, replica: ReplicaId, told: ReportedLoss) {
         let words = self.told.entry(tp).or_default();
         let seen = words.get(&replica).and_then(|word| word.seen);
         words.insert(replica, LossReport { told, by, seen });
@@ -131,26 +131,26 @@ fn settle(
     draws: &mut SeededRandom,
 ) -> Vec<MetadataCommand> {
     let Some(entry) = table.partition(tp) else { return Vec::new() };
-    let has_nothing = |replica: ReplicaId| told.get(&replica).is_some_and(|word| word.told == Told::Nothing);
+    let has_nothing = |replica: ReplicaId| told.get(&replica).is_some_and(|word| word.told == ReportedLoss::Nothing);
     // A joining replica without entries does not vote.
-    let fresh: Vec<Place> = entry.joining().filter(|place| has_nothing(place.replica)).copied().collect();
+    let fresh: Vec<ReplicaLocation> = entry.joining().filter(|place| has_nothing(place.replica)).copied().collect();
     let mut possible_voter_sets = entry.possible_voter_sets();
     possible_voter_sets.iter_mut().for_each(|voters| voters.retain(|voter| !fresh.contains(voter)));
-    let has_majority_of = |is_counted: &dyn Fn(&Place) -> bool| {
+    let has_majority_of = |is_counted: &dyn Fn(&ReplicaLocation) -> bool| {
         possible_voter_sets
             .iter()
             .all(|voters| voters.iter().filter(|voter| is_counted(voter)).count() > voters.len() / 2)
     };
     if has_majority_of(&|voter| !told.contains_key(&voter.replica)) {
         let is_leaving = |replica: ReplicaId| entry.leaving().iter().any(|place| place.replica == replica);
-        let is_up = |voter: &Place| table.broker(voter.broker).is_some_and(|broker| !broker.fenced);
+        let is_up = |voter: &ReplicaLocation| table.broker(voter.broker).is_some_and(|broker| !broker.fenced);
         let others_are_there = has_majority_of(&|voter| !told.contains_key(&voter.replica) && is_up(voter));
         let is_due = |word: &LossReport| match (word.told, word.seen) {
-            (Told::Lost, _) => true,
-            (Told::LostMemory(_), Some((since, epoch))) => {
+            (ReportedLoss::Lost, _) => true,
+            (ReportedLoss::LostMemory(_), Some((since, epoch))) => {
                 led_in(entry) > epoch || (others_are_there && now.saturating_duration_since(since) >= patience)
             }
-            (Told::LostMemory(_), None) | (Told::Nothing, _) => false,
+            (ReportedLoss::LostMemory(_), None) | (ReportedLoss::Nothing, _) => false,
         };
         return told
             .iter()
@@ -165,18 +165,18 @@ fn settle(
     // than all others. There is no recovery either if a voter lost entries on disk: it may have been the only one with
     // acknowledged records. While a change is under way, this applies to every replica that may be a voter already, or
     // still.
-    let mut voters: Vec<Place> = possible_voter_sets.into_iter().flatten().collect();
+    let mut voters: Vec<ReplicaLocation> = possible_voter_sets.into_iter().flatten().collect();
     voters.sort_unstable_by_key(|voter| voter.replica);
     voters.dedup();
     let mut best: Option<(LogEnd, ReplicaId)> = None;
     for voter in &voters {
         match told.get(&voter.replica).map(|word| word.told) {
-            Some(Told::LostMemory(end)) => best = best.max(Some((end, voter.replica))),
-            Some(Told::Nothing) => {}
+            Some(ReportedLoss::LostMemory(end)) => best = best.max(Some((end, voter.replica))),
+            Some(ReportedLoss::Nothing) => {}
             // This replica was lost earlier. A replica without entries has replaced it in the same data directory, so
             // its broker no longer reports it.
             None if fresh.iter().any(|place| place.directory == voter.directory) => {}
-            Some(Told::Lost) | None => return Vec::new(),
+            Some(ReportedLoss::Lost) | None => return Vec::new(),
         }
     }
     let Some((best, survivor)) = best else { return Vec::new() };
@@ -231,7 +231,7 @@ mod tests {
         }
 
         /// Records a loss report as if the replica's broker had sent it.
-        fn tell(&mut self, cluster: &Cluster, tp: TopicPartition, replica: ReplicaId, told: Told) {
+        fn tell(&mut self, cluster: &Cluster, tp: TopicPartition, replica: ReplicaId, told: ReportedLoss) {
             let entry = cluster.table().partition(tp).expect("there");
             let by = entry.place(replica).expect("a member").broker;
             self.lost.tell(by, tp, replica, told);
@@ -246,13 +246,13 @@ mod tests {
     fn lost_minority_is_replaced() {
         let (mut cluster, tp, replicas) = world();
         let mut story = Story::new();
-        story.tell(&cluster, tp, replicas[1], Told::Lost);
+        story.tell(&cluster, tp, replicas[1], ReportedLoss::Lost);
         let due = story.due(&cluster, 1);
         cluster.run_all(due);
         let entry = cluster.table().partition(tp).expect("there").clone();
         assert!(entry.leaving().iter().any(|place| place.replica == replicas[1]) && entry.may_remove());
         assert_eq!(story.due(&cluster, 2).len(), 0, "a repeated report of a handled loss is ignored");
-        story.tell(&cluster, tp, replicas[1], Told::Lost);
+        story.tell(&cluster, tp, replicas[1], ReportedLoss::Lost);
         assert_eq!(story.due(&cluster, 3).len(), 0);
     }
 
@@ -261,7 +261,7 @@ mod tests {
         let (mut cluster, tp, replicas) = world();
         cluster.lead(tp, 2, 3);
         let mut story = Story::new();
-        story.tell(&cluster, tp, replicas[1], Told::LostMemory(end(3, 90)));
+        story.tell(&cluster, tp, replicas[1], ReportedLoss::LostMemory(end(3, 90)));
         assert_eq!(story.due(&cluster, 1).len(), 0, "the power may have failed everywhere");
         // The other brokers report no loss for a whole session timeout.
         story.now += PATIENCE;
@@ -281,7 +281,7 @@ mod tests {
     fn replaced_replica_does_not_delay_recovery() {
         let (mut cluster, tp, replicas) = world();
         let mut story = Story::new();
-        story.tell(&cluster, tp, replicas[0], Told::LostMemory(end(3, 95)));
+        story.tell(&cluster, tp, replicas[0], ReportedLoss::LostMemory(end(3, 95)));
         story.due(&cluster, 1);
         story.now += PATIENCE;
         let due = story.due(&cluster, 2);
@@ -290,10 +290,10 @@ mod tests {
         // A new controller begins: the replaced replica is no longer reported.
         for (told_before, best) in [(false, replicas[2]), (true, replicas[0])] {
             let mut story = if told_before { Story { lost: story.lost.clone(), ..story } } else { Story::new() };
-            story.tell(&cluster, tp, replicas[1], Told::LostMemory(end(3, 90)));
-            story.tell(&cluster, tp, replicas[2], Told::LostMemory(end(3, 92)));
+            story.tell(&cluster, tp, replicas[1], ReportedLoss::LostMemory(end(3, 90)));
+            story.tell(&cluster, tp, replicas[2], ReportedLoss::LostMemory(end(3, 92)));
             assert_eq!(story.due(&cluster, 3).len(), 0, "the new one may have a copy by now");
-            story.tell(&cluster, tp, fresh, Told::of(true, end(0, 0)));
+            story.tell(&cluster, tp, fresh, ReportedLoss::of(true, end(0, 0)));
             let due = story.due(&cluster, 4);
             assert!(
                 matches!(&due[..], [MetadataCommand::RecoverPartition(recover)] if recover.survivor == best),
@@ -304,7 +304,7 @@ mod tests {
             story.lost.heard(by);
             assert_eq!(story.due(&cluster, 5).len(), 0);
             if told_before {
-                story.tell(&cluster, tp, fresh, Told::Nothing);
+                story.tell(&cluster, tp, fresh, ReportedLoss::Nothing);
                 let due = story.due(&cluster, 6);
                 cluster.run_all(due);
                 break;
@@ -317,10 +317,10 @@ mod tests {
     fn lost_majority_recovers_from_best_log_after_all_reports() {
         let (mut cluster, tp, replicas) = world();
         let mut story = Story::new();
-        story.tell(&cluster, tp, replicas[0], Told::LostMemory(end(3, 90)));
-        story.tell(&cluster, tp, replicas[1], Told::LostMemory(end(4, 70)));
+        story.tell(&cluster, tp, replicas[0], ReportedLoss::LostMemory(end(3, 90)));
+        story.tell(&cluster, tp, replicas[1], ReportedLoss::LostMemory(end(4, 70)));
         assert_eq!(story.due(&cluster, 1).len(), 0, "the third replica may be intact or have a longer log");
-        story.tell(&cluster, tp, replicas[2], Told::LostMemory(end(4, 60)));
+        story.tell(&cluster, tp, replicas[2], ReportedLoss::LostMemory(end(4, 60)));
         let due = story.due(&cluster, 1);
         cluster.run_all(due);
         let entry = cluster.table().partition(tp).expect("there").clone();
@@ -340,10 +340,10 @@ mod tests {
         let replica = |broker: i32| entry.places().find(|place| place.broker.get() == broker).expect("there").replica;
         let mut story = Story::new();
         for broker in [1, 2, 3] {
-            story.tell(&cluster, tp, replica(broker), Told::LostMemory(end(3, 80 - broker as u64)));
+            story.tell(&cluster, tp, replica(broker), ReportedLoss::LostMemory(end(3, 80 - broker as u64)));
         }
         assert_eq!(story.due(&cluster, 1).len(), 0, "the new replica may be an intact voter by now");
-        story.tell(&cluster, tp, replica(4), Told::LostMemory(end(2, 99)));
+        story.tell(&cluster, tp, replica(4), ReportedLoss::LostMemory(end(2, 99)));
         let due = story.due(&cluster, 1);
         cluster.run_all(due);
         let recovered = cluster.table().partition(tp).expect("there").recovered();
@@ -354,7 +354,9 @@ mod tests {
     fn loss_on_disk_is_never_recovered_automatically() {
         let (cluster, tp, replicas) = world();
         let mut story = Story::new();
-        for (replica, told) in replicas.iter().zip([Told::Lost, Told::Lost, Told::LostMemory(end(9, 9))]) {
+        for (replica, told) in
+            replicas.iter().zip([ReportedLoss::Lost, ReportedLoss::Lost, ReportedLoss::LostMemory(end(9, 9))])
+        {
             story.tell(&cluster, tp, *replica, told);
         }
         assert_eq!(story.due(&cluster, 1).len(), 0, "an operator decides");

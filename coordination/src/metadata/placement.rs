@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, HashMap};
 
 use flowstone_protocol::{BrokerId, DirectoryId, ReplicaId, TopicPartition};
 
-use super::change::Place;
+use super::change::ReplicaLocation;
 use super::table::{BrokerEntry, MetadataTable, Topic};
 
 /// A move of a partition's replicas.
@@ -146,13 +146,17 @@ impl Placement {
     /// Places the replicas of one more partition, each on a different broker, the preferred leader first.
     ///
     /// The caller has checked that there are at least `replicas` candidates.
-    pub fn partition(&mut self, replicas: u32, draws: &mut SeededRandom) -> Vec<Place> {
+    pub fn partition(&mut self, replicas: u32, draws: &mut SeededRandom) -> Vec<ReplicaLocation> {
         assert!(self.len() >= replicas as usize, "{} candidates for {replicas} replicas", self.len());
-        let mut places: Vec<Place> = Vec::with_capacity(replicas as usize);
+        let mut places: Vec<ReplicaLocation> = Vec::with_capacity(replicas as usize);
         for order in 0..replicas {
             let taken: Vec<BrokerId> = places.iter().map(|place| place.broker).collect();
             if let Some(chosen) = self.choose(&taken, &taken, order == 0, draws) {
-                places.push(Place { broker: chosen.broker, directory: chosen.directory, replica: draws.replica() });
+                places.push(ReplicaLocation {
+                    broker: chosen.broker,
+                    directory: chosen.directory,
+                    replica: draws.replica(),
+                });
             }
         }
         places
@@ -207,7 +211,7 @@ mod tests {
     use super::*;
 
     /// Returns (replica count, preferred-leader count) for each broker.
-    fn counts(placed: &[Vec<Place>], brokers: usize) -> Vec<(usize, usize)> {
+    fn counts(placed: &[Vec<ReplicaLocation>], brokers: usize) -> Vec<(usize, usize)> {
         let mut counts = vec![(0, 0); brokers];
         for partition in placed {
             for (order, place) in partition.iter().enumerate() {
@@ -254,7 +258,8 @@ mod tests {
         cluster.fence(2);
         let (mut placement, mut draws) = (Placement::of_new(cluster.table()), SeededRandom::from_seed(7));
         for _ in 0..40 {
-            let brokers = |places: Vec<Place>| places.iter().map(|place| place.broker.get()).collect::<Vec<_>>();
+            let brokers =
+                |places: Vec<ReplicaLocation>| places.iter().map(|place| place.broker.get()).collect::<Vec<_>>();
             let three = brokers(placement.partition(3, &mut draws));
             assert!(!three.contains(&2), "there are three others: {three:?}");
             let four = brokers(placement.partition(4, &mut draws));

@@ -13,7 +13,7 @@ use flowstone_protocol::{
 };
 
 use super::change::{Assignment, Founders, Leader, PartitionEntry, Recovered};
-use super::table::{BrokerEntry, METADATA_PARTITION, METADATA_TOPIC_ID, MetadataTable, Place, Recovery};
+use super::table::{BrokerEntry, METADATA_PARTITION, METADATA_TOPIC_ID, MetadataTable, Recovery, ReplicaLocation};
 use crate::config::cluster::ClusterConfig;
 use crate::config::topic::TopicOverrides;
 
@@ -65,7 +65,7 @@ impl MetadataTable {
     /// Encodes a partition's assignment and leader for a checkpoint. A replica's directory id is omitted if it is the
     /// broker's registered directory.
     fn show_entry(&self, entry: &PartitionEntry) -> PartitionAssignment {
-        let place = |place: &Place| {
+        let place = |place: &ReplicaLocation| {
             let broker = self.broker(place.broker);
             let is_known = broker.is_some_and(|broker| broker.directory == place.directory);
             ReplicaPlace {
@@ -81,14 +81,14 @@ impl MetadataTable {
         shown
     }
 
-    pub(super) fn parse_place(&self, place: &ReplicaPlace, at: Offset) -> Result<Place, Error> {
+    pub(super) fn parse_place(&self, place: &ReplicaPlace, at: Offset) -> Result<ReplicaLocation, Error> {
         let broker = BrokerId::new(place.broker_id);
         let directory = if place.directory_id.is_empty() {
             self.broker(broker).map(|broker| broker.directory)
         } else {
             DirectoryId::from_slice(&place.directory_id)
         };
-        Ok(Place {
+        Ok(ReplicaLocation {
             broker,
             directory: directory.ok_or_else(|| malformed(at, "directory_id"))?,
             replica: ReplicaId::new(place.replica_id),
@@ -158,7 +158,7 @@ pub(super) fn show_topic(topic: TopicId) -> Bytes {
     topic.to_bytes().to_vec().into()
 }
 
-pub(super) fn show_place(place: &Place) -> ReplicaPlace {
+pub(super) fn show_place(place: &ReplicaLocation) -> ReplicaPlace {
     ReplicaPlace {
         broker_id: place.broker.get(),
         directory_id: place.directory.to_bytes().to_vec().into(),
@@ -170,7 +170,10 @@ pub(super) fn show_assignment(assignment: &Assignment) -> PartitionAssignment {
     show_assignment_with(assignment, show_place)
 }
 
-fn show_assignment_with(assignment: &Assignment, place: impl Fn(&Place) -> ReplicaPlace) -> PartitionAssignment {
+fn show_assignment_with(
+    assignment: &Assignment,
+    place: impl Fn(&ReplicaLocation) -> ReplicaPlace,
+) -> PartitionAssignment {
     let ids = |ids: &[ReplicaId]| ids.iter().map(|replica| replica.get()).collect::<Vec<_>>();
     let (founders, founders_gone) = match &assignment.founders {
         Founders::Replicas => (Vec::new(), false),

@@ -6,7 +6,7 @@ use flowstone_protocol::{BrokerId, Error, ErrorCode, PartitionId, ReplicaId, Top
 use super::commands::{
     AlterClusterConfig, AlterTopic, CreateTopic, MetadataCommand, MovePartition, RecoverPartition, ReplaceBroker,
 };
-use super::table::{METADATA_TOPIC, Place};
+use super::table::{METADATA_TOPIC, ReplicaLocation};
 use super::testing::{Cluster, registration};
 
 /// Returns a cluster of five brokers. Topic `t` is on brokers 1 to 3, `pair` on 1 and 2, `single` on 1. Broker 4 is
@@ -63,7 +63,7 @@ fn alter(name: &str, partitions: i32, configs: &[(&str, &str)], unset: &[&str]) 
     })
 }
 
-fn places(cluster: &Cluster, topic: &str) -> (TopicPartition, Vec<Place>) {
+fn places(cluster: &Cluster, topic: &str) -> (TopicPartition, Vec<ReplicaLocation>) {
     let topic = cluster.topic(topic);
     let (tp, entry) = topic.entries().next().expect("one");
     (tp, entry.places().copied().collect())

@@ -16,7 +16,7 @@ use super::chunked::Chunked;
 use crate::config::cluster::ClusterConfig;
 use crate::config::topic::TopicOverrides;
 
-pub use super::change::Place;
+pub use super::change::ReplicaLocation;
 
 /// Name of the internal topic that stores the cluster metadata.
 pub const METADATA_TOPIC: &str = "__cluster_metadata";
@@ -38,7 +38,7 @@ const RECOVERIES_MAX: usize = 256;
 pub struct Founding {
     pub cluster: ClusterId,
     pub feature_level: i32,
-    pub voters: Vec<Place>,
+    pub voters: Vec<ReplicaLocation>,
 }
 
 /// Name of a broker's listener for Kafka's protocol, and the address at which clients reach it.
@@ -128,8 +128,8 @@ impl Topic {
 pub struct Recovery {
     pub tp: TopicPartition,
     /// The surviving replica whose log was kept. It is listed with the new id that the recovery gave it.
-    pub survivor: Place,
-    pub given_up: Vec<Place>,
+    pub survivor: ReplicaLocation,
+    pub given_up: Vec<ReplicaLocation>,
     pub at: Timestamp,
     pub reason: String,
 }
@@ -324,11 +324,15 @@ impl MetadataTable {
     }
 
     /// Returns the observers: replicas of the metadata partition that do not vote.
-    pub fn observers(&self) -> impl Iterator<Item = Place> {
+    pub fn observers(&self) -> impl Iterator<Item = ReplicaLocation> {
         let metadata = self.partition(METADATA_PARTITION);
         self.brokers
             .values()
-            .map(|broker| Place { broker: broker.id, directory: broker.directory, replica: broker.metadata_replica })
+            .map(|broker| ReplicaLocation {
+                broker: broker.id,
+                directory: broker.directory,
+                replica: broker.metadata_replica,
+            })
             .filter(move |place| metadata.is_none_or(|metadata| metadata.place(place.replica).is_none()))
     }
 

@@ -16,7 +16,7 @@ use super::commands::{
     MoveProgress, RecoverPartition, ReplaceBroker,
 };
 use super::placement::SeededRandom;
-use super::table::{METADATA_TOPIC, MetadataTable, Place, Topic};
+use super::table::{METADATA_TOPIC, MetadataTable, ReplicaLocation, Topic};
 use super::testing::{Cluster, registration, rules};
 use crate::coordinator::{Coordinator, Published, StateMachine};
 
@@ -38,7 +38,8 @@ impl Controller {
     fn founded() -> Self {
         let mut controller = Self::new();
         controller.machine.lead(Term::new(1));
-        let voter = Place { broker: BrokerId::new(1), directory: DirectoryId::new(7), replica: ReplicaId::new(70) };
+        let voter =
+            ReplicaLocation { broker: BrokerId::new(1), directory: DirectoryId::new(7), replica: ReplicaId::new(70) };
         controller
             .run(MetadataCommand::Found { cluster: ClusterId::new(9), voters: vec![voter], feature_level: 1 })
             .expect("founded");
@@ -230,7 +231,8 @@ fn second_bootstrap_and_foreign_directory_change_nothing() {
     let mut controller = Controller::founded();
     let before = controller.log.len();
     controller.run(register(1, 7)).expect("nothing new");
-    let voter = Place { broker: BrokerId::new(2), directory: DirectoryId::new(8), replica: ReplicaId::new(80) };
+    let voter =
+        ReplicaLocation { broker: BrokerId::new(2), directory: DirectoryId::new(8), replica: ReplicaId::new(80) };
     controller
         .run(MetadataCommand::Found { cluster: ClusterId::new(10), voters: vec![voter], feature_level: 1 })
         .expect("founded");
@@ -415,7 +417,7 @@ fn check_counts(table: &MetadataTable, seed: u64) {
         assert_eq!([load.replicas, load.preferred, load.leaving, load.leads], counted, "seed {seed}, broker {id}");
     }
     let strays = table.entries().any(|(_, _, entry)| {
-        let stray = |place: &Place| table.brokers().all(|broker| broker.directory != place.directory);
+        let stray = |place: &ReplicaLocation| table.brokers().all(|broker| broker.directory != place.directory);
         entry.replicas().iter().any(stray)
     });
     assert_eq!(table.has_orphaned_replicas(), strays, "seed {seed}");

@@ -13,7 +13,7 @@ use super::commands::{
     Registration,
 };
 use super::placement::SeededRandom;
-use super::table::{FEATURE_LEVEL, KafkaListener, MetadataTable, Place, Topic};
+use super::table::{FEATURE_LEVEL, KafkaListener, MetadataTable, ReplicaLocation, Topic};
 use crate::coordinator::StateMachine;
 
 /// Metadata table of a test cluster, with all records applied so far.
@@ -70,7 +70,7 @@ impl Cluster {
     pub(super) fn with_rules(racks: &[&str], rules: MetadataRules) -> Self {
         let mut cluster =
             Self { table: MetadataTable::new(rules), log: Vec::new(), draws: SeededRandom::from_seed(0xc0ffee) };
-        let voters = (1..=racks.len().min(3)).map(|id| Place {
+        let voters = (1..=racks.len().min(3)).map(|id| ReplicaLocation {
             broker: BrokerId::new(id as i32),
             directory: DirectoryId::new(id as u128),
             replica: ReplicaId::new(1_000 + id as u64),

@@ -15,7 +15,7 @@ use super::balance;
 use super::change::PartitionEntry;
 use super::commands::{MetadataCommand, MovePartition, REPLICATION_FACTOR_DEFAULT, can_replace};
 use super::placement::SeededRandom;
-use super::table::{MetadataTable, Place};
+use super::table::{MetadataTable, ReplicaLocation};
 use crate::internal_topics::InternalTopic;
 
 /// Maximum number of replicas that one call of [`due`] replaces. Each replacement is a record in the log, and starts
@@ -32,9 +32,9 @@ pub fn due(table: &MetadataTable, moves_max: usize, seed: u64) -> Vec<MetadataCo
         .collect();
     // Stalled changes do not count towards the limit, because they may wait for long: the new replica's broker is down,
     // or there is no live replica to copy from.
-    let is_up = |place: &Place| table.broker(place.broker).is_some_and(|broker| !broker.fenced);
+    let is_up = |place: &ReplicaLocation| table.broker(place.broker).is_some_and(|broker| !broker.fenced);
     let is_copied = |entry: &PartitionEntry| {
-        let joins = |place: &Place| entry.joining().any(|joining| joining.replica == place.replica);
+        let joins = |place: &ReplicaLocation| entry.joining().any(|joining| joining.replica == place.replica);
         entry.joining().all(is_up) && entry.places().any(|place| !joins(place) && is_up(place))
     };
     let copied = table.changing().filter(|(_, entry)| is_copied(entry)).count();
@@ -99,7 +99,7 @@ fn raises(table: &MetadataTable, room: usize, draws: &mut SeededRandom) -> Vec<M
 
 /// Returns the replicas to replace because their broker now has a different data directory. Skips replicas whose Raft
 /// group cannot carry out a replacement.
-fn replacements(table: &MetadataTable) -> impl Iterator<Item = (TopicPartition, Place)> {
+fn replacements(table: &MetadataTable) -> impl Iterator<Item = (TopicPartition, ReplicaLocation)> {
     // Such data directories are rare, so all partitions are searched only if there is one.
     let any = table.has_orphaned_replicas();
     let all = any.then(|| table.entries()).into_iter().flatten();

@@ -10,10 +10,10 @@ use flowstone_protocol::{
 };
 use prost::Message;
 
-use super::forgotten::Rest;
+use super::forgotten::RemovedProducer;
 use super::producer::{BATCHES_MAX, Batch, Continuation, Ended, Producer};
 use super::transactions::Aborted;
-use super::{Known, LetGo};
+use super::{Known, LoggedStart};
 
 /// Encodes the state. Equal states have equal checkpoints.
 pub(super) fn encode(known: &Known) -> Bytes {
@@ -31,7 +31,7 @@ pub(super) fn encode(known: &Known) -> Bytes {
         is_unused: rest.is_unused,
         continuation: rest.continuation.map(encode_continuation),
     });
-    let log_start = known.let_go.map(|LetGo { log_start, records_end }| LogStartState {
+    let log_start = known.logged_start.map(|LoggedStart { log_start, records_end }| LogStartState {
         offset: log_start.get(),
         records_end: records_end.get(),
     });
@@ -88,14 +88,14 @@ pub(super) fn decode(bytes: &[u8]) -> Result<Known, Error> {
         });
     }
     for forgotten in forgotten {
-        let rest = Rest {
+        let rest = RemovedProducer {
             epoch: epoch(forgotten.producer_epoch)?,
             is_unused: forgotten.is_unused,
             continuation: forgotten.continuation.map(decode_continuation).transpose()?,
         };
         known.forgotten.push(ProducerId::new(forgotten.producer_id), rest);
     }
-    known.let_go = log_start.map(|LogStartState { offset, records_end }| LetGo {
+    known.logged_start = log_start.map(|LogStartState { offset, records_end }| LoggedStart {
         log_start: Offset::new(offset),
         records_end: Offset::new(records_end),
     });

@@ -12,7 +12,7 @@ const FORGOTTEN_MAX: usize = 10_000;
 
 /// Remaining state of a removed producer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Rest {
+pub(super) struct RemovedProducer {
     pub(super) epoch: ProducerEpoch,
     /// Whether the producer has written nothing under this epoch, so that it may still begin it.
     pub(super) is_unused: bool,
@@ -20,7 +20,7 @@ pub(super) struct Rest {
     pub(super) continuation: Option<Continuation>,
 }
 
-impl Rest {
+impl RemovedProducer {
     pub(super) fn of(producer: &Producer) -> Self {
         let continuation = producer.ended_number().map(|ended| Continuation { ended, next: producer.next_sequence() });
         Self { epoch: producer.epoch, is_unused: producer.batches.is_empty(), continuation }
@@ -30,7 +30,7 @@ impl Rest {
 /// The producers whose state was removed last.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Forgotten {
-    rests: HashMap<ProducerId, (u64, Rest)>,
+    rests: HashMap<ProducerId, (u64, RemovedProducer)>,
     /// Producer ids in the order in which they were removed.
     order: BTreeMap<u64, ProducerId>,
     next: u64,
@@ -45,17 +45,17 @@ impl PartialEq for Forgotten {
 impl Eq for Forgotten {}
 
 impl Forgotten {
-    pub(super) fn get(&self, id: ProducerId) -> Option<Rest> {
+    pub(super) fn get(&self, id: ProducerId) -> Option<RemovedProducer> {
         self.rests.get(&id).map(|(_, rest)| *rest)
     }
 
     /// Returns the state with which a removed producer continues; `None` unless it numbers its transactions.
     pub(super) fn resumed(&self, id: ProducerId) -> Option<Producer> {
-        let Rest { epoch, continuation, .. } = self.get(id).filter(|rest| rest.continuation.is_some())?;
+        let RemovedProducer { epoch, continuation, .. } = self.get(id).filter(|rest| rest.continuation.is_some())?;
         Some(Producer { epoch, transactional: true, continuation, ..Producer::unknown() })
     }
 
-    pub(super) fn push(&mut self, id: ProducerId, rest: Rest) {
+    pub(super) fn push(&mut self, id: ProducerId, rest: RemovedProducer) {
         self.remove(id);
         self.rests.insert(id, (self.next, rest));
         self.order.insert(self.next, id);
@@ -75,7 +75,7 @@ impl Forgotten {
     }
 
     /// Returns the producers in the order in which their state was removed.
-    pub(super) fn iter(&self) -> impl Iterator<Item = (ProducerId, Rest)> {
+    pub(super) fn iter(&self) -> impl Iterator<Item = (ProducerId, RemovedProducer)> {
         self.order.values().filter_map(|id| Some((*id, self.get(*id)?)))
     }
 }

@@ -87,12 +87,12 @@ pub(super) struct Producer {
 
 /// Change of a producer's state, as one log entry contains it.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Said {
+pub(super) enum ProducerChange {
     Wrote { id: ProducerId, epoch: ProducerEpoch, transactional: bool, batch: Batch },
     Ended { id: ProducerId, ended: Ended, number: Option<TransactionNumber> },
 }
 
-impl Said {
+impl ProducerChange {
     /// Returns the batch that a producer wrote in this entry; `None` for batches without a producer id and for control
     /// batches.
     pub(super) fn wrote(entry: &MachineEntry<'_>) -> Option<Self> {
@@ -146,9 +146,9 @@ impl Producer {
     }
 
     /// Applies a log entry of this producer. A new epoch clears the remembered batches.
-    pub(super) fn take(&mut self, said: &Said) {
+    pub(super) fn take(&mut self, said: &ProducerChange) {
         match *said {
-            Said::Wrote { epoch, transactional, batch, .. } => {
+            ProducerChange::Wrote { epoch, transactional, batch, .. } => {
                 self.enter(epoch);
                 if self.batches.len() == BATCHES_MAX {
                     self.batches.pop_front();
@@ -160,7 +160,7 @@ impl Producer {
                 }
                 self.last_index = batch.index;
             }
-            Said::Ended { ended, number, .. } => {
+            ProducerChange::Ended { ended, number, .. } => {
                 self.enter(ended.epoch);
                 self.continuation = number.map(|ended| Continuation { ended, next: self.next_sequence() });
                 self.batches.clear();

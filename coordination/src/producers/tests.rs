@@ -35,7 +35,7 @@ struct Partition {
     number: Option<TransactionNumber>,
 }
 
-type Told = Result<i64, Result<i64, ErrorCode>>;
+type ReportedLoss = Result<i64, Result<i64, ErrorCode>>;
 
 fn transactional() -> flowstone_protocol::Attributes {
     let mut batch = RecordBatchBuilder::new(Compression::None).transactional();
@@ -44,7 +44,7 @@ fn transactional() -> flowstone_protocol::Attributes {
 }
 
 /// Result of a refused batch.
-fn refused(code: ErrorCode) -> Told {
+fn refused(code: ErrorCode) -> ReportedLoss {
     Err(Err(code))
 }
 
@@ -63,28 +63,28 @@ fn header(id: i64, epoch: i16, first: i32, records: i32) -> BatchHeader {
 impl Partition {
     /// Sends a batch. Returns `Ok(offset)` if it was appended, `Err(Ok(offset))` for a duplicate, and `Err(Err(code))`
     /// if it was refused.
-    fn send(&mut self, id: i64, epoch: i16, first: i32, records: i32) -> Told {
+    fn send(&mut self, id: i64, epoch: i16, first: i32, records: i32) -> ReportedLoss {
         self.take(header(id, epoch, first, records))
     }
 
     /// Sends a batch in a transaction.
-    fn write(&mut self, id: i64, epoch: i16, first: i32) -> Told {
+    fn write(&mut self, id: i64, epoch: i16, first: i32) -> ReportedLoss {
         let mut header = header(id, epoch, first, 1);
         header.attributes = transactional();
         self.take(header)
     }
 
-    fn take(&mut self, header: BatchHeader) -> Told {
+    fn take(&mut self, header: BatchHeader) -> ReportedLoss {
         let admission = self.producers.admit(&header, self.number);
         self.told(admission, header, None)
     }
 
     /// Ends a transaction with a marker of this epoch, as coordinator 1.
-    fn end(&mut self, id: i64, epoch: i16, commit: bool) -> Told {
+    fn end(&mut self, id: i64, epoch: i16, commit: bool) -> ReportedLoss {
         self.end_by(1, id, epoch, commit)
     }
 
-    fn end_by(&mut self, coordinator: i32, id: i64, epoch: i16, commit: bool) -> Told {
+    fn end_by(&mut self, coordinator: i32, id: i64, epoch: i16, commit: bool) -> ReportedLoss {
         let marker = Marker {
             producer_id: ProducerId::new(id),
             producer_epoch: ProducerEpoch::new(epoch),
@@ -97,7 +97,7 @@ impl Partition {
         self.told(admission, BatchHeader::parse(&bytes).expect("built here"), Some(bytes))
     }
 
-    fn told(&mut self, admission: Admission, header: BatchHeader, marker: Option<Bytes>) -> Told {
+    fn told(&mut self, admission: Admission, header: BatchHeader, marker: Option<Bytes>) -> ReportedLoss {
         match admission {
             Admission::Append => {
                 let offset = Offset::new(self.end);

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use flowstone_protocol::{Error, ErrorCode, ProducerEpoch, ProducerId, Timestamp, TopicPartition, TransactionNumber};
 
-use super::state::{Cut, Decision, Owner, Stage, Transaction, TransactionTable, TransactionVersion};
+use super::state::{Decision, ForcedEnd, Owner, Stage, Transaction, TransactionTable, TransactionVersion};
 use crate::coordinator::PIECE_BYTES;
 use flowstone_storage::injected_bugs::{Bug, is_injected};
 
@@ -121,7 +121,7 @@ pub(super) fn decide(table: &TransactionTable, command: TransactionCommand, now:
             let Some(transaction) = table.get(&id).filter(is_it) else {
                 return Ok((Vec::new(), TransactionReply::Done));
             };
-            Ok((vec![(id, Some(decided(transaction, false, Cut::TimedOut, fresh)))], TransactionReply::Done))
+            Ok((vec![(id, Some(decided(transaction, false, ForcedEnd::TimedOut, fresh)))], TransactionReply::Done))
         }
         TransactionCommand::Abort { id, fresh } => abort(table, &id, fresh),
         TransactionCommand::Written { id, decision } => Ok((written(table, &id, decision), TransactionReply::Done)),
@@ -186,7 +186,7 @@ fn init(table: &TransactionTable, id: &str, timeout: Duration, fresh: ProducerId
             partitions: Default::default(),
             groups: Default::default(),
             last_ended: None,
-            cut: Cut::None,
+            cut: ForcedEnd::None,
             version: TransactionVersion::V2,
             numbered: 0,
         };
@@ -199,7 +199,7 @@ fn init(table: &TransactionTable, id: &str, timeout: Duration, fresh: ProducerId
         }
         Stage::PrepareCommit | Stage::PrepareAbort => Ok((Vec::new(), TransactionReply::Busy)),
         Stage::Ongoing => {
-            let aborted = decided(known, false, Cut::TakenOver, fresh);
+            let aborted = decided(known, false, ForcedEnd::TakenOver, fresh);
             Ok((vec![(Arc::clone(key), Some(aborted))], TransactionReply::Busy))
         }
         Stage::Empty | Stage::CompleteCommit | Stage::CompleteAbort => {
@@ -211,7 +211,7 @@ fn init(table: &TransactionTable, id: &str, timeout: Duration, fresh: ProducerId
                 stage: Stage::Empty,
                 timeout,
                 last_ended: None,
-                cut: Cut::TakenOver,
+                cut: ForcedEnd::TakenOver,
                 ..Transaction::clone(known)
             };
             Ok((vec![(Arc::clone(key), Some(begun))], producer(next, epoch)))
@@ -229,16 +229,18 @@ fn renew(
     // Unused ids are removed after some time, and their producers may come back.
     let Some((key, known)) = table.key(id).zip(table.get(id)) else { return init(table, id, timeout, fresh) };
     check_timeout(table, timeout)?;
-    match (whose(known, from), known.cut) {
-        (Whose::Older, _) | (Whose::Ended, Cut::Operator | Cut::TakenOver) => Err(fenced(id, known, from)),
+    match (epoch_age(known, from), known.cut) {
+        (EpochAge::Older, _) | (EpochAge::Ended, ForcedEnd::Operator | ForcedEnd::TakenOver) => {
+            Err(fenced(id, known, from))
+        }
         _ if known.stage.is_preparing() => Ok((Vec::new(), TransactionReply::Busy)),
         // This is a repeated request, or the producer has not received the reply to the end of its transaction.
-        (Whose::Ended, _) => Ok((Vec::new(), producer(known.producer, known.epoch))),
-        (Whose::Current, _) if known.stage == Stage::Ongoing => {
-            let aborted = decided(known, false, Cut::None, fresh);
+        (EpochAge::Ended, _) => Ok((Vec::new(), producer(known.producer, known.epoch))),
+        (EpochAge::Current, _) if known.stage == Stage::Ongoing => {
+            let aborted = decided(known, false, ForcedEnd::None, fresh);
             Ok((vec![(Arc::clone(key), Some(aborted))], TransactionReply::Busy))
         }
-        (Whose::Current, _) => {
+        (EpochAge::Current, _) => {
             let (next, epoch) = next_of(known, fresh);
             let begun = Transaction {
                 producer: next,
@@ -247,7 +249,7 @@ fn renew(
                 stage: Stage::Empty,
                 timeout,
                 last_ended: Some((known.epoch, false)),
-                cut: Cut::None,
+                cut: ForcedEnd::None,
                 ..Transaction::clone(known)
             };
             Ok((vec![(Arc::clone(key), Some(begun))], producer(next, epoch)))
@@ -271,7 +273,7 @@ fn next_of(transaction: &Transaction, fresh: ProducerId) -> (ProducerId, Produce
 
 /// Returns the transaction after the decision to commit or abort it. Its markers are written next; without partitions,
 /// it is complete at once.
-fn decided(transaction: &Transaction, commit: bool, cut: Cut, fresh: ProducerId) -> Transaction {
+fn decided(transaction: &Transaction, commit: bool, cut: ForcedEnd, fresh: ProducerId) -> Transaction {
     decided_with(transaction, commit, cut, next_of(transaction, fresh))
 }
 
@@ -279,7 +281,7 @@ fn decided(transaction: &Transaction, commit: bool, cut: Cut, fresh: ProducerId)
 fn decided_with(
     transaction: &Transaction,
     commit: bool,
-    cut: Cut,
+    cut: ForcedEnd,
     (next, epoch): (ProducerId, ProducerEpoch),
 ) -> Transaction {
     let stage = match (transaction.partitions.is_empty(), commit) {
@@ -303,22 +305,22 @@ fn decided_with(
 
 /// Relation of a producer id and epoch to a transactional id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Whose {
+enum EpochAge {
     Current,
     /// The producer id and epoch are those of the last ended transaction.
     Ended,
     Older,
 }
 
-fn whose(transaction: &Transaction, (producer, epoch): (ProducerId, ProducerEpoch)) -> Whose {
+fn epoch_age(transaction: &Transaction, (producer, epoch): (ProducerId, ProducerEpoch)) -> EpochAge {
     if (producer, epoch) == (transaction.producer, transaction.epoch) {
-        Whose::Current
+        EpochAge::Current
     } else if producer == transaction.ended_producer()
         && transaction.last_ended.is_some_and(|(ended, _)| ended == epoch)
     {
-        Whose::Ended
+        EpochAge::Ended
     } else {
-        Whose::Older
+        EpochAge::Older
     }
 }
 
@@ -331,9 +333,9 @@ fn unknown(id: &str) -> Error {
 
 fn fenced(id: &str, transaction: &Transaction, (producer, epoch): (ProducerId, ProducerEpoch)) -> Error {
     let why = match transaction.cut {
-        Cut::None | Cut::TimedOut => "that is over",
-        Cut::Operator => "an operator aborted its transaction",
-        Cut::TakenOver => "another instance took it over",
+        ForcedEnd::None | ForcedEnd::TimedOut => "that is over",
+        ForcedEnd::Operator => "an operator aborted its transaction",
+        ForcedEnd::TakenOver => "another instance took it over",
     };
     Error::new(
         ErrorCode::ProducerFenced,
@@ -412,10 +414,10 @@ fn bytes_of(transaction: &Transaction) -> usize {
 /// If the addition is refused.
 fn grows(known: &Transaction, addition: &Addition) -> Result<bool, Error> {
     let (id, from) = (&addition.id, (addition.producer, addition.epoch));
-    match whose(known, from) {
-        Whose::Current => {}
-        Whose::Ended if known.cut == Cut::TimedOut => return Err(timed_out(id, known)),
-        Whose::Ended | Whose::Older => return Err(fenced(id, known, from)),
+    match epoch_age(known, from) {
+        EpochAge::Current => {}
+        EpochAge::Ended if known.cut == ForcedEnd::TimedOut => return Err(timed_out(id, known)),
+        EpochAge::Ended | EpochAge::Older => return Err(fenced(id, known, from)),
     }
     let has_partition = addition.partition.is_none_or(|tp| known.partitions.contains(&tp));
     let has_group = addition.group.as_ref().is_none_or(|group| known.groups.contains(group));
@@ -469,15 +471,15 @@ fn end(
     // A transaction of version 2 always ends with a new epoch, because nothing else refuses its late batches. Flink
     // commits such transactions with requests of version 1, from another producer.
     let needs_epoch = known.stage == Stage::Ongoing && known.version == TransactionVersion::V2;
-    match whose(known, from) {
-        Whose::Older if !is_injected(Bug::ObeyZombies) => Err(fenced(id, known, from)),
-        Whose::Ended => match (known.cut, known.last_ended) {
-            (Cut::Operator | Cut::TakenOver, _) => Err(fenced(id, known, from)),
+    match epoch_age(known, from) {
+        EpochAge::Older if !is_injected(Bug::ObeyZombies) => Err(fenced(id, known, from)),
+        EpochAge::Ended => match (known.cut, known.last_ended) {
+            (ForcedEnd::Operator | ForcedEnd::TakenOver, _) => Err(fenced(id, known, from)),
             // A repeated request gets the same answer. Aborting a transaction that was aborted for another reason
             // succeeds, too.
             (_, Some((_, ended))) if ended == commit => Ok((Vec::new(), producer(known.producer, known.epoch))),
-            (Cut::TimedOut, _) => Err(timed_out(id, known)),
-            (Cut::None, _) => Err(Error::new(
+            (ForcedEnd::TimedOut, _) => Err(timed_out(id, known)),
+            (ForcedEnd::None, _) => Err(Error::new(
                 ErrorCode::InvalidTransactionState,
                 format!(
                     "the transaction of `{id}` was already {}; its outcome cannot be changed",
@@ -485,17 +487,17 @@ fn end(
                 ),
             )),
         },
-        Whose::Current if version == TransactionVersion::V1 && !needs_epoch => {
+        EpochAge::Current if version == TransactionVersion::V1 && !needs_epoch => {
             let next = end_keeping_epoch(id, known, commit)?;
             Ok((vec![(Arc::clone(key), Some(next))], producer(known.producer, known.epoch)))
         }
-        Whose::Current if known.stage.is_preparing() => Err(Error::new(
+        EpochAge::Current if known.stage.is_preparing() => Err(Error::new(
             ErrorCode::ConcurrentTransactions,
             format!("the previous transaction of `{id}` is being ended; try again in a moment"),
         )),
         // `Older` gets here only with an injected bug; otherwise it is fenced above.
-        Whose::Current | Whose::Older => {
-            let mut next = decided(known, commit, Cut::None, fresh);
+        EpochAge::Current | EpochAge::Older => {
+            let mut next = decided(known, commit, ForcedEnd::None, fresh);
             if next.partitions.is_empty() {
                 next.groups.clear();
             }
@@ -514,7 +516,7 @@ fn end(
 /// 3. The old one takes the request for a repetition and reports success, although nothing commits the transaction.
 fn end_keeping_epoch(id: &str, known: &Transaction, commit: bool) -> Result<Transaction, Error> {
     match known.stage {
-        Stage::Ongoing => Ok(decided_with(known, commit, Cut::None, (known.producer, known.epoch))),
+        Stage::Ongoing => Ok(decided_with(known, commit, ForcedEnd::None, (known.producer, known.epoch))),
         _ if known.last_ended == Some((known.epoch, commit)) => Ok(known.clone()),
         _ => Err(Error::new(
             ErrorCode::InvalidTransactionState,
@@ -530,12 +532,12 @@ fn abort(table: &TransactionTable, id: &str, fresh: ProducerId) -> Result<Decide
     let Some((key, known)) = table.key(id).zip(table.get(id)) else { return Err(unknown(id)) };
     match known.stage {
         Stage::Ongoing => {
-            let aborted = decided(known, false, Cut::Operator, fresh);
+            let aborted = decided(known, false, ForcedEnd::Operator, fresh);
             Ok((vec![(Arc::clone(key), Some(aborted))], TransactionReply::Done))
         }
         Stage::PrepareAbort => Ok((Vec::new(), TransactionReply::Done)),
         // A repeated request whose first answer was lost.
-        Stage::CompleteAbort if known.cut == Cut::Operator => Ok((Vec::new(), TransactionReply::Done)),
+        Stage::CompleteAbort if known.cut == ForcedEnd::Operator => Ok((Vec::new(), TransactionReply::Done)),
         Stage::PrepareCommit => Err(Error::new(
             ErrorCode::InvalidTransactionState,
             format!("the transaction of `{id}` is committed, and its markers are being written; it cannot be aborted"),

@@ -10,7 +10,7 @@ use flowstone_protocol::{
 };
 use prost::{DecodeError, Message};
 
-use super::state::{Cut, Stage, Transaction, TransactionVersion};
+use super::state::{ForcedEnd, Stage, Transaction, TransactionVersion};
 use crate::coordinator::LoggedRecord;
 
 /// One record of `__transaction_state`. A record without a value removes the transactional id.
@@ -100,7 +100,7 @@ pub(super) fn from_value(value: &TransactionValue) -> Result<Transaction, Error>
         partitions,
         groups: value.groups.iter().map(|group| group.as_str().into()).collect(),
         last_ended,
-        cut: Cut::named(&value.fenced_reason),
+        cut: ForcedEnd::named(&value.fenced_reason),
         version,
         numbered: value.number,
     })

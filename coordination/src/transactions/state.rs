@@ -99,7 +99,7 @@ impl Stage {
 
 /// Why a transaction ended without a request of its producer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Cut {
+pub enum ForcedEnd {
     /// The producer ended the transaction.
     #[default]
     None,
@@ -112,7 +112,7 @@ pub enum Cut {
     TakenOver,
 }
 
-impl Cut {
+impl ForcedEnd {
     pub(super) const fn as_str(self) -> &'static str {
         match self {
             Self::None => "",
@@ -155,7 +155,7 @@ pub struct Transaction {
     /// Epoch of the previous transaction, and whether it was committed: the answer to a repeated request.
     pub last_ended: Option<(ProducerEpoch, bool)>,
     /// Why the previous transaction ended, or why the previous producer is fenced.
-    pub cut: Cut,
+    pub cut: ForcedEnd,
     /// Protocol of the open or last transaction.
     pub version: TransactionVersion,
     /// Number of transactions of version 1 that have begun.

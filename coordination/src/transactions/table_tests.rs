@@ -11,7 +11,7 @@ use flowstone_protocol::{
 
 use super::commands::{Addition, AdditionKind, TransactionCommand, TransactionReply, check_id};
 use super::records::{self, TransactionRecord};
-use super::state::{Cut, Decision, Stage, Transaction, TransactionRules, TransactionTable, TransactionVersion};
+use super::state::{Decision, ForcedEnd, Stage, Transaction, TransactionRules, TransactionTable, TransactionVersion};
 use crate::coordinator::{LoggedRecord, PIECE_BYTES, StateMachine};
 
 /// Step of the test clock. The transaction timeout is a hundred steps.
@@ -37,7 +37,7 @@ pub(super) fn table() -> TransactionTable {
 
 /// Returns a table with one transactional id, used by producer 7 with epoch 5. Partition 0 is in its transaction,
 /// unless that is complete.
-fn at(stage: Stage, cut: Cut) -> TransactionTable {
+fn at(stage: Stage, cut: ForcedEnd) -> TransactionTable {
     let commit = matches!(stage, Stage::Ongoing | Stage::PrepareCommit | Stage::CompleteCommit);
     let has_partitions = stage == Stage::Ongoing || stage.is_preparing();
     let it = Transaction {
@@ -168,7 +168,7 @@ fn every_state_answers_every_command() {
             ("forget", forget(unused), unused),
         ]
     };
-    let check = |stage: Stage, cut: Cut, wanted: &[&str]| {
+    let check = |stage: Stage, cut: ForcedEnd, wanted: &[&str]| {
         let table = at(stage, cut);
         let commands = commands();
         assert_eq!(commands.len(), wanted.len(), "{stage:?} {cut:?}");
@@ -177,54 +177,54 @@ fn every_state_answers_every_command() {
         }
     };
     #[rustfmt::skip]
-    let rows: &[(Stage, &[Cut], &[&str])] = &[
-        (Stage::Empty, &[Cut::None, Cut::TakenOver], &[
+    let rows: &[(Stage, &[ForcedEnd], &[&str])] = &[
+        (Stage::Empty, &[ForcedEnd::None, ForcedEnd::TakenOver], &[
             "Empty 7/6 > 7/6", "Ongoing 7/5 > added", "Ongoing 7/5 > added", FENCED, FENCED,
             "CompleteCommit 7/6 > 7/6", "CompleteAbort 7/6 > 7/6", FENCED, FENCED, FENCED,
             "= > done", "= > done", INVALID, "= > done", "= > done", "= > done", "= > done", "= > done", "gone > done",
         ]),
-        (Stage::Ongoing, &[Cut::None], &[
+        (Stage::Ongoing, &[ForcedEnd::None], &[
             "PrepareAbort 7/6 > busy", "Ongoing 7/5 > added", "= > added", FENCED, FENCED,
             "PrepareCommit 7/6 > 7/6", "PrepareAbort 7/6 > 7/6", "= > 7/5", INVALID, FENCED,
             "= > done", "PrepareAbort 7/6 > done", "PrepareAbort 7/6 > done", "= > done", "= > done", "= > done",
             "= > done", "= > done", "= > done",
         ]),
-        (Stage::PrepareCommit, &[Cut::None], &[
+        (Stage::PrepareCommit, &[ForcedEnd::None], &[
             "= > busy", BUSY, BUSY, FENCED, FENCED,
             BUSY, BUSY, "= > 7/5", INVALID, FENCED,
             "= > done", "= > done", INVALID, "CompleteCommit 7/5 > done", "= > done", "= > done", "= > done", "= > done", "= > done",
         ]),
-        (Stage::PrepareAbort, &[Cut::None], &[
+        (Stage::PrepareAbort, &[ForcedEnd::None], &[
             "= > busy", BUSY, BUSY, FENCED, FENCED,
             BUSY, BUSY, INVALID, "= > 7/5", FENCED,
             "= > done", "= > done", "= > done", "= > done", "CompleteAbort 7/5 > done", "= > done", "= > done", "= > done", "= > done",
         ]),
-        (Stage::PrepareAbort, &[Cut::TimedOut], &[
+        (Stage::PrepareAbort, &[ForcedEnd::TimedOut], &[
             "= > busy", BUSY, BUSY, ABORTED, FENCED,
             BUSY, BUSY, ABORTED, "= > 7/5", FENCED,
             "= > done", "= > done", "= > done", "= > done", "CompleteAbort 7/5 > done", "= > done", "= > done", "= > done", "= > done",
         ]),
-        (Stage::PrepareAbort, &[Cut::Operator, Cut::TakenOver], &[
+        (Stage::PrepareAbort, &[ForcedEnd::Operator, ForcedEnd::TakenOver], &[
             "= > busy", BUSY, BUSY, FENCED, FENCED,
             BUSY, BUSY, FENCED, FENCED, FENCED,
             "= > done", "= > done", "= > done", "= > done", "CompleteAbort 7/5 > done", "= > done", "= > done", "= > done", "= > done",
         ]),
-        (Stage::CompleteCommit, &[Cut::None], &[
+        (Stage::CompleteCommit, &[ForcedEnd::None], &[
             "Empty 7/6 > 7/6", "Ongoing 7/5 > added", "Ongoing 7/5 > added", FENCED, FENCED,
             "CompleteCommit 7/6 > 7/6", "CompleteAbort 7/6 > 7/6", "= > 7/5", INVALID, FENCED,
             "= > done", "= > done", INVALID, "= > done", "= > done", "= > done", "= > done", "= > done", "gone > done",
         ]),
-        (Stage::CompleteAbort, &[Cut::TimedOut], &[
+        (Stage::CompleteAbort, &[ForcedEnd::TimedOut], &[
             "Empty 7/6 > 7/6", "Ongoing 7/5 > added", "Ongoing 7/5 > added", ABORTED, FENCED,
             "CompleteCommit 7/6 > 7/6", "CompleteAbort 7/6 > 7/6", ABORTED, "= > 7/5", FENCED,
             "= > done", "= > done", INVALID, "= > done", "= > done", "= > done", "= > done", "= > done", "gone > done",
         ]),
-        (Stage::CompleteAbort, &[Cut::Operator], &[
+        (Stage::CompleteAbort, &[ForcedEnd::Operator], &[
             "Empty 7/6 > 7/6", "Ongoing 7/5 > added", "Ongoing 7/5 > added", FENCED, FENCED,
             "CompleteCommit 7/6 > 7/6", "CompleteAbort 7/6 > 7/6", FENCED, FENCED, FENCED,
             "= > done", "= > done", "= > done", "= > done", "= > done", "= > done", "= > done", "= > done", "gone > done",
         ]),
-        (Stage::CompleteAbort, &[Cut::TakenOver], &[
+        (Stage::CompleteAbort, &[ForcedEnd::TakenOver], &[
             "Empty 7/6 > 7/6", "Ongoing 7/5 > added", "Ongoing 7/5 > added", FENCED, FENCED,
             "CompleteCommit 7/6 > 7/6", "CompleteAbort 7/6 > 7/6", FENCED, FENCED, FENCED,
             "= > done", "= > done", INVALID, "= > done", "= > done", "= > done", "= > done", "= > done", "gone > done",
@@ -254,7 +254,7 @@ fn every_state_answers_every_command() {
 
 #[test]
 fn ids_and_timeouts_are_limited() {
-    let table = at(Stage::Empty, Cut::None);
+    let table = at(Stage::Empty, ForcedEnd::None);
     let max = TransactionRules::default().timeout_max;
     for (timeout, wanted) in [
         (Duration::ZERO, "INVALID_TRANSACTION_TIMEOUT"),
@@ -287,7 +287,7 @@ fn ids_and_timeouts_are_limited() {
 
 #[test]
 fn last_epoch_is_for_marker_and_next_transaction_gets_new_producer_id() {
-    let mut table = at(Stage::Ongoing, Cut::None);
+    let mut table = at(Stage::Ongoing, ForcedEnd::None);
     let last =
         Transaction { epoch: ProducerEpoch::new(i16::MAX - 1), ..Transaction::clone(table.get("t").expect("known")) };
     apply(&mut table, vec![TransactionRecord { id: id(), value: Some(records::to_value(&last)) }]);
@@ -319,7 +319,7 @@ fn last_epoch_is_for_marker_and_next_transaction_gets_new_producer_id() {
     assert_eq!(outcome(&table, addition(7, i16::MAX - 1, 4), now()), "PRODUCER_FENCED");
     assert_eq!(outcome(&table, ended(99, 0, true), now()), "PrepareCommit 99/1 > 99/1");
     // Without an open transaction: the id is taken over at the last epoch but one.
-    let mut idle = at(Stage::Empty, Cut::None);
+    let mut idle = at(Stage::Empty, ForcedEnd::None);
     let last =
         Transaction { epoch: ProducerEpoch::new(i16::MAX - 1), ..Transaction::clone(idle.get("t").expect("known")) };
     apply(&mut idle, vec![TransactionRecord { id: id(), value: Some(records::to_value(&last)) }]);
@@ -328,7 +328,7 @@ fn last_epoch_is_for_marker_and_next_transaction_gets_new_producer_id() {
 
 #[test]
 fn many_additions_write_one_record_per_id() {
-    let table = at(Stage::Empty, Cut::None);
+    let table = at(Stage::Empty, ForcedEnd::None);
     let one = |partition| Addition {
         id: id(),
         producer: ProducerId::new(7),
@@ -357,7 +357,7 @@ fn large_additions_are_limited_per_command() {
     // The largest allowed transaction, and as many of them as one call may contain.
     let large = Transaction {
         partitions: (0..9_999).map(tp).collect(),
-        ..Transaction::clone(at(Stage::Ongoing, Cut::None).get("t").expect("known"))
+        ..Transaction::clone(at(Stage::Ongoing, ForcedEnd::None).get("t").expect("known"))
     };
     let mut table = TransactionTable::new(Arc::new(TransactionRules::default()));
     let ids: Vec<Arc<str>> = (0..1_000).map(|number| format!("{number:0>249}").into()).collect();
@@ -404,7 +404,7 @@ fn large_additions_are_limited_per_command() {
 #[test]
 fn checkpoint_restores_whole_table() {
     for stage in [Stage::Empty, Stage::Ongoing, Stage::PrepareCommit, Stage::CompleteAbort] {
-        let table = at(stage, Cut::TimedOut);
+        let table = at(stage, ForcedEnd::TimedOut);
         let mut restored = super::table_tests::table();
         restored.restore(&table.checkpoint()).expect("own bytes");
         assert_eq!(restored.get("t"), table.get("t"));
@@ -425,20 +425,20 @@ fn producer_that_renews_its_epoch_does_not_fence_itself() {
         TransactionCommand::Renew { id: "t".to_owned(), known, timeout: TIMEOUT, fresh: FRESH }
     };
     for (stage, cut, epoch, wanted) in [
-        (Stage::Empty, Cut::None, 5, "Empty 7/6 > 7/6"),
-        (Stage::CompleteCommit, Cut::None, 5, "Empty 7/6 > 7/6"),
-        (Stage::CompleteCommit, Cut::None, 4, "= > 7/5"),
-        (Stage::CompleteAbort, Cut::TimedOut, 4, "= > 7/5"),
-        (Stage::Ongoing, Cut::None, 5, "PrepareAbort 7/6 > busy"),
-        (Stage::PrepareAbort, Cut::None, 4, "= > busy"),
-        (Stage::CompleteAbort, Cut::TakenOver, 4, FENCED),
-        (Stage::CompleteAbort, Cut::Operator, 4, FENCED),
-        (Stage::CompleteCommit, Cut::None, 3, FENCED),
-        (Stage::Empty, Cut::None, 6, FENCED),
+        (Stage::Empty, ForcedEnd::None, 5, "Empty 7/6 > 7/6"),
+        (Stage::CompleteCommit, ForcedEnd::None, 5, "Empty 7/6 > 7/6"),
+        (Stage::CompleteCommit, ForcedEnd::None, 4, "= > 7/5"),
+        (Stage::CompleteAbort, ForcedEnd::TimedOut, 4, "= > 7/5"),
+        (Stage::Ongoing, ForcedEnd::None, 5, "PrepareAbort 7/6 > busy"),
+        (Stage::PrepareAbort, ForcedEnd::None, 4, "= > busy"),
+        (Stage::CompleteAbort, ForcedEnd::TakenOver, 4, FENCED),
+        (Stage::CompleteAbort, ForcedEnd::Operator, 4, FENCED),
+        (Stage::CompleteCommit, ForcedEnd::None, 3, FENCED),
+        (Stage::Empty, ForcedEnd::None, 6, FENCED),
     ] {
         assert_eq!(outcome(&at(stage, cut), renew(epoch), now()), wanted, "{stage:?} {cut:?} {epoch}");
     }
-    let mut table = at(Stage::CompleteCommit, Cut::None);
+    let mut table = at(Stage::CompleteCommit, ForcedEnd::None);
     let (records, _) = table.decide(renew(5), now());
     apply(&mut table, records);
     assert_eq!(outcome(&table, renew(5), now()), "= > 7/6", "a repeated request");
@@ -490,7 +490,7 @@ fn version_1_numbers_transactions_and_keeps_epoch_until_timeout() {
         (end(true), "TRANSACTION_ABORTED"),
         (written(6, false), "CompleteAbort 7/6 > done"),
     ];
-    let mut table = at(Stage::Empty, Cut::None);
+    let mut table = at(Stage::Empty, ForcedEnd::None);
     for (step, (command, wanted)) in steps.into_iter().enumerate() {
         assert_eq!(outcome(&table, command.clone(), now()), wanted, "step {step}");
         let (records, _) = table.decide(command, now());

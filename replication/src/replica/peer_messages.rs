@@ -5,7 +5,7 @@ use flowstone_storage::{EntryBody, LogEntry};
 
 use super::Replica;
 use super::appends::CONTROL_BYTES;
-use crate::effects::{Effects, Ended, Offered, Pulled};
+use crate::effects::{Effects, Ended, Pulled, SnapshotRequest};
 use crate::membership::Membership;
 use crate::peer::{PeerBody, PeerMessage};
 use crate::state_machine::Machine;
@@ -33,7 +33,7 @@ impl<M: Machine> Replica<M> {
                 let (leader, term) = (message.from, message.term);
                 self.raft.step(message)?;
                 if self.follows(leader, term) {
-                    self.offered(Offered { leader, index, index_term }, fx);
+                    self.offered(SnapshotRequest { leader, index, index_term }, fx);
                 }
                 return Ok(());
             }
@@ -123,7 +123,7 @@ impl<M: Machine> Replica<M> {
 
     /// Handles the leader's offer of a snapshot. Acknowledges it if the log already has the entries; otherwise requests
     /// a snapshot transfer.
-    fn offered(&mut self, offered: Offered, fx: &mut Effects<M>) {
+    fn offered(&mut self, offered: SnapshotRequest, fx: &mut Effects<M>) {
         let has_it = {
             let log = self.log();
             offered.index <= log.committed_index() || log.term_at(offered.index) == Some(offered.index_term)

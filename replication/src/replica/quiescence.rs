@@ -4,7 +4,7 @@ use flowstone_protocol::ReplicaId;
 
 use super::Replica;
 use crate::peer::PeerMessage;
-use crate::raft_adapter::{Panicked, Quick, Rest, Ticked};
+use crate::raft_adapter::{Panicked, Quick, QuiescedGroup, Ticked};
 use crate::state_machine::Machine;
 
 impl<M: Machine> Replica<M> {
@@ -78,7 +78,7 @@ impl<M: Machine> Replica<M> {
     /// Returns a summary of the Raft state if the group is idle, so that the shard can handle heartbeats itself. Before
     /// the replica's next step, the shard must report those heartbeats through [`Replica::heard_leader`] and
     /// [`Replica::heard_follower`].
-    pub(crate) fn rest(&self) -> Option<Rest> {
+    pub(crate) fn rest(&self) -> Option<QuiescedGroup> {
         if self.is_idle() { self.raft.rest() } else { None }
     }
 

@@ -9,7 +9,7 @@ use flowstone_storage::{HardState, StorageError};
 
 use super::peers::NEVER;
 use super::state::places::Places;
-use super::state::slot::{Closing, Slot, State, is_in_doubt};
+use super::state::slot::{Closing, ReplicaSlot, State, is_in_doubt};
 use super::{Shard, gone};
 use crate::effects::{Ended, Event};
 use crate::opening::{Lost, OpenJob, Opened, close_log};
@@ -41,7 +41,7 @@ impl<M: Machine> Shard<M> {
         }
         let tp = spec.tp;
         let places = Places::new(Arc::clone(&spec.peers));
-        let slot = Slot {
+        let slot = ReplicaSlot {
             life: 0,
             spec,
             status: Arc::new(StatusCell::new(Arc::clone(&self.changes))),
@@ -80,7 +80,7 @@ impl<M: Machine> Shard<M> {
         let index = match self.free.pop() {
             Some(index) => {
                 let place = &mut self.slots[index as usize];
-                *place = Slot { life: place.life.wrapping_add(1), ..slot };
+                *place = ReplicaSlot { life: place.life.wrapping_add(1), ..slot };
                 index
             }
             None => {

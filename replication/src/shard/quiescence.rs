@@ -37,7 +37,7 @@ use std::sync::atomic::Ordering;
 use flowstone_protocol::{BrokerId, ReplicaId, TopicPartition};
 
 use super::Shard;
-use super::state::quiescence::{Heard, Lane, QuiescedState, Told, sum_of};
+use super::state::quiescence::{Heard, HeartbeatSender, Lane, QuiescedState, sum_of};
 use super::state::slot::State;
 use crate::peer::{Beat, BeatAnswer, PeerBody, PeerMessage, RestingGroup};
 use crate::raft_adapter::{ELECTION_TICKS, HEARTBEAT_TICKS, QUIESCED_FOLLOWERS_MAX};
@@ -226,7 +226,7 @@ impl<M: Machine> Shard<M> {
         }
         let told = resting.told.entry(lane).or_insert_with(|| {
             resting.next_session += 1;
-            Told {
+            HeartbeatSender {
                 session: resting.next_session,
                 number: 0,
                 answered: 0,
@@ -304,7 +304,7 @@ impl<M: Machine> Shard<M> {
 
     /// Picks a Raft group to address a shared heartbeat to. Messages are routed by partition, so any group that the
     /// heartbeat covers leads to the remote shard `lane`.
-    fn carrier(&self, lane: Lane, told: &mut Told) -> Option<RestingGroup> {
+    fn carrier(&self, lane: Lane, told: &mut HeartbeatSender) -> Option<RestingGroup> {
         if told.groups == 0 {
             return None;
         }

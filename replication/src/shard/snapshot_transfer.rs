@@ -27,7 +27,7 @@ use flowstone_storage::{HardState, Install, KeptLog, LogEntry, ReplicaIdentity, 
 use super::Shard;
 use super::state::slot::State;
 use super::state::snapshot_transfer::{Goal, Pull, Step};
-use crate::effects::{Event, HardStateNumber, Offered, Pulled, read_error};
+use crate::effects::{Event, HardStateNumber, Pulled, SnapshotRequest, read_error};
 use crate::port::{Copied, Installed, Message, SlotKey};
 use crate::reply::Reply;
 use crate::request::GroupStatus;
@@ -204,7 +204,7 @@ impl<M: Machine> Shard<M> {
     // ---- pulling ---------------------------------------------------------------------------------------------------
 
     /// Handles a snapshot offer of the leader. Begins to copy, unless a transfer is already in progress.
-    pub(super) fn on_offered(&mut self, index: u32, offered: Offered) {
+    pub(super) fn on_offered(&mut self, index: u32, offered: SnapshotRequest) {
         let slot = &mut self.slots[index as usize];
         let State::Running(replica) = &slot.state else { return };
         match slot.pull.as_deref_mut() {

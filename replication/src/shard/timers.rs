@@ -7,7 +7,7 @@ use super::Shard;
 use super::hard_states::FLUSHED_INDEX_DURABLE_WITHIN;
 use super::perform::PROBE_EVERY;
 use super::state::repair::Repairing;
-use super::state::slot::{Slot, State};
+use super::state::slot::{ReplicaSlot, State};
 use super::state::snapshot_transfer::Pull;
 use super::state::timers::RETENTION_SLICES;
 use crate::effects::Event;
@@ -22,7 +22,7 @@ impl<M: Machine> Shard<M> {
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
         let timers = &self.timers;
         let reopen = timers.reopen.iter().filter_map(|&index| match &self.slots[index as usize] {
-            Slot { state: State::Failed { reopen_at, .. }, jobs: 0, .. } => Some(*reopen_at),
+            ReplicaSlot { state: State::Failed { reopen_at, .. }, jobs: 0, .. } => Some(*reopen_at),
             _ => None,
         });
         let marks = self

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use flowstone_protocol::control::ControlFormat;
 use flowstone_protocol::{BatchHeader, Error, Offset, PartitionId, ReplicaId, Timestamp, TopicId, TopicPartition};
-use flowstone_replication::effects::{CountOrder, Fetched, FlushOrder, HardStateNumber, Offered};
+use flowstone_replication::effects::{CountOrder, Fetched, FlushOrder, HardStateNumber, SnapshotRequest};
 use flowstone_replication::{
     Acks, Effects, Ended, Event, FlushMode, LogConfig, Machine, Membership, PeerMessage, Permit, Produce, Produced,
     ReadAnswer, ReadRequest, Replica, ReplicaConfig, Reply, RetentionConfig, Role,
@@ -128,7 +128,7 @@ pub struct Shell<M: Machine> {
     pub ended: Option<Ended>,
     /// Entries that were read for followers and not yet passed to the replica.
     pub fetched: Vec<Fetched>,
-    pub offered: Option<Offered>,
+    pub offered: Option<SnapshotRequest>,
     pub count: Option<CountOrder>,
     /// Whether flushes are held back. If not, they are executed at once. `holds_hard_states` and `holds_checkpoints` do
     /// the same for their effects.

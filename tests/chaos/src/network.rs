@@ -35,14 +35,14 @@ const SENT_AGAIN_AFTER: Duration = Duration::from_millis(200);
 #[derive(Debug, Default)]
 pub struct Network {
     /// Properties of all links, and the process of each node. Locked only for short reads and changes.
-    state: Mutex<State>,
+    state: Mutex<NetworkState>,
     /// Notified whenever a link changes.
     changed: Condvar,
     connections: Connections,
 }
 
 #[derive(Debug, Default)]
-struct State {
+struct NetworkState {
     links: HashMap<(Node, Node), Link>,
     processes: HashMap<Node, u32>,
     /// Number of packets sent over lossy links so far. Losses are derived from this counter, which makes them
@@ -52,7 +52,7 @@ struct State {
 }
 
 impl Network {
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, NetworkState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

@@ -34,11 +34,11 @@ pub enum Dialers {
 #[derive(Debug)]
 pub struct Proxy {
     address: SocketAddr,
-    shared: Arc<Shared>,
+    shared: Arc<ProxyState>,
 }
 
 #[derive(Debug)]
-struct Shared {
+struct ProxyState {
     network: Arc<Network>,
     /// The broker behind this proxy.
     node: Node,
@@ -59,7 +59,7 @@ impl Proxy {
     pub fn start(network: &Arc<Network>, node: Node, dialers: Dialers) -> Outcome<Proxy> {
         let listener = TcpListener::bind("127.0.0.1:0").map_err(Failure::of("a proxy cannot listen"))?;
         let address = listener.local_addr().map_err(Failure::of("a proxy has no address"))?;
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(ProxyState {
             network: network.clone(),
             node,
             dialers,
@@ -110,7 +110,7 @@ impl Drop for Proxy {
     }
 }
 
-impl Shared {
+impl ProxyState {
     fn connect(self: Arc<Self>, dialed: TcpStream, address: SocketAddr) {
         let Some(from) = self.dialer(&dialed, address) else { return };
         // While the link is cut, the client's connection waits and the broker does not learn of it, as if the first

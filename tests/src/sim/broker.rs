@@ -14,7 +14,7 @@ use flowstone_storage::injected_bugs::{Bug, is_injected};
 use flowstone_storage::{CompactionConfig, DataDir, Disk, SimDisk, feature_level};
 
 use super::group_coordinators::Grouping;
-use super::groups::{Group, Kind, Place};
+use super::groups::{Group, Kind, ReplicaLocation};
 use super::invariants::Seen;
 use super::keyed::TOMBSTONES_KEPT;
 use super::machine::{Ears, Listener, SimMachine};
@@ -260,7 +260,7 @@ impl SimBroker {
 }
 
 /// A replica that the metadata assigns to this broker.
-struct Wanted {
+struct AssignedReplica {
     replica: ReplicaId,
     peers: Arc<[(ReplicaId, BrokerId)]>,
     start: Start,
@@ -282,11 +282,11 @@ impl Running {
             return;
         }
         let group = &self.metadata;
-        let is_here = |place: &&Place| place.broker == index && place.directory == directory;
+        let is_here = |place: &&ReplicaLocation| place.broker == index && place.directory == directory;
         // All replicas of a partition on this broker use the same folder. So a new one is opened only after the old one
         // is closed.
         let here = group.wanted.iter().find(is_here).or_else(|| group.leaving.iter().find(is_here));
-        let wanted = here.map(|place| Wanted {
+        let wanted = here.map(|place| AssignedReplica {
             replica: place.replica,
             peers: group.places().map(|place| (place.replica, broker_id(place.broker))).collect::<Vec<_>>().into(),
             start: if group.founders.contains(&place.replica) {
@@ -315,14 +315,14 @@ impl Running {
         }
         for replica in wanted {
             let LocalReplica { tp, replica, peers, start, control_format } = replica;
-            self.reconcile_replica(tp, Some(Wanted { replica, peers, start, control_format }), plan);
+            self.reconcile_replica(tp, Some(AssignedReplica { replica, peers, start, control_format }), plan);
         }
     }
 
-    fn reconcile_replica(&mut self, tp: TopicPartition, wanted: Option<Wanted>, plan: &Plan) {
+    fn reconcile_replica(&mut self, tp: TopicPartition, wanted: Option<AssignedReplica>, plan: &Plan) {
         match (wanted, self.replicas.get_mut(&tp)) {
             (Some(wanted), None) => self.open(tp, wanted, plan),
-            (Some(Wanted { replica, peers, .. }), Some(local)) if replica == local.replica => {
+            (Some(AssignedReplica { replica, peers, .. }), Some(local)) if replica == local.replica => {
                 if let Some(handle) = &local.handle {
                     handle.set_peers(peers);
                 }
@@ -340,8 +340,8 @@ impl Running {
         }
     }
 
-    fn open(&mut self, tp: TopicPartition, wanted: Wanted, plan: &Plan) {
-        let Wanted { replica, peers, start, control_format } = wanted;
+    fn open(&mut self, tp: TopicPartition, wanted: AssignedReplica, plan: &Plan) {
+        let AssignedReplica { replica, peers, start, control_format } = wanted;
         let who = Listener { tp, replica };
         let kind = Kind::of(tp.topic);
         let (inner, view) = match (kind, &self.view) {

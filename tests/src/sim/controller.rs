@@ -8,7 +8,7 @@ use flowstone_replication::{Health, Role};
 use flowstone_storage::feature_level;
 
 use super::broker::broker_id;
-use super::groups::{Kind, Place};
+use super::groups::{Kind, ReplicaLocation};
 use super::machine::Listener;
 use super::network::Node;
 use super::outbox::Out;
@@ -187,8 +187,9 @@ impl World {
     /// Returns whether a majority of a partition's replicas consider the one on broker `leader` to be the leader.
     fn is_followed(&self, group: usize, leader: usize) -> bool {
         let it = &self.groups[group];
-        let follows =
-            |place: &Place| self.brokers[place.broker].handle(it.tp).and_then(|handle| handle.status().leader);
+        let follows = |place: &ReplicaLocation| {
+            self.brokers[place.broker].handle(it.tp).and_then(|handle| handle.status().leader)
+        };
         let Some(leader) = it.wanted.iter().find(|place| place.broker == leader).and_then(follows) else {
             return false;
         };

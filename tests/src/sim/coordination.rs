@@ -13,14 +13,14 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use flowstone_coordination::coordinator::Published;
-use flowstone_coordination::metadata::change::{PartitionEntry, Place};
+use flowstone_coordination::metadata::change::{PartitionEntry, ReplicaLocation};
 use flowstone_coordination::metadata::commands::{
     CreateTopic, Leadership, MetadataCommand, MetadataRules, MovePartition, MoveProgress, RecoverPartition,
     Registration, feature_level_due,
 };
 use flowstone_coordination::metadata::group_goal::GroupGoal;
 use flowstone_coordination::metadata::liveness::Liveness;
-use flowstone_coordination::metadata::lost::{LogEnd, LostReplicas, Told};
+use flowstone_coordination::metadata::lost::{LogEnd, LostReplicas, ReportedLoss};
 use flowstone_coordination::metadata::table::{METADATA_PARTITION, MetadataTable};
 use flowstone_coordination::metadata::upkeep;
 use flowstone_coordination::metadata::wanted_replica::WantedReplica;
@@ -178,13 +178,13 @@ pub(crate) struct ReplicaPlace {
     pub replica: ReplicaId,
 }
 
-impl From<&Place> for ReplicaPlace {
-    fn from(place: &Place) -> Self {
+impl From<&ReplicaLocation> for ReplicaPlace {
+    fn from(place: &ReplicaLocation) -> Self {
         Self { broker: place.broker, directory: place.directory, replica: place.replica }
     }
 }
 
-impl From<&ReplicaPlace> for Place {
+impl From<&ReplicaPlace> for ReplicaLocation {
     fn from(place: &ReplicaPlace) -> Self {
         Self { broker: place.broker, directory: place.directory, replica: place.replica }
     }
@@ -307,7 +307,7 @@ impl Command {
     pub(crate) fn found(cluster: ClusterId, voters: &[ReplicaPlace], feature_level: u32) -> Self {
         Self::metadata(MetadataCommand::Found {
             cluster,
-            voters: voters.iter().map(Place::from).collect(),
+            voters: voters.iter().map(ReplicaLocation::from).collect(),
             feature_level: feature_level.cast_signed(),
         })
     }
@@ -407,7 +407,7 @@ impl Duty {
     pub(crate) fn lost(&mut self, broker: BrokerId, tp: TopicPartition, replica: ReplicaId, health: &Health) {
         if let Health::Lost { lost_memory, last_term, last_index, .. } = health {
             let end = LogEnd { term: *last_term, index: *last_index };
-            self.lost.tell(broker, tp, replica, Told::of(*lost_memory, end));
+            self.lost.tell(broker, tp, replica, ReportedLoss::of(*lost_memory, end));
         }
     }
 

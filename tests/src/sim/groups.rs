@@ -68,20 +68,20 @@ impl Kind {
 
 /// Broker and data directory of a replica. `broker` is the broker's index.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Place {
+pub(crate) struct ReplicaLocation {
     pub(crate) broker: usize,
     pub(crate) directory: DirectoryId,
     pub(crate) replica: ReplicaId,
 }
 
-impl From<&ReplicaPlace> for Place {
+impl From<&ReplicaPlace> for ReplicaLocation {
     fn from(place: &ReplicaPlace) -> Self {
         Self { broker: broker_index(place.broker), directory: place.directory, replica: place.replica }
     }
 }
 
-impl From<&Place> for ReplicaPlace {
-    fn from(place: &Place) -> Self {
+impl From<&ReplicaLocation> for ReplicaPlace {
+    fn from(place: &ReplicaLocation) -> Self {
         Self { broker: broker_id(place.broker), directory: place.directory, replica: place.replica }
     }
 }
@@ -92,8 +92,8 @@ pub(crate) struct Group {
     pub(crate) tp: TopicPartition,
     /// Initial voters of the partition. They are used only for the metadata.
     pub(crate) founders: Arc<[ReplicaId]>,
-    pub(crate) wanted: Vec<Place>,
-    pub(crate) leaving: Vec<Place>,
+    pub(crate) wanted: Vec<ReplicaLocation>,
+    pub(crate) leaving: Vec<ReplicaLocation>,
     pub(crate) may_remove: bool,
     /// Set if the partition was recovered after the loss of its majority: the new replica, and the replica whose log it
     /// continues.
@@ -107,16 +107,16 @@ pub(crate) struct Group {
 }
 
 impl Group {
-    pub(crate) fn places(&self) -> impl Iterator<Item = &Place> {
+    pub(crate) fn places(&self) -> impl Iterator<Item = &ReplicaLocation> {
         self.wanted.iter().chain(&self.leaving)
     }
 
-    fn ids(places: &[Place]) -> Vec<ReplicaId> {
+    fn ids(places: &[ReplicaLocation]) -> Vec<ReplicaId> {
         places.iter().map(|place| place.replica).collect()
     }
 
     /// Replaces the lost replica `old` by the new replica `new` on the same broker.
-    fn replace(&mut self, old: ReplicaId, new: Place) {
+    fn replace(&mut self, old: ReplicaId, new: ReplicaLocation) {
         if let Some(place) = self.wanted.iter_mut().find(|place| place.replica == old) {
             let gone = std::mem::replace(place, new);
             self.leaving.push(gone);
@@ -126,8 +126,9 @@ impl Group {
     }
 
     fn is(&self, partition: &Partition) -> bool {
-        let same =
-            |places: &[Place], wanted: &[ReplicaPlace]| places.iter().copied().eq(wanted.iter().map(Place::from));
+        let same = |places: &[ReplicaLocation], wanted: &[ReplicaPlace]| {
+            places.iter().copied().eq(wanted.iter().map(ReplicaLocation::from))
+        };
         same(&self.wanted, &partition.wanted)
             && same(&self.leaving, &partition.leaving)
             && self.may_remove == partition.may_remove
@@ -174,9 +175,9 @@ impl World {
     }
 
     /// Returns a place for a new replica on this broker, with an unused replica id.
-    fn new_place(&mut self, broker: usize) -> Place {
+    fn new_place(&mut self, broker: usize) -> ReplicaLocation {
         let replica = ReplicaId::new(self.random.next() | 1);
-        Place { broker, directory: self.brokers[broker].directory_id(), replica }
+        ReplicaLocation { broker, directory: self.brokers[broker].directory_id(), replica }
     }
 
     /// Makes all brokers reconcile their replicas after a change, each after a random delay.
@@ -222,8 +223,8 @@ impl World {
 
     fn on_wanted(&mut self, group: usize, partition: &Partition) {
         let it = &mut self.groups[group];
-        let wanted: Vec<Place> = partition.wanted.iter().map(Place::from).collect();
-        let took_over = |place: &&Place| {
+        let wanted: Vec<ReplicaLocation> = partition.wanted.iter().map(ReplicaLocation::from).collect();
+        let took_over = |place: &&ReplicaLocation| {
             let before = it.wanted.iter().find(|before| before.broker == place.broker);
             before.is_some_and(|before| before.replica != place.replica)
         };
@@ -235,7 +236,7 @@ impl World {
             self.counts.moves += 1;
         }
         it.wanted = wanted;
-        it.leaving = partition.leaving.iter().map(Place::from).collect();
+        it.leaving = partition.leaving.iter().map(ReplicaLocation::from).collect();
         it.may_remove = partition.may_remove;
         it.recovered = partition.recovered;
         it.version += 1;
@@ -542,7 +543,7 @@ impl World {
 }
 
 impl Group {
-    fn new(tp: TopicPartition, places: Vec<Place>) -> Self {
+    fn new(tp: TopicPartition, places: Vec<ReplicaLocation>) -> Self {
         Self {
             tp,
             founders: Group::ids(&places).into(),

@@ -6,7 +6,7 @@ use std::time::Duration;
 use flowstone_replication::{PeerBody, Role};
 use flowstone_storage::sim_disk::Crash;
 
-use super::groups::Place;
+use super::groups::ReplicaLocation;
 use super::network::Node;
 use super::world::{Event, World};
 
@@ -136,7 +136,7 @@ impl World {
 
     /// Returns the brokers that have a replica of a partition.
     pub fn brokers_of(&self, group: usize) -> Vec<usize> {
-        self.groups[group].places().map(|place: &Place| place.broker).collect()
+        self.groups[group].places().map(|place: &ReplicaLocation| place.broker).collect()
     }
 
     /// Returns the brokers that will have a replica of a partition after its current move.

@@ -18,7 +18,7 @@ const FIRST_MAX: Duration = Duration::from_millis(500);
 
 /// Response to a member's join or heartbeat.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Told {
+pub(crate) struct MemberResponse {
     pub(crate) member_epoch: i32,
     pub(crate) heartbeat_interval: Duration,
     /// The member's complete assignment. `None` if it is unchanged since the last response.
@@ -44,7 +44,7 @@ pub(crate) struct Heartbeat {
 ///
 /// # Errors
 /// As for [`members::join`](super::members::join).
-pub(crate) async fn join(node: &Arc<Node>, caller: &Caller, join: Join) -> Result<Told, Error> {
+pub(crate) async fn join(node: &Arc<Node>, caller: &Caller, join: Join) -> Result<MemberResponse, Error> {
     let Joined { member, heartbeat_interval, .. } = join_with(node, caller, join, GroupCommand::JoinPolling).await?;
     member.led.polled(&member.group, &member.id, |polled| polled.report(0, std::iter::empty()));
     let mut changes = member.led.view.changes();
@@ -68,7 +68,11 @@ pub(crate) async fn join(node: &Arc<Node>, caller: &Caller, join: Join) -> Resul
 /// # Errors
 /// - `UNKNOWN_MEMBER` if the member is not in the group;
 /// - `STALE_MEMBER_EPOCH` if the member was never told this epoch, and has to join again.
-pub(crate) async fn heartbeat(node: &Arc<Node>, caller: &Caller, heartbeat: Heartbeat) -> Result<Told, Error> {
+pub(crate) async fn heartbeat(
+    node: &Arc<Node>,
+    caller: &Caller,
+    heartbeat: Heartbeat,
+) -> Result<MemberResponse, Error> {
     let Heartbeat { group, member, epoch, topics, pattern, owned, wants_all } = heartbeat;
     let member = membership(node, caller, &group, member)?;
     let known = member.led.view.with(|table| table.group(&member.group)?.members.get(&member.id).cloned());
@@ -114,12 +118,12 @@ fn membership(node: &Node, caller: &Caller, group: &str, id: Arc<str>) -> Result
     Ok(Membership { led: led_groups(node, partition.tp)?, group, id, session: Arc::default() })
 }
 
-fn told(member: &Membership, heartbeat_interval: Duration, wants_all: bool) -> Result<Told, Error> {
+fn told(member: &Membership, heartbeat_interval: Duration, wants_all: bool) -> Result<MemberResponse, Error> {
     let found = member.led.view.with(|table| {
         let known = table.group(&member.group)?.members.get(&member.id)?;
         Some((known.epoch, known.owned.clone()))
     });
     let (member_epoch, owned) = found.ok_or_else(|| member.no_member())?;
     let is_new = member.led.polled(&member.group, &member.id, |polled| polled.send(member_epoch, &owned));
-    Ok(Told { member_epoch, heartbeat_interval, partitions: (is_new || wants_all).then_some(owned) })
+    Ok(MemberResponse { member_epoch, heartbeat_interval, partitions: (is_new || wants_all).then_some(owned) })
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use flowstone_coordination::groups::commands::{GroupCommand, Install};
-use flowstone_coordination::groups::plan::{Wanting, wanted_topic};
+use flowstone_coordination::groups::plan::{AssignmentInput, wanted_topic};
 
 use super::{AGAIN, Driver};
 
@@ -40,7 +40,7 @@ impl Driver {
     /// Computes a group's target assignment. Returns the command to store it (`None` if unchanged) and the member
     /// count. The whole result is `None` if the group is empty or the computation failed.
     async fn plan(&mut self, name: &Arc<str>) -> Option<(Option<Install>, usize)> {
-        let wanting = self.led.view.with(|table| table.group(name).map(|group| Wanting::of(name, group)))?;
+        let wanting = self.led.view.with(|table| table.group(name).map(|group| AssignmentInput::of(name, group)))?;
         let members = wanting.member_count();
         if members == 0 {
             return None;

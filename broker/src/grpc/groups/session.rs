@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use flowstone_coordination::groups::commands::{Join, Subscription};
 use flowstone_protocol::pb::session_request::Request as Asked;
-use flowstone_protocol::pb::session_response::Response as Told;
+use flowstone_protocol::pb::session_response::Response as ReportedLoss;
 use flowstone_protocol::{Error, ErrorCode, Offset, pb};
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
@@ -119,14 +119,14 @@ async fn run(
     };
     let mut session =
         Session { node, caller, member, answers, told: None, seen: None, commits: FuturesUnordered::new() };
-    let end = match session.tell(Told::Joined(joined)).await {
+    let end = match session.tell(ReportedLoss::Joined(joined)).await {
         Ok(()) => session.serve(&mut requests, held).await,
         Err(end) => end,
     };
     session.member.disconnect();
     if let End::Over(error) = end {
         node.metrics.refused(Api::Groups, &error);
-        let told = pb::SessionResponse { response: Some(Told::Ended(error.to_detail())) };
+        let told = pb::SessionResponse { response: Some(ReportedLoss::Ended(error.to_detail())) };
         // If the client does not read, it gets no error, only the end of the stream.
         drop(answers.try_send(Ok(told)));
     }
@@ -153,7 +153,7 @@ impl Session<'_> {
                 () = self.answers.closed() => return End::Gone,
                 () = drained(&mut drain) => return End::Over(shutting_down()),
                 Some(committed) = self.commits.next(), if !self.commits.is_empty() => {
-                    if let Err(end) = self.tell(Told::Committed(committed)).await {
+                    if let Err(end) = self.tell(ReportedLoss::Committed(committed)).await {
                         return end;
                     }
                 }
@@ -178,7 +178,7 @@ impl Session<'_> {
     }
 
     /// Sends a message to the member. Returns the reason if the session ends before the message is sent.
-    async fn tell(&mut self, told: Told) -> Result<(), End> {
+    async fn tell(&mut self, told: ReportedLoss) -> Result<(), End> {
         let told = pb::SessionResponse { response: Some(told) };
         let bytes = told.encoded_len();
         let mut drain = self.node.drain.clone();
@@ -218,7 +218,7 @@ impl Session<'_> {
                 || told.pending != assignment.pending
         });
         if is_news {
-            self.tell(Told::Assignment(assignment.clone())).await?;
+            self.tell(ReportedLoss::Assignment(assignment.clone())).await?;
             self.told = Some(assignment);
         }
         if found.is_whole {
@@ -239,7 +239,7 @@ impl Session<'_> {
             Some(Asked::Leave(leave)) => {
                 // Waits until the member's earlier commits are finished and answered.
                 while let Some(committed) = self.commits.next().await {
-                    self.tell(Told::Committed(committed)).await?;
+                    self.tell(ReportedLoss::Committed(committed)).await?;
                 }
                 self.member.leave(self.node, leave.keep_place).await.map_err(End::Over)?;
                 Err(End::Gone)
@@ -260,7 +260,7 @@ impl Session<'_> {
         let subscription = heartbeat.subscription.map(parse_subscription);
         let taken = self.member.heartbeat(self.node, heartbeat.member_epoch, owned, subscription).await;
         let member_epoch = taken.map_err(End::Over)?;
-        self.tell(Told::Heartbeat(pb::HeartbeatTaken { member_epoch })).await
+        self.tell(ReportedLoss::Heartbeat(pb::HeartbeatTaken { member_epoch })).await
     }
 
     async fn take_commit(&mut self, commit: pb::SessionCommit) {

@@ -15,7 +15,7 @@ use uuid::Uuid;
 
 use super::join_group::client_id;
 use crate::groups::calls::members::REBALANCE_TIMEOUT_MAX;
-use crate::groups::calls::polling::{Heartbeat, Told, heartbeat, join, leave};
+use crate::groups::calls::polling::{Heartbeat, MemberResponse, heartbeat, join, leave};
 use crate::kafka::call::Call;
 
 /// Member epoch with which a heartbeat asks to join the group.
@@ -90,7 +90,7 @@ async fn handled(
         ..0 => return invalid("there is no such member epoch"),
         _ => heartbeat(&call.node, &call.caller, parse_heartbeat(request, member)).await,
     };
-    let Told { member_epoch, heartbeat_interval, partitions } = told.map_err(refused)?;
+    let MemberResponse { member_epoch, heartbeat_interval, partitions } = told.map_err(refused)?;
     Ok(ConsumerGroupHeartbeatResponse {
         member_id: id,
         member_epoch,

@@ -57,12 +57,12 @@ pub(in crate::kafka) struct Sender {
 
 /// The batches of one request.
 struct Batches {
-    state: Mutex<State>,
+    state: Mutex<BatchResults>,
     /// Notified when the last batch is answered.
     done: Notify,
 }
 
-struct State {
+struct BatchResults {
     /// Results in the order of the batches; `None` for batches without an answer.
     results: Vec<Option<Result<Produced, Error>>>,
     /// Number of batches without an answer.
@@ -135,7 +135,7 @@ impl Producing {
         reserved: Reserved,
     ) -> impl Future<Output = Written> + Send + 'static {
         let count = request.topic_data.iter().map(|topic| topic.partition_data.len()).sum();
-        let state = State { results: vec![None; count], open: count };
+        let state = BatchResults { results: vec![None; count], open: count };
         let reserved = Arc::new(reserved);
         let batches = Arc::new(Batches { state: Mutex::new(state), done: Notify::new() });
         let acks = acks(request.acks);

@@ -3,7 +3,7 @@ use std::path::Path;
 use flowstone_coordination::metadata::commands::{
     AlterTopic, CreateTopic, MetadataCommand, MetadataReply, MetadataRules, Registration,
 };
-use flowstone_coordination::metadata::table::Place;
+use flowstone_coordination::metadata::table::ReplicaLocation;
 use flowstone_protocol::{
     BatchHeader, BrokerId, ClusterId, Compression, ControlFormat, ErrorCode, RecordBatchBuilder, Timestamp,
 };
@@ -69,7 +69,7 @@ impl World {
         };
         let metadata = open_handle(&Arc::downgrade(&shards), spec, machine).await.expect("opened");
         settled(&metadata, false).await.expect("it leads");
-        let voter = Place { broker: BrokerId::new(1), directory: data_dir.id(), replica: ReplicaId::new(1) };
+        let voter = ReplicaLocation { broker: BrokerId::new(1), directory: data_dir.id(), replica: ReplicaId::new(1) };
         let broker = Registration {
             id: BrokerId::new(1),
             directory: data_dir.id(),

@@ -35,7 +35,7 @@ pub enum Phase {
 
 /// A [`Phase`] together with its data.
 #[derive(Debug)]
-enum State {
+enum RoundState {
     Stable,
     Joining {
         /// Time at which the rebalance continues without the members that have not joined.
@@ -58,7 +58,7 @@ struct FirstRound {
 }
 
 /// Kind of member that a join request comes from.
-enum Place {
+enum JoiningMember {
     /// A new member.
     New(Arc<str>),
     /// A new member that has to join again with this id.
@@ -74,7 +74,7 @@ enum Place {
 pub struct ClassicGroup<J, S> {
     name: Arc<str>,
     rules: ClassicRules,
-    state: State,
+    state: RoundState,
     generation: i32,
     next_generation: i32,
     protocol_type: String,
@@ -97,7 +97,7 @@ impl<J, S> ClassicGroup<J, S> {
         Self {
             name: Arc::clone(name),
             rules,
-            state: State::Stable,
+            state: RoundState::Stable,
             generation: 0,
             next_generation: 1,
             protocol_type: String::new(),
@@ -137,9 +137,9 @@ impl<J, S> ClassicGroup<J, S> {
 
     pub fn phase(&self) -> Phase {
         match self.state {
-            State::Stable => Phase::Stable,
-            State::Joining { .. } => Phase::Joining,
-            State::Syncing { .. } => Phase::Syncing,
+            RoundState::Stable => Phase::Stable,
+            RoundState::Joining { .. } => Phase::Joining,
+            RoundState::Syncing { .. } => Phase::Syncing,
         }
     }
 
@@ -153,20 +153,23 @@ impl<J, S> ClassicGroup<J, S> {
 
     /// Returns whether the group is empty and stable, with no pending member ids or unsaved changes.
     pub fn is_idle(&self) -> bool {
-        self.members.is_empty() && self.promised.is_empty() && !self.is_unsaved && matches!(self.state, State::Stable)
+        self.members.is_empty()
+            && self.promised.is_empty()
+            && !self.is_unsaved
+            && matches!(self.state, RoundState::Stable)
     }
 
     /// Handles a request to join. It may be answered later.
     pub fn join(&mut self, request: JoinRequest, waiting: J, now: Instant) -> Effects<J, S> {
         match self.place(&request) {
             Err(refusal) => self.effects.joins.push((waiting, Err(refusal))),
-            Ok(Place::Promised(id)) => {
+            Ok(JoiningMember::Promised(id)) => {
                 self.promised.insert(Arc::clone(&id), now + request.session_timeout);
                 self.effects.joins.push((waiting, Err(Refusal::NeedsId(id))));
             }
-            Ok(Place::New(id)) => self.add(&id, request, waiting, now),
-            Ok(Place::Known(id)) => self.join_again(&id, request, waiting, now),
-            Ok(Place::Successor { before, id }) => self.succeed(&before, &id, request, waiting, now),
+            Ok(JoiningMember::New(id)) => self.add(&id, request, waiting, now),
+            Ok(JoiningMember::Known(id)) => self.join_again(&id, request, waiting, now),
+            Ok(JoiningMember::Successor { before, id }) => self.succeed(&before, &id, request, waiting, now),
         }
         self.take_effects()
     }
@@ -181,7 +184,7 @@ impl<J, S> ClassicGroup<J, S> {
         member.must_sync = false;
         member.heard = now;
         match &mut self.state {
-            State::Syncing { is_storing } => {
+            RoundState::Syncing { is_storing } => {
                 if let Some(earlier) = member.sync.replace(waiting) {
                     self.effects.syncs.push((earlier, Err(Refusal::Rebalancing)));
                 }
@@ -215,8 +218,8 @@ impl<J, S> ClassicGroup<J, S> {
             member.heard = now;
         }
         match self.state {
-            State::Joining { .. } => Err(Refusal::Rebalancing),
-            State::Stable | State::Syncing { .. } => Ok(()),
+            RoundState::Joining { .. } => Err(Refusal::Rebalancing),
+            RoundState::Stable | RoundState::Syncing { .. } => Ok(()),
         }
     }
 
@@ -235,7 +238,7 @@ impl<J, S> ClassicGroup<J, S> {
         if in_transaction {
             return Ok(());
         }
-        if matches!(self.state, State::Syncing { .. }) {
+        if matches!(self.state, RoundState::Syncing { .. }) {
             return Err(Refusal::Rebalancing);
         }
         if let Some(member) = self.members.get_mut(sender.member) {
@@ -273,8 +276,8 @@ impl<J, S> ClassicGroup<J, S> {
     pub fn stored(&mut self, generation: i32, result: Result<(), Error>, now: Instant) -> Effects<J, S> {
         match (&self.state, result) {
             _ if generation != self.generation => {}
-            (State::Syncing { .. }, Ok(())) => {
-                self.state = State::Stable;
+            (RoundState::Syncing { .. }, Ok(())) => {
+                self.state = RoundState::Stable;
                 for id in self.members.ids(|member| member.sync.is_some()) {
                     let synced = self.synced(&id);
                     let Some(member) = self.members.get_mut(&id) else { continue };
@@ -282,14 +285,14 @@ impl<J, S> ClassicGroup<J, S> {
                     self.effects.syncs.extend(member.sync.take().map(|sync| (sync, Ok(synced))));
                 }
             }
-            (State::Syncing { .. }, Err(error)) => {
+            (RoundState::Syncing { .. }, Err(error)) => {
                 let is_mixed = error.code == ErrorCode::InvalidGroup;
                 let why = if is_mixed { Refusal::NoCommonProtocol } else { Refusal::Failed(error) };
                 self.refuse_syncs(&why, now);
                 self.begin_round(None, now);
             }
             // The next call of `pass_time` tries again.
-            (State::Stable, Err(_)) => self.is_unsaved = true,
+            (RoundState::Stable, Err(_)) => self.is_unsaved = true,
             _ => {}
         }
         self.take_effects()
@@ -310,7 +313,7 @@ impl<J, S> ClassicGroup<J, S> {
         if !gone.is_empty() {
             self.members_left(now);
         }
-        if let State::Joining { until, first } = &mut self.state
+        if let RoundState::Joining { until, first } = &mut self.state
             && *until <= now
         {
             match first {
@@ -322,7 +325,7 @@ impl<J, S> ClassicGroup<J, S> {
             }
         }
         self.complete_if_joined(now);
-        if self.is_unsaved && matches!(self.state, State::Stable) {
+        if self.is_unsaved && matches!(self.state, RoundState::Stable) {
             self.store();
         }
         self.take_effects()
@@ -364,7 +367,7 @@ impl<J, S> ClassicGroup<J, S> {
         if request.generation != self.generation {
             return Err(Refusal::OtherGeneration);
         }
-        if matches!(self.state, State::Joining { .. }) {
+        if matches!(self.state, RoundState::Joining { .. }) {
             return Err(Refusal::Rebalancing);
         }
         if differs(&request.protocol_type, &self.protocol_type) || differs(&request.protocol, &self.protocol) {
@@ -374,26 +377,26 @@ impl<J, S> ClassicGroup<J, S> {
     }
 
     /// Determines whether a joining member is new, known, or replaces a static member.
-    fn place(&self, request: &JoinRequest) -> Result<Place, Refusal> {
+    fn place(&self, request: &JoinRequest) -> Result<JoiningMember, Refusal> {
         let new_id = || Arc::clone(&request.new_id);
         let place = if !request.member.is_empty() {
             let id = Arc::clone(&request.member);
             if self.promised.contains_key(&id) {
-                Place::New(id)
+                JoiningMember::New(id)
             } else {
                 self.check_member(&id, &request.instance)?;
-                Place::Known(id)
+                JoiningMember::Known(id)
             }
         } else if let Some(before) = self.members.instance(&request.instance) {
-            Place::Successor { before: Arc::clone(before), id: new_id() }
+            JoiningMember::Successor { before: Arc::clone(before), id: new_id() }
         } else if request.needs_id && request.instance.is_empty() {
-            Place::Promised(new_id())
+            JoiningMember::Promised(new_id())
         } else {
-            Place::New(new_id())
+            JoiningMember::New(new_id())
         };
         let before = match &place {
-            Place::Known(id) | Place::Successor { before: id, .. } => Some(&**id),
-            Place::New(_) | Place::Promised(_) => None,
+            JoiningMember::Known(id) | JoiningMember::Successor { before: id, .. } => Some(&**id),
+            JoiningMember::New(_) | JoiningMember::Promised(_) => None,
         };
         let others = self.members.len() - usize::from(before.is_some());
         let fits = request.protocol_type == self.protocol_type && self.members.have_common(&request.protocols, before);
@@ -436,12 +439,12 @@ impl<J, S> ClassicGroup<J, S> {
         self.put(id, request, Some(waiting), now);
         self.leader.get_or_insert_with(|| Arc::clone(id));
         match &mut self.state {
-            State::Joining { first, .. } => {
+            RoundState::Joining { first, .. } => {
                 if let Some(round) = first {
                     round.has_grown = true;
                 }
             }
-            State::Stable if was_empty => {
+            RoundState::Stable if was_empty => {
                 let ends = now + self.members.rebalance_timeout();
                 self.begin_round(Some(FirstRound { ends, has_grown: false }), now);
             }
@@ -455,9 +458,9 @@ impl<J, S> ClassicGroup<J, S> {
     fn join_again(&mut self, id: &Arc<str>, request: JoinRequest, waiting: J, now: Instant) {
         let is_same = self.members.get(id).is_some_and(|member| member.protocols() == request.protocols);
         let goes_on = match self.state {
-            State::Stable => is_same && self.leader.as_ref() != Some(id),
-            State::Syncing { .. } => is_same,
-            State::Joining { .. } => false,
+            RoundState::Stable => is_same && self.leader.as_ref() != Some(id),
+            RoundState::Syncing { .. } => is_same,
+            RoundState::Joining { .. } => false,
         };
         if goes_on {
             if let Some(member) = self.members.get_mut(id) {
@@ -468,7 +471,7 @@ impl<J, S> ClassicGroup<J, S> {
             return;
         }
         self.put(id, request, Some(waiting), now);
-        if !matches!(self.state, State::Joining { .. }) {
+        if !matches!(self.state, RoundState::Joining { .. }) {
             self.begin_round(None, now);
         }
         self.complete_if_joined(now);
@@ -487,7 +490,7 @@ impl<J, S> ClassicGroup<J, S> {
         if was_leader {
             self.leader = Some(Arc::clone(id));
         }
-        if matches!(self.state, State::Stable) && self.members.elected_protocol() == self.protocol {
+        if matches!(self.state, RoundState::Stable) && self.members.elected_protocol() == self.protocol {
             let mut joined = self.joined(id);
             if was_leader && can_skip_assignment {
                 joined.skip_assignment = true;
@@ -501,7 +504,7 @@ impl<J, S> ClassicGroup<J, S> {
             return;
         }
         self.members.set_join(id, Some(waiting));
-        if !matches!(self.state, State::Joining { .. }) {
+        if !matches!(self.state, RoundState::Joining { .. }) {
             self.begin_round(None, now);
         }
         self.complete_if_joined(now);
@@ -518,7 +521,7 @@ impl<J, S> ClassicGroup<J, S> {
     }
 
     fn members_left(&mut self, now: Instant) {
-        if !matches!(self.state, State::Joining { .. }) {
+        if !matches!(self.state, RoundState::Joining { .. }) {
             self.begin_round(None, now);
         }
         self.complete_if_joined(now);
@@ -532,7 +535,7 @@ impl<J, S> ClassicGroup<J, S> {
             Some(_) => self.rules.initial_delay.min(self.members.rebalance_timeout()),
             None => self.members.rebalance_timeout(),
         };
-        self.state = State::Joining { until: now + length, first };
+        self.state = RoundState::Joining { until: now + length, first };
         if length.is_zero() {
             self.complete_round(now);
         }
@@ -550,7 +553,7 @@ impl<J, S> ClassicGroup<J, S> {
     }
 
     fn complete_if_joined(&mut self, now: Instant) {
-        let State::Joining { first, .. } = &self.state else { return };
+        let RoundState::Joining { first, .. } = &self.state else { return };
         let have_all_joined = self.members.joining() == self.members.len() && self.promised.is_empty();
         if self.members.is_empty() || (first.is_none() && have_all_joined) {
             self.complete_round(now);
@@ -567,7 +570,7 @@ impl<J, S> ClassicGroup<J, S> {
         let timeout = self.members.rebalance_timeout();
         if joined.is_empty() && !self.members.is_empty() {
             // Nobody could assign the partitions.
-            self.state = State::Joining { until: now + timeout.max(Duration::from_secs(1)), first: None };
+            self.state = RoundState::Joining { until: now + timeout.max(Duration::from_secs(1)), first: None };
             return;
         }
         self.generation = self.next_generation;
@@ -575,14 +578,14 @@ impl<J, S> ClassicGroup<J, S> {
         self.protocol = self.members.elected_protocol();
         if self.members.is_empty() {
             self.leader = None;
-            self.state = State::Stable;
+            self.state = RoundState::Stable;
             self.store();
             return;
         }
         if !self.leader.as_ref().is_some_and(|leader| joined.contains(leader)) {
             self.leader = joined.first().cloned();
         }
-        self.state = State::Syncing { is_storing: false };
+        self.state = RoundState::Syncing { is_storing: false };
         self.sync_until = Some(now + timeout);
         for id in joined {
             let answer = self.joined(&id);

@@ -4,7 +4,7 @@ use std::collections::HashSet;
 
 use flowstone_protocol::{Error, ErrorCode, Timestamp};
 
-use super::{Decided, FinishedGeneration, GroupReply, check_room};
+use super::{Decided, FinishedGeneration, GroupReply, check_group_limit};
 use crate::coordinator::COMMAND_BYTES_MAX;
 use crate::groups::records::{GroupLogRecord, show_group, show_member};
 use crate::groups::state::{Group, GroupTable, Member};
@@ -24,7 +24,7 @@ pub(super) fn store(table: &GroupTable, finished: FinishedGeneration, now: Times
         return Err(Error::new(ErrorCode::InvalidGroup, what));
     }
     match base {
-        None if !members.is_empty() => check_room(table)?,
+        None if !members.is_empty() => check_group_limit(table)?,
         Some(base) if !members.is_empty() || base.classic.is_some() => {}
         // Every member has left before the first generation was finished.
         _ => return Ok((Vec::new(), GroupReply::Done)),

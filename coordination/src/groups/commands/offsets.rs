@@ -9,7 +9,9 @@ use flowstone_protocol::{Error, ErrorCode, ProducerId, Timestamp, TopicId, Topic
 use super::super::records::{GroupLogRecord, show_ended, show_group, show_member, show_offset, show_pending};
 use super::super::state::{CommittedOffset, Group, GroupTable, Member, PendingOffset, TransactionEnd};
 use super::super::unread::ExpiredTopics;
-use super::{Commit, Decided, GroupReply, METADATA_BYTES_MAX, NewOffset, check_room, find, stale, unknown_group};
+use super::{
+    Commit, Decided, GroupReply, METADATA_BYTES_MAX, NewOffset, check_group_limit, find, stale, unknown_group,
+};
 use crate::coordinator::PIECE_BYTES;
 use crate::transactions::state::Owner;
 use flowstone_storage::injected_bugs::{Bug, is_injected};
@@ -86,7 +88,7 @@ pub(super) fn commit(table: &GroupTable, commit: Commit, rules: CommitRules, now
     let mut room = table.rules().offsets_max.saturating_sub(group.map_or(0, Group::offset_count));
     let (mut records, mut errors) = (Vec::new(), Vec::new());
     if group.is_none() {
-        check_room(table)?;
+        check_group_limit(table)?;
         records.push(show_group(&commit.group, Some(&Group::new(&table.rules().assignor, now))));
     }
     let empty = records.len();
@@ -271,7 +273,7 @@ pub(super) fn reset(
     match group {
         Some(group) => check_empty(name, group, "its offsets are set")?,
         None => {
-            check_room(table)?;
+            check_group_limit(table)?;
             records.push(show_group(name, Some(&Group::new(&table.rules().assignor, now))));
         }
     }

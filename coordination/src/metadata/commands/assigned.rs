@@ -4,7 +4,7 @@ use flowstone_protocol::{BrokerId, Error, ErrorCode};
 
 use super::super::change::{Assignment, PartitionEntry};
 use super::super::placement::SeededRandom;
-use super::super::table::{MetadataTable, Place};
+use super::super::table::{MetadataTable, ReplicaLocation};
 use super::unknown_broker;
 
 /// Returns `count` new partitions with `replicas` replicas each, on the `assigned` brokers.
@@ -35,7 +35,7 @@ fn place(
     if brokers.len() != replicas as usize {
         return Err(format!("a partition is assigned to {} broker(s); assign each to {replicas}", brokers.len()));
     }
-    let (mut places, mut alive) = (Vec::<Place>::new(), 0);
+    let (mut places, mut alive) = (Vec::<ReplicaLocation>::new(), 0);
     for &broker in brokers {
         let known = table.broker(broker).ok_or_else(|| unknown_broker(table, broker).message)?;
         if places.iter().any(|place| place.broker == broker) {
@@ -45,7 +45,7 @@ fn place(
             return Err(format!("broker {broker} is draining and takes no replicas; name another one"));
         }
         alive += u32::from(!known.fenced);
-        places.push(Place { broker, directory: known.directory, replica: draws.replica() });
+        places.push(ReplicaLocation { broker, directory: known.directory, replica: draws.replica() });
     }
     if alive <= replicas / 2 {
         return Err(format!(

@@ -11,7 +11,7 @@ use super::super::placement::{Placement, SeededRandom};
 use super::super::records::{
     show_broker, show_config, show_draining, show_fenced, show_place, show_reassigned, show_removed,
 };
-use super::super::table::{BrokerEntry, METADATA_PARTITION, MetadataTable, Place};
+use super::super::table::{BrokerEntry, METADATA_PARTITION, MetadataTable, ReplicaLocation};
 use super::partitions::{can_replace, fresh_place, planned};
 use super::{Decided, MetadataReply, Registration, ReplaceBroker, unknown_broker};
 use crate::config::cluster::ClusterConfig;
@@ -20,7 +20,12 @@ use crate::config::cluster::ClusterConfig;
 /// into one batch.
 const PARTITIONS_MAX: usize = 500;
 
-pub(super) fn found(table: &MetadataTable, cluster: ClusterId, voters: &[Place], feature_level: i32) -> Decided {
+pub(super) fn found(
+    table: &MetadataTable,
+    cluster: ClusterId,
+    voters: &[ReplicaLocation],
+    feature_level: i32,
+) -> Decided {
     if table.founding().is_some() {
         return (Vec::new(), MetadataReply::Done);
     }
@@ -38,7 +43,8 @@ pub(super) fn found(table: &MetadataTable, cluster: ClusterId, voters: &[Place],
 /// that level is no higher than the current one, or if an initial voter has not registered yet.
 pub fn feature_level_due(table: &MetadataTable) -> Option<i32> {
     let founding = table.founding()?;
-    let has_come = |voter: &Place| table.broker(voter.broker).is_some() || table.removed(voter.directory).is_some();
+    let has_come =
+        |voter: &ReplicaLocation| table.broker(voter.broker).is_some() || table.removed(voter.directory).is_some();
     if !founding.voters.iter().all(has_come) {
         return None;
     }
@@ -57,7 +63,7 @@ pub fn maybe_copy(known: &BrokerEntry, peer_address: &str) -> Error {
     let mut error = Error::new(
         ErrorCode::InvalidRequest,
         format!(
-            "broker {} runs at {} with this very data directory, or did a moment ago, and this broker is at \
+            "broker {} runs at {} with the same data directory, or did a moment ago, and this broker is at \
              {peer_address}: if its directory is a copy, start it with an empty one; otherwise wait until the \
              previous session expires (limits.broker_session_timeout)",
             known.id, known.peer_address
@@ -97,7 +103,7 @@ pub(super) fn register(table: &MetadataTable, registration: Registration) -> Res
     let known = table.broker(id);
     if let Some(known) = known.filter(|known| known.directory != directory && !known.fenced) {
         let mut error = invalid(format!(
-            "node.id {id} is that of a broker at {} with another data directory (id {}), which is alive or was a \
+            "node.id {id} belongs to a broker at {} with another data directory (id {}), which is alive or was a \
              moment ago; give this broker a node.id of its own, or, if the other broker is permanently gone, wait \
              until its session ends (limits.broker_session_timeout)",
             known.peer_address, known.directory

@@ -8,7 +8,7 @@ use flowstone_protocol::{BrokerId, Error, ErrorCode, ReplicaId, Timestamp, Topic
 use super::super::change::{Assignment, NotCancelled, PartitionEntry};
 use super::super::placement::{Placement, SeededRandom};
 use super::super::records::{show_assignment, show_broker, show_fenced, show_reassigned, show_recovery, show_topic};
-use super::super::table::{BrokerEntry, METADATA_PARTITION, MetadataTable, Place, Recovery, Topic};
+use super::super::table::{BrokerEntry, METADATA_PARTITION, MetadataTable, Recovery, ReplicaLocation, Topic};
 use super::config::check_config;
 use super::{
     Decided, Leadership, MetadataReply, MovePartition, MoveProgress, PlannedMove, RecoverPartition, unknown_broker,
@@ -37,8 +37,8 @@ pub(super) fn fresh_place(
     tp: TopicPartition,
     broker: &BrokerEntry,
     draws: &mut SeededRandom,
-) -> (Place, Vec<Kind>) {
-    let place = |replica: ReplicaId| Place { broker: broker.id, directory: broker.directory, replica };
+) -> (ReplicaLocation, Vec<Kind>) {
+    let place = |replica: ReplicaId| ReplicaLocation { broker: broker.id, directory: broker.directory, replica };
     if tp != METADATA_PARTITION {
         return (place(draws.replica()), Vec::new());
     }
@@ -50,8 +50,8 @@ pub(super) fn fresh_place(
     (place(broker.metadata_replica), Vec::new())
 }
 
-pub(super) fn planned(topic: &Topic, tp: TopicPartition, from: &PartitionEntry, to: &[Place]) -> PlannedMove {
-    let brokers = |places: &[Place]| places.iter().map(|place| place.broker).collect();
+pub(super) fn planned(topic: &Topic, tp: TopicPartition, from: &PartitionEntry, to: &[ReplicaLocation]) -> PlannedMove {
+    let brokers = |places: &[ReplicaLocation]| places.iter().map(|place| place.broker).collect();
     PlannedMove { topic: topic.name.clone(), tp, from: brokers(from.replicas()), to: brokers(to) }
 }
 
@@ -187,14 +187,14 @@ pub(super) fn leaders_changed(table: &MetadataTable, broker: BrokerId, leaders: 
 
 /// Returns whether a replica is lost for good: its broker has a different data directory now, or a newer replica of the
 /// partition.
-fn is_gone(table: &MetadataTable, entry: &PartitionEntry, place: &Place) -> bool {
+fn is_gone(table: &MetadataTable, entry: &PartitionEntry, place: &ReplicaLocation) -> bool {
     let is_replaced = entry.leaving().contains(place) && entry.replicas().iter().any(|new| new.broker == place.broker);
     is_replaced || table.broker(place.broker).is_none_or(|broker| broker.directory != place.directory)
 }
 
 /// Returns whether the Raft group can replace the replica `lost`. For this, it needs a majority without that replica.
 pub fn can_replace(table: &MetadataTable, entry: &PartitionEntry, lost: ReplicaId) -> bool {
-    let is_whole = |voter: &&Place| voter.replica != lost && !is_gone(table, entry, voter);
+    let is_whole = |voter: &&ReplicaLocation| voter.replica != lost && !is_gone(table, entry, voter);
     // A replica that does not vote yet counts in no majority.
     let voters = entry.voters();
     let votes = voters.iter().any(|voter| voter.replica == lost);
@@ -203,7 +203,7 @@ pub fn can_replace(table: &MetadataTable, entry: &PartitionEntry, lost: ReplicaI
     }
     // Some of the target replicas may not vote yet, and only the leader knows which ones. If the leader is alive, it
     // may therefore try to replace the replica. Without a majority, the attempt has no effect.
-    let leads = |place: &&Place| {
+    let leads = |place: &&ReplicaLocation| {
         let lives = table.broker(place.broker).is_some_and(|broker| !broker.fenced);
         lives && entry.leader().is_some_and(|leader| leader.broker == place.broker)
     };
@@ -298,7 +298,7 @@ pub(super) fn recover(table: &MetadataTable, recover: RecoverPartition, now: Tim
         return refuse(format!("broker {} is down and cannot recover the partition; start it first", host.id));
     }
     let voters = entry.voters();
-    let alive = |voter: &&Place| {
+    let alive = |voter: &&ReplicaLocation| {
         let lives = table.broker(voter.broker).is_some_and(|broker| !broker.fenced);
         lives && !known_lost.contains(&voter.replica) && !is_gone(table, entry, voter)
     };
@@ -319,7 +319,7 @@ pub(super) fn recover(table: &MetadataTable, recover: RecoverPartition, now: Tim
 
     let (mut draws, mut placement) = (SeededRandom::from_seed(seed), Placement::of(table));
     let replica = survives_as.unwrap_or_else(|| draws.replica());
-    let survives = Place { replica, ..survived };
+    let survives = ReplicaLocation { replica, ..survived };
     let mut brokers = vec![host.id];
     // The survivor may not be one of the target replicas. The number of replicas stays the same.
     let others = entry.replicas().len() - 1;
@@ -335,13 +335,13 @@ pub(super) fn recover(table: &MetadataTable, recover: RecoverPartition, now: Tim
             brokers.push(place.broker);
         }
     }
-    let others = brokers[1..].iter().filter_map(|broker| table.broker(*broker)).map(|broker| Place {
+    let others = brokers[1..].iter().filter_map(|broker| table.broker(*broker)).map(|broker| ReplicaLocation {
         broker: broker.id,
         directory: broker.directory,
         replica: draws.replica(),
     });
-    let others: Vec<Place> = others.collect();
-    let given_up: Vec<Place> = entry.places().copied().collect();
+    let others: Vec<ReplicaLocation> = others.collect();
+    let given_up: Vec<ReplicaLocation> = entry.places().copied().collect();
     let mut records = Vec::new();
     if tp == METADATA_PARTITION {
         // The survivor is the only member of the new Raft group. All other brokers join it under ids that were never

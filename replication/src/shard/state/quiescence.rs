@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use flowstone_protocol::{BrokerId, ReplicaId, TopicPartition};
 
 use crate::peer::RestingGroup;
-use crate::raft_adapter::{QUIESCED_FOLLOWERS_MAX, Rest, mix};
+use crate::raft_adapter::{QUIESCED_FOLLOWERS_MAX, QuiescedGroup, mix};
 
 /// Identifies a shard of another broker, with which group heartbeats may be exchanged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -18,7 +18,7 @@ pub(crate) struct Lane {
 /// the replica itself would touch dozens.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct QuiescedState {
-    pub(crate) rest: Rest,
+    pub(crate) rest: QuiescedGroup,
     pub(crate) own: ReplicaId,
     /// Broker of the Raft group's leader.
     pub(crate) broker: BrokerId,
@@ -62,7 +62,7 @@ pub(crate) struct HeartbeatSessions {
     /// Id of the next group-heartbeat session. It grows with every session and across restarts.
     pub(crate) next_session: u64,
     /// Sessions in which this shard sends group heartbeats, by receiving shard.
-    pub(crate) told: BTreeMap<Lane, Told>,
+    pub(crate) told: BTreeMap<Lane, HeartbeatSender>,
     /// Sessions in which this shard receives group heartbeats, by sending shard.
     pub(crate) heard: BTreeMap<Lane, Heard>,
 }
@@ -100,7 +100,7 @@ impl HeartbeatSessions {
 
 /// Sender state of the group heartbeats to one remote shard, for idle Raft groups that are led here.
 #[derive(Debug)]
-pub(crate) struct Told {
+pub(crate) struct HeartbeatSender {
     pub(crate) session: u64,
     /// Sequence number of the last group heartbeat that was sent.
     pub(crate) number: u64,

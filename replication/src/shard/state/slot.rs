@@ -1,4 +1,4 @@
-//! [`Slot`]: one entry of a shard's replica table.
+//! [`ReplicaSlot`]: one entry of a shard's replica table.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -19,7 +19,7 @@ use crate::status_cell::StatusCell;
 
 /// Entry of a shard's replica table. It is reused for another replica after this one is closed.
 #[derive(Debug)]
-pub(crate) struct Slot<M: Machine> {
+pub(crate) struct ReplicaSlot<M: Machine> {
     pub(crate) life: u32,
     pub(crate) spec: ReplicaSpec,
     pub(crate) status: Arc<StatusCell>,

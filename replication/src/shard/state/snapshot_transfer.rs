@@ -3,7 +3,7 @@
 use flowstone_protocol::{BrokerId, RaftIndex, ReplicaId, Term};
 use flowstone_storage::{Install, KeptLog};
 
-use crate::effects::Offered;
+use crate::effects::SnapshotRequest;
 
 /// A snapshot transfer, by which a local replica copies data from replicas on other brokers.
 #[derive(Debug)]
@@ -72,7 +72,7 @@ impl Pull {
 #[derive(Debug)]
 pub(crate) enum Goal {
     CatchUp {
-        offered: Offered,
+        offered: SnapshotRequest,
         /// Index of the next entry to copy.
         next: RaftIndex,
         /// Index of the first entry in the last copied range. The range must be flushed before another one is

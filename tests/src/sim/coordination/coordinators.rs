@@ -11,7 +11,7 @@ use flowstone_coordination::groups::commands::{
 };
 use flowstone_coordination::groups::liveness::{MemberLiveness, Verdict};
 use flowstone_coordination::groups::pattern::Patterns;
-use flowstone_coordination::groups::plan::{Wanting, wanted_topic};
+use flowstone_coordination::groups::plan::{AssignmentInput, wanted_topic};
 use flowstone_coordination::groups::state::{GroupRules, GroupTable};
 use flowstone_coordination::internal_topics::InternalTopic;
 use flowstone_coordination::partition_machine::{
@@ -420,7 +420,7 @@ impl GroupDuty {
             let mut groups: Vec<_> = table.groups().filter(|(_, group)| !group.members.is_empty()).collect();
             groups.sort_unstable_by_key(|(name, _)| Arc::clone(name));
             for (name, group) in groups {
-                let wanting = Wanting::of(name, group);
+                let wanting = AssignmentInput::of(name, group);
                 let topics = metadata.0.with(|known| {
                     let topics = wanting.topics(known, &mut self.patterns);
                     topics.iter().map(|topic| wanted_topic(topic, false, known)).collect::<Vec<_>>()
