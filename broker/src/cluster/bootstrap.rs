@@ -624,7 +624,13 @@ pub(super) mod tests {
             Wants::Wait(&["broker 2", "a different seed list"]),
         );
         let none = Said(says(2, &[]));
-        check("an empty list", 1, ALL, vec![response(1), none, response(3)], Wants::Wait(&["other seeds ([]"]));
+        check(
+            "an empty list",
+            1,
+            ALL,
+            vec![response(1), none, response(3)],
+            Wants::Wait(&["a different seed list ([]"]),
+        );
     }
 
     #[test]

@@ -228,7 +228,7 @@ mod tests {
         check(identity(2, 23, Some(5)).to_caller(to_one), Trust::SameCluster, None);
         check(identity(3, 33, Some(5)).to_caller(to_one), Trust::Registered, Some("not registered"));
         check(identity(3, 33, Some(6)).to_caller(to_one), Trust::SameCluster, Some("cluster.seeds"));
-        check(identity(3, 33, None).to_caller(to_one), Trust::SameCluster, Some("of cluster none"));
+        check(identity(3, 33, None).to_caller(to_one), Trust::SameCluster, Some("to cluster none"));
         check(identity(3, 33, None).to_caller(to_one), Trust::Anyone, None);
         check(identity(1, 12, Some(5)).to_caller(to_one), Trust::SameCluster, Some("another node.id"));
         let newer = pb::Caller { protocol_version: 2, ..good.to_caller(to_one) };

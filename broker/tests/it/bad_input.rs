@@ -192,11 +192,11 @@ async fn request_on_wrong_stream_is_refused() {
     let fetch = pb::FetchRequest { set: vec![position(0, &topic, 0, 0)], ..Default::default() };
     let error = raw::<pb::FetchRequest, pb::ProduceResponse>(channel.clone(), "/flowstone.v1.Log/Produce", fetch).await;
     assert_eq!(error.code, ErrorCode::InvalidRequest, "{error:?}");
-    assert!(error.message.contains("no ProduceRequest"), "{}", error.message);
+    assert!(error.message.contains("not a ProduceRequest"), "{}", error.message);
     let produce = pb::ProduceRequest { request_id: 1, ..Default::default() };
     let error = raw::<pb::ProduceRequest, pb::FetchResponse>(channel, "/flowstone.v1.Log/Fetch", produce).await;
     assert_eq!(error.code, ErrorCode::InvalidRequest, "{error:?}");
-    assert!(error.message.contains("no FetchRequest"), "{}", error.message);
+    assert!(error.message.contains("not a FetchRequest"), "{}", error.message);
     world.produce(&topic, 0, batch(&["x"])).await.expect("the broker goes on");
     world.stop().await;
 }

@@ -75,7 +75,7 @@ pub struct LostReplicas {
 }
 
 impl LostReplicas {
-    /// Forgets which replicas broker `by` has reported as empty (`ReportedLoss::Nothing`). Call this before processing the
+    /// Forgets which replicas broker `by` has reported as empty. Call this before processing the
     /// broker's next heartbeat, which lists the replicas that are still empty.
     pub fn heard(&mut self, by: BrokerId) {
         for told in self.told.values_mut() {
