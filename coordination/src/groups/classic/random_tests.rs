@@ -238,7 +238,7 @@ impl World {
 #[test]
 fn members_agree_in_any_order_of_events() {
     let mut assigned = 0;
-    for seed in 0..300 {
+    for seed in 0..600 {
         let mut world = World::new(seed);
         for _ in 0..600 {
             world.step();
