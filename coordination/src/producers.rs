@@ -145,7 +145,7 @@ impl Known {
         };
         let gone: Vec<(Offset, ProducerId)> = self.transactions.open_below(log_start).filter(is_gone).collect();
         for (first, id) in gone {
-            self.transactions.logged_start(first);
+            self.transactions.forget_before(first);
             if let Some(producer) = self.producers.get_mut(&id) {
                 producer.open = None;
                 self.idle.insert(producer.last_index, id);
@@ -154,7 +154,7 @@ impl Known {
     }
 
     /// Stores the content of a log start entry, unless a higher log start is known.
-    fn note_let_go(&mut self, LogStart { offset: log_start, records_end }: LogStart) {
+    fn record_log_start(&mut self, LogStart { offset: log_start, records_end }: LogStart) {
         if self.logged_start.is_none_or(|known| log_start > known.log_start) {
             self.logged_start = records_end.map(|records_end| LoggedStart { log_start, records_end });
         }
@@ -404,7 +404,7 @@ impl Producers {
                 ControlType::LogStart => {
                     if let Ok(start) = LogStart::decode(payload) {
                         self.committed.trim(start.offset);
-                        self.committed.note_let_go(start);
+                        self.committed.record_log_start(start);
                     }
                 }
                 ControlType::ProducerExpiry => self.forget(payload),

@@ -56,7 +56,7 @@ impl Transactions {
     }
 
     /// Removes the open transaction that began at `first`, after all its records were deleted.
-    pub(super) fn let_go(&mut self, first: Offset) {
+    pub(super) fn forget_before(&mut self, first: Offset) {
         self.open.remove(&first);
     }
 
