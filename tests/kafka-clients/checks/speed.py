@@ -5,13 +5,13 @@ import os
 import re
 import statistics
 
-from harness import check, expect, packages
-from systems.support import apache_kafka, jvm
+from harness import check, expect, packages, tools
+from systems.support import apache_kafka
 
 PAIRS = int(os.environ.get("PAIRS", 5))
-RECORDS = 2_000_000
+RECORDS = 1_500_000
 # At this rate, each record is acknowledged before the next one is sent.
-SINGLE_RECORDS, SINGLE_RATE = 1000, 200
+SINGLE_RECORDS, SINGLE_RATE = 1500, 200
 
 
 class Subject:
@@ -44,13 +44,15 @@ class Subject:
         payload = self._context.path("payload")
         payload.write_text("x" * 1000)
         options = ["--topic", topic, "--num-records", records, "--payload-file", payload, "--throughput", rate]
+        # The first third does not count: the tool connects, and its JVM compiles.
+        options += ["--warmup-records", records // 3]
         options += ["--producer-props", f"bootstrap.servers={self._address}", "acks=all", *settings]
         result = self._tool("ProducerPerformance", *options).splitlines()[-1]
-        expect(result.startswith(f"{records} records sent"), result)
+        expect(result.startswith(f"{records - records // 3} steady state records sent"), result)
         return lambda unit: float(re.search(rf"([\d.]+) {unit}", result)[1])
 
     def _tool(self, name, *arguments):
-        java = [packages.tool("java"), "-Xmx1g", "-cp", jvm.kafka("kafka-tools")]
+        java = [packages.tool("java"), "-Xmx1g", "-cp", tools.class_path()]
         return self._context.run([*java, f"org.apache.kafka.tools.{name}", *arguments], name=name, timeout=600)
 
 
