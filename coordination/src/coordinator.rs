@@ -84,9 +84,8 @@ pub trait StateMachine: Clone + Debug + Send + Sync + 'static {
     /// Returns the offset of the last applied record, -1 if there is none.
     fn applied(&self) -> Offset;
 
-    /// Returns the number of the last recovery in which records may have been lost; 0 if there was none. Of two states,
-    /// the one with the higher number is newer, even if the other one has applied more records: the recovery discarded
-    /// these.
+    /// Returns the sequence number of the last forced recovery, which may have discarded records; 0 if there was none.
+    /// A state with a higher number is newer, even if it has applied fewer records.
     fn recovery(&self) -> i64 {
         0
     }
@@ -159,9 +158,9 @@ pub struct Coordinator<S: StateMachine> {
     committed: Published<S>,
     /// State including appended entries that are not committed yet. Set only on the leader.
     live: Option<S>,
-    /// Committed state while it is rebuilt from the log, after the replica was opened again. Readers see the published
-    /// state until this one has caught up with it or contains a later recovery. The state that readers see therefore
-    /// goes back only after a recovery.
+    /// Committed state that is being rebuilt from the log after the replica was reopened. It replaces the published
+    /// state once it has caught up or contains a later forced recovery. Readers therefore see a rollback only after
+    /// such a recovery.
     replayed: Option<S>,
     /// Error of a committed record that could not be applied. Every later command fails with it.
     broken: Option<Error>,
@@ -174,8 +173,8 @@ impl<S: StateMachine> Coordinator<S> {
         (Self { committed: committed.clone(), live: None, replayed: None, broken: None }, committed)
     }
 
-    /// Returns a coordinator for a replica that replaces another one of the same log in this process. It updates the
-    /// existing `view`, which does not go back to an earlier state.
+    /// Returns a coordinator that publishes to an existing `view`, without rolling the view back. Used when a replica
+    /// is replaced while the process keeps running.
     pub fn behind(view: &Published<S>) -> Self {
         Self { committed: view.clone(), live: None, replayed: None, broken: None }
     }

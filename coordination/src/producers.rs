@@ -66,8 +66,8 @@ pub struct Producers {
     committed: Known,
     /// State of producers with entries that are not committed yet, including these entries. Used only on the leader.
     overlay: HashMap<ProducerId, Producer>,
-    /// For each producer, the index of its last entry, and since when no newer one has followed. Used only on the
-    /// leader.
+    /// For each producer, the Raft index of its last entry and when the leader first noticed that entry. The leader
+    /// uses this to expire idle producers.
     idle: HashMap<ProducerId, (RaftIndex, Timestamp)>,
     /// Idle time after which a producer is removed.
     expiration: Duration,
@@ -269,7 +269,8 @@ impl Producers {
         )
     }
 
-    /// Decides whether to append a batch of a producer for which the partition has no state.
+    /// Decides whether to append a batch from a producer unknown to this partition. `begins` is true if the batch
+    /// starts at sequence 0.
     fn admit_unknown(&self, batch: &BatchHeader, begins: bool) -> Admission {
         let id = batch.producer_id;
         let rest = self.committed.forgotten.get(id);
@@ -476,14 +477,13 @@ impl Producers {
         told.map_or(log_start, |logged_start| logged_start.records_end.min(log_start))
     }
 
-    /// Returns the aborted transactions that overlap the offsets from `from` to before `to`; only the last `count_max`.
+    /// Returns the last `count_max` aborted transactions that overlap the offsets `from..to`, newest first.
     pub fn aborted_transactions(&self, from: Offset, to: Offset, count_max: usize) -> Vec<AbortedTransaction> {
         let aborted = self.committed.transactions.between(from, to).rev().take(count_max);
         aborted.map(|it| AbortedTransaction { producer: it.producer, first: it.first, marker: it.last }).collect()
     }
 
-    /// Returns the aborted transactions that overlap the offsets from `from` to before `to`, as producer id and first
-    /// offset.
+    /// Returns the producer id and first offset of each aborted transaction that overlaps the offsets `from..to`.
     pub fn aborted_between(&self, from: Offset, to: Offset) -> Vec<(ProducerId, Offset)> {
         if is_injected(Bug::HideAborted) {
             return Vec::new();

@@ -35,7 +35,8 @@ use crate::partitions::open::OpenPartition;
 
 /// Interval at which a coordinator checks for members that have stopped sending heartbeats.
 const TICK: Duration = Duration::from_millis(200);
-/// If a check is late by more than this, the process was suspended, and members' heartbeats could not be received.
+/// If a liveness check is late by more than this, the driver assumes that the process was suspended and missed
+/// heartbeats.
 const STOOD_STILL: Duration = Duration::from_secs(2);
 /// Interval between removals of expired offsets. If the retention time of offsets is shorter, that time is used
 /// instead.
@@ -113,7 +114,7 @@ struct Driver {
     led: Arc<LedGroups>,
     /// Groups whose target partitions must be computed again, and the earliest time to do so.
     dirty: HashMap<Arc<str>, Instant>,
-    /// Groups whose target partitions were computed recently, and the time until which they are not computed again.
+    /// For each recently assigned group, the earliest time at which its target assignment may be computed again.
     paused: HashMap<Arc<str>, Instant>,
     patterns: Patterns,
     unread: UnreadTopics,

@@ -13,7 +13,7 @@ use super::log_level;
 use super::topic::{self, TOPIC_KEYS, TopicOverrides, topic_key};
 use super::units::did_you_mean;
 
-/// Key of the level of all brokers' log messages. While it is unset, each broker uses the level from its own file.
+/// Config key for the log level of all brokers. If it is unset, each broker uses the level in its configuration file.
 const LOG_LEVEL: &str = "log.level";
 /// Prefix of the keys for topic defaults.
 pub const TOPIC: &str = "topic.";

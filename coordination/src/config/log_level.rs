@@ -1,4 +1,4 @@
-//! Directives for log messages, as in `info,flowstone_broker=debug`.
+//! Parses log filters such as `info,flowstone_broker=debug`.
 
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::LevelFilter;

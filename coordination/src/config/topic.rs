@@ -326,7 +326,8 @@ impl TopicConfig {
         ))
     }
 
-    /// Checks the settings against the number of replicas and this broker's limits.
+    /// Checks `min.insync.replicas` against the replication factor, and `max.message.bytes` against the broker's batch
+    /// size limit.
     ///
     /// # Errors
     /// `INVALID_CONFIG` if a setting exceeds its limit. The message contains both values.

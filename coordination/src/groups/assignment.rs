@@ -13,8 +13,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use flowstone_protocol::{PartitionId, TopicId, TopicPartition};
 
-/// Maximum number of a member's partitions in one topic that are compared to find the one whose move suits the racks
-/// best.
+/// Maximum number of candidate partitions to examine when choosing, by rack, which one to move to another member.
 const RACK_LOOKS_MAX: usize = 64;
 
 /// A strategy for distributing partitions over the members of a group.
@@ -169,9 +168,9 @@ struct Balance<'a> {
     class_of: Vec<usize>,
     /// Rack of each class; empty if unknown.
     class_racks: Vec<&'a str>,
-    /// Members of each class, as (number of partitions, rank).
+    /// For each class (same topics and rack), its members as (partition count, rank), least loaded first.
     by_load: Vec<BTreeSet<(usize, usize)>>,
-    /// Classes that subscribe to each topic.
+    /// For each topic, the member classes (same topics and rack) that subscribe to it.
     takers: Vec<Vec<usize>>,
     by_rank: Vec<usize>,
     /// Partitions of each member, by topic.

@@ -59,7 +59,7 @@ pub enum GroupCommand {
     /// Commits offsets of a Kafka client. Outside of a transaction, a negative offset removes the committed one.
     KafkaCommit {
         commit: Commit,
-        /// Whether a commit that names no member is accepted although the group has members. The broker sets this after
+        /// Whether to accept a commit without a member id even if the group has members. The broker sets this after
         /// [`ClassicGroup::admit_commit`](super::classic::ClassicGroup::admit_commit), and for transactions.
         is_admitted: bool,
     },
@@ -71,7 +71,8 @@ pub enum GroupCommand {
         /// Epoch of the producer's next transaction. Pending offsets with a lower epoch are committed or discarded.
         /// Offsets with a lower epoch that arrive later are refused.
         epoch: ProducerEpoch,
-        /// Set if the producer keeps its epoch. The same then holds for offsets of `epoch` up to this number.
+        /// Transaction number, set if the producer keeps its epoch (protocol version 1). The command then covers
+        /// offsets of `epoch` itself too, up to this transaction number.
         number: Option<TransactionNumber>,
         commit: bool,
     },
@@ -81,9 +82,9 @@ pub enum GroupCommand {
     Delete { group: Arc<str> },
     /// Removes the committed offsets of deleted topics.
     ForgetTopics(Vec<TopicId>),
-    /// Removes expired offsets, expired groups, and records of transactions that ended long ago. Stops after about
-    /// `records_max` records. A group with members loses only the offsets of its topics in `unread`. Data that had not
-    /// expired at `by` stays, because the clock may be set ahead between the caller's check and the decision.
+    /// Removes expired offsets, groups and ended transactions, writing about `records_max` records at most. A group
+    /// with members loses only the offsets of its topics in `unread`. `by` is the time of the caller's check: data that
+    /// expires later is kept, in case the clock has jumped forward since.
     Expire { records_max: usize, unread: Arc<ExpiredTopics>, by: Timestamp },
 }
 
@@ -136,7 +137,7 @@ pub struct Install {
     pub targets: Vec<(Arc<str>, Vec<TopicPartition>)>,
 }
 
-/// A generation of a classic group whose members have their assignments, or whose last member has left.
+/// Outcome of a classic group's rebalance: the new generation and its members' assignments. The group may be empty.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FinishedGeneration {
     pub group: Arc<str>,
@@ -358,7 +359,8 @@ fn newcomer(wanted: Join, epoch: i32, polls: bool) -> (Arc<str>, Member) {
     (wanted.member, member)
 }
 
-/// Resumes the membership of a known member, which has reconnected or has restarted without its state.
+/// Handles a join by an existing member that has reconnected or restarted. `known` is its stored state, and `polls` is
+/// whether it polls for its assignment.
 fn go_on(table: &GroupTable, wanted: &Join, known: &Member, polls: bool, now: Timestamp) -> Result<Decided, Error> {
     let Some(group) = table.group(&wanted.group) else { return Err(unknown_member(&wanted.group)) };
     if known.instance != wanted.instance {

@@ -65,7 +65,7 @@ impl AssignmentInput {
         topics.into_values().cloned().collect()
     }
 
-    /// Computes the members' targets. Returns `None` if the group already has them.
+    /// Computes the members' target assignment. Returns `None` if the stored one is up to date.
     pub fn plan(&self, topics: &[WantedTopic], patterns: &mut Patterns) -> Option<Install> {
         let candidates: Vec<Candidate> = self
             .members

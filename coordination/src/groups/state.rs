@@ -72,7 +72,7 @@ pub struct Member {
     /// Member epoch at which a polling member was given each of its partitions; `None` for other members. A polling
     /// member learns its new epoch only with its next heartbeat, and commits under the old one until then.
     pub given_at: Option<BTreeMap<TopicPartition, i32>>,
-    /// Whether this is a static member that has stopped and announced its return.
+    /// Whether this static member has left temporarily, keeping its partitions until it rejoins.
     pub away: bool,
     /// Metadata that a member of a classic group sent for the group's protocol. Only the members know its format. Empty
     /// in other groups, like `assignment`.
@@ -116,7 +116,7 @@ impl Member {
         self.owned.binary_search(&tp).is_ok() || self.revoking.binary_search(&tp).is_ok()
     }
 
-    /// Returns whether the member polls for its assignment, and has no session.
+    /// Returns whether the member gets its assignment by polling with heartbeats, rather than over a session stream.
     pub fn polls(&self) -> bool {
         self.given_at.is_some()
     }
@@ -144,8 +144,8 @@ impl Member {
         self.revoking.is_empty() && self.owned == self.target
     }
 
-    /// Returns the total size of the member's metadata (names, topics, pattern), in bytes. Every record about the
-    /// member contains this metadata.
+    /// Returns the total size of the member's strings ("words"), such as its client id and topic names, in bytes. Every
+    /// log record of the member repeats them.
     pub fn word_bytes(&self) -> usize {
         let words = [&self.instance, &self.client_id, &self.host, &self.rack, &self.pattern, &self.assignor];
         words.into_iter().chain(&self.topics).map(|word| word.len() + 4).sum()
@@ -179,7 +179,7 @@ pub struct PendingOffset {
 pub struct TransactionEnd {
     /// Epoch of the producer's next transaction.
     pub epoch: ProducerEpoch,
-    /// Number of the ended transaction, if the producer keeps its epoch.
+    /// Number of the ended transaction; `None` if its end bumped the producer epoch.
     pub number: Option<TransactionNumber>,
 }
 
@@ -231,7 +231,7 @@ pub struct Group {
     instances: HashMap<String, Arc<str>>,
     /// Number of transactions in which an offset of the partition is pending.
     pending_counts: HashMap<TopicPartition, usize>,
-    /// Total size of all members' metadata, in bytes.
+    /// Total size of all members' strings ("words"), such as client ids and topic names, in bytes.
     word_bytes: usize,
 }
 
@@ -320,7 +320,7 @@ impl Group {
         all.into_iter().flatten().map(|(producer, _)| *producer)
     }
 
-    /// Returns the total size of all members' metadata, in bytes.
+    /// Returns the total size of all members' strings ("words"), such as client ids and topic names, in bytes.
     pub fn word_bytes(&self) -> usize {
         self.word_bytes
     }
@@ -367,7 +367,8 @@ pub struct GroupTable {
     applied: Option<Offset>,
 
     // Derived from the fields above:
-    /// Groups and members by the offset of the last record about them; `None` stands for the group itself.
+    /// Index from the offset of each group's or member's latest record to (group name, member id). The member id is
+    /// `None` for a group record.
     changed: BTreeMap<Offset, (Arc<str>, Option<Arc<str>>)>,
     /// For each producer, the consumer groups in which it has pending offsets.
     in_transactions: HashMap<ProducerId, Vec<Arc<str>>>,
@@ -395,7 +396,7 @@ impl GroupTable {
         self.groups.get(name).map(|group| &**group)
     }
 
-    /// Returns a group that can be read after the table is unlocked. A change during that time copies the group.
+    /// Returns a snapshot of the group that stays valid after the table is unlocked (copy-on-write).
     pub fn shared_group(&self, name: &str) -> Option<Arc<Group>> {
         self.groups.get(name).cloned()
     }

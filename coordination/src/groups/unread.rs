@@ -1,5 +1,5 @@
-//! For how long no member of a group has read a topic with committed offsets. The coordinator keeps this in memory
-//! only.
+//! Tracks how long each group has not consumed a topic for which it has committed offsets. Kept only in the
+//! coordinator's memory.
 //!
 //! The age of a committed offset cannot tell this: members commit only offsets that have changed, so the last commit in
 //! a quiet topic is old although the topic is being read.

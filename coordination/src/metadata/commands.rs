@@ -67,7 +67,8 @@ pub enum MetadataCommand {
     MovePartition(MovePartition),
     /// Cancels a move: the replicas return to the brokers where they were.
     CancelMove { topic: String, partition: i32 },
-    /// Replaces a replica that can never vote again by one with a new id on the same broker.
+    /// Replaces a replica that may no longer vote, for example after losing data. The new replica is on the same broker
+    /// and has a new id.
     ReplaceReplica { tp: TopicPartition, replica: ReplicaId, seed: u64 },
     /// Reports the progress of a change of replicas, sent by the partition's leader. Outdated reports are ignored.
     MoveProgress(MoveProgress),
@@ -93,7 +94,7 @@ pub struct Registration {
     pub replaces: Option<u64>,
     /// The newest feature level that the broker's release knows.
     pub feature_level: i32,
-    /// Addresses that Kafka clients are told.
+    /// Listeners that the broker advertises to Kafka clients.
     pub kafka_listeners: Vec<KafkaListener>,
     /// Seed for the id of the broker's metadata replica, if it has none yet.
     pub seed: u64,
@@ -197,8 +198,8 @@ pub struct Leadership {
 pub struct RecoverPartition {
     pub tp: TopicPartition,
     pub survivor: ReplicaId,
-    /// New id of the survivor, if it already runs under one. This happens only for the metadata partition. `None` to
-    /// draw an id.
+    /// New replica id of the surviving replica, if it already uses one (metadata partition only); `None` to generate an
+    /// id.
     pub survives_as: Option<ReplicaId>,
     /// Replicas that can never vote again although their brokers are alive, because they lost data.
     pub known_lost: Vec<ReplicaId>,

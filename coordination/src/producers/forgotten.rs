@@ -14,9 +14,9 @@ const FORGOTTEN_MAX: usize = 10_000;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct RemovedProducer {
     pub(super) epoch: ProducerEpoch,
-    /// Whether the producer has written nothing under this epoch, so that it may still begin it.
+    /// Whether the producer had no batches in this epoch, so that a batch with sequence 0 is still accepted.
     pub(super) is_unused: bool,
-    /// Set if the producer numbers its transactions. It may then continue with this epoch.
+    /// State that lets the producer resume in the same epoch. Set only under transaction protocol version 1.
     pub(super) continuation: Option<Continuation>,
 }
 
@@ -27,7 +27,7 @@ impl RemovedProducer {
     }
 }
 
-/// The producers whose state was removed last.
+/// The most recently removed producers.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Forgotten {
     rests: HashMap<ProducerId, (u64, RemovedProducer)>,
@@ -49,7 +49,8 @@ impl Forgotten {
         self.rests.get(&id).map(|(_, rest)| *rest)
     }
 
-    /// Returns the state with which a removed producer continues; `None` unless it numbers its transactions.
+    /// Rebuilds the state of a removed producer so that it can resume; `None` unless it uses transaction protocol
+    /// version 1.
     pub(super) fn resumed(&self, id: ProducerId) -> Option<Producer> {
         let RemovedProducer { epoch, continuation, .. } = self.get(id).filter(|rest| rest.continuation.is_some())?;
         Some(Producer { epoch, transactional: true, continuation, ..Producer::unknown() })
@@ -67,7 +68,7 @@ impl Forgotten {
         }
     }
 
-    /// Removes a producer that has written again.
+    /// Takes a producer off the list of removed producers, because it has written again.
     pub(super) fn remove(&mut self, id: ProducerId) {
         if let Some((order, _)) = self.rests.remove(&id) {
             self.order.remove(&order);

@@ -43,7 +43,7 @@ pub(super) struct Ended {
     pub(super) timestamp: Timestamp,
 }
 
-/// Where a producer continues after a transaction that has ended without a new epoch.
+/// State carried over to a producer's next transaction when the epoch is not bumped (transaction protocol version 1).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Continuation {
     /// Number of the transaction that has ended.
@@ -57,7 +57,7 @@ pub(super) struct Continuation {
 pub struct ActiveProducer {
     pub id: ProducerId,
     pub epoch: ProducerEpoch,
-    /// [`Sequence::NONE`] if the producer has written nothing with this epoch.
+    /// Last sequence number written in this epoch; [`Sequence::NONE`] if there is none.
     pub last_sequence: Sequence,
     /// Timestamp of the producer's last batch or marker.
     pub last_timestamp: Timestamp,
@@ -79,7 +79,8 @@ pub(super) struct Producer {
     /// First offset of the producer's open transaction; `None` if none is open.
     pub(super) open: Option<Offset>,
     pub(super) ended: Option<Ended>,
-    /// Set once a numbered transaction of this epoch has ended here.
+    /// Last transaction number and next sequence. Set once a transaction has ended in this partition without an epoch
+    /// bump.
     pub(super) continuation: Option<Continuation>,
     /// Raft index of the producer's last entry in the log.
     pub(super) last_index: RaftIndex,

@@ -69,7 +69,7 @@ impl Transactions {
         self.aborted.len()
     }
 
-    /// Returns the aborted transactions that overlap the offsets from `from` to before `to`.
+    /// Returns the aborted transactions that overlap the offsets `from..to`.
     pub(super) fn between(&self, from: Offset, to: Offset) -> impl DoubleEndedIterator<Item = &Aborted> {
         let begin = self.aborted.partition_point(|aborted| aborted.last < from);
         // Stable offsets only grow. After a transaction whose stable offset is at or above `to`, all others begin at or

@@ -23,15 +23,16 @@ const PARTITION_BYTES: usize = 32;
 /// `fresh`, for commands that may need a new one.
 #[derive(Clone, Debug)]
 pub enum TransactionCommand {
-    /// Assigns a producer id and epoch to a producer that begins to use the transactional id, and fences the previous
-    /// producer.
+    /// Assigns a producer id and epoch to a new producer of the transactional id, and fences the previous producer.
+    /// `fresh` is a random producer id, used if the transactional id is new or the epochs are exhausted.
     Init { id: String, timeout: Duration, fresh: ProducerId },
-    /// Assigns the next epoch to the producer that already uses the transactional id as `known`, and aborts its open
-    /// transaction. A repeated command gets the same reply.
+    /// Bumps the epoch of an existing producer, and aborts its open transaction. A retry gets the same reply. `known`
+    /// is the producer's current id and epoch. `fresh` is a random producer id, used if a new one is needed.
     Renew { id: String, known: (ProducerId, ProducerEpoch), timeout: Duration, fresh: ProducerId },
     /// Adds partitions and consumer groups to transactions, before a producer writes to them.
     Add(Vec<Addition>),
-    /// Commits or aborts a transaction, as its producer requests.
+    /// Commits or aborts a transaction at its producer's request. `fresh` is the producer id to switch to if the epochs
+    /// are exhausted.
     End {
         id: String,
         producer: ProducerId,
@@ -40,14 +41,16 @@ pub enum TransactionCommand {
         version: TransactionVersion,
         fresh: ProducerId,
     },
-    /// Aborts the transaction of this owner, because it has been open for longer than its timeout.
+    /// Aborts a timed-out transaction, which `owner` identifies. `fresh` is the producer id to switch to if the epochs
+    /// are exhausted.
     TimeOut { id: Arc<str>, owner: Owner, fresh: ProducerId },
-    /// Aborts a transaction, as an operator requests.
+    /// Aborts a transaction at an operator's request. `fresh` is the producer id to switch to if the epochs are
+    /// exhausted.
     Abort { id: String, fresh: ProducerId },
     /// Completes a transaction, after every partition has its marker.
     Written { id: Arc<str>, decision: Decision },
-    /// Removes the given transactional ids, as far as they are still unused and had expired at `by`. The time of the
-    /// caller's check counts, because the clock may be set ahead between the check and the decision.
+    /// Removes the given transactional ids if they are still unused and had expired at `by`, the time of the caller's
+    /// check. Using that time guards against a clock that has jumped forward since.
     Forget { ids: Vec<Arc<str>>, by: Timestamp },
 }
 
@@ -65,11 +68,14 @@ pub struct Addition {
 /// Who requests an [`Addition`], and what it may change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AdditionKind {
-    /// A broker has received a write of version 2. Begins a transaction of that version if none is open.
+    /// A broker adds the partition or group on the first write (transaction protocol version 2). Begins a transaction
+    /// if none is open.
     Implicit,
-    /// A producer of version 1 announces a write. Begins a transaction of that version if none is open.
+    /// The producer adds the partition or group before writing (transaction protocol version 1). Begins a transaction
+    /// if none is open.
     Explicit,
-    /// A broker has received a write of version 1. Changes nothing, and fails unless the write was announced.
+    /// A broker verifies that the producer has already added the partition or group (transaction protocol version 1).
+    /// Changes nothing.
     VerifyOnly,
 }
 
@@ -83,7 +89,7 @@ impl AdditionKind {
     }
 }
 
-/// Result of an [`Addition`]: the number of the open transaction, if it has one.
+/// Result of an [`Addition`]: the open transaction's number under protocol version 1, and `None` under version 2.
 pub type Added = Result<Option<TransactionNumber>, Error>;
 
 /// Reply to a [`TransactionCommand`].
@@ -271,13 +277,15 @@ fn next_of(transaction: &Transaction, fresh: ProducerId) -> (ProducerId, Produce
     }
 }
 
-/// Returns the transaction after the decision to commit or abort it. Its markers are written next; without partitions,
-/// it is complete at once.
+/// Returns the state after the decision to commit or abort. A transaction without partitions needs no markers and
+/// completes at once. `cut` is the reason for a forced end. `fresh` is the producer id to switch to if the epochs are
+/// exhausted.
 fn decided(transaction: &Transaction, commit: bool, cut: ForcedEnd, fresh: ProducerId) -> Transaction {
     decided_with(transaction, commit, cut, next_of(transaction, fresh))
 }
 
-/// Like [`decided`], with the producer id and epoch of the next transaction.
+/// Returns the state after the decision to commit or abort. The next transaction will use producer id `next` and
+/// `epoch`.
 fn decided_with(
     transaction: &Transaction,
     commit: bool,
@@ -303,7 +311,7 @@ fn decided_with(
     }
 }
 
-/// Relation of a producer id and epoch to a transactional id.
+/// How a request's producer id and epoch compare with those stored for the transactional id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum EpochAge {
     Current,
@@ -408,7 +416,7 @@ fn bytes_of(transaction: &Transaction) -> usize {
     ID_BYTES_MAX + transaction.partitions.len() * PARTITION_BYTES + groups
 }
 
-/// Returns whether the addition needs a record in the log.
+/// Returns whether the addition must be written to the log. `known` is the current state of its transactional id.
 ///
 /// # Errors
 /// If the addition is refused.
@@ -507,7 +515,7 @@ fn end(
     }
 }
 
-/// Returns the state after a producer of version 1 has requested the end of its transaction.
+/// Returns the state after `EndTxn` under transaction protocol version 1. `known` is the state before the request.
 ///
 /// A repeated request writes the unchanged state again, so that a majority confirms the answer. Otherwise:
 ///

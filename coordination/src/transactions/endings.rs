@@ -41,7 +41,7 @@ pub struct Turn {
 #[derive(Debug)]
 pub struct Endings {
     places: usize,
-    /// Transactions that have a place. `again` contains those that are not at their first attempt.
+    /// Transactions whose markers are being written right now. `again` is the subset that is being retried.
     working: HashSet<Ending>,
     again: HashSet<Ending>,
     /// Transactions that wait for another attempt, by due time. The number distinguishes equal times.
@@ -62,18 +62,18 @@ impl Endings {
         }
     }
 
-    /// Returns whether the transaction has a place, or waits for another attempt.
+    /// Returns whether the transaction's markers are being written or are waiting for a retry.
     pub fn is_known(&self, ending: &Ending) -> bool {
         self.working.contains(ending) || self.waiting_of.contains(ending)
     }
 
-    /// Returns the number of free places.
+    /// Returns how many more transactions may start writing markers now.
     pub fn room(&self) -> usize {
         self.places.saturating_sub(self.working.len())
     }
 
-    /// Gives a place to a newly decided transaction. Returns `None` if no place is free, or if the transaction is in
-    /// the queue already.
+    /// Starts the first attempt to write a transaction's markers to the partitions in `left`. Returns `None` if the
+    /// concurrency limit is reached or the transaction is already queued.
     pub fn begin(&mut self, ending: Ending, left: BTreeSet<TopicPartition>) -> Option<Turn> {
         if self.room() == 0 || self.is_known(&ending) {
             return None;
@@ -82,7 +82,7 @@ impl Endings {
         Some(Turn { ending, left, pause: RETRY_MIN })
     }
 
-    /// Gives a place to a transaction whose pause is over. Half of the places are reserved for first attempts.
+    /// Starts the next retry whose backoff has elapsed. Retries may use only half of the concurrency limit.
     pub fn begin_due(&mut self, now: Instant) -> Option<Turn> {
         if self.next_due()? > now {
             return None;
@@ -94,7 +94,7 @@ impl Endings {
         Some(turn)
     }
 
-    /// Returns when a waiting transaction may get a place; `None` if none waits or no place is free for it.
+    /// Returns when the next retry is due; `None` if there is none, or if the concurrency limit allows none.
     pub fn next_due(&self) -> Option<Instant> {
         let (due, _) = *self.waiting.first_key_value()?.0;
         (self.room() > 0 && self.again.len() < self.places.div_ceil(2)).then_some(due)
@@ -106,7 +106,7 @@ impl Endings {
         self.again.remove(ending);
     }
 
-    /// Frees the place of a transaction without all its markers, and schedules the next attempt.
+    /// Ends an attempt that left some markers unwritten, and schedules a retry with backoff.
     pub fn again(&mut self, turn: Turn, now: Instant) {
         self.ended(&turn.ending);
         if self.waiting_of.insert(turn.ending.clone()) {
@@ -140,7 +140,7 @@ mod tests {
         BTreeSet::from([tp(1)])
     }
 
-    /// Gives places to all transactions that may have one at `now`, and returns their attempts.
+    /// Starts all due retries, then first attempts for the producer ids in `fresh`. Returns the started attempts.
     fn begun(endings: &mut Endings, fresh: impl IntoIterator<Item = i64>, now: Instant) -> Vec<Turn> {
         let mut begun = Vec::new();
         while let Some(turn) = endings.begin_due(now) {

@@ -77,8 +77,8 @@ impl OpenTimes {
         due.filter_map(|(_, id)| Some((id, self.open.get(id)?.owner)))
     }
 
-    /// Returns how long the transaction of an id has been open, including the time in which its markers are written;
-    /// `None` if none is open.
+    /// Returns how long the transactional id's current transaction has been open, including the time spent writing
+    /// markers; `None` if none is open.
     pub fn open_for(&self, id: &str, now: Instant) -> Option<Duration> {
         let open = self.open.get(id)?;
         Some(open.before + now.saturating_duration_since(open.first_seen))

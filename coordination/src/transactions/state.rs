@@ -137,7 +137,7 @@ impl ForcedEnd {
 /// State of one transactional id, with its current or last transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Transaction {
-    /// Producer id and epoch that may write now. While markers are being written, these are those of the next
+    /// Producer id that may write now, with `epoch`. While markers are being written, both already belong to the next
     /// transaction.
     pub producer: ProducerId,
     pub epoch: ProducerEpoch,
@@ -145,20 +145,20 @@ pub struct Transaction {
     pub previous: Option<ProducerId>,
     pub stage: Stage,
     pub timeout: Duration,
-    /// [`Timestamp::NONE`] while no transaction is open.
+    /// Start time of the open transaction; [`Timestamp::NONE`] if none is open.
     pub started_at: Timestamp,
     pub updated_at: Timestamp,
     /// Partitions of the transaction, until all of them have their marker.
     pub partitions: BTreeSet<TopicPartition>,
     /// Consumer groups whose offsets are in the transaction.
     pub groups: BTreeSet<Arc<str>>,
-    /// Epoch of the previous transaction, and whether it was committed: the answer to a repeated request.
+    /// Epoch of the previous transaction, and whether it committed. Used to answer a retried `EndTxn`.
     pub last_ended: Option<(ProducerEpoch, bool)>,
     /// Why the previous transaction ended, or why the previous producer is fenced.
     pub cut: ForcedEnd,
     /// Protocol of the open or last transaction.
     pub version: TransactionVersion,
-    /// Number of transactions of version 1 that have begun.
+    /// Count of transactions begun under protocol version 1. The latest one uses this count as its number.
     pub numbered: u64,
 }
 
@@ -171,13 +171,14 @@ pub struct Decision {
     pub producer: ProducerId,
     /// The transaction's epoch plus one, or its own epoch if `number` is set.
     pub epoch: ProducerEpoch,
-    /// Number of the transaction, if the producer keeps its epoch.
+    /// Transaction number, set if ending the transaction does not bump the producer epoch (protocol version 1).
     pub number: Option<TransactionNumber>,
     pub commit: bool,
 }
 
 impl Transaction {
-    /// Returns the number of the open or last transaction; `None` if it has an epoch of its own.
+    /// Returns the number of the open or last transaction; `None` under protocol version 2, where the epoch identifies
+    /// it.
     pub(super) fn number(&self) -> Option<TransactionNumber> {
         TransactionNumber::new(self.numbered).filter(|_| self.version == TransactionVersion::V1)
     }
@@ -215,7 +216,7 @@ impl Transaction {
 #[derive(Clone, Debug)]
 struct Known {
     transaction: Arc<Transaction>,
-    /// Offset of the last record about this id.
+    /// Offset of the latest log record for this transactional id.
     changed_at: Offset,
 }
 
@@ -224,9 +225,9 @@ struct Known {
 pub struct TransactionTable {
     rules: Arc<TransactionRules>,
     transactions: HashMap<Arc<str>, Known>,
-    /// All ids, by the offset of the last record about them.
+    /// All transactional ids, keyed by the offset of their latest log record.
     changed: BTreeMap<Offset, Arc<str>>,
-    /// Ids whose markers are being written.
+    /// Transactional ids whose transaction markers are being written.
     preparing: BTreeSet<Arc<str>>,
     applied: Option<Offset>,
 }
@@ -254,7 +255,7 @@ impl TransactionTable {
         self.transactions.get_key_value(id).map(|(id, _)| id)
     }
 
-    /// Returns all ids, in no particular order.
+    /// Returns all transactional ids with their state, in no particular order.
     pub fn iter(&self) -> impl Iterator<Item = (&Arc<str>, &Arc<Transaction>)> {
         self.transactions.iter().map(|(id, known)| (id, &known.transaction))
     }
@@ -263,7 +264,7 @@ impl TransactionTable {
         self.transactions.len()
     }
 
-    /// Returns the ids that have a record after the offset `since`.
+    /// Returns the transactional ids whose state changed after the log offset `since`.
     pub fn changed_since(&self, since: Offset) -> impl Iterator<Item = (&Arc<str>, &Transaction)> {
         let changed = self.changed.range((Bound::Excluded(since), Bound::Unbounded));
         changed.filter_map(|(_, id)| Some((id, &**self.get(id)?)))
@@ -274,12 +275,12 @@ impl TransactionTable {
         self.applied.unwrap_or(Offset::new(i64::MIN))
     }
 
-    /// Returns the ids whose markers are being written.
+    /// Returns the transactional ids whose transaction markers are being written.
     pub fn preparing(&self) -> impl Iterator<Item = (&Arc<str>, &Arc<Transaction>)> {
         self.preparing.iter().filter_map(|id| self.key(id).zip(self.get(id)))
     }
 
-    /// Returns the ids that have been unused for so long that they are to be removed at `now`.
+    /// Returns the transactional ids that have been unused long enough to expire at `now`.
     pub fn unused(&self, now: Timestamp) -> impl Iterator<Item = &Arc<str>> {
         self.iter().filter(move |(_, it)| self.is_unused(it, now)).map(|(id, _)| id)
     }

@@ -14,11 +14,11 @@ use super::endings::{Ending, Endings, Turn};
 use super::open_times::OpenTimes;
 use super::state::{Decision, TransactionTable};
 
-/// Maximum number of ids that one call of [`due_of`] removes, and of transactions that it aborts.
+/// Maximum number of transactional ids to remove, and of transactions to abort, per call of [`due_of`].
 const AT_ONCE: usize = 1_000;
 
-/// Like [`due_of`], for a caller that keeps no [`OpenTimes`] between two calls. Removes expired ids if `forgets` is
-/// set.
+/// Returns commands that abort timed-out transactions, judged by the wall clock alone. If `forgets` is set, expired
+/// transactional ids are removed too. `fresh` generates random producer ids.
 pub fn due(
     table: &TransactionTable,
     wall: Timestamp,
@@ -28,8 +28,8 @@ pub fn due(
     due_of(table, &mut OpenTimes::default(), (wall, Instant::now()), forgets.then_some(wall), fresh)
 }
 
-/// Returns the commands that are due by the clock. They abort transactions that have been open for too long and, if
-/// `forget_by` is set, remove ids that had expired at that time.
+/// Returns commands that abort timed-out transactions and, if `forget_by` is set, remove the transactional ids that had
+/// expired by then. `fresh` generates random producer ids, for producers whose epochs are exhausted.
 pub fn due_of(
     table: &TransactionTable,
     times: &mut OpenTimes,
@@ -54,8 +54,8 @@ pub fn due_of(
     due
 }
 
-/// Gives places in the queue `endings` to newly decided transactions of this partition. Also returns whether there were
-/// too few places.
+/// Starts marker writes for the newly decided transactions in `table`. Returns the started attempts, and whether the
+/// concurrency limit of `endings` left any transaction out.
 pub fn begin_decided(
     endings: &mut Endings,
     (tp, epoch): (TopicPartition, LeaderEpoch),

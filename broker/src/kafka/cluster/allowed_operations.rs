@@ -1,9 +1,9 @@
-//! Operations that a client may perform, as some responses list them.
+//! Computes the `authorized_operations` fields of Kafka responses.
 
 use crate::access::{Caller, Operation, Resource};
 
-/// Returns the operations that the caller may perform on the resource: one bit for each, at the number that the
-/// operation has in Kafka's ACLs.
+/// Returns a bit mask of the operations that the caller may perform on the resource. The bit positions are Kafka's ACL
+/// operation codes.
 pub(in crate::kafka) fn allowed_operations(caller: &Caller, resource: Resource<'_>) -> i32 {
     use Operation::{Alter, AlterConfigs, Create, Delete, Describe, DescribeConfigs, Read, Write};
 

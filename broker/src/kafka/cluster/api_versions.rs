@@ -9,12 +9,12 @@ use flowstone_kafka::{ApiKey, ErrorCode};
 use crate::kafka::call::Call;
 use crate::kafka::dispatch::is_served;
 
-/// Features with their level, and an API without which the feature does not exist. Clients choose their way of writing
-/// transactions by `transaction.version`: from 2 on, the first write to a partition adds it to the transaction, and the
-/// end of a transaction begins a new epoch.
+/// Kafka features as (name, level, required API). A feature is advertised only if the broker serves its API. From
+/// `transaction.version` 2 on, the first write to a partition adds it to the transaction, and ending a transaction
+/// bumps the producer epoch.
 const FEATURES: [(&str, i16, ApiKey); 2] =
     [("group.version", 1, ApiKey::ConsumerGroupHeartbeat), ("transaction.version", 2, ApiKey::EndTxn)];
-/// Lowest level of every feature. Clients that ask in a version below 4 refuse features that may have level 0.
+/// Minimum level advertised for every feature. Clients that use `ApiVersions` below version 4 reject a minimum of 0.
 const LEVEL_MIN: i16 = 1;
 
 pub(in crate::kafka) fn api_versions(call: &Call, request: &ApiVersionsRequest) -> ApiVersionsResponse {

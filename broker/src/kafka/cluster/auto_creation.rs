@@ -14,7 +14,7 @@ use crate::kafka::topic_names::TopicName;
 
 /// Maximum number of topics that are created at the same time for one request.
 const AT_ONCE: usize = 16;
-/// Maximum time for which a request waits until the topics have leaders. Clients then ask again.
+/// Maximum time that a request waits for auto-created topics to get leaders. After that, the client has to retry.
 const CREATE_MAX: Duration = Duration::from_secs(15);
 
 /// Creates the topics that the client has named and that do not exist, with the default number of partitions and

@@ -9,7 +9,8 @@ use super::view::ClientView;
 use crate::access::{Operation, Resource};
 use crate::kafka::call::Call;
 
-/// Kind of the addresses in a response: those of brokers. Clients cannot talk to controllers alone.
+/// The `endpoint_type` that asks for broker addresses. It is the only supported type: there are no separate controller
+/// endpoints.
 const BROKERS: i8 = 1;
 const CONTROLLERS: i8 = 2;
 

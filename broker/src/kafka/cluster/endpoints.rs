@@ -1,4 +1,4 @@
-//! Addresses of brokers, as Kafka clients are told them.
+//! Broker addresses advertised to Kafka clients.
 
 use bytestring::ByteString;
 use flowstone_coordination::metadata::table::BrokerEntry;
@@ -16,8 +16,8 @@ pub(in crate::kafka) struct Endpoint {
     pub(in crate::kafka) rack: Option<ByteString>,
 }
 
-/// Returns the address at which this client reaches the broker. It belongs to the listener by which the client came.
-/// Returns `None` if the broker is unknown or has no such listener.
+/// Returns the address that `broker` advertises for the listener on which the request arrived; `None` if the broker is
+/// unknown or has no listener of that name.
 pub(in crate::kafka) fn endpoint(call: &Call, broker: BrokerId) -> Option<Endpoint> {
     call.node.table.with(|table| table.broker(broker).and_then(|broker| endpoint_of(broker, &call.listener)))
 }

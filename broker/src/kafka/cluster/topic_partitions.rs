@@ -25,7 +25,7 @@ use crate::kafka::topic_names::TopicName;
 /// Maximum number of partitions in a response.
 const PARTITIONS_MAX: usize = 2_000;
 
-/// What a response contains of one topic.
+/// One topic in a response page: the range of its partitions to describe, or an error.
 struct Part {
     name: ByteString,
     topic: Result<(Arc<Topic>, Range<usize>), ErrorCode>,

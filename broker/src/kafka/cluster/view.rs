@@ -17,7 +17,7 @@ use crate::kafka::topic_names::{TopicName, topic_id};
 pub(super) struct ClientView<'a> {
     call: &'a Call,
     cluster: ClusterView,
-    /// Brokers that have the client's listener, dead ones as well.
+    /// Addresses of all brokers, alive or dead, on the listener that the client connected to.
     endpoints: BTreeMap<BrokerId, Endpoint>,
 }
 
@@ -54,20 +54,20 @@ impl<'a> ClientView<'a> {
         Self::of(call)
     }
 
-    /// Returns the brokers that the client can reach, with whether they are alive.
+    /// Returns the address of each broker on the client's listener, and whether that broker is alive.
     pub(super) fn brokers(&self) -> impl Iterator<Item = (&Endpoint, bool)> {
         self.endpoints.iter().map(|(id, endpoint)| (endpoint, self.is_alive(*id)))
     }
 
-    /// Returns the id of the broker that the client is to take for the controller. Every broker carries out what a
-    /// client asks of the controller, so this is any live broker if the client cannot reach the controller.
+    /// Returns the controller id to report to the client. If the client cannot reach the real controller, returns
+    /// another live broker: every broker accepts requests meant for the controller.
     pub(super) fn controller(&self) -> i32 {
         let is_reachable = |broker: &BrokerId| self.endpoints.contains_key(broker) && self.is_alive(*broker);
         let controller = self.call.node.control.controller().filter(is_reachable);
         controller.or_else(|| self.endpoints.keys().copied().find(is_reachable)).map_or(NO_BROKER, BrokerId::get)
     }
 
-    /// This broker is alive, because it answers the client.
+    /// Returns whether `broker` is alive. The local broker always counts as alive.
     fn is_alive(&self, broker: BrokerId) -> bool {
         broker == self.call.node.id || self.cluster.is_alive(broker)
     }
@@ -127,8 +127,8 @@ impl<'a> ClientView<'a> {
     }
 }
 
-/// Returns whether clients of Kafka's protocol do not see the topic. They would try to read the cluster's metadata,
-/// which only brokers can.
+/// Returns whether the topic is hidden from Kafka clients. The metadata topic is hidden because only brokers can read
+/// it.
 fn is_hidden(topic: &Topic) -> bool {
     topic.id == METADATA_TOPIC_ID
 }

@@ -22,12 +22,12 @@ pub struct ClassicRules {
     pub members_max: usize,
 }
 
-/// What the members of a group are doing.
+/// Rebalance phase of a classic group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Phase {
     /// The members have their assignments, or the group is empty.
     Stable,
-    /// The members join.
+    /// The group waits for `JoinGroup` requests (Kafka's `PreparingRebalance`).
     Joining,
     /// The members have joined and wait for their assignments.
     Syncing,
@@ -48,12 +48,13 @@ enum RoundState {
     },
 }
 
-/// First rebalance of an empty group. It ends by time only, so that members that start together join together.
+/// Initial rebalance of a previously empty group. It always waits for its deadline, so that consumers that start
+/// together join the same generation.
 #[derive(Clone, Copy, Debug)]
 struct FirstRound {
-    /// Time up to which new members can prolong the round.
+    /// Latest time to which new members can extend the initial rebalance.
     ends: Instant,
-    /// Whether a member has joined since the round was last prolonged.
+    /// Whether a member has joined since the rebalance deadline was last extended.
     has_grown: bool,
 }
 
@@ -61,15 +62,15 @@ struct FirstRound {
 enum JoiningMember {
     /// A new member.
     New(Arc<str>),
-    /// A new member that has to join again with this id.
+    /// A new member that is given this member id and must send `JoinGroup` again with it.
     Promised(Arc<str>),
     /// A member that is in the group.
     Known(Arc<str>),
-    /// A static member that has restarted and takes the place of `before`.
+    /// A restarted static member. Its new member id `id` replaces the old one, `before`.
     Successor { before: Arc<str>, id: Arc<str> },
 }
 
-/// A classic group, from its first member on. `J` identifies a waiting request to join, `S` one for the assignment.
+/// State machine of one classic group. `J` identifies a pending `JoinGroup` request, and `S` a pending `SyncGroup`.
 #[derive(Debug)]
 pub struct ClassicGroup<J, S> {
     name: Arc<str>,
@@ -82,9 +83,9 @@ pub struct ClassicGroup<J, S> {
     protocol: String,
     leader: Option<Arc<str>>,
     members: Members<J, S>,
-    /// Ids that were given to clients, with the time at which they expire unless the client joins with them.
+    /// Pending member ids (sent with `MEMBER_ID_REQUIRED`), and the deadline for joining with each.
     promised: BTreeMap<Arc<str>, Instant>,
-    /// Time at which members are removed that have not asked for their assignment in the current generation.
+    /// Deadline for `SyncGroup` in the current generation. Members that miss it are removed.
     sync_until: Option<Instant>,
     /// Whether the group is stable and has changes that are not stored yet.
     is_unsaved: bool,
@@ -159,7 +160,7 @@ impl<J, S> ClassicGroup<J, S> {
             && matches!(self.state, RoundState::Stable)
     }
 
-    /// Handles a request to join. It may be answered later.
+    /// Handles a `JoinGroup` request. `waiting` identifies its response in the effects of this call or a later one.
     pub fn join(&mut self, request: JoinRequest, waiting: J, now: Instant) -> Effects<J, S> {
         match self.place(&request) {
             Err(refusal) => self.effects.joins.push((waiting, Err(refusal))),
@@ -174,7 +175,7 @@ impl<J, S> ClassicGroup<J, S> {
         self.take_effects()
     }
 
-    /// Handles a request for an assignment. It may be answered later.
+    /// Handles a `SyncGroup` request. `waiting` identifies its response in the effects of this call or a later one.
     pub fn sync(&mut self, request: SyncRequest, waiting: S, now: Instant) -> Effects<J, S> {
         if let Err(refusal) = self.check_sync(&request) {
             self.effects.syncs.push((waiting, Err(refusal)));
@@ -247,7 +248,8 @@ impl<J, S> ClassicGroup<J, S> {
         Ok(())
     }
 
-    /// Removes members that leave. Each has an id, an instance id, or both. Returns a result for each of them.
+    /// Handles a `LeaveGroup` request. `leaving` lists (member id, instance id) pairs, in which one of the two may be
+    /// empty. Returns one result per pair.
     pub fn leave<'a>(
         &mut self,
         leaving: impl IntoIterator<Item = (&'a str, &'a str)>,
@@ -298,7 +300,7 @@ impl<J, S> ClassicGroup<J, S> {
         self.take_effects()
     }
 
-    /// Removes members that were silent for too long, and ends rounds whose time is over. Has to be called regularly.
+    /// Removes members that have timed out, and ends the join phase if its deadline has passed. Call it periodically.
     pub fn pass_time(&mut self, now: Instant) -> Effects<J, S> {
         self.promised.retain(|_, until| *until > now);
         let is_late = self.sync_until.is_some_and(|until| until <= now);
@@ -331,7 +333,8 @@ impl<J, S> ClassicGroup<J, S> {
         self.take_effects()
     }
 
-    /// Drops waiting requests whose client is gone, and starts the session timeouts of their members.
+    /// Drops the pending `JoinGroup` and `SyncGroup` requests of disconnected clients, and restarts those members'
+    /// session timeouts.
     pub fn drop_waiting(&mut self, is_join_gone: impl Fn(&J) -> bool, is_sync_gone: impl Fn(&S) -> bool, now: Instant) {
         self.members.drop_joins(is_join_gone, now);
         for (_, member) in self.members.iter_mut() {
@@ -414,7 +417,7 @@ impl<J, S> ClassicGroup<J, S> {
         Ok(place)
     }
 
-    /// Puts a member into the group, or replaces it. Its request to join waits.
+    /// Adds or replaces a member. `waiting` becomes its pending `JoinGroup` request.
     fn put(&mut self, id: &Arc<str>, request: JoinRequest, waiting: Option<J>, now: Instant) {
         let mut member = Member::new(now, request.protocols);
         member.instance = request.instance;
@@ -453,8 +456,9 @@ impl<J, S> ClassicGroup<J, S> {
         self.complete_if_joined(now);
     }
 
-    /// Handles a request of a member that is in the group. The leader begins a new round this way, for example because
-    /// the topics have changed. Other members may only have missed the answer to their last request.
+    /// Handles `JoinGroup` from an existing member. Starts a rebalance if the member's protocols have changed, or if it
+    /// leads a stable group (topics may have changed). Otherwise the request is treated as a retry after a lost
+    /// response.
     fn join_again(&mut self, id: &Arc<str>, request: JoinRequest, waiting: J, now: Instant) {
         let is_same = self.members.get(id).is_some_and(|member| member.protocols() == request.protocols);
         let goes_on = match self.state {
@@ -477,7 +481,8 @@ impl<J, S> ClassicGroup<J, S> {
         self.complete_if_joined(now);
     }
 
-    /// Replaces a static member with a new one that has the same instance id. A stable group stays stable.
+    /// Replaces the static member `before` with its restarted instance, `id`. A stable group does not rebalance unless
+    /// its protocol changes.
     fn succeed(&mut self, before: &Arc<str>, id: &Arc<str>, request: JoinRequest, waiting: J, now: Instant) {
         let can_skip_assignment = request.can_skip_assignment;
         let was_leader = self.leader.as_ref() == Some(before);
@@ -510,7 +515,7 @@ impl<J, S> ClassicGroup<J, S> {
         self.complete_if_joined(now);
     }
 
-    /// Removes a member, and answers its waiting requests with `why`.
+    /// Removes a member, and fails its pending `JoinGroup` and `SyncGroup` requests with `why`.
     fn remove(&mut self, id: &str, why: &Refusal) {
         let Some((member, join)) = self.members.remove(id) else { return };
         self.effects.joins.extend(join.map(|join| (join, Err(why.clone()))));
@@ -527,7 +532,7 @@ impl<J, S> ClassicGroup<J, S> {
         self.complete_if_joined(now);
     }
 
-    /// Begins a new round: all members have to join again. `first` is set if the group was empty.
+    /// Starts a rebalance: all members must rejoin. `first` is set if the group was empty.
     fn begin_round(&mut self, first: Option<FirstRound>, now: Instant) {
         self.refuse_syncs(&Refusal::Rebalancing, now);
         self.sync_until = None;
@@ -560,8 +565,8 @@ impl<J, S> ClassicGroup<J, S> {
         }
     }
 
-    /// Ends a round: begins the next generation with the members that have joined. Static members stay for their whole
-    /// session timeout, so that they can restart without losing their partitions.
+    /// Ends the join phase and starts the next generation. Removes dynamic members that have not rejoined. Static
+    /// members stay until their session times out, so that they can restart without losing their partitions.
     fn complete_round(&mut self, now: Instant) {
         for id in self.members.ids(|member| !member.is_joining() && member.instance.is_empty()) {
             self.remove(&id, &Refusal::UnknownMember);
@@ -598,7 +603,7 @@ impl<J, S> ClassicGroup<J, S> {
         }
     }
 
-    /// Returns the answer for a member that has joined the current generation.
+    /// Builds the `JoinGroup` response for a member of the current generation.
     fn joined(&self, id: &Arc<str>) -> Joined {
         let leader = self.leader.clone().unwrap_or_default();
         let members = (leader == *id).then(|| self.members.iter()).into_iter().flatten();
@@ -636,7 +641,7 @@ impl<J, S> ClassicGroup<J, S> {
         });
     }
 
-    /// Returns the current members. During a round, they have the assignments of the previous generation.
+    /// Returns the current members. During a rebalance, they still have the assignments of the previous generation.
     pub fn members(&self) -> Vec<(Arc<str>, StoredMember)> {
         let ms = |time: Duration| i32::try_from(time.as_millis()).unwrap_or(i32::MAX);
         let members = self.members.iter().map(|(id, member)| {
@@ -655,7 +660,7 @@ impl<J, S> ClassicGroup<J, S> {
         members.collect()
     }
 
-    /// Returns the current generation, which may not be finished.
+    /// Returns the current generation, even if its rebalance is still in progress.
     pub fn generation(&self) -> Generation {
         Generation {
             id: self.generation,

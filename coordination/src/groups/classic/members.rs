@@ -1,4 +1,4 @@
-//! The members of a classic group, with numbers about them that every request needs.
+//! The members of a classic group, with cached counts that avoid scanning all members on each request.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -22,14 +22,15 @@ pub(super) struct Member<J, S> {
     pub(super) rebalance_timeout: Duration,
     /// What the leader assigned to the member. Valid only while the group is stable.
     pub(super) assignment: Bytes,
-    /// Waiting request for the assignment.
+    /// The member's pending `SyncGroup` request.
     pub(super) sync: Option<S>,
     /// Whether the member has joined the current generation and not asked for its assignment yet.
     pub(super) must_sync: bool,
-    /// When the member's session timeout began. It does not run out while a request of the member waits.
+    /// When the session timeout was last restarted. The session cannot expire while a `JoinGroup` or `SyncGroup` is
+    /// pending.
     pub(super) heard: Instant,
     protocols: Vec<Protocol>,
-    /// Waiting request to join.
+    /// The member's pending `JoinGroup` request.
     join: Option<J>,
 }
 
@@ -50,8 +51,8 @@ impl<J, S> Member<J, S> {
         }
     }
 
-    /// Returns what the member sends to the leader under this protocol. During a round, a new member may not support
-    /// the group's last protocol; the one that it prefers is used then.
+    /// Returns the member's metadata for `protocol`, or else for its preferred protocol. During a rebalance, a new
+    /// member may not support the group's previous protocol.
     pub(super) fn metadata(&self, protocol: &str) -> Bytes {
         let found = self.protocols.iter().find(|known| known.name == protocol);
         found.or(self.protocols.first()).map(|known| known.metadata.clone()).unwrap_or_default()
@@ -61,7 +62,7 @@ impl<J, S> Member<J, S> {
         &self.protocols
     }
 
-    /// Returns whether a request of the member to join waits for an answer.
+    /// Returns whether the member has a pending `JoinGroup` request.
     pub(super) fn is_joining(&self) -> bool {
         self.join.is_some()
     }
@@ -91,7 +92,7 @@ pub(super) struct Members<J, S> {
     instances: HashMap<String, Arc<str>>,
     /// Number of members that support each protocol.
     supporters: HashMap<String, usize>,
-    /// Number of members whose request to join waits.
+    /// Number of members with a pending `JoinGroup` request.
     joining: usize,
     protocol_bytes: usize,
 }
@@ -143,7 +144,7 @@ impl<J, S> Members<J, S> {
         self.instances.get(instance)
     }
 
-    /// Returns the number of members whose request to join waits.
+    /// Returns the number of members with a pending `JoinGroup` request.
     pub(super) fn joining(&self) -> usize {
         self.joining
     }
@@ -153,7 +154,7 @@ impl<J, S> Members<J, S> {
         self.protocol_bytes
     }
 
-    /// Returns the longest time that a member needs to join again.
+    /// Returns the largest rebalance timeout of any member.
     pub(super) fn rebalance_timeout(&self) -> Duration {
         self.all.values().map(|member| member.rebalance_timeout).max().unwrap_or_default()
     }
@@ -171,7 +172,8 @@ impl<J, S> Members<J, S> {
         self.all.insert(Arc::clone(id), member);
     }
 
-    /// Removes a member. Its waiting requests must be answered.
+    /// Removes a member, and returns it with its pending `JoinGroup`. The caller must answer that request and any
+    /// pending `SyncGroup`.
     pub(super) fn remove(&mut self, id: &str) -> Option<(Member<J, S>, Option<J>)> {
         let mut member = self.all.remove(id)?;
         self.protocol_bytes -= protocol_bytes(&member.protocols);
@@ -191,7 +193,7 @@ impl<J, S> Members<J, S> {
         Some((member, join))
     }
 
-    /// Stores a member's waiting request to join. Returns the previous one.
+    /// Sets or clears a member's pending `JoinGroup` request. Returns the previous one.
     pub(super) fn set_join(&mut self, id: &str, join: Option<J>) -> Option<J> {
         let member = self.all.get_mut(id)?;
         self.joining += usize::from(join.is_some());
@@ -200,7 +202,7 @@ impl<J, S> Members<J, S> {
         before
     }
 
-    /// Removes the waiting requests to join whose client is gone, and starts the session timeouts of their members.
+    /// Drops the pending `JoinGroup` requests of disconnected clients, and restarts those members' session timeouts.
     pub(super) fn drop_joins(&mut self, is_gone: impl Fn(&J) -> bool, now: Instant) {
         for member in self.all.values_mut() {
             if member.join.take_if(|join| is_gone(join)).is_some() {

@@ -1,5 +1,5 @@
-//! Classic groups: members join in rounds, and in each round one of them, the leader, assigns the partitions. All
-//! clients of Kafka's protocol can do this.
+//! Kafka's classic group protocol, which every Kafka client supports. In each rebalance (a "round"), the members rejoin
+//! and the group leader assigns the partitions.
 //!
 //! ```text
 //!             a member joins, leaves or is silent               all members have joined
@@ -29,7 +29,7 @@ use flowstone_protocol::Error;
 pub use self::machine::{ClassicGroup, ClassicRules, Phase};
 use super::commands::FinishedGeneration;
 
-/// A protocol that a member can use to agree with the others, for example an assignor.
+/// A group protocol that a member offers in `JoinGroup`, for example an assignor.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Protocol {
     pub name: String,
@@ -42,27 +42,27 @@ pub struct Protocol {
 pub struct JoinRequest {
     /// Id of the member; empty if it has none yet.
     pub member: Arc<str>,
-    /// Unique id for the member if it has none yet.
+    /// Newly generated member id, used if `member` is empty.
     pub new_id: Arc<str>,
     /// Instance id of a static member; empty for a dynamic one.
     pub instance: String,
     pub client_id: String,
     pub host: String,
     pub session_timeout: Duration,
-    /// Maximum time that the member needs to join again in a new round.
+    /// Maximum time that the member may take to rejoin during a rebalance.
     pub rebalance_timeout: Duration,
     /// Purpose of the group, such as `consumer` or `connect`.
     pub protocol_type: String,
     /// Protocols that the member supports. It prefers earlier ones.
     pub protocols: Vec<Protocol>,
-    /// Whether a dynamic member without an id is only given one, and has to join again with it. A client whose request
-    /// was lost then leaves no member behind.
+    /// Whether a new dynamic member first gets `MEMBER_ID_REQUIRED` and must rejoin with the id it was given. This
+    /// keeps retried requests from leaving orphaned members.
     pub needs_id: bool,
     /// Whether the client knows [`Joined::skip_assignment`].
     pub can_skip_assignment: bool,
 }
 
-/// Answer to a member that has joined.
+/// A successful `JoinGroup` response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Joined {
     pub generation: i32,
@@ -70,7 +70,7 @@ pub struct Joined {
     pub protocol: String,
     pub leader: Arc<str>,
     pub member: Arc<str>,
-    /// All members, for the leader; empty for the others.
+    /// All members of the group if this response goes to the leader; otherwise empty.
     pub members: Vec<JoinedMember>,
     /// Whether the leader must not assign anything, because the group keeps its assignments.
     pub skip_assignment: bool,
@@ -99,7 +99,7 @@ pub struct SyncRequest {
     pub assignments: Vec<(Arc<str>, Bytes)>,
 }
 
-/// Answer to a member that asked for its assignment.
+/// A successful `SyncGroup` response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Synced {
     pub protocol_type: String,
@@ -114,7 +114,7 @@ pub struct Sender<'a> {
     pub member: &'a str,
     /// Instance id of a static member; empty for a dynamic one.
     pub instance: &'a str,
-    /// Generation of a classic group, or member epoch in another group. Negative if the client is not a member.
+    /// Generation id in a classic group; otherwise the member epoch. Negative if the client is not a member.
     pub generation: i32,
 }
 
@@ -132,11 +132,11 @@ pub enum Refusal {
     UnknownMember,
     /// Another member has joined with the same instance id.
     FencedInstance,
-    /// The request is of another generation than the current one.
+    /// The request's generation id is not the current one.
     OtherGeneration,
-    /// The members join again. The client has to do the same.
+    /// A rebalance is in progress, and the client must rejoin.
     Rebalancing,
-    /// No protocol is supported by this member and by all others, or Flowstone assigns the group's partitions.
+    /// The member has no protocol in common with the rest of the group, or the group uses server-side assignment.
     NoCommonProtocol,
     /// The member has to join again with this id.
     NeedsId(Arc<str>),
@@ -154,8 +154,8 @@ impl From<Error> for Refusal {
     }
 }
 
-/// What follows from an event: answers to waiting requests, and a generation to store. `J` and `S` identify waiting
-/// requests to join and for assignments.
+/// Work for the caller after a group event: responses to send, and a generation to store. `J` identifies a pending
+/// `JoinGroup` request, and `S` a pending `SyncGroup`.
 #[derive(Debug)]
 #[must_use]
 pub struct Effects<J, S> {

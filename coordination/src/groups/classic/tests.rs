@@ -65,7 +65,7 @@ impl World {
         reply.map(|_| ())
     }
 
-    /// Stores the generation that waits for it.
+    /// Stores the pending generation, if any, and reports the result to the group.
     fn settle(&mut self) {
         while let Some(finished) = self.unstored.take() {
             let generation = finished.generation.id;

@@ -29,10 +29,10 @@ pub(super) struct Draft<'a> {
     /// Changed entries of the group's `holders` and `targets`.
     holders: HashMap<TopicPartition, Option<Arc<str>>>,
     targets: HashMap<TopicPartition, Option<Arc<str>>>,
-    /// Partitions that may have no holder. `give` examines them.
+    /// Partitions that may have become free. `give` assigns the free ones to their target members.
     loose: Vec<TopicPartition>,
     count: usize,
-    /// Total size of all members' metadata, in bytes.
+    /// Total size of all members' strings ("words"), such as client ids and topic names, in bytes.
     word_bytes: usize,
     now: Timestamp,
 }
@@ -77,9 +77,9 @@ impl<'a> Draft<'a> {
         self.group.epoch = self.group.epoch.max(epoch);
     }
 
-    /// Raises the group epoch to at least the highest epoch of a static member. This is necessary when a member joins,
-    /// because it may have lost its instance id to another member before. It must not get an epoch that it had then.
-    /// Its old epoch was below its successor's, but the group epoch does not grow when an instance id is taken over.
+    /// Raises the group epoch to at least the highest epoch of any static member, so that a fenced static member that
+    /// rejoins never reuses an old epoch. Taking over an instance id raises the member epoch, but not necessarily the
+    /// group epoch.
     pub(super) fn grow_past_displaced(&mut self) {
         let members = self.base.into_iter().flat_map(|base| base.members.values());
         let highest = members.filter(|member| !member.instance.is_empty()).map(|member| member.epoch).max();

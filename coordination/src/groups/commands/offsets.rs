@@ -350,7 +350,8 @@ pub(super) fn forget_topics(table: &GroupTable, topics: &[TopicId]) -> Decided {
     piece.done()
 }
 
-/// Returns whether `expire` has anything to remove.
+/// Returns whether any committed offset, empty group or ended transaction has expired at `now`. `unread` lists the
+/// topics that each group has not consumed for the whole retention time.
 pub fn is_due(table: &GroupTable, unread: &ExpiredTopics, now: Timestamp) -> bool {
     !expire(table, 1, unread, now).0.is_empty()
 }

@@ -58,7 +58,8 @@ pub(super) fn raise_feature_level(table: &MetadataTable) -> Decided {
     (raised.map(record).into_iter().collect(), MetadataReply::Done)
 }
 
-/// Returns the error for a broker that may run on a copy of another broker's data directory.
+/// Returns the error for a broker at `peer_address` that may be running on a copy of the data directory of `known`, a
+/// registered broker.
 pub fn maybe_copy(known: &BrokerEntry, peer_address: &str) -> Error {
     let mut error = Error::new(
         ErrorCode::InvalidRequest,

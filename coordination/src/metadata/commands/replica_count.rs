@@ -47,7 +47,7 @@ fn staying(table: &MetadataTable) -> u32 {
     table.brokers().filter(|broker| !broker.draining).count() as u32
 }
 
-/// Returns the highest number of replicas of which `able` brokers are a majority.
+/// Returns the highest replication factor for which `able` available brokers still form a majority.
 fn most_begun_by(able: u32) -> u32 {
     able * 2 - 1
 }
