@@ -45,8 +45,8 @@ fn two_failovers_with_stale_watermark_do_not_diverge() {
     }
 }
 
-/// Batches that had no acknowledgement when the leader crashed are sent again, and keep their offsets (redpanda #3039,
-/// #5355).
+/// Producers resend the batches that were unacknowledged when the leader crashed. Batches that were already stored keep
+/// their offsets (redpanda #3039, #5355).
 #[test]
 fn batches_in_flight_keep_offsets_when_leader_dies() {
     for seed in seeds(10) {
@@ -138,7 +138,8 @@ fn flipped_bit_on_one_replica_loses_nothing() {
     }
 }
 
-/// The power of a broker fails again and again while a new replica is copied to it (nats-server #7545).
+/// A broker repeatedly loses power while its new replica receives a snapshot. The move of the replica must still
+/// complete (nats-server #7545).
 #[test]
 fn repeated_power_failures_do_not_stop_snapshot_transfer() {
     for seed in seeds(10) {
@@ -208,8 +209,8 @@ fn removal_of_cut_off_replica_completes_while_other_broker_is_down() {
     }
 }
 
-/// A leader may not know that a replica was moved away. It must not add this replica again, because the replica would
-/// be deleted but remain a voter.
+/// A leader with outdated metadata must not add a replica back that was moved away. The replica's broker would delete
+/// the replica, but the Raft group would still count it as a voter.
 #[test]
 fn leader_with_old_metadata_does_not_add_removed_replica() {
     for seed in seeds(10) {
@@ -277,7 +278,7 @@ fn leader_that_cannot_send_is_replaced() {
     }
 }
 
-/// Appends and vote requests of an earlier leader arrive a second time, minutes after a new leader was elected.
+/// Raft appends and vote requests from earlier terms arrive again, minutes late. The leader and term must not change.
 #[test]
 fn appends_and_votes_minutes_late_change_nothing() {
     for seed in seeds(5) {
@@ -302,7 +303,7 @@ fn appends_and_votes_minutes_late_change_nothing() {
     }
 }
 
-/// Returns a cluster with all coordinators and a compacted topic. They have no clients, so that the test can use them.
+/// Returns a cluster with both coordinators and a compacted topic. Only the test itself sends requests to them.
 fn coordinators(seed: u64) -> World {
     World::new(Plan { scripted: true, producers: 1, ..Plan::calm(seed) })
 }
@@ -422,8 +423,9 @@ fn forgotten_idle_producer_gets_error() {
     }
 }
 
-/// Offsets expire while a transaction has a pending offset, and a normal commit competes with a transactional one. At
-/// the end, the simulator compares the coordinator's state with a replay of its log.
+/// A committed offset does not expire while a transaction has a pending offset for the same partition. A later commit
+/// outside the transaction overrides the pending offset. Finally, the coordinator's state must equal a replay of its
+/// log.
 #[test]
 fn pending_transactional_offset_survives_expiry_and_loses_to_newer_commit() {
     for seed in seeds(5) {

@@ -9,9 +9,9 @@ use flowstone_checker::Kind;
 use flowstone_storage::injected_bugs::{Bug, inject};
 use flowstone_tests::sim::{Fault, Plan, World, hear_panics, take_panic};
 
-/// Injected bugs. Each has a part of the expected error, and the maximum number of seeds until the bug is found. This
-/// maximum is about ten times the number that was actually needed, because any change of the simulator changes which
-/// seed finds a bug. See `docs/testing.md`.
+/// Each injected bug, a substring of the error that it must cause, and the maximum number of seeds to try. The maximum
+/// is about ten times what is needed, because any change to the simulator changes which seed finds a bug. See
+/// `docs/testing.md`.
 const FOUND_WITHIN: [(Bug, &str, u64); 44] = [
     (Bug::CutWithoutMark, "", 8_000),
     (Bug::AckBeforeFlush, "committed on a quorum", 20),
@@ -59,8 +59,7 @@ const FOUND_WITHIN: [(Bug, &str, u64); 44] = [
     (Bug::TakeLateBatches, "", 1_700),
 ];
 
-/// Returns the settings of a run that searches for `bug`. If the bug is in a coordinator or in compaction, the run uses
-/// it.
+/// Returns the settings of a run that searches for `bug`. Enables coordinators or compaction if the bug needs them.
 fn plan(bug: Bug, seed: u64) -> Plan {
     let mut plan = Plan::plain(seed);
     let at_any_reader = [Bug::AckNextOffset, Bug::SkipBatches, Bug::ReadTwice, Bug::CutValues, Bug::SwapValues];
@@ -76,8 +75,7 @@ fn plan(bug: Bug, seed: u64) -> Plan {
     plan
 }
 
-/// Returns the error with which a run ended. `None` if the bug was not found. A violated invariant may also cause a
-/// panic.
+/// Runs one seed in search of `bug`. Returns the violated guarantee or the panic message, or `None` if the run passed.
 fn broken(bug: Bug, seed: u64) -> Option<String> {
     match catch_unwind(AssertUnwindSafe(|| World::new(plan(bug, seed)).run())) {
         Ok(report) => report.broken,

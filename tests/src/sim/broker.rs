@@ -46,13 +46,13 @@ pub(crate) struct SimBroker {
     /// Number of the broker's current disk. Each wipe replaces the disk by one with the next number.
     pub(crate) directory: u32,
     pub(crate) clock: Arc<LocalClock>,
-    /// Number that increases with each start and each end of the broker's process. Events with an earlier number are
-    /// ignored.
+    /// Counter that increases whenever the broker's process starts or ends. Events that were scheduled under an earlier
+    /// value are ignored.
     pub(crate) life: u64,
     /// Number of power failures so far. The boot id of the simulated machine contains it.
     pub(crate) boots: u64,
-    /// State of the running process, or `None`. It is boxed because the checks after each round take it out and put it
-    /// back.
+    /// State of the broker's process. `None` while the broker is down. Boxed because the invariant checks often move it
+    /// out and back.
     pub(crate) running: Option<Box<Running>>,
     pub(crate) is_paused: bool,
     pub(crate) is_full: bool,
@@ -60,9 +60,9 @@ pub(crate) struct SimBroker {
     pub(crate) rots: bool,
     /// When a bit was last flipped on this disk.
     pub(crate) rotted_at: Option<Duration>,
-    /// Newest feature level that the release of the running process supports.
+    /// Highest feature level that the broker's current software version supports.
     pub(crate) release: u32,
-    /// Newest feature level that the release of the next process supports.
+    /// Highest feature level that the broker will support after its next start.
     next_release: u32,
     /// Whether the last process ended without a clean stop, and not all replicas have been opened since. The persisted
     /// flushed index of a replica may then be lower than the actual one.
@@ -82,25 +82,25 @@ pub(crate) struct Running {
     pub(crate) ears: Arc<Ears>,
     pub(crate) data_dir: Arc<DataDir>,
     pub(crate) replicas: BTreeMap<TopicPartition, Local>,
-    /// Jobs that have not run yet. Each has the number of disk operations at the time when it was submitted.
+    /// Background jobs that have not run yet, keyed by job number. The last value is the disk's operation count when
+    /// the job was submitted.
     pub(crate) jobs: BTreeMap<u64, (JobKind, Job, u64)>,
     pub(crate) round_at: Option<Duration>,
-    /// Replicas that existed after the last round of the shards, with their state at that time.
+    /// State of each replica on this broker when the simulator last checked the invariants.
     pub(crate) seen: BTreeMap<Listener, Seen>,
-    /// Replicas of the metadata, as this broker knows them.
+    /// This broker's possibly outdated copy of the replica assignment of the metadata partition.
     pub(crate) metadata: Group,
     /// Committed metadata that this broker has applied. `None` if it has no metadata replica.
     pub(crate) view: Option<MetadataView>,
-    /// Newest feature level that the release of this process supports.
+    /// Highest feature level that the software version of this process supports.
     release: u32,
     /// Random number that identifies this process.
     pub(crate) incarnation: u64,
-    /// In-memory state of the controller, and the term in which this broker became it. `None` if it is not the
-    /// controller.
+    /// Term in which this broker became the controller, and the controller's in-memory state. `None` on other brokers.
     pub(crate) duty: Option<(Term, Duty)>,
-    /// Work for transactions: as their coordinator, and for producers whose partitions this broker leads.
+    /// Transaction work in progress on this broker, both as transaction coordinator and as partition leader.
     pub(crate) transacting: Transacting,
-    /// In-memory state as coordinator of consumer groups.
+    /// This broker's in-memory state as group coordinator.
     pub(crate) grouping: Grouping,
     pub(crate) is_stopping: bool,
 }
@@ -114,7 +114,7 @@ pub(crate) struct Local {
     pub(crate) view: View,
 }
 
-/// View of the committed state of a coordinator's replica. Replicas of other topics have none.
+/// Read access to a replica's committed state, if the replica belongs to a transaction or group coordinator.
 #[derive(Debug, Clone)]
 pub(crate) enum View {
     None,
@@ -268,9 +268,9 @@ struct AssignedReplica {
 }
 
 impl Running {
-    /// Returns whether the metadata on this broker contains the registration of its current process. Until then, the
-    /// metadata may assign replicas to the broker's earlier data directory, so the broker must not follow it. See
-    /// "Identity" in `docs/internals/replication.md`.
+    /// Returns whether this broker has applied the metadata record that registers its current process. Until then, the
+    /// broker must ignore replica assignments, because they may refer to its previous data directory. See "Identity" in
+    /// `docs/internals/replication.md`.
     pub(crate) fn is_registered(&self, index: usize, directory: DirectoryId) -> bool {
         let known = self.view.as_ref().and_then(|view| view.broker(broker_id(index)));
         known.is_some_and(|known| known.incarnation == self.incarnation && known.directory == directory)
@@ -390,8 +390,8 @@ impl Running {
     }
 }
 
-/// Returns the compaction settings of a topic. `None` if the topic is not compacted. Topics are compacted often, so
-/// that a short run tests it.
+/// Returns the compaction settings of a topic, or `None` if it is not compacted. The thresholds are low, so that
+/// compaction happens even in a short run.
 fn compaction(kind: Kind) -> Option<CompactionConfig> {
     let (tombstones_kept, dirty_per_mille_min) = match kind {
         Kind::Records | Kind::Plain | Kind::Metadata => return None,

@@ -1,4 +1,5 @@
-//! Simulated producers, readers and other clients. The checker judges the history of their requests and answers.
+//! Simulated producers, readers and other clients. Their requests and results are recorded in a history, which is
+//! checked for anomalies at the end of a run.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -32,8 +33,8 @@ use super::world::{Event, World};
 const PATIENCE: Duration = Duration::from_millis(2_500);
 /// Maximum size of one read in bytes.
 pub(crate) const READ_BYTES: usize = 8 << 10;
-/// Maximum number of batches that a producer sends without an acknowledgement. A partition remembers as many batches of
-/// each producer.
+/// Maximum number of unacknowledged batches per producer. It equals the number of batches that a partition remembers
+/// per producer to detect duplicates.
 const BATCHES_MAX: usize = 5;
 /// Time by which the clock of some producers is ahead. It is much longer than a run.
 const AHEAD: Duration = Duration::from_secs(365 * 24 * 60 * 60);
@@ -52,7 +53,7 @@ pub(crate) enum Request {
     LogStart,
     HighWatermark,
     Trim(Offset),
-    /// Writes a batch in the transaction of this transactional id.
+    /// Writes a batch as part of the open transaction of the transactional id `id`.
     Transact {
         group: usize,
         id: String,
@@ -70,7 +71,8 @@ pub(crate) struct Operation {
     pub(crate) client: usize,
     pub(crate) group: usize,
     pub(crate) broker: usize,
-    /// Number of records in the batch, if it was sent with `acks=quorum`.
+    /// Number of records in a produce request with `acks=quorum`, used to compute the offset after the batch. `None`
+    /// for other requests.
     pub(crate) next_of: Option<u64>,
     /// First sequence number of the batch.
     pub(crate) sequence: i32,
@@ -86,7 +88,7 @@ pub(crate) enum Client {
     Member(Box<Member>),
     KeyedWriter(KeyedWriter),
     KeyedReader(KeyedReader),
-    /// Client that sends single requests for a scenario.
+    /// Client that a scenario test controls directly, one request at a time.
     Script {
         answer: Option<Answer>,
     },
@@ -112,7 +114,7 @@ pub(crate) struct Producer {
     next_sequence: i32,
     next_number: u64,
     in_flight: VecDeque<Pending>,
-    /// Index of the broker to which the producer sends its batches, because it considers that broker the leader.
+    /// Index of the broker that the producer believes to be the partition's leader.
     believes: usize,
 }
 
@@ -142,7 +144,7 @@ pub(crate) struct Reader {
     believes: usize,
     /// Broker from which the reader reads. `None` if it may use any broker.
     pinned: Option<usize>,
-    /// Offset at which the reader has finished. `None` if it reads until the end of the run.
+    /// Offset at which the reader stops. `None` if it reads until the end of the run.
     until: Option<Offset>,
 }
 
@@ -319,8 +321,8 @@ impl World {
         again
     }
 
-    /// Returns whether all producers pause now. The pause is longer than the retention time plus the interval at which
-    /// retention is checked.
+    /// Returns whether the run is in one of the periods in which all producers pause. Each pause is long enough for
+    /// retention to delete all records.
     fn is_resting(&self) -> bool {
         self.plan.rests
             && self.plan.keeps_for.is_some_and(|kept| self.now.as_secs() % (4 * kept.as_secs()) >= 2 * kept.as_secs())
@@ -582,7 +584,8 @@ impl World {
         }
     }
 
-    /// Returns a random broker that has a replica of the partition. Returns `than` only if there is no other one.
+    /// Returns a random broker, other than `than`, that has a replica of the partition with index `group`. Picks among
+    /// all brokers if there is none.
     pub(crate) fn other_broker(&mut self, group: usize, than: usize) -> usize {
         let brokers: Vec<_> =
             self.groups[group].places().map(|place| place.broker).filter(|&broker| broker != than).collect();
@@ -633,8 +636,8 @@ impl World {
         }
     }
 
-    /// Returns whether the bytes in the answer to a read are intact. If not, the replica must check its files, and the
-    /// client must read again, as with a real broker.
+    /// Returns whether the batches in a read response are intact. Reports corruption to the replica that served them,
+    /// as a real broker does. The client must then read again.
     pub(crate) fn is_undamaged(&mut self, group: usize, broker: usize, answer: &mut ReadAnswer) -> bool {
         let Err(error) = answer.bytes.verify() else {
             let batches = answer.bytes.chunks.iter().flat_map(|chunk| split_batches(chunk.clone()));
@@ -654,7 +657,7 @@ impl World {
         false
     }
 
-    /// Adds the records in the answer to a read to the history. Returns whether the reader has made progress.
+    /// Adds the records of a read response to the client history. Returns whether the reader's position has advanced.
     fn take_read(&mut self, it: &mut Reader, broker: usize, answer: &mut ReadAnswer) -> bool {
         // A deposed leader may return an outdated high watermark, so the reader keeps the highest one, as a real client
         // does. An invariant checks that the high watermark of a single replica never decreases.

@@ -31,7 +31,7 @@ pub(crate) enum Call {
     Recover { tp: TopicPartition, survivor: ReplicaId },
 }
 
-/// A lost replica that its broker reports to the controller.
+/// A replica that has lost data, as reported to the controller in a broker's heartbeat.
 pub(crate) type LostReplica = (TopicPartition, ReplicaId, Health);
 
 impl World {
@@ -152,8 +152,8 @@ impl World {
         }
     }
 
-    /// Does the work of the operators: creates the topics, and recovers partitions that have lost their majority for
-    /// good.
+    /// Acts as the cluster's human operator: creates missing topics, and recovers partitions that have permanently lost
+    /// a majority of their replicas.
     pub(crate) fn operate(&mut self) {
         for (kind, partitions) in self.plan.topics() {
             if self.plan.is_created_late(kind) && self.feature_level < feature_level::NEWEST {
@@ -184,7 +184,7 @@ impl World {
         }
     }
 
-    /// Returns whether a majority of a partition's replicas consider the one on broker `leader` to be the leader.
+    /// Returns whether a majority of a partition's replicas recognize the replica on broker `leader` as their leader.
     fn is_followed(&self, group: usize, leader: usize) -> bool {
         let it = &self.groups[group];
         let follows = |place: &ReplicaLocation| {
@@ -196,8 +196,8 @@ impl World {
         2 * it.wanted.iter().filter(|place| follows(place) == Some(leader)).count() > it.wanted.len()
     }
 
-    /// Returns the replica from which an operator recovers a partition that has lost its majority for good. This is the
-    /// replica with the most entries.
+    /// Chooses the replica from which to recover a partition that has permanently lost its majority. Prefers healthy
+    /// voters, and among them the longest log.
     fn survivor(&self, group: usize) -> Option<ReplicaId> {
         let it = &self.groups[group];
         let whole = it.places().filter_map(|place| {
@@ -223,7 +223,7 @@ impl World {
         whole.max().map(|(_, replica)| replica)
     }
 
-    /// Fails the run if a replica reports that it is lost, although the simulator has not damaged it.
+    /// Fails the run if a replica reports data loss although the simulator has not damaged its files.
     pub(crate) fn check_lost(&mut self, broker: usize, who: Listener, health: &Health) {
         let Health::Lost { message, .. } = health else { return };
         // The replica may have been replaced without knowing it yet.

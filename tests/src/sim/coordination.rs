@@ -1,6 +1,5 @@
-//! The broker's pure parts, as the simulator uses them: the state machines of replicas, the commands of coordinators,
-//! and the decisions that a broker and its controller derive from the metadata. These parts have no clock, thread or
-//! socket. The simulator provides time, randomness and the network.
+//! Wraps the broker's I/O-free logic for the simulator: state machines, coordinator commands, and the decisions that
+//! brokers and the controller derive from the metadata. The simulator provides time, randomness and the network.
 //!
 //! A coordinator is a [`LogMachine`] that applies the log of a partition. A [`Command`] is submitted to the handle of
 //! the leading replica. The [`Answer`] arrives once everything on which it depends is committed. To add another kind of
@@ -55,20 +54,20 @@ pub(crate) struct Command(PartitionCommand);
 pub(crate) struct Answer(PartitionReply);
 
 impl Answer {
-    /// Returns a description of the answer for messages.
+    /// Formats this command result for the simulator's trace.
     pub(crate) fn describe(&self) -> String {
         format!("{:?}", self.0)
     }
 }
 
 impl LogMachine {
-    /// Returns the state machine for a topic with records of users.
+    /// Returns the state machine for a partition of a user topic.
     pub(crate) fn records() -> Self {
         Self(PartitionMachine::records())
     }
 
-    /// Returns the state machine of the metadata, and a view of its committed state. The broker's release supports
-    /// feature levels up to `release`.
+    /// Returns the state machine of the metadata partition, and a view of its committed state. `release` is the highest
+    /// feature level that the broker supports.
     pub(crate) fn metadata(release: u32) -> (Self, MetadataView) {
         let rules = MetadataRules {
             topics_max: 100,
@@ -84,14 +83,14 @@ impl LogMachine {
         (Self(machine), MetadataView(view))
     }
 
-    /// Returns the state machine for a metadata replica that replaces an earlier one on the same broker. It updates the
-    /// view of the earlier one.
+    /// Returns the state machine for a metadata replica that replaces an earlier replica on the same broker. The new
+    /// state machine publishes its state through the existing `view`.
     pub(crate) fn metadata_again(view: &MetadataView) -> Self {
         Self(PartitionMachine::metadata_again(&view.0))
     }
 
-    /// Returns the state that includes entries which are not committed yet, in the format of a checkpoint. Returns
-    /// `None` unless this replica leads and its state machine applies entries before they are committed.
+    /// Serializes the leader's state, including the effects of uncommitted entries, as a checkpoint. Returns `None` on
+    /// followers, and for state machines that apply only committed entries.
     pub(crate) fn live_checkpoint(&self) -> Option<Bytes> {
         self.0.live_checkpoint()
     }
@@ -193,14 +192,14 @@ impl From<&ReplicaPlace> for ReplicaLocation {
 /// A partition as described by the metadata.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Partition {
-    /// Replicas that the partition is to have. The first one is the preferred leader.
+    /// Target replicas of the partition. The first one is the preferred leader.
     pub wanted: Vec<ReplicaPlace>,
-    /// Replicas that a change removes from the partition.
+    /// Replicas that the reassignment in progress will remove.
     pub leaving: Vec<ReplicaPlace>,
-    /// Whether the replicas in `leaving` may be removed. From then on, the change cannot be cancelled.
+    /// Whether the leader may now remove the replicas in `leaving`. Once true, the reassignment cannot be cancelled.
     pub may_remove: bool,
-    /// Set if the partition was recovered after the loss of its majority: the new replica, and the replica whose log it
-    /// continues.
+    /// Ids of the new replica and of the surviving replica whose log it took over, if the partition was recovered after
+    /// losing its majority.
     pub recovered: Option<(ReplicaId, ReplicaId)>,
 }
 
@@ -226,7 +225,7 @@ pub(crate) struct RegisteredBroker {
     pub directory: DirectoryId,
     /// Random number that identifies the process of the broker.
     pub incarnation: u64,
-    /// Whether the controller considers the broker dead, because it receives no heartbeats from it.
+    /// Whether the controller has declared the broker dead because its heartbeats stopped.
     pub fenced: bool,
 }
 
@@ -272,7 +271,8 @@ impl MetadataView {
         })
     }
 
-    /// Returns whether the metadata contains this leadership, or a leader of the partition in a later epoch.
+    /// Returns whether the metadata lists `broker` as the leader of `tp` in `epoch`, or already has a later leader
+    /// epoch.
     pub(crate) fn knows_leader(&self, tp: TopicPartition, broker: BrokerId, epoch: LeaderEpoch) -> bool {
         let leader = self.0.with(|table| table.partition(tp).and_then(PartitionEntry::leader));
         leader.is_some_and(|leader| leader.epoch > epoch || (leader.epoch == epoch && leader.broker == broker))
@@ -290,8 +290,8 @@ impl MetadataView {
         })
     }
 
-    /// Returns the next step that a partition's leader must take to give the partition the replicas that the metadata
-    /// wants.
+    /// Returns the next step that a partition's leader must take to make the Raft membership match the replica
+    /// assignment in the metadata.
     pub(crate) fn next_step(&self, tp: TopicPartition, status: &GroupStatus) -> PlanStep {
         let goal = self.0.with(|table| table.partition(tp).map(|entry| GroupGoal::of(table, tp, entry)));
         goal.map_or(PlanStep::Nothing, |goal| goal.next(status))
@@ -312,8 +312,8 @@ impl Command {
         })
     }
 
-    /// Returns the command that registers a broker that has started. `incarnation` identifies its process. The broker's
-    /// release supports feature levels up to `release`.
+    /// Returns the command that registers a broker after it starts. `incarnation` identifies the broker's process, and
+    /// `release` is the highest feature level that it supports.
     pub(crate) fn register(broker: BrokerId, directory: DirectoryId, incarnation: u64, release: u32) -> Self {
         Self::metadata(MetadataCommand::RegisterBroker(Registration {
             id: broker,
@@ -367,22 +367,22 @@ impl Command {
         Self::metadata(MetadataCommand::CancelMove { topic: topic.to_owned(), partition })
     }
 
-    /// Returns the command with which a partition's leader reports the progress of a replica change to the controller.
-    /// `removed` has the replicas that the leader has removed. If it is empty, the leader reports that replicas may be
-    /// removed. `wanted` are the replicas after the change.
+    /// Returns the command that a partition's leader sends to the controller to report progress of a reassignment.
+    /// `wanted` lists the target replicas, and `removed` the replicas removed from the Raft group. An empty `removed`
+    /// means that the leader is ready to remove the old replicas.
     pub(crate) fn progress(tp: TopicPartition, wanted: Vec<ReplicaId>, removed: Vec<ReplicaId>, seed: u64) -> Self {
         let may_remove = removed.is_empty();
         Self::metadata(MetadataCommand::MoveProgress(MoveProgress { tp, may_remove, removed, wanted, seed }))
     }
 
-    /// Returns the command that reports a new leadership of this broker to the controller.
+    /// Returns the command that tells the controller that `broker` has become the leader of `tp`.
     pub(crate) fn leads(broker: BrokerId, tp: TopicPartition, replica: ReplicaId, epoch: LeaderEpoch) -> Self {
         let leaders = vec![Leadership { tp, replica, epoch }];
         Self::metadata(MetadataCommand::LeadersChanged { broker, leaders })
     }
 }
 
-/// In-memory state of the controller, and its background work.
+/// In-memory state of the controller, which tracks broker heartbeats and replicas that have lost data.
 #[derive(Debug)]
 pub(crate) struct Duty {
     session_timeout: Duration,
@@ -402,8 +402,9 @@ impl Duty {
         self.lost.heard(broker);
     }
 
-    /// Records that a replica is lost, as reported by its broker. Call [`heard`](Self::heard) first. Does nothing
-    /// unless `health` is [`Health::Lost`]. A replica that is being copied is also reported as lost, with an empty log.
+    /// Records a broker's report that one of its replicas has lost data. Call [`heard`](Self::heard) first. Does
+    /// nothing unless `health` is [`Health::Lost`]. A replica that is receiving a snapshot is reported as lost with an
+    /// empty log.
     pub(crate) fn lost(&mut self, broker: BrokerId, tp: TopicPartition, replica: ReplicaId, health: &Health) {
         if let Health::Lost { lost_memory, last_term, last_index, .. } = health {
             let end = LogEnd { term: *last_term, index: *last_index };
@@ -411,8 +412,8 @@ impl Duty {
         }
     }
 
-    /// Returns the commands that the controller must submit now. They do not include replacements of the metadata's own
-    /// replicas, which the simulator handles itself.
+    /// Returns the commands that the controller must submit now. Omits commands that replace a replica of the metadata
+    /// partition, because the simulator replaces those replicas itself.
     pub(crate) fn due(&mut self, view: &MetadataView, now: Instant, seed: u64) -> Vec<Command> {
         view.0.with(|table| {
             self.liveness.keep(table);

@@ -2,19 +2,19 @@
 
 macro_rules! counts {
     ($($(#[$doc:meta])* $name:ident),+ $(,)?) => {
-        /// Numbers of events in runs of the simulator, by kind.
+        /// Counters for each kind of event in one or more simulator runs.
         #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
         pub struct Counts {
             $($(#[$doc])* pub $name: u64,)+
         }
 
         impl Counts {
-            /// Adds the numbers of another run to these.
+            /// Adds each counter of `other` to the same counter of `self`.
             pub fn add(&mut self, other: &Self) {
                 $(self.$name += other.$name;)+
             }
 
-            /// Returns all numbers with their names.
+            /// Returns the name and value of every counter.
             pub fn all(&self) -> Vec<(&'static str, u64)> {
                 vec![$((stringify!($name), self.$name)),+]
             }
@@ -25,144 +25,143 @@ macro_rules! counts {
 counts! {
     /// Simulated time of all runs, in milliseconds.
     simulated_millis,
-    /// Handled events of all kinds, such as messages, requests, jobs and rounds of shards.
+    /// Number of simulation events handled, such as network deliveries, client requests and background jobs.
     events,
-    /// Elections that had a winner.
+    /// Number of Raft elections that produced a leader.
     elections,
-    /// Leaderships that a leader has transferred to another replica.
+    /// Number of successful leadership transfers.
     transfers,
-    /// Logs that were truncated, because another leader had different entries.
+    /// Number of times that a replica's log got shorter, for example after a conflict with a new leader's log.
     truncations,
-    /// Requests for checkpoints and ranges of logs of other replicas.
+    /// Number of requests from one replica to another for a checkpoint or a log range.
     pulls,
-    /// Requested checkpoints and ranges of logs that arrived damaged.
+    /// Number of log ranges that the simulator corrupted in transit between replicas.
     pulls_damaged,
-    /// Replicas that were copied from another one by a snapshot transfer.
+    /// Number of snapshot transfers that replicas requested.
     snapshots,
-    /// Committed membership changes.
+    /// Number of committed Raft membership changes.
     membership_changes,
-    /// Moves of replicas to other brokers that were completed.
+    /// Number of completed partition reassignments.
     moves,
-    /// Crashes of brokers.
+    /// Number of times that a broker's process ended, including clean stops.
     crashes,
-    /// Crashes by a power failure.
+    /// Number of times that a broker lost power.
     power_failures,
-    /// Crashes of brokers in the middle of a disk operation.
+    /// Number of broker crashes in the middle of a disk operation.
     crashes_in_operation,
-    /// Files in which a power failure kept some unflushed sectors and lost others.
+    /// Number of files in which a power failure kept some unflushed sectors and lost others.
     torn_files,
-    /// Unflushed disk sectors that a power failure has lost.
+    /// Number of unflushed disk sectors lost in power failures.
     sectors_lost,
-    /// Disk operations that failed because the simulator caused a fault.
+    /// Number of disk operations that failed because the simulator caused a fault.
     disk_faults,
-    /// Replicas that ended because of an error, and were opened again in the same process.
+    /// Number of times that a replica failed and was reopened without a broker restart.
     reopened,
-    /// Brokers that were stopped cleanly.
+    /// Number of brokers that were stopped cleanly.
     stops,
-    /// Brokers that were upgraded from an earlier release.
+    /// Number of brokers that were upgraded from an earlier release.
     upgrades,
-    /// Committed control batches that take no offset.
+    /// Number of times that a replica committed a control batch that occupies no offset.
     controls_without_offset,
-    /// Pauses of brokers.
+    /// Number of times that a broker's process was paused.
     pauses,
-    /// Faults that cut the network.
+    /// Number of injected network partitions.
     cuts,
-    /// Messages between brokers that arrived.
+    /// Number of Raft messages delivered to brokers.
     delivered,
-    /// Messages between brokers that the network lost.
+    /// Number of Raft messages that the network dropped.
     lost,
-    /// Disks that were filled.
+    /// Number of times that the simulator filled a broker's disk.
     full_disks,
-    /// Bits that were flipped on a disk.
+    /// Number of bits that were flipped on a disk.
     rot,
-    /// Reads of clients that found damaged data.
+    /// Number of client reads that hit corrupt data.
     rotten_reads,
-    /// Disks that were replaced by empty ones.
+    /// Number of disks that were replaced by empty ones.
     wipes,
-    /// Voters that crashed right after they had voted.
+    /// Number of voters that crashed right after they had voted.
     struck_voters,
-    /// Replicas that were moved away from a broker while it was cut off.
+    /// Number of attempts to move a replica away from a broker that was cut off from the other brokers.
     moves_behind,
-    /// Partitions of which a majority of the replicas was destroyed.
+    /// Number of times that the simulator destroyed a majority of a partition's replicas.
     lost_majorities,
-    /// Power failures of brokers whose topics acknowledge records before they are flushed.
+    /// Number of power failures in runs where a topic acknowledges records before flushing them.
     relaxed_power_failures,
-    /// Replicas that were lost and replaced by new ones.
+    /// Number of replicas that were lost and replaced by new ones.
     replaced,
-    /// Changes of a broker's wall clock by a large amount.
+    /// Number of times that a broker's wall clock jumped.
     clock_jumps,
-    /// Log starts that a client has moved.
+    /// Number of successful client requests to advance a partition's log start offset.
     trims,
-    /// Commands that brokers have submitted to coordinators and to the controller.
+    /// Number of commands submitted to the controller.
     commands,
-    /// Commands of brokers to coordinators and to the controller that succeeded.
+    /// Number of successful commands, counting controller commands and the coordinators' background commands.
     commanded,
-    /// Transactions whose producer received a successful commit.
+    /// Number of transaction commits that were acknowledged to the producer.
     transactions_committed,
-    /// Transactions of version 1 after which the producer continued with the same epoch.
+    /// Number of times that a producer kept its epoch after a transaction, as transaction protocol version 1 allows.
     epochs_kept,
-    /// Transactions that are known to be aborted.
+    /// Number of transactions that are known to be aborted.
     transactions_aborted,
-    /// Transactions whose producer learned that they had timed out.
+    /// Number of transactions whose producer learned that they had timed out.
     transactions_timed_out,
-    /// Producers that learned that another producer has fenced them.
+    /// Number of producers that learned that another producer has fenced them.
     producers_fenced,
-    /// New assignments that members of a consumer group have received.
+    /// Number of new assignments that members of a consumer group have received.
     rebalances,
-    /// Offsets that consumer groups have committed, including those in transactions.
+    /// Number of offsets that consumer groups have committed, including those in transactions.
     offset_commits,
-    /// Committed transactions that contain an offset of a consumer group.
+    /// Number of committed transactions that contain an offset of a consumer group.
     transactional_offset_commits,
-    /// Offset commits that were refused because the member does not own the partition, or because its epoch is
-    /// outdated.
+    /// Number of offset commits that were refused because the member does not own the partition, or because its epoch
+    /// is outdated.
     stale_commits_refused,
-    /// Members that learned that they were removed from their consumer group.
+    /// Number of members that learned that they were removed from their consumer group.
     members_fenced,
-    /// Compaction passes that were completed.
+    /// Number of compaction passes that were completed.
     compactions,
-    /// Bytes that compaction has removed from logs.
+    /// Number of bytes that compaction has removed from logs.
     compacted_away_bytes,
-    /// Scans in which a reader has read the whole compacted topic.
+    /// Number of complete scans of the compacted topic.
     keyed_scans,
-    /// Repeated calls for transactions that were answered a second time.
+    /// Number of replies to inter-broker transaction calls that arrived after the call had completed or timed out.
     errands_repeated,
-    /// Calls for transactions that were refused, because the transaction had ended or the sender was no longer the
-    /// coordinator.
+    /// Number of inter-broker transaction calls rejected with `ProducerFenced` or `NotCoordinator`.
     errands_refused,
-    /// Partitions added to transactions.
+    /// Number of partitions added to transactions.
     partitions_added,
-    /// Batches of aborted transactions that readers with `ReadCommitted` have skipped.
+    /// Number of batches of aborted transactions that readers with `ReadCommitted` have skipped.
     aborted_batches_passed,
-    /// Partitions that were recovered after the loss of their majority.
+    /// Number of partitions that were recovered after the loss of their majority.
     recoveries,
-    /// Log starts that were moved by retention.
+    /// Number of times that retention advanced a partition's log start offset.
     retained,
-    /// Times that retention has deleted all records of a partition.
+    /// Number of times that retention has deleted all records of a partition.
     emptied,
-    /// Readers that had read everything, and continued after retention had moved the log start beyond their position.
+    /// Number of times that a caught-up reader skipped ahead to a new log start offset without missing a record.
     caught_up_below_log_start,
-    /// Batches whose timestamp was in the future.
+    /// Number of batches whose timestamp was in the future.
     batches_ahead,
-    /// Bytes in sealed segments that background checks have read to find damage.
+    /// Number of bytes that background checks for corruption read from sealed segments.
     scrubbed_bytes,
-    /// Damaged parts of files that were replaced with the data of another replica.
+    /// Number of corrupt log ranges that were repaired with data from another replica.
     repairs,
-    /// Linearizable reads of the high watermark that clients have made.
+    /// Number of linearizable reads of the high watermark that clients have made.
     linearizable_reads,
-    /// Batches that were acknowledged to producers.
+    /// Number of batches that were acknowledged to producers.
     acknowledged,
-    /// Batches that producers sent again after an error or a timeout.
+    /// Number of batches that producers sent again after an error or a timeout.
     retries,
-    /// Batches that were sent again and recognized as duplicates. They got the offset of the first copy.
+    /// Number of batches that were acknowledged after at least one retry.
     answered_again,
-    /// Batches whose producer does not know whether they were stored.
+    /// Number of batches whose producer does not know whether they were stored.
     unknown,
-    /// Records that clients have read.
+    /// Number of records that clients have read.
     reads,
-    /// Records that clients have read from followers.
+    /// Number of records received by readers that are allowed to read from followers.
     follower_reads,
-    /// States of state machines that were compared with a replay of the log during a run.
+    /// Number of times during a run that a replica's state was compared with a replay of its log.
     states_compared,
-    /// State machines that were compared with a replay of the log at the end of a run.
+    /// Number of state machines that were compared with a replay of the log at the end of a run.
     replays,
 }

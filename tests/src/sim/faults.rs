@@ -14,7 +14,7 @@ use super::network::Node;
 use super::plan::Fault;
 use super::world::{Event, World};
 
-/// What ends a fault at its scheduled time.
+/// A scheduled action that ends an injected fault.
 #[derive(Debug)]
 pub(crate) enum Undo {
     Mend { cuts: Vec<(Node, Node)> },
@@ -24,9 +24,9 @@ pub(crate) enum Undo {
     NoStrikes,
 }
 
-/// Maximum time until a flushed index is persisted, even on the slowest disk.
+/// Maximum time between a log flush and the moment when the replica has saved its new flushed index to disk.
 pub(crate) const FLUSHED_IS_NOTED_WITHIN: Duration = Duration::from_secs(15);
-/// Time after the restart of a leader during which a voter crashes right after it has voted.
+/// How long the `CrashVoter` fault waits for a replica to vote, so that it can crash that replica's broker.
 const STRIKES_FOR: Duration = Duration::from_secs(5);
 /// Maximum number of vote requests that are kept, so that they can be delivered a second time.
 const CALLS_MAX: usize = 64;
@@ -47,7 +47,7 @@ pub(crate) struct Behind {
     group: usize,
     /// Index of the broker that is cut off, and whose replica is moved away.
     deaf: usize,
-    /// Index of the other broker, which restarts. `None` until it was chosen.
+    /// Index of the broker that this fault restarts once the replica has been removed. `None` until then.
     restarted: Option<usize>,
     until: Duration,
 }
@@ -292,21 +292,21 @@ impl World {
         self.schedule(time, Event::Undo(Undo::Room { broker, life }));
     }
 
-    /// Returns whether the power of this broker may fail now. A broker with relaxed topics loses acknowledged records
-    /// then.
+    /// Returns whether the simulator may cut this broker's power now without losing more data than the cluster
+    /// tolerates. With `flowstone.flush=relaxed`, a power failure makes the broker lose acknowledged records.
     pub(crate) fn may_lose_power(&self, broker: usize) -> bool {
         (!self.plan.relaxed || self.may_damage(broker)) && !self.is_rot_hidden(broker)
     }
 
-    /// Returns whether the simulator has flipped a bit in data that was flushed after the flushed index was last
-    /// persisted. After a power failure, such damage looks like the incomplete end of a log. The broker would truncate
-    /// acknowledged entries without noticing it.
+    /// Returns whether a bit was flipped on this broker so recently that it may lie beyond the persisted flushed index.
+    /// After a power failure, the broker would mistake the damage for a torn write and silently truncate acknowledged
+    /// entries.
     fn is_rot_hidden(&self, broker: usize) -> bool {
         self.brokers[broker].rotted_at.is_some_and(|at| self.now < at + FLUSHED_IS_NOTED_WITHIN)
     }
 
-    /// Returns whether a broker may lose its data now. All lost replicas must have been replaced, and all other
-    /// replicas must be complete.
+    /// Returns whether every partition would survive the loss of this broker's data. This requires that all previously
+    /// damaged replicas have been replaced and that no reassignment is in progress.
     fn may_damage(&self, broker: usize) -> bool {
         self.damaged.is_empty()
             && self.groups.iter().enumerate().all(|(number, group)| {
@@ -328,7 +328,7 @@ impl World {
         found
     }
 
-    /// Flips one bit in a file of a broker, if the data on this broker may be lost now.
+    /// Flips one bit in a file of a broker, provided that the cluster can survive losing that broker's data.
     fn rot(&mut self, broker: usize) {
         if !self.may_damage(broker) {
             return;
@@ -369,14 +369,14 @@ impl World {
         });
     }
 
-    /// Replaces the disk of a broker by an empty one, if the data on this broker may be lost now.
+    /// Replaces a broker's disk with an empty one, provided that the cluster can survive losing that broker's data.
     pub(crate) fn wipe(&mut self, broker: usize) {
         if self.may_damage(broker) {
             self.give_empty_disk(broker);
         }
     }
 
-    /// Replaces the disk of a broker by an empty one, whatever data is lost.
+    /// Replaces a broker's disk with an empty one, without checking that the cluster can survive the loss.
     pub(crate) fn give_empty_disk(&mut self, broker: usize) {
         if self.brokers[broker].running.is_some() {
             self.die(broker, Crash::Power);
@@ -390,7 +390,8 @@ impl World {
         self.restart_after(broker, down);
     }
 
-    /// Restarts the leader of a partition. For a while after that, a voter crashes right after it has voted.
+    /// Starts the `CrashVoter` fault: restarts a partition's leader to force an election, in which a voter may then be
+    /// crashed right after voting.
     fn arm_strikes(&mut self, group: usize) {
         let Some(leader) = self.leader_of(group) else { return };
         self.kill(leader, Crash::Process, Duration::from_millis(80));
@@ -398,8 +399,8 @@ impl World {
         self.schedule(STRIKES_FOR, Event::Undo(Undo::NoStrikes));
     }
 
-    /// Checks the messages that a broker sends while voters are to crash. Chooses the voter that crashes. Returns true
-    /// if the messages will be delivered late instead of now.
+    /// Inspects outgoing Raft messages during the `CrashVoter` fault, and may schedule a crash of the sender if it has
+    /// just voted. Delays the messages and returns true if they include a vote request.
     pub(crate) fn is_struck(&mut self, from: usize, to: usize, messages: &[GroupMessage]) -> bool {
         let mut comes_late = false;
         for message in messages {
@@ -429,8 +430,8 @@ impl World {
         comes_late
     }
 
-    /// Crashes the chosen voter, and starts it again. The vote requests of other candidates in the same term then
-    /// arrive a second time.
+    /// Crashes and restarts a broker that has just voted. Then resends it the vote requests of rival candidates, to
+    /// test that it does not vote twice in one term.
     pub(crate) fn on_strike(&mut self, broker: usize, life: u64) {
         let Some((_, tp, term, candidate)) = self.strikes.struck else { return };
         if self.brokers[broker].life != life || self.brokers[broker].running.is_none() {
@@ -453,7 +454,8 @@ impl World {
         self.strikes.are_armed = false;
     }
 
-    /// Moves a replica away from a broker while this broker is cut off, so that it does not learn of the move.
+    /// Starts the `MoveBehind` fault: disconnects a follower's broker, and moves its replica away without its
+    /// knowledge.
     fn move_behind(&mut self, group: usize) {
         let leader = self.leader_of(group);
         let it = &self.groups[group];
@@ -487,8 +489,8 @@ impl World {
         }
     }
 
-    /// Handles a membership change of a partition. Once the replica on the broker that is cut off was removed, another
-    /// broker restarts.
+    /// Continues the `MoveBehind` fault after a Raft membership change of kind `what`. If a replica was removed from
+    /// the partition being moved, restarts one of the partition's remaining brokers.
     pub(crate) fn members_changed(&mut self, group: usize, what: &str) {
         let Some(behind) = &self.behind else { return };
         if what != "remove" || behind.group != group || behind.restarted.is_some() || self.is_healing {
@@ -505,8 +507,9 @@ impl World {
         self.kill(restarted, Crash::Process, Duration::from_millis(30));
     }
 
-    /// Cuts off the restarted broker together with the first one, once it has opened its replica. Two replicas from
-    /// before the move are then on the same side of the cut.
+    /// Finishes the `MoveBehind` fault, which has disconnected one broker and restarted another. Once the restarted
+    /// broker has opened its replica, isolates the two together. Two replicas from before the move can then reach only
+    /// each other.
     pub(crate) fn on_move_behind(&mut self) {
         let Some(Behind { group, deaf, restarted, until }) = self.behind else { return };
         if self.is_healing {

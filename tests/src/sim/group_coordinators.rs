@@ -14,8 +14,7 @@ use super::outbox::{Answer, Commanded, Out};
 use super::transactions::{ADD_MAX, Ask, Errand, Purpose, nobody_there};
 use super::world::World;
 
-/// In-memory state of a coordinator of consumer groups, and the term in which it began to lead. `None` if this broker
-/// is not the coordinator.
+/// Term in which a broker became the group coordinator, and the coordinator's in-memory state. `None` on other brokers.
 pub(crate) type Grouping = Option<(Term, GroupDuty)>;
 
 /// An offset commit that a client has sent to the coordinator of a consumer group.

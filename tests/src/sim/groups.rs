@@ -1,6 +1,5 @@
-//! Determines on which brokers the replicas of each partition must be. For most partitions, the cluster's metadata
-//! contains this, and each broker follows the metadata that it has. For the replicas of the metadata itself, the
-//! simulator keeps the list.
+//! Tracks which brokers should host the replicas of each partition (Raft group). Each broker reads these assignments
+//! from its own copy of the cluster metadata. The simulator itself assigns the replicas of the metadata partition.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,7 +21,7 @@ use super::world::{Event, World};
 pub(crate) enum Kind {
     /// Records of users. Transactions may write to this topic.
     Records,
-    /// Records of users that are never written in a transaction.
+    /// User topic that transactions never write to.
     Plain,
     /// Records of users in a compacted topic.
     Keyed,
@@ -90,19 +89,20 @@ impl From<&ReplicaLocation> for ReplicaPlace {
 #[derive(Debug, Clone)]
 pub(crate) struct Group {
     pub(crate) tp: TopicPartition,
-    /// Initial voters of the partition. They are used only for the metadata.
+    /// Initial voters of the Raft group. Empty except for the metadata partition.
     pub(crate) founders: Arc<[ReplicaId]>,
     pub(crate) wanted: Vec<ReplicaLocation>,
     pub(crate) leaving: Vec<ReplicaLocation>,
     pub(crate) may_remove: bool,
-    /// Set if the partition was recovered after the loss of its majority: the new replica, and the replica whose log it
-    /// continues.
+    /// Ids of the new replica and of the surviving replica whose log it took over, if the partition was recovered after
+    /// losing its majority.
     pub(crate) recovered: Option<(ReplicaId, ReplicaId)>,
     /// Number that increases with each change of the partition's replicas. 0 if the partition does not exist yet.
     pub(crate) version: u64,
-    /// Highest offset to which the log start may have moved so far.
+    /// Upper bound on the partition's log start offset, given all trim requests and retention so far.
     pub(crate) trimmed_to: i64,
-    /// When an operator first noticed that a majority of the replicas can never vote again. `None` if that is not so.
+    /// When a fault destroyed data on a majority of the replicas, so that an operator may have to recover the
+    /// partition. `None` if no recovery is pending.
     pub(crate) helpless_since: Option<Duration>,
 }
 
@@ -141,7 +141,7 @@ const HEARD_WITHIN: Duration = Duration::from_millis(800);
 /// Interval of the periodic work of all brokers.
 const DRIVE_EVERY: Duration = Duration::from_millis(250);
 
-/// Returns the health that a broker reports to the controller for a replica that is being copied.
+/// Returns the health reported to the controller for a replica that is receiving a snapshot: lost, with an empty log.
 fn has_nothing() -> Health {
     let message = "it is being copied".to_owned();
     Health::Lost { message, lost_memory: true, last_term: Term::new(0), last_index: RaftIndex::new(0) }
@@ -160,7 +160,7 @@ impl World {
         self.groups.push(Group::new(METADATA, places));
     }
 
-    /// Returns the index of the metadata's partition.
+    /// Returns the index of the metadata partition in the simulator's list of partitions.
     pub fn metadata(&self) -> usize {
         self.groups.len() - 1
     }
@@ -204,8 +204,8 @@ impl World {
         self.after(broker);
     }
 
-    /// Updates the partitions of the simulated cluster from the metadata that a broker has committed. Committed
-    /// metadata is valid, whichever broker reports it first.
+    /// Updates the simulator's replica assignments from a broker's committed metadata, if that is the newest seen so
+    /// far. Then schedules the broker to reconcile its replicas.
     pub(crate) fn on_metadata(&mut self, broker: usize, view: &MetadataView) {
         if view.applied() > self.table_at {
             self.table_at = view.applied();
@@ -250,7 +250,7 @@ impl World {
         }
     }
 
-    /// Gives a broker that has returned with a new data directory a new replica of the metadata.
+    /// Assigns a new metadata replica to a broker if it has restarted with a new data directory.
     pub(crate) fn replace_directory(&mut self, broker: usize) {
         let directory = self.brokers[broker].directory_id();
         let group = self.metadata();
@@ -275,8 +275,8 @@ impl World {
         self.tell_all();
     }
 
-    /// Does the periodic work of all brokers and of the operators. Each broker works for the partitions that it leads
-    /// and for its own registration. The controller and the coordinators do their own work.
+    /// Runs the periodic work of every running broker: registration, heartbeats, membership changes, and its tasks as
+    /// controller or coordinator. Then lets the simulated operator act.
     pub(crate) fn drive(&mut self) {
         for broker in 0..self.brokers.len() {
             let it = &self.brokers[broker];
@@ -348,8 +348,8 @@ impl World {
         self.replace_replica(replica);
     }
 
-    /// Takes the next step of a membership change in a partition. Its leader on `broker` has just read the status of
-    /// its Raft group.
+    /// Takes the next step of a partition's membership change, based on the Raft `status` reported by its leader on
+    /// `broker`.
     pub(crate) fn on_status(&mut self, broker: usize, group: usize, status: &GroupStatus) {
         let it = &self.brokers[broker];
         let Some(running) = &it.running else { return };
@@ -410,8 +410,8 @@ impl World {
         self.note("plan", &[broker as u64, group as u64], || format!("broker {broker}, group {group}: {step:?}"));
     }
 
-    /// Allows the leader of the metadata to remove old replicas. This is the second half of a change of the metadata's
-    /// replicas.
+    /// Allows the leader of the metadata partition to remove the old replicas, which is the second phase of a
+    /// reassignment. Does nothing if the assignment has changed since `version`.
     pub(crate) fn on_may_remove(&mut self, version: u64) {
         let group = self.metadata();
         let it = &mut self.groups[group];
@@ -438,7 +438,8 @@ impl World {
         }
     }
 
-    /// Moves one replica of a partition to a broker without one. Returns false if that is not possible.
+    /// Requests a move of a random replica to a broker that does not host the partition yet. Returns false if no move
+    /// is possible now.
     pub(crate) fn move_replica(&mut self, group: usize) -> bool {
         let it = &self.groups[group];
         let free: Vec<usize> =

@@ -16,10 +16,10 @@ use super::groups::Kind;
 use super::outbox::Answer;
 use super::world::World;
 
-/// Time for which compaction keeps a tombstone after it was first cleaned.
+/// How long a tombstone is kept after the first compaction pass over it.
 pub(crate) const TOMBSTONES_KEPT: Duration = Duration::from_secs(4);
-/// Maximum duration of a scan that must see every deletion. It is shorter than [`TOMBSTONES_KEPT`], because the clock
-/// of a broker may be wrong.
+/// A scan of the topic that finishes within this time must not miss a tombstone. The time is shorter than
+/// [`TOMBSTONES_KEPT`] to allow for inaccurate broker clocks.
 const TOLD_WITHIN: Duration = Duration::from_secs(3);
 /// Number of keys that both writers write again and again. Each writer also has keys of its own, which are written only
 /// a few times.
@@ -62,9 +62,9 @@ pub(crate) struct KeyedReader {
     position: Offset,
     began: Duration,
     found: BTreeMap<u64, (i64, Option<u64>)>,
-    /// Broker that the scan began with, and how often replicas had been copied or repaired on it by then. If either
-    /// changes, the scan has read files of several replicas. Each replica is compacted separately, so one may lack a
-    /// tombstone that another still has.
+    /// Broker that served the scan's first read, and the count of snapshot transfers and repairs at that time. If
+    /// either changes, the scan may mix data from several replicas. It may then miss a tombstone, because replicas are
+    /// compacted independently.
     first: Option<(usize, u64)>,
     is_mixed: bool,
     /// Broker from which the last scan of a run reads. `None` in all other scans.
@@ -264,8 +264,8 @@ impl World {
         Some(pause)
     }
 
-    /// Returns a number that increases whenever files of a replica on this broker are replaced by those of another
-    /// broker. It may also increase when other brokers copy files.
+    /// Returns a counter that increases whenever this broker gets log data through a snapshot transfer or a repair.
+    /// Transfers and repairs on other brokers may increase it too.
     fn copied_to(&self, broker: usize) -> u64 {
         let running = self.brokers[broker].running.iter();
         let repaired: u64 =

@@ -1,5 +1,4 @@
-//! State machines of simulated replicas. They are those of a real broker, and a wrapper records what each of them
-//! receives.
+//! Wraps the broker's real state machines, and records the entries that they apply for the invariant checks.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -16,7 +15,7 @@ use flowstone_storage::injected_bugs::{Bug, is_injected};
 /// Interval, in entries, at which the state of a state machine is compared with that of a replay.
 const COMPARED_EVERY: u64 = 16;
 
-/// An event that a state machine has received, or its state.
+/// An observation of a replica's state machine, recorded for the invariant checks.
 #[derive(Debug, Clone)]
 pub(crate) enum Heard {
     /// An entry was committed and applied.
@@ -27,7 +26,7 @@ pub(crate) enum Heard {
     Leads,
 }
 
-/// A committed entry, with everything that the state machine has received about it.
+/// Owned copy of a committed log entry, as it was passed to a state machine.
 #[derive(Debug, Clone)]
 pub(crate) struct CommittedEntry {
     pub(crate) index: RaftIndex,
@@ -79,7 +78,7 @@ pub(crate) struct Listener {
     pub(crate) replica: ReplicaId,
 }
 
-/// Everything that the state machines of a broker have received since the last call of `take`.
+/// Queue of observations of a broker's state machines that are waiting for the invariant checks.
 #[derive(Debug, Default)]
 pub(crate) struct Ears(Mutex<Vec<(Listener, Heard)>>);
 

@@ -1,5 +1,5 @@
 //! Simulated members of a consumer group. They join, leave, pause, restart, and replace each other. They commit offsets
-//! either directly, or in a transaction together with an output value.
+//! either directly, or in a transaction that also writes an output record (consume-transform-produce).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -26,8 +26,7 @@ use super::world::World;
 pub(crate) const GROUP: &str = "group";
 /// Interval at which a member sends heartbeats.
 const HEARTBEAT: Duration = Duration::from_millis(400);
-/// Time without a heartbeat after which the coordinator removes a member. A member that must give up partitions may
-/// also keep them for this time.
+/// Time without a heartbeat after which the coordinator removes a member. It serves as the rebalance timeout too.
 const SESSION_TIMEOUT: Duration = Duration::from_millis(2_500);
 
 /// A member of the consumer group.
@@ -39,8 +38,7 @@ pub(crate) struct Member {
     /// Number of the member's current process. Each process uses a different member id.
     process: u64,
     in_transactions: bool,
-    /// Brokers to which the member sends requests: the one that it considers the coordinator of groups, and the one for
-    /// transactions.
+    /// Indexes of the brokers that the member believes to be the group coordinator and the transaction coordinator.
     believes: [usize; 2],
     /// Member epoch. 0 if the member has not joined the group.
     epoch: i32,
@@ -54,7 +52,7 @@ pub(crate) struct Member {
     version: TransactionVersion,
     /// Next sequence for each partition.
     sequences: BTreeMap<usize, i32>,
-    /// Whether an offset commit of this epoch may still be under way.
+    /// Whether an offset commit timed out in the current producer epoch, and so may still reach the coordinator.
     has_unanswered_commit: bool,
     work: Option<Work>,
     is_finished: bool,
@@ -85,15 +83,15 @@ enum Wait {
 #[derive(Debug)]
 struct Work {
     group: usize,
-    /// Offset after the last of these records. The member will commit it.
+    /// Offset that the member will commit: the one after the last record that it read.
     to: Offset,
     step: Step,
-    /// Whether the member has read nothing, and tries to commit an offset of a partition that another member owns.
+    /// Whether this is a deliberately invalid offset commit, for a partition that another member owns.
     is_forged: bool,
-    /// Whether the partition belonged to another member when the commit was sent, so that it must be refused. See
-    /// [`World::is_anothers`].
+    /// Whether another member owned the partition when the offset commit was sent. If so, the coordinator must refuse
+    /// the commit. See [`World::is_anothers`].
     is_anothers: bool,
-    /// Output value for these records. `None` if the member does not use transactions.
+    /// Output record that the member writes in the same transaction as its offset commit. `None` without transactions.
     made: Option<Made>,
 }
 
@@ -105,8 +103,8 @@ struct Made {
     request: Request,
     is_written: bool,
     may_be_committed: bool,
-    /// Request for the committed offset, recorded before the commit of the transaction was first sent. From then on,
-    /// the new offset may take effect at any time.
+    /// Entry in the client history that marks when the member first tried to commit the transaction. From then on, the
+    /// group's committed offset may change at any time.
     asked: Option<Asked>,
 }
 
@@ -118,7 +116,8 @@ enum Step {
     End(bool),
 }
 
-/// Which member owns each partition, as far as members were told, and how far their group has read.
+/// The simulator's record of the consumer group: the partition assignments that members have received, and the group's
+/// progress.
 #[derive(Debug, Default)]
 pub(crate) struct Ownership {
     pub(crate) group: Option<GroupId>,
@@ -126,7 +125,7 @@ pub(crate) struct Ownership {
     owners: BTreeMap<usize, (usize, ToldAt)>,
     /// Whether the members use transactions. They must then process every offset exactly once.
     pub(crate) in_transactions: bool,
-    /// End offset of each partition when a member first needed it after healing. The group must read up to this offset.
+    /// High watermark of each partition, sampled once after all faults have ended. The group must read up to it.
     ends: BTreeMap<usize, Offset>,
     /// Whether the group has read up to `ends`, and every partition has an owner. The members may then finish.
     has_caught_up: bool,
@@ -275,7 +274,8 @@ impl World {
         None
     }
 
-    /// Sometimes lets an idle member pause, leave, restart, or commit an offset that it must not commit.
+    /// Occasionally makes an idle member pause, leave, restart, or try to commit an offset for another member's
+    /// partition.
     fn live(&mut self, client: usize, it: &mut Member) -> Option<Duration> {
         match self.random.below(240) {
             0 | 1 => {
@@ -343,8 +343,8 @@ impl World {
         self.ask(client, group, it.believes[1], Request::Ask(ask), 0, None);
     }
 
-    /// Returns whether every partition has an owner, and the committed offsets have reached the end offsets that were
-    /// recorded after healing. Until then, the members continue, and the run cannot end.
+    /// Returns whether every partition has an owner and has been consumed up to the end offset sampled after all faults
+    /// ended. The run cannot finish before that.
     fn has_group_caught_up(&mut self) -> bool {
         if !self.ownership.has_caught_up {
             let left = (0..self.plan.groups).filter(|&group| !self.is_read_to_its_end(group)).count();
@@ -382,8 +382,8 @@ impl World {
         None
     }
 
-    /// Takes the next step for records that the member has read: writes the output value, commits the offset, or ends
-    /// the transaction.
+    /// Sends the member's next request for processing the records that it has read: adds partitions to its transaction,
+    /// writes the output record, commits the offset, or ends the transaction.
     fn work_on(&mut self, client: usize, it: &mut Member) -> Option<Duration> {
         let owner = it.owner;
         let (id, member) = (it.transactional_id(), (it.id(), it.epoch));
@@ -799,7 +799,8 @@ impl World {
         Some(pause)
     }
 
-    /// Drops the records that the member has read, and aborts the transaction that belongs to them.
+    /// Abandons the records that the member is processing. Aborts its transaction unless a commit was already
+    /// requested.
     fn back_out(&mut self, it: &mut Member) {
         match &mut it.work {
             Some(Work { made: Some(made), step, .. }) if !made.may_be_committed => *step = Step::End(false),
@@ -808,7 +809,8 @@ impl World {
         }
     }
 
-    /// Checks, at the end of a run, that the output values cover every offset that the group has committed.
+    /// Checks exactly-once processing at the end of a run: the members' output records must account for all input up to
+    /// the group's committed offsets.
     pub(crate) fn judge_pipeline(&mut self) {
         if !self.ownership.in_transactions {
             return;

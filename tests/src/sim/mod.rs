@@ -57,8 +57,8 @@ pub fn run(seed: u64) -> Report {
     World::new(Plan::drawn(seed)).run()
 }
 
-/// Returns the seeds that a test runs: 0 to `all`, or only the first fifth of them in a build without optimizations, in
-/// which a seed takes about twenty times as long.
+/// Returns the seeds that a test runs: `0..all`. A debug build is about twenty times slower, so it gets the first
+/// fifth.
 pub fn seeds(all: u64) -> Range<u64> {
     0..if cfg!(debug_assertions) { all.div_ceil(5) } else { all }
 }

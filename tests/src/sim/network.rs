@@ -23,8 +23,7 @@ pub struct Weather {
     pub(crate) twice_permille: u64,
     /// Whether a message may overtake an earlier one between the same nodes.
     pub(crate) reorders: bool,
-    /// Number of messages per thousand that arrive 1 to 20 seconds late. Only a scenario has messages that are minutes
-    /// late.
+    /// Number of network messages per thousand that arrive 1 to 20 seconds late. Scenario tests cover longer delays.
     pub(crate) very_late_permille: u64,
 }
 
@@ -65,7 +64,7 @@ impl Network {
         Self { random, weather, cut: BTreeMap::new(), last_delivery: BTreeMap::new() }
     }
 
-    /// Cuts the connection from one node to another. If it is cut several times, each cut must be removed.
+    /// Cuts the connection from one node to another. Cuts are counted, so each one needs its own call of `mend`.
     pub(crate) fn cut(&mut self, from: Node, to: Node) {
         *self.cut.entry((from, to)).or_default() += 1;
     }

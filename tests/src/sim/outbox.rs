@@ -1,5 +1,5 @@
-//! Messages and answers that a simulated broker sends. They are kept until the end of a round of the broker's shards.
-//! If the broker crashes in that round, they are dropped.
+//! Buffers the Raft messages and responses that a simulated broker sends, until the broker has finished its current
+//! simulation step. They are dropped if the broker crashes during that step.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -16,7 +16,7 @@ use super::machine::SimMachine;
 /// the command.
 pub(crate) type Commanded = Result<Result<CoordinatorAnswer, Error>, Error>;
 
-/// A message or answer that a broker sends, or a result that it handles itself.
+/// An output of a simulated broker: something to send over the network, or the result of a local operation.
 pub(crate) enum Out {
     /// Result of opening a replica on this broker.
     Opened { tp: TopicPartition, handle: Result<ReplicaHandle<SimMachine>, Error> },
@@ -26,24 +26,23 @@ pub(crate) enum Out {
     Sent { to: BrokerId, messages: Vec<GroupMessage> },
     /// Request for a range of a log that another broker has.
     Pull { from: BrokerId, request: PullRequest, reply: Reply<Result<PullAnswer, Error>> },
-    /// Answer to the request of another broker for a range of a log.
+    /// Response to another broker that requested a checkpoint or a log range.
     Pulled { question: u64, answer: Result<PullAnswer, Error> },
     /// Answer to a client.
     Answered { operation: u64, answer: Answer },
-    /// Result of appending a transactional batch of this producer to this partition.
+    /// Result of appending a transactional batch. `of` identifies the partition and the producer.
     Transacted { operation: u64, of: (TopicPartition, ProducerId), result: Result<Produced, Error> },
     /// Result of a command that the broker has submitted itself.
     Commanded { result: Commanded },
-    /// Answer to a call of another broker for a transaction.
+    /// Response to a broker that asked to add a partition to a transaction or to write a transaction marker.
     ErrandDone { to: usize, life: u64, number: u64, result: Added },
-    /// Result of one step in which a coordinator applies a transaction's marker to pending offsets. Another broker has
-    /// sent the marker.
+    /// Result of one step of applying a transaction marker to pending consumer offsets. Broker `to` sent the marker.
     EndPending { to: usize, life: u64, number: u64, marker: Marker, result: Commanded },
     /// Whether the coordinator has recorded that all markers of a transaction were written.
     Written { turn: u64, is_written: bool },
     /// Answer to the heartbeat of a group member.
     Reported { operation: u64, member: String, result: Commanded },
-    /// Result of asking a majority whether this broker still coordinates consumer groups.
+    /// Result of the Raft leadership check that the group coordinator makes before it returns a committed offset.
     Confirmed { operation: u64, of: TopicPartition, result: Result<Offset, Error> },
     /// Answer of a coordinator to a client.
     Asked { operation: u64, result: Commanded },
@@ -64,7 +63,7 @@ pub(crate) enum Answer {
     Asked(Result<Answered, Error>),
     /// Assignment of a group member, and the coordinator's term. `None` if the member is no longer in the group.
     Member(Result<Option<(Term, MemberView)>, Error>),
-    /// Committed offset of a consumer group, and whether no transaction has a pending offset for it.
+    /// A consumer group's committed offset, and whether it is stable (no open transaction is about to change it).
     Offset(Result<(Option<Offset>, bool), Error>),
     /// No broker has processed the request, so it had no effect.
     NotTaken,
@@ -72,7 +71,7 @@ pub(crate) enum Answer {
     Lost,
 }
 
-/// Queue of the messages and answers that a broker sends in one round.
+/// Queue of a broker's outgoing Raft messages, responses and results. The simulator drains it after each step.
 #[derive(Default)]
 pub(crate) struct Outbox(Mutex<Vec<Out>>);
 
@@ -91,7 +90,7 @@ impl Outbox {
         std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Returns a reply handle for a request. `out` converts the reply, which is then added to this queue.
+    /// Returns a callback that converts a request's result with `out` and adds it to this outbox.
     pub(crate) fn reply<T: 'static>(self: &Arc<Self>, out: impl FnOnce(T) -> Out + Send + 'static) -> Reply<T> {
         let outbox = Arc::clone(self);
         Reply::new(move |answer| outbox.put(out(answer)))

@@ -57,11 +57,11 @@ pub enum Fault {
     Transfer,
     /// Moves the log start of a partition.
     Trim,
-    /// Crashes a voter right after it has voted. For this, restarts a leader, and delivers the vote requests late and
-    /// more than once.
+    /// Crashes a voter right after it has voted. Restarts a leader to force the election, and delays and duplicates the
+    /// vote requests.
     CrashVoter,
-    /// Moves a replica away from a broker that is cut off, and restarts another broker. Then cuts off both of them
-    /// together.
+    /// Disconnects a broker, moves one of its replicas away, and restarts a second broker. Then isolates those two
+    /// brokers together from the rest.
     MoveBehind,
     /// Destroys the data of a majority of the replicas of a partition.
     LoseMajority,
@@ -138,10 +138,10 @@ pub struct Plan {
     pub checkpoint_entries: u64,
     /// Maximum size of a log segment in bytes.
     pub segment_bytes: u64,
-    /// Whether the partitions that may lose a majority have the setting `flowstone.flush=relaxed`. Records are then
-    /// acknowledged before they are flushed.
+    /// Whether one non-transactional topic uses `flowstone.flush=relaxed`, which acknowledges records before flushing
+    /// them.
     pub relaxed: bool,
-    /// Time after which records of users are deleted. `None` if they are kept.
+    /// Retention time of user topics. `None` keeps records forever.
     pub keeps_for: Option<Duration>,
     /// Whether all producers sometimes pause for longer than the retention time, so that all records of a partition are
     /// deleted.
@@ -160,8 +160,8 @@ pub struct Plan {
     pub members: usize,
     /// Whether the cluster has a compacted topic, with writers and readers.
     pub keyed: bool,
-    /// Whether the cluster has all coordinators and a compacted topic, but no clients for them. A scenario uses them
-    /// instead.
+    /// Whether a scenario test sends its own requests to the coordinators and the compacted topic. If so, these are
+    /// created even without simulated clients that use them.
     pub scripted: bool,
     /// Time after which a partition forgets an idle producer.
     pub producers_kept: Duration,
@@ -210,7 +210,7 @@ impl Plan {
         }
     }
 
-    /// Returns the settings for a seed. Half of the seeds have coordinators.
+    /// Derives random settings from a seed. About half of all seeds include transactions.
     pub fn drawn(seed: u64) -> Self {
         let mut plan = Self::plain(seed);
         if Random::new(seed, 5).one_in(2) {
@@ -306,13 +306,14 @@ impl Plan {
         self.upgrades && matches!(kind, Kind::Plain | Kind::Keyed)
     }
 
-    /// Returns the number of partitions with records of users, without those of the compacted topic. Their indexes are
-    /// the lowest ones.
+    /// Returns the number of partitions in uncompacted user topics. They come first in the simulator's list of
+    /// partitions.
     pub(crate) fn record_groups(&self) -> usize {
         self.groups + self.plain_groups
     }
 
-    /// Returns the indexes of the partitions that may lose their majority for good. No transaction writes to them.
+    /// Returns the indexes of the partitions in which a fault may destroy a majority of the replicas. No transaction
+    /// writes to these partitions.
     pub(crate) fn expendable(&self) -> Range<usize> {
         if self.transactional_ids == 0 { 0..self.groups } else { self.groups..self.record_groups() }
     }

@@ -1,4 +1,5 @@
-//! Functions for scenarios. Each one takes a step in the cluster, or waits for a state.
+//! Building blocks for scenario tests. Each function acts on the simulated cluster, inspects it, or waits for a
+//! condition.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -10,7 +11,7 @@ use super::groups::ReplicaLocation;
 use super::network::Node;
 use super::world::{Event, World};
 
-/// Maximum time for which a scenario waits for a state.
+/// Maximum simulated time that a scenario test waits for a condition.
 pub(super) const SOON: Duration = Duration::from_secs(30);
 
 impl World {
@@ -36,7 +37,7 @@ impl World {
         self.leader_of(group).expect("there was one a line ago")
     }
 
-    /// Waits until this number of further batches is acknowledged.
+    /// Waits until producers have received acknowledgements for `batches` more batches.
     ///
     /// # Panics
     /// The batches are not acknowledged in time.
@@ -58,13 +59,14 @@ impl World {
         (leader, handle.status().term.get())
     }
 
-    /// Begins to keep a copy of every append and vote request. [`World::send_copies`] delivers these copies.
+    /// Starts recording the Raft appends and vote requests that brokers send, so that [`World::send_copies`] can
+    /// deliver them again later.
     pub fn copy_appends_and_votes(&mut self) {
         self.copies = Some(Vec::new());
     }
 
-    /// Delivers the copied messages of a partition from all terms before the current one. Returns the number of appends
-    /// and the number of vote requests.
+    /// Delivers again the Raft messages recorded since `copy_appends_and_votes` was called, limited to past terms of
+    /// the partition with index `group`. Returns how many appends and how many vote requests it resent.
     pub fn send_copies(&mut self, group: usize) -> (usize, usize) {
         let (tp, term) = (self.groups[group].tp, self.leadership(group).1);
         let mut copies = self.copies.take().unwrap_or_default();
@@ -121,7 +123,7 @@ impl World {
             .collect()
     }
 
-    /// Cuts everything that a broker sends to the others. The broker still receives what they send.
+    /// Drops all traffic from `broker` to other brokers. Traffic in the opposite direction still arrives.
     pub fn cut_what_it_sends(&mut self, broker: usize) {
         for other in (0..self.brokers.len()).filter(|&other| other != broker) {
             self.network.cut(Node::Broker(broker), Node::Broker(other));
@@ -144,7 +146,7 @@ impl World {
         self.groups[group].wanted.iter().map(|place| place.broker).collect()
     }
 
-    /// Begins to move a replica of a partition to a broker without one.
+    /// Starts moving a replica to a broker that does not host the partition yet.
     ///
     /// # Panics
     /// No replica can be moved in time.
@@ -227,7 +229,7 @@ impl World {
         assert!(so, "not so within {limit:?}: {what}\n{}\n{:?}", self.describe(0), self.broken());
     }
 
-    /// Returns whether a partition has the replicas that the metadata wants, and none of them is being moved.
+    /// Returns whether a partition's Raft membership matches its assignment in the metadata, with no move in progress.
     pub fn is_settled(&self, group: usize) -> bool {
         self.groups[group].leaving.is_empty() && self.settled_at[group] == self.groups[group].version
     }
@@ -243,7 +245,7 @@ impl World {
         self.counts.acknowledged
     }
 
-    /// Returns the numbers of all events so far.
+    /// Returns the event counters of this run so far.
     pub fn counts(&self) -> super::Counts {
         self.counts
     }

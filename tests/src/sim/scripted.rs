@@ -1,5 +1,5 @@
-//! Transactions and offset commits for scenarios, which run them step by step. They write to the compacted topic, which
-//! the checker does not judge.
+//! Lets scenario tests run transactions and offset commits step by step. Their records go to the compacted topic,
+//! because that topic is left out of the final check of the client history.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -40,7 +40,7 @@ fn offset_from(answer: Answer) -> Result<Offset, ErrorCode> {
     }
 }
 
-/// Returns whether the request must be sent again after this answer.
+/// Returns whether `answer` is a temporary failure, so that the client should retry.
 fn passes(answer: &Answer) -> bool {
     match answer {
         Answer::Lost | Answer::NotTaken | Answer::Asked(Ok(Answered::Busy)) => true,
@@ -55,7 +55,7 @@ impl World {
         self.group_with(kind).expect("the plan has such a topic")
     }
 
-    /// Sends a request to the leader of a partition. Repeats it until the answer is final.
+    /// Sends a request to a partition's leader, and retries until it succeeds or fails permanently.
     fn ask_until_answered(&mut self, group: usize, request: &Request) -> Answer {
         let until = self.now + SOON;
         let script = self.clients.iter().position(|client| matches!(client, Client::Script { .. }));
@@ -87,8 +87,8 @@ impl World {
         owner_from(self.ask_until_answered(self.partition_of(Kind::Transactions), &request))
     }
 
-    /// Requests epochs for a transactional id until the last epoch that a producer can use is reached. Returns that
-    /// epoch with its producer id.
+    /// Bumps the producer epoch of a transactional id to the highest usable value. Returns the producer id and that
+    /// epoch.
     pub fn use_up_epochs(&mut self, id: &str) -> Owner {
         let group = self.partition_of(Kind::Transactions);
         loop {
@@ -153,8 +153,8 @@ impl World {
         offset_from(self.ask_until_answered(group, &request))
     }
 
-    /// Sends the marker of a transaction to the partition's leader, as a coordinator with the leader epoch
-    /// `coordinator` does.
+    /// Sends a commit or abort marker directly to the leader of the compacted topic. `coordinator` is the coordinator
+    /// epoch to put in the marker.
     ///
     /// # Errors
     /// The error code of the partition's leader.
@@ -212,7 +212,8 @@ impl World {
         self.start_broker(leader);
     }
 
-    /// Commits an offset of a consumer group without members. If `of` is set, the commit is part of that transaction.
+    /// Commits an offset for a consumer group that has no members. To commit within a transaction, pass the
+    /// transactional id and its producer in `of`.
     ///
     /// # Errors
     /// The coordinator's error code.
@@ -238,7 +239,8 @@ impl World {
         self.ask_until_answered(self.partition_of(Kind::Groups), &Request::Ask(Ask::Expire));
     }
 
-    /// Returns the committed offset of a consumer group, and whether no transaction has a pending offset for it.
+    /// Returns a consumer group's committed offset, and whether it is stable (no open transaction is about to change
+    /// it).
     pub fn offset_of(&mut self, group: &str) -> (Option<i64>, bool) {
         let leader = self.wait_for_leader(self.partition_of(Kind::Groups));
         let view = self.groups_view(leader).expect("it coordinates");
@@ -246,8 +248,8 @@ impl World {
         (offset.map(Offset::get), is_stable)
     }
 
-    /// Returns whether the coordinator has this committed offset of a consumer group, and this state of pending offsets
-    /// (see [`World::offset_of`]). Returns false if there is no coordinator.
+    /// Returns whether a consumer group's committed offset equals `offset` and its stability equals `is_stable`. An
+    /// offset is stable if no open transaction is about to change it. Returns false if there is no coordinator.
     pub fn is_offset(&self, group: &str, offset: Option<i64>, is_stable: bool) -> bool {
         let leader = self.leader_of(self.partition_of(Kind::Groups));
         let view = leader.and_then(|leader| self.groups_view(leader));

@@ -38,7 +38,7 @@ impl LocalClock {
         self.base + Duration::from_nanos((true_nanos * u128::from(self.rate) / u128::from(RATE_ONE)) as u64)
     }
 
-    /// Returns the first true time at which [`Self::now`] returns `local` or a later time.
+    /// Converts `local`, a reading of this broker's drifting clock, to simulated time since the run began. Rounds up.
     pub(crate) fn moment_of(&self, local: Instant) -> Duration {
         let local = local.saturating_duration_since(self.base).as_nanos();
         Duration::from_nanos((local * u128::from(RATE_ONE)).div_ceil(u128::from(self.rate)) as u64)

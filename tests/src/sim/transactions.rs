@@ -24,7 +24,7 @@ use super::network::Node;
 use super::outbox::{Answer, Commanded, Out};
 use super::world::{Event, World};
 
-/// Time for which a broker waits for the answer to a call.
+/// Timeout of a call from one broker to another.
 const CALL_MAX: Duration = Duration::from_millis(1_500);
 /// Time for which a broker tries to add a partition to a producer's transaction.
 pub(crate) const ADD_MAX: Duration = Duration::from_secs(3);
@@ -43,7 +43,7 @@ pub(crate) enum Ask {
         commit: bool,
         version: TransactionVersion,
     },
-    /// Request of a producer of version 1 to add partitions and a consumer group to its transaction.
+    /// Request to add partitions and a consumer group to a transaction. Used only in transaction protocol version 1.
     Add {
         id: String,
         owner: (ProducerId, ProducerEpoch),
@@ -81,10 +81,11 @@ impl Ask {
         }
     }
 
-    /// Returns whether the network may deliver the request late and more than once. Other requests arrive in order,
-    /// because each group member has its own stream.
+    /// Returns whether the simulator may delay and duplicate this request. Requests for which it returns false arrive
+    /// in order, as on a group member's own connection.
     ///
-    /// Version 1 cannot tell a late end or offset commit from one of the next transaction, so these are never late.
+    /// Transaction protocol version 1 cannot tell which transaction a late `End` or `Commit` belongs to, so those are
+    /// never delayed.
     fn may_come_late(&self) -> bool {
         match self {
             Self::End { version: TransactionVersion::V1, .. } => false,
@@ -95,7 +96,7 @@ impl Ask {
     }
 }
 
-/// A call that one broker makes to another for a transaction.
+/// An inter-broker call that is part of a transaction.
 #[derive(Debug, Clone)]
 pub(crate) enum Errand {
     /// Adds the partition `tp` to the transaction of the transactional id `id`, or verifies that it was added.
@@ -106,7 +107,7 @@ pub(crate) enum Errand {
         group: Option<String>,
         version: TransactionVersion,
     },
-    /// Writes the marker of a transaction that has ended to the partition `tp`.
+    /// Writes a transaction's commit or abort marker to the partition `tp`.
     Mark { tp: TopicPartition, marker: Marker },
 }
 
@@ -121,15 +122,15 @@ pub(crate) enum Purpose {
     Marked { turn: u64, tp: TopicPartition },
 }
 
-/// Work of one broker for transactions, with its pending calls.
+/// Transaction work in progress on one broker, including its unanswered calls to other brokers.
 #[derive(Debug, Default)]
 pub(crate) struct Transacting {
     duty: TransactionDuty,
     errands: BTreeMap<u64, (Errand, Purpose)>,
     /// Attempts to write the markers of a transaction. Each has the partitions that have not answered yet.
     turns: BTreeMap<u64, (EndTurn, BTreeSet<TopicPartition>)>,
-    /// Open transactions to which a partition was already added, by partition and producer. A marker does not always
-    /// remove its entry, so that partitions often get outdated numbers.
+    /// Cache of the open transaction that each partition has joined, per producer: its epoch and transaction number.
+    /// Entries sometimes outlive the transaction on purpose, to test writes with an outdated number.
     added: BTreeMap<(TopicPartition, ProducerId), (ProducerEpoch, Option<TransactionNumber>)>,
     /// Time for which the next call of `coordinate` is scheduled.
     looks_at: Option<Duration>,
@@ -141,7 +142,7 @@ pub(crate) fn may_pass(error: &Error) -> bool {
     error.is_retriable() || matches!(error.code, ErrorCode::Quarantined | ErrorCode::StorageFailed)
 }
 
-/// Returns whether a producer of version 1 needs a new epoch after this error.
+/// Returns whether this error forces a producer that uses transaction protocol version 1 to request a new epoch.
 pub(crate) fn ends_epoch(error: &Error) -> bool {
     use ErrorCode::{InvalidTransactionState, ProducerFenced, TransactionAborted, UnknownTransaction};
     matches!(error.code, ProducerFenced | TransactionAborted | UnknownTransaction | InvalidTransactionState)
@@ -152,7 +153,7 @@ pub(crate) fn nobody_there() -> Error {
 }
 
 impl World {
-    /// Chooses the protocol of a producer that has got a new epoch. Version 1 is that of Kafka clients.
+    /// Randomly chooses the transaction protocol version for a newly initialized producer. Kafka clients use version 1.
     pub(crate) fn transaction_version(&mut self) -> TransactionVersion {
         match self.feature_level >= feature_level::KAFKA_CLIENTS && self.random.one_in(2) {
             true => TransactionVersion::V1,
@@ -200,7 +201,8 @@ impl World {
         handle.append(Produce { batch, header, number, acks: Acks::Quorum, permit: Permit::unbounded(), reply });
     }
 
-    /// Answers a transactional batch. If its number may be outdated, the next batch asks the coordinator again.
+    /// Sends the result of a transactional append to the producer. After `ConcurrentTransactions`, drops the cached
+    /// transaction number, so that the broker asks the coordinator again for the next batch.
     pub(crate) fn on_appended(
         &mut self,
         broker: usize,
@@ -267,8 +269,8 @@ impl World {
         self.schedule(after, Event::ErrandBegins { broker, life, number });
     }
 
-    /// Sends a call to the leader of its partition. Sometimes sends it to a different broker, as if the caller's
-    /// metadata was outdated.
+    /// Sends the pending inter-broker call `number` to the leader of the target partition. Occasionally picks a random
+    /// replica instead, to simulate outdated metadata.
     pub(crate) fn on_errand_begins(&mut self, broker: usize, life: u64, number: u64) {
         if self.brokers[broker].life != life || self.is_held(broker, || Event::ErrandBegins { broker, life, number }) {
             return;
@@ -459,8 +461,8 @@ impl World {
         }
     }
 
-    /// Does a broker's work as coordinator of transactions. With `is_time`, it also aborts transactions that have timed
-    /// out.
+    /// Does a broker's work as transaction coordinator: writes outstanding markers and, if `is_time` is true, aborts
+    /// transactions that have timed out.
     pub(crate) fn coordinate(&mut self, broker: usize, is_time: bool) {
         let Some(group) = self.group_with(Kind::Transactions) else { return };
         let tp = self.groups[group].tp;
@@ -581,8 +583,8 @@ impl World {
         self.coordinates_after(broker, Duration::from_millis(1));
     }
 
-    /// Returns the partition for a request that must take effect even if no client waits for its answer. Returns `None`
-    /// for other requests.
+    /// Returns the index of the target partition if `request` may still take effect after its client has stopped
+    /// waiting. Returns `None` for other requests.
     pub(crate) fn group_of_request(&self, request: &Request) -> Option<usize> {
         match request {
             Request::Transact { group, .. } => Some(*group),

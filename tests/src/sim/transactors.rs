@@ -21,10 +21,10 @@ use super::outbox::Answer;
 use super::transactions::{Ask, ends_epoch, may_pass};
 use super::world::{Event, World};
 
-/// Marks a request to the coordinator, in the field for sequence numbers. For other requests, that field has the number
-/// of the write.
+/// Value of `Operation::sequence` that marks a request to the transaction coordinator. A write stores its index within
+/// the transaction there instead.
 const OF_COORDINATOR: i32 = -1;
-/// Marks a request whose answer the producer ignores, in the field for sequence numbers.
+/// Value of `Operation::sequence` that marks a request whose response the producer ignores.
 const OF_NOBODY: i32 = -2;
 
 /// A simulated transactional producer.
@@ -56,9 +56,10 @@ struct Owner {
 struct Open {
     transaction: TransactionId,
     writes: Vec<Write>,
-    /// Whether the producer must still add its partitions. Only producers of version 1 do that.
+    /// Whether the producer has yet to add its partitions to the transaction, as transaction protocol version 1
+    /// requires.
     must_add: bool,
-    /// Whether the producer aborts without waiting for its last write, which then races with the marker.
+    /// Whether the producer aborts without waiting for its last write, so that the write races with the abort marker.
     is_hasty: bool,
     /// Number of the write before which the producer pauses. `None` if it does not pause.
     naps_before: Option<usize>,
@@ -69,8 +70,8 @@ struct Open {
     ends: Option<bool>,
     /// Whether the producer had already been fenced when it last requested the end of the transaction.
     ended_when_fenced: bool,
-    /// Whether the producer also requested the end of the transaction before it was fenced. That request may have
-    /// succeeded although its answer was lost.
+    /// Whether the producer sent at least one commit or abort request before it was fenced. That request may have
+    /// succeeded even if its response was lost.
     ended_in_time: bool,
     /// Whether the producer has requested a commit and does not know the outcome.
     may_be_committed: bool,
@@ -88,7 +89,7 @@ struct Write {
     retry_at: Duration,
 }
 
-/// The newest producer of each transactional id, as far as producers know.
+/// Tracks the newest producer of each transactional id and the producers it has fenced, based on coordinator responses.
 #[derive(Debug, Default)]
 pub(crate) struct Fences {
     newest: BTreeMap<usize, (ProducerId, ProducerEpoch)>,
@@ -96,11 +97,10 @@ pub(crate) struct Fences {
     fenced: Vec<SenderId>,
 }
 
-/// Aborted transactions in the answer to a read. They determine which batches the reader must skip.
+/// Aborted transactions listed in a read response. A `ReadCommitted` reader must skip their batches.
 #[derive(Debug)]
 pub(crate) struct Aborted {
-    /// Transactions that begin at a higher offset than the current batch. They are sorted by first offset, and the next
-    /// one is the last item.
+    /// First offset and producer of each aborted transaction that the reader has not reached yet, in descending order.
     ahead: Vec<(Offset, ProducerId)>,
     within: Vec<ProducerId>,
 }
@@ -281,7 +281,7 @@ impl World {
         self.ask(client, group, it.believes, Request::Ask(ask), OF_COORDINATOR, None);
     }
 
-    /// Sometimes makes an operator abort the open transaction.
+    /// Sends an operator's request to abort this producer's open transaction.
     fn interfere(&mut self, client: usize, it: &Transactor) {
         let Some(group) = self.group_with(Kind::Transactions) else { return };
         self.ask(client, group, it.believes, Request::Ask(Ask::Abort { id: it.id() }), OF_NOBODY, None);
@@ -334,7 +334,7 @@ impl World {
         }
     }
 
-    /// Forgets the open transaction, which ended as `end` says. The producer ignores all later answers about it.
+    /// Records `end` as the outcome of the producer's open transaction, and drops the producer's pending requests.
     fn give_up(&mut self, client: usize, it: &mut Transactor, end: TransactionEnd) {
         let Some(open) = it.open.take() else { return };
         it.is_asking = false;
@@ -353,7 +353,8 @@ impl World {
         self.note("transaction", &[it.id as u64, end as u64], || format!("t{}: {:?} {end:?}", it.id, open.transaction));
     }
 
-    /// Returns the outcome of a transaction if its producer will never learn how it ended.
+    /// Returns the outcome to record for an abandoned transaction: unknown if a commit was requested, otherwise
+    /// aborted.
     fn unknown_end(open: &Option<Open>) -> TransactionEnd {
         match open {
             Some(open) if open.may_be_committed => TransactionEnd::Unknown,

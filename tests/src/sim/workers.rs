@@ -8,7 +8,7 @@ use flowstone_storage::flush::Job;
 
 use super::time::LocalClock;
 
-/// Collects the background jobs of a broker, for which a real broker has threads.
+/// Queues a broker's background jobs for the simulator to run. It replaces the worker threads of a real broker.
 pub(crate) struct SimWorkers {
     clock: Arc<LocalClock>,
     // The simulator uses only one thread. The lock is needed only because `Workers` requires `Sync`.

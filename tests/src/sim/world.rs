@@ -39,7 +39,7 @@ use super::transactors::Fences;
 const WELL_WITHIN: Duration = Duration::from_secs(90);
 /// Beginning of the message with which the `raft` crate panics if its log returns an error.
 const UNREADABLE: &str = "unexpected error: Store(Other(";
-/// Time for which a replica waits for a range of another replica's log.
+/// Timeout of a replica's request for a checkpoint or a log range from another replica.
 const PULL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// An event in the simulation, which happens at its scheduled time.
@@ -73,7 +73,7 @@ pub(crate) enum Event {
     Upgrade { broker: usize },
 }
 
-/// Queue of scheduled events. The heap contains only times and positions, so that sorting moves little data.
+/// Queue of scheduled events, ordered by time. The events are stored outside the heap, which keeps reordering cheap.
 #[derive(Default)]
 struct Queue {
     order: BinaryHeap<Reverse<(Duration, u64, usize)>>,
@@ -140,11 +140,12 @@ pub struct World {
     pub(crate) groups: Vec<Group>,
     /// Offset of the newest metadata record that is known to be committed.
     pub(crate) table_at: Offset,
-    /// Number of brokers registered in the metadata up to `table_at`.
+    /// Number of registered brokers, according to the newest committed metadata.
     pub(crate) registered: usize,
-    /// Feature level of the cluster in the metadata up to `table_at`.
+    /// Feature level of the cluster, according to the newest committed metadata.
     pub(crate) feature_level: u32,
-    /// New replicas of recovered partitions that have not been opened yet. Each has the replica whose log it continues.
+    /// Replicas that a forced recovery has created and that are not open yet. Each is paired with the surviving replica
+    /// whose log it takes over.
     pub(crate) recovering: Vec<(Listener, ReplicaId)>,
     pub(crate) clients: Vec<Client>,
     /// Time of each client's next step. `None` if none is scheduled.
@@ -158,7 +159,7 @@ pub struct World {
     lives: u64,
     elected: BTreeMap<(usize, u64), ReplicaId>,
     last_index: BTreeMap<Listener, u64>,
-    /// Committed entries of each partition by index. An entry has its term, and the offset after it.
+    /// Term and end offset of each committed entry, indexed first by partition and then by Raft index.
     committed: Vec<Vec<Option<(Term, Offset)>>>,
     /// Committed batches with records, for each partition. The key is a batch's first offset, the value is the offset
     /// after its last one.
@@ -169,8 +170,8 @@ pub struct World {
     pub(crate) keyed: KeyedLog,
     pub(crate) strikes: Strikes,
     pub(crate) behind: Option<Behind>,
-    /// Copies of sent appends and vote requests, each with its sender and receiver. `None` unless a scenario needs
-    /// them.
+    /// Raft appends and vote requests that a scenario test records to deliver again later, each with its sender and
+    /// receiver. `None` while recording is off.
     pub(crate) copies: Option<Vec<(usize, usize, GroupMessage)>>,
     pub(crate) settled_at: Vec<u64>,
     pub(crate) is_healing: bool,
@@ -284,7 +285,8 @@ impl World {
         is_so(self)
     }
 
-    /// Ends all faults, waits until the cluster is healthy, reads all records, and checks the history.
+    /// Ends all faults, waits until the cluster is healthy, and reads all records. Then checks everything that clients
+    /// sent and received for anomalies.
     pub fn finish(mut self) -> Report {
         self.heal();
         let until = self.now + WELL_WITHIN;
@@ -619,16 +621,16 @@ impl World {
         }
     }
 
-    /// Returns whether the `raft` crate has panicked because it could not read its log, and the disk had a reason to
-    /// fail. The crate has no other way to report such an error. The shard opens the replica again.
+    /// Returns whether `panic` is a failed log read in the `raft` crate that an injected disk fault can explain. Such a
+    /// panic is expected: the crate cannot report the error otherwise, and the shard reopens the replica.
     fn could_not_read(&self, broker: usize, panic: &str) -> bool {
         let it = &self.brokers[broker];
         let may_fail = it.disk.is_crashed() || it.rots || it.disk.counts().faults > 0;
         may_fail && panic.contains(UNREADABLE)
     }
 
-    /// Handles new replicas of recovered partitions on this broker. Determines the entry up to which the log agrees
-    /// with the committed entries. Committed entries after it no longer count.
+    /// Finds replicas on this broker that have just opened after a forced recovery. Determines which committed entries
+    /// survived in each log, and tells the invariants and clients that the later entries are lost.
     fn look_for_recovered(&mut self, running: &Running) {
         for replica in running.shards.replicas() {
             let who = Listener { tp: replica.config().tp, replica: replica.config().replica };
@@ -671,7 +673,8 @@ impl World {
         }
     }
 
-    /// Sends the messages that a broker has produced in this step, and schedules its next round.
+    /// Finishes a broker's simulation step: sends its queued Raft messages and responses, and schedules its further
+    /// work. Restarts the broker if it crashed or stopped during the step.
     pub(crate) fn after(&mut self, broker: usize) {
         if self.brokers[broker].disk.is_crashed() {
             // The broker crashed in the middle of this step, so its messages are lost.
@@ -707,7 +710,7 @@ impl World {
         self.wake(broker);
     }
 
-    /// Schedules the next round of a broker's shards.
+    /// Schedules the next iteration of the event loop of a broker's shards.
     fn wake(&mut self, broker: usize) {
         let jitter = self.random.micros(5, 120);
         let it = &mut self.brokers[broker];
@@ -930,8 +933,8 @@ impl World {
         self.after(broker);
     }
 
-    /// Sometimes flips a bit in the answer to a request for a range of a log. This imitates damage that no checksum of
-    /// the network detects.
+    /// Occasionally flips a bit in log data that one replica has fetched from another. This simulates corruption that
+    /// network checksums miss.
     fn perhaps_damaged(&mut self, answer: Result<PullAnswer, Error>) -> Result<PullAnswer, Error> {
         match answer {
             Ok(PullAnswer::Batches { bytes, next, commit }) if !self.is_healing && self.random.one_in(40) => {
@@ -1069,7 +1072,8 @@ impl World {
         self.wake(broker);
     }
 
-    /// Records that a partition has exactly the replicas that the metadata wants, and that all of them are in sync.
+    /// Records that a partition's Raft membership matches its assignment in the metadata, and that all replicas are in
+    /// sync.
     pub(crate) fn on_settled(&mut self, group: usize) {
         self.settled_at[group] = self.groups[group].version;
         let places: Vec<_> = self.groups[group].places().map(|place| place.replica).collect();
@@ -1144,7 +1148,7 @@ pub fn take_panic() -> Option<String> {
     PANIC.with(|heard| heard.borrow_mut().take())
 }
 
-/// Returns a number for the trace that depends on the kind and the content of a message.
+/// Returns a hash of a Raft message's kind and main fields, for the trace of the run.
 fn kind_of(body: &PeerBody) -> u64 {
     let of = |numbers: [u64; 3]| numbers.into_iter().fold(7_u64, |hash, number| mix(hash.wrapping_mul(31) ^ number));
     match body {

@@ -51,12 +51,12 @@ pub(crate) struct MemberView {
     pub owned: Vec<TopicPartition>,
     /// Partitions that the member must give up but still owns.
     pub revoking: Vec<TopicPartition>,
-    /// Offset of the last record that changed the member.
+    /// Offset of the last record in the coordinator's log that changed this member's state.
     pub changed_at: Offset,
 }
 
 impl LogMachine {
-    /// Returns the state machine of a topic with records. It forgets producers that were idle for the time
+    /// Returns the state machine for a partition of a user topic. It forgets a producer that has been idle for
     /// `expiration`.
     pub(crate) fn forgetful_records(expiration: Duration) -> Self {
         Self(PartitionMachine::Records(Box::new(Producers::new(expiration))))
@@ -98,8 +98,8 @@ impl GroupsView {
         })
     }
 
-    /// Returns the offset that a group has committed for a partition, and whether no transaction has a pending offset
-    /// for it.
+    /// Returns a group's committed offset for `tp`, and whether that offset is stable. It is stable unless an open
+    /// transaction has a pending offset for `tp`.
     pub(crate) fn offset(&self, group: &str, tp: TopicPartition) -> (Option<Offset>, bool) {
         self.0.with(|table| {
             let known = table.group(group);
@@ -136,12 +136,12 @@ pub(crate) enum Answered {
     Offsets(Vec<(TopicPartition, Error)>),
     /// Only a part of the command was carried out. Submit it again for the next part.
     More,
-    /// Answer of a coordinator of another kind.
+    /// The result came from neither a transaction coordinator nor a group coordinator.
     Other,
 }
 
 impl Answer {
-    /// Extracts the result from the answer.
+    /// Converts a coordinator's reply to the simplified form that the simulator uses.
     pub(crate) fn told(self) -> Answered {
         match self.0 {
             PartitionReply::Transactions(reply) => match reply {
@@ -170,7 +170,7 @@ pub(crate) struct Joining {
     pub group: String,
     /// Member id.
     pub member: String,
-    /// 0 to join as a new member. Otherwise the epoch of the membership that the member continues.
+    /// Current member epoch if the member is rejoining. 0 for a new member.
     pub epoch: i32,
     /// Instance id of a static member. Empty for a dynamic member.
     pub instance: String,
@@ -180,7 +180,7 @@ pub(crate) struct Joining {
     pub session_timeout: Duration,
     /// Time in which the member must give up partitions that the coordinator takes away from it.
     pub rebalance_timeout: Duration,
-    /// Partitions that the member still owns from before.
+    /// Partitions that a rejoining member still owns.
     pub owned: Vec<TopicPartition>,
 }
 
@@ -193,8 +193,8 @@ impl Command {
         Self(PartitionCommand::Groups(command))
     }
 
-    /// Returns the command with which a producer begins to use a transactional id. `fresh` is the producer id that it
-    /// gets if it needs a new one.
+    /// Returns the command that initializes a transactional producer, like Kafka's `InitProducerId`. The coordinator
+    /// assigns `fresh` if a new producer id is needed.
     pub(crate) fn init_transactions(id: &str, timeout: Duration, fresh: ProducerId) -> Self {
         Self::transactions(TransactionCommand::Init { id: id.to_owned(), timeout, fresh })
     }
@@ -277,8 +277,8 @@ impl Command {
         }))
     }
 
-    /// Returns the command that applies a transaction's marker to the pending offsets. Submit it again after
-    /// [`Answered::More`].
+    /// Returns the command that commits or discards a transaction's pending consumer offsets, according to `marker`.
+    /// Submit it again if the result is [`Answered::More`].
     pub(crate) fn end_pending(marker: &Marker) -> Self {
         let Marker { producer_id: producer, producer_epoch: epoch, number, commit, .. } = *marker;
         Self::groups(GroupCommand::EndPending { producer, epoch, number, commit })
@@ -310,7 +310,7 @@ impl EndTurn {
         marker_of(self.0.ending.3, self.0.ending.1)
     }
 
-    /// Handles a partition's answer to the marker.
+    /// Records whether the transaction marker was written to partition `tp`.
     pub(crate) fn take(&mut self, tp: TopicPartition, written: &Result<(), Error>) {
         self.0.take(tp, written);
     }
@@ -322,7 +322,7 @@ impl EndTurn {
     }
 }
 
-/// In-memory state of a coordinator that ends transactions.
+/// A transaction coordinator's in-memory record of the transactions whose markers it must still write.
 #[derive(Debug)]
 pub(crate) struct TransactionDuty(Endings);
 
@@ -345,19 +345,19 @@ impl TransactionDuty {
         due.into_iter().map(Command::transactions).collect()
     }
 
-    /// Begins to end transactions that were committed or aborted, up to the maximum number at the same time. Returns an
-    /// attempt for each of them.
+    /// Returns a first attempt to write markers for each transaction that is waiting to complete its commit or abort.
+    /// At most `ENDING_MAX` transactions are handled at a time.
     pub(crate) fn begin(&mut self, tp: TopicPartition, epoch: LeaderEpoch, view: &TransactionsView) -> Vec<EndTurn> {
         let (turns, _) = view.0.with(|table| begin_decided(&mut self.0, (tp, epoch), table));
         turns.into_iter().map(EndTurn).collect()
     }
 
-    /// Returns the next attempt that must be repeated now. `None` if there is none.
+    /// Returns the next failed attempt to write markers that is due for a retry, if any.
     pub(crate) fn begin_due(&mut self, now: Instant) -> Option<EndTurn> {
         self.0.begin_due(now).map(EndTurn)
     }
 
-    /// Returns when the next attempt must be repeated. `None` if there is none.
+    /// Returns when the next retry of writing markers is due. `None` if no retry is scheduled.
     pub(crate) fn next_due(&self) -> Option<Instant> {
         self.0.next_due()
     }
@@ -373,7 +373,7 @@ impl TransactionDuty {
     }
 }
 
-/// In-memory state of a coordinator of consumer groups. It is valid for one leadership.
+/// In-memory state of a group coordinator. It is discarded when the coordinator's leadership ends.
 #[derive(Debug)]
 pub(crate) struct GroupDuty {
     present: BTreeMap<(Arc<str>, Arc<str>), MemberLiveness>,
@@ -388,7 +388,7 @@ impl GroupDuty {
         duty
     }
 
-    /// Records that the coordinator has received a message from a member.
+    /// Records a heartbeat or join request from a group member, which renews its session.
     pub(crate) fn heard(&mut self, group: &str, member: &str, now: Instant) {
         self.present.entry((group.into(), member.into())).or_insert_with(|| MemberLiveness::new(now)).note_message(now);
     }
@@ -405,8 +405,8 @@ impl GroupDuty {
         });
     }
 
-    /// Returns the commands that the coordinator must submit now. They remove members that are silent or keep
-    /// partitions for too long, and assign partitions again after a change.
+    /// Returns the commands that the group coordinator must submit now. They remove members whose session or rebalance
+    /// timeout has expired, and rebalance groups that have changed.
     pub(crate) fn due(&mut self, view: &GroupsView, metadata: &MetadataView, now: Instant) -> Vec<Command> {
         self.look(view, now);
         view.0.with(|table| {

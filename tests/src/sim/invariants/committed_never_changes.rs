@@ -7,7 +7,7 @@ use flowstone_protocol::{Offset, Term, TopicPartition};
 use super::super::machine::{CommittedEntry, Heard, Listener};
 use super::{Cut, Held, Invariant};
 
-/// Values by which two committed entries are compared.
+/// The fields that must match for two committed entries to count as the same entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Identity {
     term: Term,

@@ -14,7 +14,8 @@ use super::{Cut, Held, Invariant, Sight};
 struct Flushed {
     index: RaftIndex,
     epochs: Vec<EpochStart>,
-    /// Whether the replica ended in its last round. It may have flushed further entries in that round.
+    /// Whether the replica has stopped since it was last checked, so that it may have flushed more than is recorded
+    /// here.
     is_unknown: bool,
 }
 

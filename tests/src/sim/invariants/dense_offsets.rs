@@ -1,6 +1,5 @@
-//! Invariant: in a log whose control batches take no offsets, only records and transaction markers take offsets,
-//! beginning at 0. A log never changes the form of its control batches. Another invariant checks that offsets have no
-//! gaps.
+//! Invariant: offsets begin at 0, and records and transaction markers always occupy offsets. Within one log, the other
+//! control batches either all occupy offsets or none does. A separate invariant checks that offsets have no gaps.
 
 use std::collections::BTreeMap;
 

@@ -18,8 +18,8 @@ pub(super) struct LogMatching {
     entries: BTreeMap<(TopicPartition, u64, u64), (u64, u64)>,
 }
 
-/// Returns a hash of an entry's content. It excludes the fields that appending sets, so it is the same on every
-/// replica.
+/// Returns a hash of an entry's content. The hash is the same on every replica, because it omits the header fields that
+/// are filled in when the entry is appended.
 fn content(entry: &LogEntry) -> u64 {
     match &entry.body {
         EntryBody::Batch(batch) => BatchHeader::parse(batch)

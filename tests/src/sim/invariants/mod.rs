@@ -23,24 +23,24 @@ use super::machine::{Heard, Listener, SimMachine};
 /// Result of checking an invariant. The error says what was expected and what was found.
 pub(crate) type Held = Result<(), String>;
 
-/// Last entry that a partition has kept after it was recovered without its majority.
+/// Point up to which a partition's log survived a forced recovery from the loss of its majority.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Cut {
-    /// Index of the last entry that the partition has kept.
+    /// Raft index of the last entry that survived the partition's forced recovery.
     pub(crate) index: u64,
-    /// Offset after the last entry that the partition has kept.
+    /// Offset after the last entry that survived the partition's forced recovery.
     pub(crate) offset: Offset,
 }
 
-/// State of a replica when it is checked, after a round of its shard.
+/// A replica and its current status, as passed to the invariant checks.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Sight<'a> {
     pub(crate) who: Listener,
     pub(crate) replica: &'a Replica<SimMachine>,
     pub(crate) status: &'a ReplicaStatus,
-    /// Number of this opening of the replica. It is different each time the replica is opened.
+    /// Number that changes each time the replica is reopened.
     pub(crate) life: u64,
-    /// Whether written entries count as flushed, because of the topic's flush mode.
+    /// Whether the topic has `flowstone.flush=relaxed`, so that entries count as flushed as soon as they are written.
     pub(crate) is_relaxed: bool,
 }
 
@@ -53,15 +53,14 @@ impl Sight<'_> {
 /// State of a replica when it was last checked.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Seen {
-    /// The same as [`Sight::life`].
+    /// Number that changes each time the replica is reopened.
     pub(crate) life: u64,
-    /// State of the replica when it was last checked. If it is `None`, the replica is checked again even without a
-    /// change.
+    /// Summary of the replica's state at the last invariant check. `None` forces another check.
     pub(crate) glance: Option<Glance>,
 }
 
-/// The part of a replica's state that [`Invariant::replica`] depends on, except for committed entries. Most replicas do
-/// not change in a round, so they need not be checked again.
+/// Summary of the replica state that [`Invariant::replica`] reads, apart from committed entries. The simulator skips
+/// that check while the summary is unchanged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Glance {
     role: Role,
@@ -70,8 +69,8 @@ pub(crate) struct Glance {
     log_start: Offset,
     high_watermark: Offset,
     last: RaftIndex,
-    /// Last leader epoch in the log. It changes when entries are replaced by the same number of entries of a different
-    /// leader.
+    /// Last leader epoch in the log. It reveals that a new leader has overwritten entries even if the log's length is
+    /// unchanged.
     epoch: Option<EpochStart>,
     flushed: RaftIndex,
     answered_for: RaftIndex,
@@ -97,7 +96,7 @@ impl Glance {
 /// A guarantee that must hold after every step. Its methods observe all events, and return an error if the guarantee is
 /// violated.
 pub(crate) trait Invariant: Debug {
-    /// Checks a replica after a round of its shard.
+    /// Checks a replica whose state has changed since the previous check.
     fn replica(&mut self, _sight: &Sight<'_>) -> Held {
         Ok(())
     }
@@ -112,7 +111,7 @@ pub(crate) trait Invariant: Debug {
         Ok(())
     }
 
-    /// Checks an acknowledgement with `acks=quorum`. It covers all entries below this offset.
+    /// Checks an `acks=quorum` acknowledgement to a producer. `_next` is the offset after the acknowledged batch.
     fn acknowledged(&mut self, _tp: TopicPartition, _next: Offset) -> Held {
         Ok(())
     }
@@ -120,7 +119,8 @@ pub(crate) trait Invariant: Debug {
     /// Forgets the entries and votes of a replica, because its disk was wiped or damaged.
     fn damaged(&mut self, _who: Listener) {}
 
-    /// Forgets all entries after `cut`, because the partition was recovered without its majority.
+    /// Forgets the entries after `_cut`, which were lost when the partition was recovered from the loss of its
+    /// majority.
     fn recovered(&mut self, _tp: TopicPartition, _cut: Cut) {}
 
     /// Checks a replica at the end of a run, when all faults have ended and no message is in transit.
@@ -128,7 +128,7 @@ pub(crate) trait Invariant: Debug {
         Ok(())
     }
 
-    /// Records that a replica ended in this round. Its last actions in the round were not checked.
+    /// Records that a replica has closed or failed. Whatever it did after the previous check went unobserved.
     fn ended(&mut self, _who: Listener) {}
 
     /// Records that a replica crashed in the middle of a disk operation. It is unknown whether the operation took

@@ -8,10 +8,9 @@ use flowstone_protocol::{RaftIndex, ReplicaId, TopicPartition};
 use super::super::machine::Listener;
 use super::{Held, Invariant, Sight};
 
-/// Maximum number of entries that are appended while a replica is promoted.
+/// Number of entries by which a new voter may lag because the leader kept appending during the promotion.
 const UNDER_WAY_MAX: u64 = 600;
-/// Maximum number of further entries that a replica may lack and still count as in sync. These entries have already
-/// been sent to it.
+/// Number of entries that may be in flight to a replica while it still counts as in sync.
 const IN_SYNC_MAX: u64 = 4_096;
 
 #[derive(Debug, Default)]

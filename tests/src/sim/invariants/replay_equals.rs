@@ -23,9 +23,10 @@ struct Replay {
     machine: LogMachine,
     /// All committed entries from the first one on. They are used to start a new replay.
     entries: Vec<CommittedEntry>,
-    /// States after some of the entries, by index.
+    /// Checkpoints of the replayed state, keyed by the Raft index at which they were taken.
     states: BTreeMap<u64, Bytes>,
-    /// Whether an entry is missing. This happens if all replicas that had committed the entry crashed at that moment.
+    /// Whether the replay has missed a committed entry. This happens if every replica that applied the entry crashed
+    /// before the simulator observed it.
     has_gap: bool,
 }
 
