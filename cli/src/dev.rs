@@ -19,7 +19,7 @@ use std::time::Instant;
 
 /// Port for clients if none is given.
 const PORT: u16 = 7070;
-/// Highest port for clients that leaves two more ports, for peers and admin HTTP.
+/// Highest allowed client port. The two ports after it are needed for peers and admin HTTP.
 const PORT_MAX: u16 = u16::MAX - 2;
 /// Difference between the ports of one broker and the ports of the next broker.
 const PORTS_APART: u16 = 100;

@@ -43,16 +43,17 @@ use crate::varint::{varint_bytes, write_varint};
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[repr(i16)]
 pub enum ControlFormat {
-    /// Each batch takes one offset, which readers skip.
+    /// Each control batch occupies one offset, which consumers see as a gap.
     #[default]
     WithOffset = 1,
-    /// The batches take no offset: their last offset delta is -1, and their base offset is that of the next record. No
-    /// reader gets them. So the first record has offset 0, and the last offset is that of a record or marker.
+    /// Control batches occupy no offset and are never sent to consumers. Their last offset delta is -1, and their base
+    /// offset is that of the next record. So the first record has offset 0, and the log's last offset always belongs to
+    /// a record or a transaction marker.
     WithoutOffset = 2,
 }
 
 impl ControlFormat {
-    /// Returns the version that control values have in this format.
+    /// Returns the version number that identifies this format in a control record's value.
     pub const fn version(self) -> i16 {
         self as i16
     }
@@ -181,8 +182,8 @@ pub fn encode_control(
     seal(batch, &header)
 }
 
-/// Decodes one whole control batch. Checks its CRC and form, and that the header has the same offset and epoch as the
-/// value.
+/// Decodes one whole control batch. Checks its CRC and structure, and that the offset and epoch in the batch header
+/// match their copies in the record's value.
 pub fn decode_control(batch: &[u8]) -> Result<ControlRecord, BatchError> {
     verify_crc(batch)?;
     let header = BatchHeader::parse(batch)?;
@@ -246,11 +247,12 @@ pub struct Marker {
     pub producer_id: ProducerId,
     /// Epoch of the producer's next transaction. Later writes with a lower epoch are refused.
     pub producer_epoch: ProducerEpoch,
-    /// Number of the transaction, if the next one has the same epoch; `None` if the epoch grows.
+    /// Number that tells this transaction apart from others of the same producer epoch. `None` if ending the
+    /// transaction bumps the epoch.
     pub number: Option<TransactionNumber>,
     /// Whether the transaction committed; if not, readers skip its records.
     pub commit: bool,
-    /// Leader epoch of the coordinator's partition. It shows which of two coordinators is newer.
+    /// Leader epoch of the transaction coordinator that sent the marker. Used to fence a deposed coordinator.
     pub coordinator_epoch: LeaderEpoch,
 }
 

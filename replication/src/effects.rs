@@ -36,7 +36,7 @@ pub enum Event<M: Machine> {
     },
     /// Read record batches.
     Read {
-        /// First offset to read, and limits for the answer.
+        /// First offset to read, size limit and other options of the read.
         request: ReadRequest,
         /// Channel for the batches.
         reply: Reply<Result<ReadAnswer, Error>>,
@@ -88,7 +88,7 @@ pub enum Event<M: Machine> {
         /// Channel for the high watermark.
         reply: Reply<Result<Offset, Error>>,
     },
-    /// The broker of these replicas cannot be reached at the moment. Messages that were sent to them are lost.
+    /// The listed peer replicas are on a broker that is currently unreachable. Messages sent to them are lost.
     Unreachable(Vec<ReplicaId>),
     /// The leader's process is gone, so an election should begin soon.
     LeaderGone,
@@ -100,7 +100,7 @@ pub enum Event<M: Machine> {
     Pulled(Pulled),
     /// Completion of the log flush that [`Effects::flush`] requested.
     Flushed(FlushDone),
-    /// The hard state with this number and all earlier hard states are flushed.
+    /// All hard-state writes (term and vote) up to and including this sequence number are flushed.
     HardStateFlushed(HardStateNumber),
     /// Completion of the checkpoint that [`Effects::checkpoint`] requested.
     CheckpointWritten(CheckpointDone),
@@ -123,7 +123,8 @@ pub enum Event<M: Machine> {
 }
 
 impl<M: Machine> Event<M> {
-    /// Returns the answer `error` for the event's caller. `None` if the event has no caller.
+    /// Rejects the request in this event by building a response that carries `error`. Returns `None` if the event
+    /// expects no response.
     pub(crate) fn refused(self, error: Error) -> Option<Answer<M>> {
         Some(match self {
             Self::Produce(Produce { reply, permit, .. }) => Answer::Produce { reply, result: Err(error), permit },
@@ -173,12 +174,12 @@ pub struct HardStateNumber(pub(crate) u64);
 pub struct Effects<M: Machine> {
     /// Messages to other replicas that may be sent before this replica's own flush.
     pub send_now: Vec<PeerMessage>,
-    /// Messages to other replicas that had to wait for a flush, which is done: votes, and a follower's answers.
+    /// Messages to other replicas that were held back for a flush and can now be sent: votes and follower responses.
     pub send_flushed: Vec<PeerMessage>,
     /// Term and vote to append to the hard-state file and to flush. [`Event::HardStateFlushed`] must follow.
     pub hard_state: Option<(HardStateNumber, HardState)>,
-    /// New flushed index of the log, to be appended to the hard-state file and flushed within a second. No other effect
-    /// waits for that flush.
+    /// Hard state that records how far the log is flushed. It must be appended to the hard-state file and flushed
+    /// within a second. No other effect waits for this.
     pub flushed: Option<HardState>,
     /// Flush of the log to run, which covers every entry written so far. [`Event::Flushed`] must follow. At most one
     /// flush of a log is in progress.
@@ -194,7 +195,7 @@ pub struct Effects<M: Machine> {
     pub lookups: Vec<LookupOrder>,
     /// Reads of entries that followers need, to run on a thread pool. [`Event::Fetched`] must follow.
     pub fetches: Vec<FetchOrder>,
-    /// Count of the log's records, to run on a thread pool. [`Event::Counted`] must follow.
+    /// Job that counts the log's records, to run on a thread pool. Its result must come back as [`Event::Counted`].
     pub count: Option<CountOrder>,
     /// Snapshot transfer to start: the leader cannot send the missing entries as appends, so this replica must copy the
     /// committed log up to an index.
@@ -437,12 +438,11 @@ impl LookupOrder {
 /// Kind of an offset lookup that needs the disk.
 #[derive(Debug)]
 pub enum LookupWork {
-    /// Find a record by its timestamp or by the number of records after it.
+    /// Find a record either by timestamp or by counting records back from the end of the log.
     Find(LookupTicket),
-    /// Find the record that is a given number of readable records before the end. Records of aborted transactions are
-    /// not readable.
+    /// Find the nth record from the end of the log, not counting records of aborted transactions.
     FindVisible(VisibleFromEnd),
-    /// Count the readable records from an offset on. Records of aborted transactions are not readable.
+    /// Count the records from an offset onwards, excluding those of aborted transactions.
     Count {
         /// Offset of the first record to count.
         from: Offset,
@@ -473,11 +473,11 @@ pub struct FetchOrder {
     pub last: RaftIndex,
     /// Maximum number of bytes to read. The first entry is returned whatever its size.
     pub max_bytes: u32,
-    /// Context that the Raft crate needs back with the entries.
+    /// Opaque token from the `raft` crate, which must be passed back to it once the entries are read.
     pub(crate) context: FetchContext,
 }
 
-/// Context that the Raft crate needs back with the entries.
+/// Opaque token that the `raft` crate issues for an asynchronous read of log entries and expects back afterwards.
 #[derive(Debug)]
 pub(crate) struct FetchContext(pub(crate) raft::GetEntriesContext);
 

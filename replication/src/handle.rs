@@ -1,4 +1,4 @@
-//! [`ReplicaHandle`]: the interface through which services call a replica.
+//! [`ReplicaHandle`]: the interface through which the rest of the broker sends requests to a replica.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -18,8 +18,8 @@ use crate::request::{
 use crate::state_machine::Machine;
 use crate::status_cell::StatusCell;
 
-/// Handle to call a replica from any thread. Cheap to clone. Calls with a [`Reply`] return at once, and the answer goes
-/// to that reply.
+/// Handle for sending requests to a replica from any thread. Cheap to clone. Methods that take a [`Reply`] return
+/// immediately and deliver their result through it later.
 #[derive(Debug)]
 pub struct ReplicaHandle<M: Machine> {
     pub(crate) port: Arc<Port<M>>,
@@ -45,23 +45,22 @@ impl<M: Machine> ReplicaHandle<M> {
         self.status.read()
     }
 
-    /// Returns whether a flush of the replica's shard recently took, or still takes, about as long as an election.
-    /// Leadership that was transferred away for this reason should not return yet.
+    /// Returns whether a recent or ongoing flush for any replica on the same shard thread has taken about as long as an
+    /// election. While this is true, leadership should not be moved back to this replica.
     pub fn is_disk_slow(&self, now: Instant) -> bool {
         self.port.counters.is_disk_slow(now)
     }
 
-    /// Returns the tick of the shard at which the Raft group was quiesced. The tick is never 0. `None` if the group is
-    /// not quiesced. In a quiesced group all members are alive and have every entry. The tick changes whenever the
-    /// group is quiesced again.
+    /// Returns when the Raft group was last quiesced, as a nonzero tick count of the shard thread. Returns `None` if
+    /// the group is not quiesced now. A quiesced group is idle: all members are alive and have every entry.
     pub fn quiesced_since(&self) -> Option<u64> {
         self.status.quiesced_since()
     }
 
-    /// Waits until the replica leads and serves.
+    /// Waits until the replica is the leader and ready to serve requests.
     ///
     /// # Errors
-    /// `QUARANTINED` if the replica is quarantined, so that it will never serve.
+    /// `QUARANTINED` if the replica was taken out of service because its data is missing or damaged.
     pub async fn ready(&self) -> Result<(), Error> {
         loop {
             // Registered before the check, so that a change in between is not missed.
@@ -90,8 +89,8 @@ impl<M: Machine> ReplicaHandle<M> {
         }
     }
 
-    /// Like [`Self::changed`], but also returns when the high watermark or the last stable offset differs from `seen`.
-    /// Unlike a parked read, this sends no message to the shard, and dropping the future leaves nothing behind.
+    /// Waits until role, term, leader, health, high watermark or last stable offset differ from `seen`, and returns the
+    /// new status. Sends no message to the shard thread, so dropping the future needs no cleanup.
     pub async fn progressed(&self, seen: &ReplicaStatus) -> ReplicaStatus {
         loop {
             // Registered before the check, as above.
@@ -107,18 +106,18 @@ impl<M: Machine> ReplicaHandle<M> {
         }
     }
 
-    /// Waits until `bytes` of the shard's memory budget are free, and reserves them. Callers are served in order. A
-    /// request for more than the whole budget reserves all of it.
+    /// Waits until `bytes` of the shard thread's memory budget are free, and reserves them. Callers are served in
+    /// order. A request for more than the whole budget reserves all of it.
     pub async fn reserve(&self, bytes: usize) -> Permit {
         self.port.budget.reserve(bytes).await
     }
 
-    /// Reserves `bytes` of the shard's memory budget if they are free now; else returns `None`.
+    /// Reserves `bytes` of the shard thread's memory budget if they are free now; else returns `None`.
     pub fn try_reserve(&self, bytes: usize) -> Option<Permit> {
         self.port.budget.try_reserve(bytes)
     }
 
-    /// Appends a client's batch, which must be validated. Batches of one caller are appended in the order of the calls.
+    /// Appends a client's batch, which the caller must have validated. One caller's batches are appended in call order.
     pub fn produce(
         &self,
         batch: Bytes,
@@ -130,19 +129,20 @@ impl<M: Machine> ReplicaHandle<M> {
         self.append(Produce { batch, header, number: None, acks, permit, reply });
     }
 
-    /// Like [`Self::produce`], for a batch that may belong to a numbered transaction.
+    /// Appends a client's validated batch. Unlike [`Self::produce`], this lets the caller set the transaction number.
     pub fn append(&self, produce: Produce) {
         self.send(Event::Produce(produce));
     }
 
-    /// Executes a command of a coordinator. The answer is sent once the command's result is committed.
+    /// Runs `command` on the replica's state machine, such as a group coordinator. `reply` gets the result once the
+    /// command's records are committed.
     pub fn command(&self, command: M::Command, reply: Reply<Result<M::Reply, Error>>) {
         self.send(Event::Command { command, reply });
     }
 
-    /// Appends a transaction's commit or abort marker to this partition. Leader only. The answer is sent once the
-    /// marker is committed, or at once if it already was. Errors: `PRODUCER_FENCED` if the producer has begun a later
-    /// transaction, `NOT_COORDINATOR` if a newer coordinator has written a marker.
+    /// Appends a transaction's commit or abort marker to this partition. Leader only. `reply` is called once the marker
+    /// is committed, immediately for a retry of a committed marker. Errors: `PRODUCER_FENCED` if the producer has begun
+    /// a later transaction, `NOT_COORDINATOR` if a newer coordinator has written a marker.
     pub fn marker(&self, marker: Marker, reply: Reply<Result<(), Error>>) {
         self.send(Event::Marker { marker, reply });
     }
@@ -152,40 +152,40 @@ impl<M: Machine> ReplicaHandle<M> {
         self.send(Event::Read { request, reply });
     }
 
-    /// Reports that a read found damaged data at `offset`. The shard checks it, and repairs it if there are other
-    /// replicas.
+    /// Reports that a read found damaged data at `offset`. The shard thread verifies the damage and repairs the log
+    /// from another replica, if there is one.
     pub fn found_corrupt(&self, offset: Offset) {
         // A shard that has stopped repairs nothing.
         drop(self.port.inbox.report(Message::Corrupt { slot: self.slot, offset }));
     }
 
-    /// Looks up an offset. The answer is `None` if the log has no such record or epoch.
+    /// Looks up an offset. `reply` gets `None` if no record or leader epoch matches `query`.
     pub fn list_offset(&self, query: OffsetQuery, reply: Reply<Result<Option<FoundOffset>, Error>>) {
         self.send(Event::ListOffset { query, reply });
     }
 
-    /// Moves the log start forward, which deletes older records. The answer is the new log start, sent once the move is
+    /// Moves the log start forward, which deletes older records. `reply` gets the new log start once the move is
     /// committed. Does nothing if the log start is already at or beyond the target.
     pub fn trim(&self, to: TrimTo, reply: Reply<Result<Offset, Error>>) {
         self.send(Event::Trim { to, reply });
     }
 
-    /// Sets the brokers of the Raft group's other replicas. A broker that has sent a message for a replica takes
-    /// precedence.
+    /// Sets which broker hosts each of the other replicas. If a replica's messages have come from a different broker,
+    /// that broker is used instead.
     pub fn set_peers(&self, peers: Arc<[(ReplicaId, BrokerId)]>) {
         // If the shard has stopped, the next start gets them from the metadata.
         drop(self.port.inbox.report(Message::SetPeers { slot: self.slot, peers }));
     }
 
-    /// Changes the members of the Raft group. Leader only, one change at a time. The answer is sent when the change is
+    /// Changes the members of the Raft group. Leader only, one change at a time. `reply` is called when the change is
     /// applied. Errors: `NOT_LEADER` if another replica leads, `OVERLOADED` while another change is in progress,
     /// `INVALID_REQUEST` for a change that would leave the group without a leader.
     pub fn change_membership(&self, change: MembershipChange, reply: Reply<Result<(), Error>>) {
         self.send(Event::ChangeMembership { change, reply });
     }
 
-    /// Transfers leadership to another voter; to the most suitable one if `to` is `None`. Leader only. The answer is
-    /// sent when another replica leads. Error: `TIMED_OUT` if the voter did not take over in time; then this replica
+    /// Transfers leadership to another voter; to the most suitable one if `to` is `None`. Leader only. `reply` is
+    /// called when another replica leads. Error: `TIMED_OUT` if the voter did not take over in time; then this replica
     /// continues to lead.
     pub fn transfer_leader(&self, to: Option<ReplicaId>, reply: Reply<Result<(), Error>>) {
         self.send(Event::TransferLeader { to, reply });
@@ -203,7 +203,7 @@ impl<M: Machine> ReplicaHandle<M> {
     }
 
     /// Changes settings of the replica. They apply from its next step, or from its next opening if it is not open. The
-    /// change is accepted even if the shard's inbox is full.
+    /// change is accepted even if the shard thread's inbox is full.
     pub fn reconfigure(&self, change: Reconfigure) {
         // If the shard has stopped, the next start gets them from the metadata.
         drop(self.port.inbox.report(Message::Event { slot: self.slot, event: Event::Reconfigure(change) }));

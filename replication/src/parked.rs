@@ -1,4 +1,4 @@
-//! Callers that wait: for the commit of their entry, or for new records at the end of the log.
+//! Queues of delayed requests: writes that wait for their entry to commit, and reads that wait for new records.
 
 use std::collections::VecDeque;
 
@@ -49,15 +49,15 @@ impl<M: Machine> Waiting<M> {
     }
 }
 
-/// Answers that wait for their log entries, in log order. All of them belong to the current leadership, and fail when
-/// it ends.
+/// Responses that a leader holds back until their log entries are committed or flushed, in log order. They all fail if
+/// the leader steps down.
 #[derive(Debug)]
 pub(crate) struct Parked<M: Machine> {
     /// Answers that are sent once their entry is committed and applied.
     committed: VecDeque<(RaftIndex, Waiting<M>)>,
     /// Answers that are sent once the leader's own disk has flushed their entry.
     persisted: VecDeque<(RaftIndex, Waiting<M>)>,
-    /// Shares of the memory budget for entries that are already answered but not committed.
+    /// Memory reservations of produce requests that were acknowledged before their entries were committed.
     permits: VecDeque<(RaftIndex, Permit)>,
 }
 
@@ -133,7 +133,7 @@ type WaitingRead = (ReadRequest, Reply<Result<ReadAnswer, Error>>);
 pub(crate) struct ParkedReads {
     reads: Vec<WaitingRead>,
     reads_max: usize,
-    /// Tick since which the reads wait while the replica has no contact to a leader.
+    /// Tick at which the replica was first found to have waiting reads but no contact with a leader.
     unheard_since: Option<u64>,
 }
 
@@ -146,23 +146,24 @@ impl ParkedReads {
         self.reads.is_empty()
     }
 
-    /// Handles contact to a leader, from which new records may arrive.
+    /// Resets the timer that measures how long reads have waited while the replica has no contact with a leader.
     pub(crate) fn heard(&mut self) {
         self.unheard_since = None;
     }
 
-    /// Returns the tick since which the reads wait without contact to a leader. If they had contact until now, that is
-    /// `now`.
+    /// Returns the tick since which reads have waited while the replica has no contact with a leader. Starts this timer
+    /// at `now` if it is not running.
     pub(crate) fn unheard_since(&mut self, now: u64) -> u64 {
         *self.unheard_since.get_or_insert(now)
     }
 
-    /// Returns whether reads wait without contact to a leader.
+    /// Returns whether reads are waiting while the replica has no contact with a leader.
     pub(crate) fn are_unheard(&self) -> bool {
         self.unheard_since.is_some()
     }
 
-    /// Adds a read that waits for new records. Returns its reply if too many reads wait, not counting abandoned ones.
+    /// Queues a read until new records arrive. Returns `reply` as the error if the queue is still full after dropping
+    /// the reads whose callers are gone.
     pub(crate) fn park(
         &mut self,
         request: ReadRequest,
@@ -185,8 +186,8 @@ impl ParkedReads {
         }
     }
 
-    /// Removes and returns the reads for which there are records now. A read of committed transactions has records if
-    /// it begins below the last stable offset, any other read if it begins below the high watermark.
+    /// Removes and returns the waiting reads that can now return records: `read_committed` reads that start below
+    /// `last_stable_offset`, and other reads that start below `high_watermark`.
     pub(crate) fn take_below(&mut self, high_watermark: Offset, last_stable_offset: Offset) -> Vec<WaitingRead> {
         let has_something =
             |request: &ReadRequest| request.from < if request.committed { last_stable_offset } else { high_watermark };

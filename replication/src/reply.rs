@@ -1,4 +1,4 @@
-//! [`Reply`], which passes an answer to its caller, and [`Permit`], which limits the bytes of requests in progress.
+//! [`Reply`] delivers a request's result to the caller. [`Permit`] limits the memory used by requests in progress.
 
 use std::any::Any;
 use std::fmt;
@@ -6,9 +6,10 @@ use std::sync::{Arc, Weak};
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
-/// Receiver of one answer. It is called at most once, on the thread of a shard or of a thread pool, and must not block.
+/// Callback or channel that delivers a request's result. It is called at most once, on a shard thread or a pool thread,
+/// and must not block.
 ///
-/// If a reply is dropped without an answer, the shards were stopped before the request was done.
+/// If it is dropped without being called, the shard threads stopped before the request completed.
 pub struct Reply<T>(Way<T>);
 
 enum Way<T> {
@@ -19,24 +20,24 @@ enum Way<T> {
 }
 
 impl<T> Reply<T> {
-    /// Creates a reply that calls `then` with the answer.
+    /// Creates a `Reply` that passes the request's result to the callback `then`.
     pub fn new(then: impl FnOnce(T) + Send + 'static) -> Self {
         Self(Way::Call(Box::new(then)))
     }
 
-    /// Creates a reply that calls `then` with the answer as long as `asker` (a connection, for example) exists. After
-    /// that the request counts as abandoned and may be dropped without an answer.
+    /// Creates a `Reply` that passes the request's result to `then` if `asker` (a connection, for example) still
+    /// exists. Once `asker` is dropped, the request counts as abandoned and may be discarded.
     pub fn while_alive<A: Any + Send + Sync>(asker: &Arc<A>, then: impl FnOnce(T) + Send + 'static) -> Self {
         let asker: Weak<A> = Arc::downgrade(asker);
         Self(Way::CallWhile(asker, Box::new(then)))
     }
 
-    /// Creates a reply for an answer that is not needed.
+    /// Creates a `Reply` that discards the request's result.
     pub fn nowhere() -> Self {
         Self(Way::Nowhere)
     }
 
-    /// Sends the answer.
+    /// Delivers `answer` to the caller that made the request.
     pub fn send(self, answer: T) {
         match self.0 {
             Way::Call(then) => then(answer),
@@ -51,7 +52,7 @@ impl<T> Reply<T> {
         }
     }
 
-    /// Returns whether no caller waits for the answer any more.
+    /// Returns whether the caller has stopped waiting for the request's result.
     pub fn is_abandoned(&self) -> bool {
         match &self.0 {
             Way::Call(_) => false,
@@ -74,7 +75,7 @@ impl<T> fmt::Debug for Reply<T> {
     }
 }
 
-/// Share of a shard's memory budget that one request occupies. It is released when it is dropped, after the answer.
+/// Bytes that one request has reserved from a shard thread's memory budget. Dropping the permit releases them.
 #[derive(Debug)]
 pub struct Permit {
     // Kept only for its `Drop`.
@@ -89,7 +90,7 @@ impl Permit {
     }
 }
 
-/// Memory budget of one shard for produce requests in progress.
+/// Limit on the total bytes of produce requests in progress on one shard thread.
 #[derive(Debug, Clone)]
 pub(crate) struct ByteBudget {
     semaphore: Arc<Semaphore>,

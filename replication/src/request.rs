@@ -16,8 +16,7 @@ use crate::reply::{Permit, Reply};
 /// When a produce request is answered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Acks {
-    /// The request is answered at once. `Ok` only means that it was accepted; the service sends no answer to the
-    /// client.
+    /// Kafka's `acks=0`: the replica returns `Ok` as soon as it accepts the batch, and the client gets no response.
     None,
     /// The request is answered when the leader has flushed the batch, or only written it under [`FlushMode::Relaxed`].
     Leader,
@@ -51,7 +50,7 @@ pub struct ReplicaSpec {
     pub flush: FlushMode,
     /// Limits of age and size after which segments are deleted.
     pub retention: RetentionConfig,
-    /// Whether the partition belongs to one of the cluster's internal topics, which may use the disk's reserve.
+    /// Whether the partition belongs to an internal topic. Internal topics may use the emergency disk reserve.
     pub internal: bool,
     /// Format of the control batches in the log. All replicas of a partition have the same format, and it never
     /// changes.
@@ -82,16 +81,16 @@ pub enum Start {
     },
     /// The replica is a learner. It copies the log first and votes once its leader has promoted it.
     Learner,
-    /// The replica is the only voter after the group's majority was lost. It continues the log of another replica, in
-    /// the same directory, under a new id.
+    /// The replica results from a forced recovery after its Raft group lost its majority. It takes over a surviving
+    /// replica's directory and log under a new id, and is the only voter.
     Recovered {
-        /// Replica whose log is continued.
+        /// Id of the surviving replica whose log the new replica takes over.
         from: ReplicaId,
     },
 }
 
 impl Start {
-    /// Returns the start of a replica that is the only voter of its Raft group.
+    /// Returns the start mode for a new Raft group in which `replica` is the only voter.
     pub fn alone(replica: ReplicaId) -> Self {
         Self::FirstVoter { voters: Arc::from([replica]) }
     }
@@ -120,16 +119,16 @@ pub struct ReadRequest {
     pub wait: bool,
     /// Whether a follower may answer with the records that it knows to be committed.
     pub any_replica: bool,
-    /// Highest high watermark that the reader has seen on any replica. A replica that is behind it waits if `wait` is
-    /// set, or else returns a retriable error. It never returns "offset out of range".
+    /// Largest high watermark that the consumer has seen on any replica. It lets a lagging replica wait (if `wait` is
+    /// set) or return a retriable error, instead of returning "offset out of range".
     pub known_high_watermark: Option<Offset>,
-    /// Whether to read only up to the last stable offset, and to return the aborted transactions below it. The end of
-    /// the readable data is then the last stable offset instead of the high watermark.
+    /// Whether the isolation level is `read_committed`. If so, the read stops at the last stable offset instead of the
+    /// high watermark, and the response lists the aborted transactions.
     pub committed: bool,
 }
 
 impl ReadRequest {
-    /// Creates a read from the leader.
+    /// Creates a `read_uncommitted` request that only the leader may serve and that does not wait for new records.
     pub const fn new(from: Offset, max_bytes: usize) -> Self {
         Self {
             from,
@@ -146,7 +145,7 @@ impl ReadRequest {
 /// Answer to a read.
 #[derive(Debug)]
 pub struct ReadAnswer {
-    /// Whole batches that are not verified yet. The service calls [`ReadBytes::verify`] on its own thread.
+    /// Whole batches whose CRCs are not checked yet. The caller must run [`ReadBytes::verify`], off the shard thread.
     pub bytes: ReadBytes,
     /// First offset that can be read.
     pub log_start: Offset,
@@ -154,8 +153,8 @@ pub struct ReadAnswer {
     pub high_watermark: Offset,
     /// First offset of the oldest open transaction; the high watermark if none is open.
     pub last_stable_offset: Offset,
-    /// With [`ReadRequest::committed`]: the aborted transactions that have batches in `bytes`, as producer and first
-    /// offset.
+    /// Producer id and first offset of each aborted transaction that has batches in `bytes`. Empty unless
+    /// [`ReadRequest::committed`] was set.
     pub aborted: Vec<(ProducerId, Offset)>,
 }
 
@@ -170,13 +169,14 @@ pub enum OffsetQuery {
     Timestamp(Timestamp),
     /// The first record with the highest timestamp.
     MaxTimestamp,
-    /// The end of the newest leader epoch up to this one. Finds nothing if the epoch is newer than the log's last.
+    /// The end offset of the given leader epoch, or of the closest earlier epoch in the log. Finds nothing if the given
+    /// epoch is newer than every epoch in the log.
     EpochEnd(LeaderEpoch),
     /// The offset of the record that is this many records before the end; the log start if there are fewer. Control
     /// records and records of aborted transactions are not counted.
     RecordsFromEnd(u64),
-    /// As `RecordsFromEnd`, but records of aborted transactions are counted, as readers of uncommitted records receive
-    /// them.
+    /// The offset of the nth record from the end as a `read_uncommitted` consumer sees the log, so records of aborted
+    /// transactions are counted.
     UncommittedFromEnd(u64),
     /// The given offset itself, together with the number of records from it to the high watermark. Control records and
     /// records of aborted transactions are not counted.
@@ -217,7 +217,7 @@ pub enum Role {
     Candidate,
     /// The replica leads but does not serve yet: the first entry of its term is not committed.
     Elected,
-    /// The replica leads and serves.
+    /// The replica is the leader and serves requests.
     Leader,
     /// The replica follows a leader and does not vote.
     Learner,
@@ -226,12 +226,12 @@ pub enum Role {
     Pulling,
 }
 
-/// Whether a replica works, and why not.
+/// Whether a replica is healthy and, if not, what is wrong.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Health {
     /// The replica works.
     Ok,
-    /// The replica serves reads and refuses writes until there is disk space. It continues by itself when there is.
+    /// The disk is full. The replica serves reads but refuses writes, and recovers automatically once space is freed.
     DiskFull,
     /// A write or flush failed. The replica is reopened automatically.
     Failed {
@@ -243,8 +243,8 @@ pub enum Health {
         /// Which data is missing or unreadable, and what the operator can do.
         message: String,
     },
-    /// Acknowledged data is missing, unreadable or in doubt, and the group has other replicas. This replica can never
-    /// vote again under its id, and must be replaced by one with a new id.
+    /// The replica has lost, or may have lost, acknowledged data, so letting it vote again would be unsafe. It must be
+    /// replaced by a replica with a new id. Occurs only in Raft groups that have other replicas.
     Lost {
         /// Which data is missing or unreadable.
         message: String,
@@ -289,7 +289,7 @@ pub struct ReplicaStatus {
 }
 
 impl ReplicaStatus {
-    /// Returns whether the replica leads and serves.
+    /// Returns whether the replica is the leader and ready to serve requests.
     pub fn is_ready(&self) -> bool {
         self.role == Role::Leader
     }
@@ -317,14 +317,15 @@ pub struct GroupStatus {
     pub membership: Membership,
     /// Status of each member, the leader included. Empty if this replica does not lead.
     pub members: Vec<MemberStatus>,
-    /// Whether the newest membership change was followed by an empty one and both are committed.
+    /// Whether a majority is certain to know that the latest membership change is committed. This holds once an empty
+    /// membership change that follows it is committed too.
     ///
     /// Only then may the files of a removed replica be deleted. A majority then has an entry in its log which proves
     /// that the removal is committed. Before that, a voter that restarts may not know about the removal, and may still
     /// request the removed replica's vote.
     pub change_is_known: bool,
-    /// Progress while the replica copies its log from others: number of copied entries, and total number. `None` at
-    /// other times.
+    /// Progress of a snapshot transfer to this replica: entries copied so far, and total entries. `None` if no transfer
+    /// is running.
     pub pulled: Option<(u64, u64)>,
 }
 
@@ -353,13 +354,14 @@ pub struct Produce {
     pub batch: Bytes,
     /// Header of the batch.
     pub header: BatchHeader,
-    /// Number of the batch's transaction, from its coordinator; `None` if it has none, or there is no transaction.
+    /// Number that the transaction coordinator assigned to the batch's transaction. `None` if the batch is not
+    /// transactional or its transaction has no number.
     pub number: Option<TransactionNumber>,
     /// When to answer the request.
     pub acks: Acks,
-    /// Share of the shard's memory budget that the batch occupies.
+    /// Share of the shard thread's memory budget that the batch occupies.
     pub permit: Permit,
-    /// Receiver of the answer.
+    /// Callback or channel that gets the batch's offset, or the error.
     pub reply: Reply<Result<Produced, Error>>,
 }
 

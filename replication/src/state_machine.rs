@@ -11,7 +11,7 @@ use flowstone_storage::AbortedTransaction;
 
 /// A deterministic state machine that is fed with the entries of one log.
 ///
-/// It runs on its shard's thread and is pure: it uses no files, no sockets, and no clock except the `now` argument. Its
+/// It runs on its shard thread and is pure: it uses no files, no sockets, and no clock except the `now` argument. Its
 /// state is a function of the log's entries, so a restart (checkpoint, then replay) leads to the same state.
 ///
 /// A machine has two separate parts of state. [`Machine::committed`] changes the committed state, on every replica.
@@ -46,7 +46,7 @@ pub trait Machine: Debug + Send + 'static {
         None
     }
 
-    /// Returns whether [`Machine::expired`] can ever return a payload.
+    /// Returns whether it is worth calling [`Machine::expired`] to check for idle producers whose state can be deleted.
     fn may_expire(&self) -> bool {
         false
     }
@@ -63,16 +63,15 @@ pub trait Machine: Debug + Send + 'static {
         log_start
     }
 
-    /// Returns the aborted transactions with batches between two offsets: id of the producer and first offset of the
-    /// transaction.
+    /// Returns the producer id and first offset of each aborted transaction that has batches between `from` and `to`.
     fn aborted_between(&self, from: Offset, to: Offset) -> Vec<(ProducerId, Offset)> {
         let _ = (from, to);
         Vec::new()
     }
 
-    /// Returns the aborted transactions that have batches or their marker between two offsets, as far as readers need
-    /// to know them. Compaction may drop their records but must keep their markers. If there are more than `count_max`
-    /// transactions, only those with the last markers are returned.
+    /// Returns the aborted transactions that consumers must filter out and that have a batch or their marker between
+    /// `from` and `to`. Compaction may drop their records but must keep their markers. If there are more than
+    /// `count_max`, returns the most recently aborted ones.
     fn aborted_transactions(&self, from: Offset, to: Offset, count_max: usize) -> Vec<AbortedTransaction> {
         let _ = (from, to, count_max);
         Vec::new()
@@ -91,10 +90,11 @@ pub trait Machine: Debug + Send + 'static {
     /// before the next command, unless the disk has no space for them.
     fn command(&mut self, command: Self::Command, now: Timestamp) -> Commanded<Self::Reply>;
 
-    /// Begins leadership in this term. Every entry of earlier terms is committed and applied.
+    /// Called when the replica starts serving as leader in `term`. All entries of earlier terms are committed and
+    /// applied.
     fn lead(&mut self, term: Term);
 
-    /// Ends leadership. Forgets all entries that are not committed, as they may never be.
+    /// Called when the replica stops being the leader. Must discard the effects of uncommitted entries.
     fn step_down(&mut self);
 
     /// Returns whether the machine needs the bytes of record batches (coordinators) or only their headers.
@@ -106,7 +106,7 @@ pub trait Machine: Debug + Send + 'static {
     /// Replaces the state with that of `checkpoint`. An empty checkpoint resets the machine.
     ///
     /// # Errors
-    /// The bytes are not a valid checkpoint. The replica is then quarantined.
+    /// Fails if the bytes are not a valid checkpoint. The replica is then taken out of service (quarantined).
     fn restore(&mut self, checkpoint: &[u8]) -> Result<(), Error>;
 }
 

@@ -1,4 +1,4 @@
-//! [`StatusCell`]: a replica's status, which callers read without sending a message to its shard.
+//! [`StatusCell`]: a replica's status, readable without sending a message to the shard thread that runs the replica.
 
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -9,7 +9,7 @@ use tokio::sync::{Notify, watch};
 
 use crate::request::{Health, ReplicaStatus, Role};
 
-/// Status of a replica in atomics. Its shard publishes it, and callers read it from any thread.
+/// Status of a replica, stored in atomics. The shard thread that runs the replica writes it; any thread may read it.
 #[derive(Debug)]
 pub(crate) struct StatusCell {
     role: AtomicU8,
@@ -96,13 +96,13 @@ impl StatusCell {
         self.progressed.notified()
     }
 
-    /// Returns the tick at which the Raft group was quiesced; `None` if it is not quiesced.
+    /// Returns the tick at which the idle Raft group was quiesced; `None` if the group is active.
     pub(crate) fn quiesced_since(&self) -> Option<u64> {
         Some(self.quiesced_since.load(Ordering::Acquire)).filter(|&since| since != 0)
     }
 
-    /// Sets the tick at which the Raft group was quiesced, unless it already was; `None` if the group is no longer
-    /// quiesced. Called only by the shard's thread.
+    /// Marks the idle Raft group as quiesced at tick `since`, or as active if `since` is `None`. A group that is
+    /// already quiesced keeps its earlier tick. Only the shard thread calls this.
     pub(crate) fn rests(&self, since: Option<u64>) {
         match since {
             None => self.quiesced_since.store(0, Ordering::Release),
@@ -113,7 +113,7 @@ impl StatusCell {
         }
     }
 
-    /// Publishes the status. Called only by the shard's thread.
+    /// Publishes the status. Called only by the shard thread.
     pub(crate) fn publish(&self, now: &ReplicaStatus) {
         let moved = self.high_watermark.load(Ordering::Relaxed) != now.high_watermark.get()
             || self.last_stable_offset.load(Ordering::Relaxed) != now.last_stable_offset.get();

@@ -20,7 +20,7 @@ use flowstone_protocol::{BatchHeader, LeaderEpoch, Offset, RaftIndex, Timestamp}
 use crate::disk::DiskFile;
 use crate::segment_name::SegmentName;
 
-/// Size of a slot, in memory and in the file.
+/// Size of a slot (the index entry of one batch), both in memory and in the file.
 pub const SLOT_BYTES: usize = 32;
 /// Size of a block of the index file: one page, so that it is read and written as a whole.
 pub const BLOCK_BYTES: usize = 4096;
@@ -32,7 +32,7 @@ const _: () = assert!(size_of::<Slot>() == SLOT_BYTES);
 
 const BLOCK_MAGIC: [u8; 4] = *b"FIX1";
 const CRC_AT: usize = 28;
-/// Value of `Slot::control` for a batch that is not a control batch of the log itself.
+/// Value of `Slot::control` for data batches and transaction markers, which have no internal control type.
 const NOT_CONTROL: i16 = -1;
 
 /// Index entry of one batch.
@@ -51,7 +51,7 @@ pub struct Slot {
     pub batch_bytes: u32,
     /// Leader epoch of the batch.
     pub epoch: LeaderEpoch,
-    /// Type of the control batch, if the log itself wrote it; -1 otherwise.
+    /// Control type if this is an internal control batch, such as a Raft no-op; -1 otherwise.
     control: i16,
     flags: u16,
 }
@@ -60,8 +60,8 @@ pub struct Slot {
 const TAKES_NO_OFFSET: u16 = 1;
 
 impl Slot {
-    /// Returns the slot of a batch at `position` in the segment that begins at `segment_base`. `previous` is the slot
-    /// before it. `control` is the type of a control batch of the log itself.
+    /// Builds the index entry for the batch at byte `position` of the segment with base offset `segment_base`.
+    /// `previous` is the preceding batch's entry. `control` is the control type if this is an internal control batch.
     pub(crate) fn of(
         header: &BatchHeader,
         control: Option<i16>,
@@ -83,12 +83,13 @@ impl Slot {
         }
     }
 
-    /// Returns whether the batch takes any offset. A batch that takes none is never returned to readers.
+    /// Returns whether the batch occupies at least one offset. Some control batches do not, and consumers never get
+    /// those.
     pub fn takes_offsets(&self) -> bool {
         self.flags & TAKES_NO_OFFSET == 0
     }
 
-    /// Returns the type of a control batch that the log itself wrote; `None` for other batches.
+    /// Returns the control type if this is an internal control batch, such as a Raft no-op; `None` otherwise.
     pub fn control(&self) -> Option<i16> {
         (self.control != NOT_CONTROL).then_some(self.control)
     }
@@ -160,8 +161,8 @@ pub(crate) fn encode_block(segment: SegmentName, number: u32, slots: &[Slot]) ->
     block
 }
 
-/// Decodes block `number` of a segment's index. Returns `None` if the bytes are a different block, incomplete or
-/// changed.
+/// Decodes block `number` of a segment's index. Returns `None` if the bytes are truncated, corrupt, or belong to
+/// another block.
 pub(crate) fn decode_block(segment: SegmentName, number: u32, block: &[u8]) -> Option<Vec<Slot>> {
     let block: &[u8; BLOCK_BYTES] = block.try_into().ok()?;
     let slots = u32::from_le_bytes(field(block, 24)) as usize;
@@ -185,8 +186,8 @@ fn checksum(block: &[u8; BLOCK_BYTES], slots: usize) -> u32 {
     hasher.finalize()
 }
 
-/// Returns the slots of all blocks at the beginning of an index file that are complete and follow each other. Returns
-/// no slots if the file is the index of a different segment.
+/// Decodes an index file up to the first damaged or out-of-sequence block, and returns the entries before it. Returns
+/// no entries if the file belongs to a different segment.
 pub(crate) fn valid_prefix(segment: SegmentName, file: &[u8]) -> Vec<Slot> {
     let mut slots: Vec<Slot> = Vec::with_capacity(file.len() / SLOT_BYTES);
     for (number, block) in file.chunks(BLOCK_BYTES).enumerate() {

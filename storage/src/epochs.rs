@@ -6,7 +6,8 @@ use flowstone_protocol::{LeaderEpoch, Offset, RaftIndex};
 
 use crate::checkpoint::{CREATION_INDEX, CREATION_TERM, EpochStart};
 
-/// Leader epochs of a log, oldest first. The first one is the epoch of the entry before the log's first entry.
+/// Start position of each leader epoch of a log, oldest first. The list reaches back to the entry just before the
+/// oldest stored entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Epochs(Vec<EpochStart>);
 
@@ -28,8 +29,8 @@ impl Epochs {
         starts[..starts.partition_point(|start| start.index <= index)].last()
     }
 
-    /// Returns the epoch of the batch with this base offset; `None` if it is unknown. The batch must take offsets.
-    /// Several epochs may begin at the same offset, and only the last of them has written such a batch.
+    /// Returns the leader epoch that wrote the record at `offset`; `None` if it is unknown. If several epochs begin at
+    /// the same offset, the last one wins: the others wrote only control batches that occupy no offset.
     pub(crate) fn at_offset(starts: &[EpochStart], offset: Offset) -> Option<LeaderEpoch> {
         starts[..starts.partition_point(|start| start.offset <= offset)].last().map(|start| start.epoch)
     }
@@ -43,8 +44,8 @@ impl Epochs {
         Self::at(self, before).map(|start| start.epoch)
     }
 
-    /// Returns the offset at which the newest epoch up to `epoch` ends. `end` is the end offset of the log. Returns
-    /// `None` if there is no such epoch, or if `epoch` is above the newest one.
+    /// Returns the end offset of `epoch`, or of the closest earlier epoch in the log. `end` is the log end offset.
+    /// Returns `None` if `epoch` is older or newer than all known epochs.
     pub(crate) fn end_of(&self, epoch: LeaderEpoch, end: Offset) -> Option<Offset> {
         let after = self.partition_point(|start| start.epoch <= epoch);
         match (after, self.get(after)) {
@@ -68,8 +69,7 @@ impl Epochs {
         self.0.truncate(self.partition_point(|start| start.index < from));
     }
 
-    /// Removes the epochs that are no longer needed when `first` is the first entry in the files. The epoch of the
-    /// entry before `first` stays.
+    /// Drops old epochs after the log entries before `first` were deleted. Keeps the epoch of the last deleted entry.
     pub(crate) fn forget_before(&mut self, first: RaftIndex) {
         let kept_from = self.partition_point(|start| start.index < first).saturating_sub(1);
         self.0.drain(..kept_from);

@@ -7,13 +7,13 @@ pub enum Bug {
     AckBeforeFlush,
     /// Does not wait for a flush of term and vote before sending messages that depend on it.
     VoteBeforeFlush,
-    /// Sends a message that needs no flush before earlier messages that wait for one.
+    /// Lets a Raft message overtake earlier messages that are still waiting for a flush.
     ReleaseOutOfOrder,
     /// Lets a new leader serve requests before its own first entry is committed.
     ServeBeforeOwnEntry,
     /// Keeps the effects of uncommitted entries when a leader steps down.
     KeepOverlay,
-    /// Truncates flushed entries before the lower flushed index is durable.
+    /// Truncates flushed log entries without first durably lowering the flushed index in the hard state.
     CutWithoutMark,
     /// Acknowledges a write with `acks=all` when only the leader has the batch.
     AnswerBeforeCommit,
@@ -25,16 +25,16 @@ pub enum Bug {
     TakeStrangersMessages,
     /// Forgets the vote when the replica is opened.
     ForgetVote,
-    /// Does not write entries again when a log is opened, although they may exist only in the page cache.
+    /// Skips rewriting unflushed entries when a log is reopened, although they may exist only in the page cache.
     TrustThePageCache,
     /// Lets a learner vote before it has caught up.
     PromoteTooEarly,
     /// Lets a replica whose disk was wiped return under its old id.
     VoterWithAmnesia,
-    /// Lets a reopened replica vote with the members of its checkpoint, however old, and writes no checkpoint after a
-    /// membership change.
+    /// Writes no checkpoint after a Raft membership change, and lets a reopened replica use the outdated membership
+    /// from its last checkpoint in elections.
     ForgetMembers,
-    /// Does not compare retried batches with uncommitted ones.
+    /// Ignores uncommitted batches when checking whether a producer's batch is a duplicate.
     NoDeduplication,
     /// Returns records of open transactions to readers with `read_committed`.
     ServeUnstable,
@@ -46,12 +46,11 @@ pub enum Bug {
     TakeOldEpochs,
     /// Treats a transaction marker that could not be written as written.
     LoseMarkers,
-    /// Writes to a partition in a transaction whose coordinator does not know that the partition takes part.
+    /// Lets a transaction write to a partition that was never added to it at the transaction coordinator.
     WriteUnadded,
-    /// Gives a producer its transactional id while the previous transaction is still being ended.
+    /// Lets a new producer take over a transactional id while the previous transaction is still committing or aborting.
     KeepPreparing,
-    /// Accepts offset commits from a consumer group's member with any epoch, even if the member does not own the
-    /// partition.
+    /// Accepts a group member's offset commit even if its epoch is stale or it does not own the partition.
     TakeStaleCommits,
     /// Assigns a partition to a new member of a consumer group before the old member has released it.
     GiveTwice,
@@ -65,13 +64,13 @@ pub enum Bug {
     CommitPendingAtOnce,
     /// Removes a tombstone in the first compaction pass that reads it.
     DropTombstones,
-    /// Keeps the older one of two records with the same key.
+    /// Makes compaction keep the older of two records with the same key.
     KeepOlderRecords,
     /// Lets a producer end a transaction after a newer producer has replaced it.
     ObeyZombies,
     /// Writes abort markers to some partitions of a committed transaction.
     TearTransactions,
-    /// Acknowledges a record with the offset after its own.
+    /// Acknowledges a record with an offset that is one too high.
     AckNextOffset,
     /// Skips the first batch of a read answer.
     SkipBatches,
@@ -79,19 +78,20 @@ pub enum Bug {
     ReadTwice,
     /// Removes the last byte of values read from any replica, after all checksums were verified.
     CutValues,
-    /// Returns the records of a batch in a different order from followers than from leaders.
+    /// Makes followers return the records of a batch in a different order than the leader does.
     SwapValues,
     /// Never returns records above a certain offset.
     HideNewRecords,
     /// Writes a producer's records of one batch in the wrong order.
     SendBackwards,
-    /// Sends control batches without an offset to readers.
+    /// Sends consumers the internal control batches that occupy no offset, instead of filtering them out.
     GiveControlBatches,
     /// Creates logs whose control batches take no offset, although some brokers cannot read such logs.
     CreateTooNewLogs,
-    /// Appends the marker of a numbered transaction again when it is repeated, which may end the next transaction.
+    /// Appends a retried transaction marker a second time, which may end the producer's next transaction in the same
+    /// epoch.
     RepeatMarkers,
-    /// Accepts a batch of a numbered transaction after the transaction's marker.
+    /// Accepts a delayed batch although its transaction number shows that its transaction has already ended.
     TakeLateBatches,
 }
 

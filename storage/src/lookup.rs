@@ -27,7 +27,7 @@ use crate::segment::SegmentMap;
 use crate::segment_name::SegmentName;
 use crate::slots::{ActiveSlots, Extent, KeptSlots, NoSlot, Slots, View};
 
-/// A segment of a log: the sealed one with this number, or the active one.
+/// Identifies a segment of a log: either a position in the list of sealed segments, or the active segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Which {
     Sealed(usize),
@@ -157,7 +157,7 @@ impl Log {
         Ok(LogEntry { index, term, body })
     }
 
-    /// Returns the data that the index has about an entry, without reading the entry's batch.
+    /// Returns an entry's term, offsets, size and control type from the segment index, without reading its batch.
     pub fn entry_meta(&mut self, index: RaftIndex) -> Result<EntryMeta, StorageError> {
         let (which, number) = self.segment_of_index(index)?;
         let (slot, next) =
@@ -318,7 +318,8 @@ impl Log {
         Ok(Lookup::Ticket(LookupTicket(Question::MaxTimestamp { from, spans })))
     }
 
-    /// Returns the leader epoch that wrote `offset`, or the newest one at the end of the log; `None` if it is unknown.
+    /// Returns the leader epoch in which `offset` was written; `None` if it is unknown. For the log end offset, returns
+    /// the newest epoch.
     pub fn epoch_of_offset(&self, offset: Offset) -> Option<LeaderEpoch> {
         Epochs::at_offset(self.epochs(), offset)
     }
@@ -387,7 +388,8 @@ impl Log {
     /// Counts the records from the offset `from` up to, but not including, `to`. Control records are not counted. Both
     /// offsets must be in the log.
     ///
-    /// Never waits: if a sealed segment's index is not in memory, the result is an estimate with a ticket.
+    /// Never blocks on the disk. If a needed segment index is not in memory, returns an estimate and a job that
+    /// computes the exact count.
     pub fn records_between(&mut self, from: Offset, to: Offset) -> Result<RecordCount, ReadError> {
         let mut before = |offset| match self.records_before(offset) {
             Ok(records) => Ok((records, RecordsBefore::Known(records))),
@@ -436,16 +438,16 @@ impl Log {
         Ok(*self.sealed[number].records_end.get_or_init(|| end))
     }
 
-    /// Returns whether a sealed segment has records and all of them are below the log start. May wait for the disk if
-    /// the log start is in the segment.
+    /// Returns whether sealed segment `number` contains records, but only deleted ones (below the log start). May block
+    /// on the disk if the log start is inside the segment.
     pub(crate) fn is_spent(&mut self, number: usize) -> bool {
         let log_start = self.log_start;
         self.sealed[number].name.base_offset < log_start
             && matches!(self.records_end(number), Ok(Some(end)) if end <= log_start)
     }
 
-    /// Returns the size of the entries `first` to `last`, as far as the log has them. Never waits for the disk: if a
-    /// sealed segment's index is not in memory, all its entries are assumed to have the same size.
+    /// Returns the total bytes of the entries `first..=last`, ignoring any that are not in the log. Never blocks on the
+    /// disk: if a sealed segment's index is not in memory, uses that segment's average entry size.
     pub fn bytes_between(&mut self, first: RaftIndex, last: RaftIndex) -> u64 {
         let until = self.bytes_before(last.next());
         until.saturating_sub(self.bytes_before(first))
@@ -499,7 +501,8 @@ impl Log {
         }
     }
 
-    /// Returns the number of records in all earlier segments, and in this one. Control records are not counted.
+    /// Returns two record counts: in all segments before `which`, and in `which` itself. Control records are not
+    /// counted.
     fn records_of(&self, which: Which) -> (u64, u64) {
         match which {
             Which::Active => (self.sealed_records(), self.active.records()),
@@ -587,8 +590,8 @@ impl Log {
         }
     }
 
-    /// Runs a lookup in a segment's index. The active segment's index is in memory. Index blocks of other segments are
-    /// kept in memory or read from the file. If `waits` is false, they are read only from the page cache.
+    /// Calls `ask` with the index of segment `which`. If `waits` is false, an index block that is neither in memory nor
+    /// in the page cache causes `NoSlot::NotCached` instead of a disk read.
     fn with_slots<T>(
         &mut self,
         which: Which,

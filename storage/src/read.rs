@@ -1,4 +1,5 @@
-//! Results of reads and lookups. Each is either the answer, or a ticket to get the answer on a thread pool.
+//! Results of log reads and offset lookups. A result is either ready, or a "ticket": a deferred disk read that the
+//! caller runs on a thread pool.
 
 use std::cmp::Reverse;
 use std::io;
@@ -216,7 +217,7 @@ impl ReadTicket {
         Self(Ticket::Bytes { source, extent })
     }
 
-    /// Returns an upper limit for the offsets that this ticket can return: all batches begin before it.
+    /// Returns an exclusive upper bound on the base offsets of the batches that this deferred read can return.
     pub fn end_offset_max(&self) -> Offset {
         match &self.0 {
             Ticket::Bytes { extent, .. } => extent.next,
@@ -239,7 +240,7 @@ impl ReadTicket {
     }
 }
 
-/// Reads the bytes if they are in the page cache. Otherwise returns a ticket.
+/// Reads the byte range `extent` of a segment if it is in the page cache. Otherwise returns a deferred read.
 pub(crate) fn read_now(source: Source, extent: Extent) -> Read {
     if let Some(file) = source.file_now() {
         let mut buffer = vec![0; extent.bytes];
@@ -265,20 +266,20 @@ pub(crate) enum Question {
     /// Find the first record from the offset `from` on whose timestamp is at least `timestamp`, in the segments of
     /// `spans`.
     Timestamp { timestamp: Timestamp, from: Offset, spans: Vec<Span> },
-    /// Find the first record with the highest timestamp from the offset `from` on. Each span has an upper limit for its
-    /// timestamps.
+    /// Find the first record with the highest timestamp at or after offset `from`. `spans` lists the segment ranges to
+    /// search, each with an upper bound on its timestamps.
     MaxTimestamp { from: Offset, spans: Vec<(Timestamp, Span)> },
-    /// Find the `n`th record before `to`, but no record before `from`. Control records are not counted. `to` is in the
-    /// last of these segments.
+    /// Find the `n`th record before offset `to`, going back no further than `from`. Control records are not counted.
+    /// `to` lies in the last element of `segments`.
     RecordsFromEnd { n: u64, from: Offset, to: Offset, segments: Vec<(Arc<SealedFiles>, View, u64)> },
 }
 
-/// Part of a segment in which a timestamp is searched.
+/// Part of a segment to search for a timestamp.
 #[derive(Debug)]
 pub(crate) enum Span {
-    /// A sealed segment. Its index shows the first batch that reaches the timestamp.
+    /// A sealed segment. The search uses the segment's index to skip batches whose timestamps are too early.
     Sealed { files: Arc<SealedFiles>, view: View },
-    /// Part of the active segment, from a batch to the last committed one.
+    /// The active segment, from the batch at byte `position` to the end of the committed batches.
     Active { source: Source, position: u64, offset: Offset, end: u64 },
 }
 
@@ -353,7 +354,8 @@ impl RecordCount {
     }
 }
 
-/// A count of records to run on a thread pool. The ticket stays valid whatever happens to the log.
+/// Job that counts the records between two offsets, to run on a thread pool. It is safe to run even if the log has
+/// changed since.
 #[derive(Debug)]
 pub struct CountTicket {
     pub(crate) until: RecordsBefore,
@@ -364,8 +366,8 @@ pub struct CountTicket {
 #[derive(Debug)]
 pub(crate) enum RecordsBefore {
     Known(u64),
-    /// The offset is in a sealed segment. Its records before the offset must be counted and added to those of the
-    /// earlier segments.
+    /// Not counted yet: the result is `in_earlier`, the count for all earlier segments, plus the records before
+    /// `offset` in this sealed segment.
     Sealed {
         in_earlier: u64,
         files: Arc<SealedFiles>,
@@ -398,7 +400,8 @@ fn latest_first(record: &FoundRecord) -> (Reverse<Timestamp>, Offset) {
 }
 
 impl Span {
-    /// Starts a scan at the first batch that may reach `timestamp`. Returns `None` if there is no such batch.
+    /// Starts a scan at the first batch that may have a record at or after `timestamp`. Returns `None` if there is
+    /// none.
     fn scan(self, timestamp: Timestamp, from: Offset) -> Result<Option<Scan>, ReadError> {
         let (source, position, offset, end) = match self {
             Self::Active { source, position, offset, end } => (source, position, offset, end),
@@ -413,7 +416,8 @@ impl Span {
     }
 }
 
-/// A search for a timestamp in the bytes `position..end` of a segment. It skips batches by their headers.
+/// A search for a timestamp in the bytes `position..end` of a segment. For batches that cannot match, only the header
+/// is read.
 struct Scan {
     source: Source,
     file: Arc<dyn DiskFile>,
@@ -421,7 +425,7 @@ struct Scan {
     /// Base offset of the batch at `position`.
     offset: Offset,
     end: u64,
-    /// Offset of the first record that counts.
+    /// Lowest offset to consider. The search ignores earlier records.
     from: Offset,
 }
 
@@ -438,7 +442,8 @@ impl Scan {
         Ok(None)
     }
 
-    /// Returns the first record with the highest timestamp. No timestamp is above `limit`.
+    /// Returns the first record with the highest timestamp. `limit` is a known upper bound on the timestamps, so the
+    /// scan stops early on reaching it.
     fn latest_record(mut self, limit: Timestamp) -> Result<Option<FoundRecord>, ReadError> {
         let (mut highest, mut batch) = (Timestamp::NONE, None);
         while highest < limit

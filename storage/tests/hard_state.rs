@@ -1,5 +1,5 @@
-//! Compares hard-state files with a map, on a simulated disk. Flushed states must never be lost, unflushed ones may be,
-//! and damage must be reported.
+//! Tests the file that stores each replica's Raft term and vote, on a simulated disk. A crash may lose unflushed writes
+//! but never flushed ones, and corruption must be reported.
 
 use std::collections::HashMap;
 use std::path::Path;

@@ -232,7 +232,7 @@ fn write_config(planned: &Planned, seeds: &str, log: &str) -> Outcome {
         .map_err(|error| Failure::failed(format!("cannot write {}: {error}", planned.config.display())))
 }
 
-/// Writes a string in TOML, with quotes and escapes.
+/// Returns `text` as a TOML string literal, with quotes and escapes.
 fn toml_string(text: &str) -> String {
     let mut quoted = String::from("\"");
     for c in text.chars() {
@@ -267,8 +267,8 @@ fn start(planned: &Planned) -> Outcome<Child> {
     command.spawn().map_err(|error| Failure::failed(format!("cannot start broker {}: {error}", planned.id)))
 }
 
-/// Waits until every broker is ready. Fails if a new broker ends before that, because a new cluster waits for all its
-/// seeds. A broker with data may end: if it was decommissioned, the other brokers refuse it and continue without it.
+/// Waits until every broker is ready. Fails if a new broker exits first, because a new cluster needs all its seeds. The
+/// exit of a broker that has data from an earlier run is tolerated, because that broker may have been decommissioned.
 async fn all_ready(processes: &mut Processes) -> Outcome {
     let began = Instant::now();
     let mut told = false;

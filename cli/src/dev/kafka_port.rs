@@ -7,10 +7,10 @@ use std::net::{IpAddr, SocketAddr, TcpListener};
 
 const KAFKA_PORT: u16 = 9092;
 
-/// Returns the port of the broker with this number, counted from 0. The result 0 means any free port.
+/// Returns the Kafka port for broker `number`, counted from 0. A result of 0 means any free port.
 ///
-/// `given` is the value of `--kafka-port`. Without it, only a cluster that `has_default_ports` tries Kafka's usual
-/// port, and it starts even if a Kafka broker listens there.
+/// `given` is the value of `--kafka-port`. If it is `None` and `has_default_ports` is set, the ports start at 9092, and
+/// a port that is in use is replaced by any free port.
 pub(super) fn choose(listen: IpAddr, given: Option<u16>, has_default_ports: bool, number: u16) -> Outcome<u16> {
     let first = given.unwrap_or(if has_default_ports { KAFKA_PORT } else { 0 });
     if first == 0 {

@@ -58,7 +58,7 @@ impl Findings {
         self.add(check, Verdict::Unknown, broker, what, remedy);
     }
 
-    /// Adds the result `ok` for a check unless the check has found something.
+    /// Records `ok` for `check`, unless that check already has a finding.
     fn ok_unless_found(&mut self, check: &'static str, what: String) {
         if self.0.iter().all(|finding| finding.check != check) {
             self.add(check, Verdict::Ok, None, what, "");
@@ -70,7 +70,7 @@ fn count(count: usize, one: &str, more: &str) -> String {
     if count == 1 { format!("1 {one}") } else { format!("{count} {more}") }
 }
 
-/// Returns the first few names, and the number of the others.
+/// Formats a list of names, shortening a long one with "and N more".
 fn named(names: &[String]) -> String {
     let more = names.len().saturating_sub(NAMED_MAX);
     let first = names[..names.len() - more].join(", ");
@@ -301,7 +301,7 @@ fn readiness(facts: &Facts, findings: &mut Findings) {
     findings.ok_unless_found(CHECK, count(ready, "broker is ready", "brokers are ready"));
 }
 
-/// Reports the brokers whose admin listener did not answer. Only that listener has the facts for this check.
+/// Records that `check` has no result for the brokers in `unknown`, because their admin listeners did not respond.
 fn not_asked(check: &'static str, unknown: &[String], findings: &mut Findings) {
     if !unknown.is_empty() {
         let remedy = "run this on the broker's machine, or open `listen.admin` to this one";
@@ -531,7 +531,7 @@ mod tests {
         }
     }
 
-    /// Returns the findings after one change to the facts of a healthy cluster. Leaves out the results `ok`.
+    /// Applies `change` to the facts of a healthy cluster, runs all checks, and returns the findings that are not `ok`.
     fn found(change: impl FnOnce(&mut Facts)) -> Vec<(Verdict, &'static str, String)> {
         let mut facts = sound();
         change(&mut facts);

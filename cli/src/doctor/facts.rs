@@ -18,7 +18,7 @@ const ANSWER_MAX: Duration = Duration::from_secs(5);
 /// Maximum length of an answer from an admin listener. The metrics of the largest brokers have 100 000 series of a few
 /// hundred bytes each.
 const ADMIN_ANSWER_BYTES_MAX: u64 = 64 << 20;
-/// Age from which an open transaction is reported. It blocks readers of committed records.
+/// A transaction that stays open for this long is reported as hanging, because it blocks `read_committed` consumers.
 pub(super) const HANGING: Duration = Duration::from_secs(15 * 60);
 
 /// Everything that `flowstone doctor` has collected about the cluster, as input for its checks.
@@ -26,14 +26,14 @@ pub(super) const HANGING: Duration = Duration::from_secs(15 * 60);
 pub(crate) struct Facts {
     /// Where the addresses in `servers` came from, such as `--server`.
     pub(crate) origin: String,
-    /// Answers from the addresses that were given to the command.
+    /// Result of probing each bootstrap address that the user gave.
     pub(crate) servers: Vec<Probe>,
-    /// All brokers in the metadata of the brokers that answered, sorted by id.
+    /// Brokers listed in the cluster metadata, reachable or not, sorted by id.
     pub(crate) brokers: Vec<Broker>,
     /// The controller's view of the cluster, or the reason why it is missing.
     pub(crate) health: Result<Health, String>,
-    /// Transactional ids whose transaction has been open for longer than [`HANGING`], or the reason why they are
-    /// unknown.
+    /// Transactional ids whose transaction has been open for longer than [`HANGING`], or the error if listing them
+    /// failed.
     pub(crate) hanging: Result<Vec<String>, String>,
 }
 
@@ -55,7 +55,7 @@ pub(crate) struct ControllerView {
     pub(crate) disk_free: u64,
     /// Size of the broker's disk in bytes; 0 if the broker has not reported it to this controller.
     pub(crate) disk_total: u64,
-    /// Other problems of the broker, as text for people. Empty if there are none.
+    /// The controller's description of any problems with the broker. Empty if there are none.
     pub(crate) detail: String,
 }
 
@@ -67,11 +67,10 @@ pub(crate) struct Probe {
     pub(crate) told: Result<BrokerInfo, ProbeFailure>,
 }
 
-/// Where an address leads when it is used on this machine.
+/// Whether an address refers to the machine that runs `flowstone doctor`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Locality {
-    /// The address is a loopback address, so it leads to this machine. Used on another machine, it leads to that
-    /// machine.
+    /// A loopback address, which other machines cannot use to reach this one.
     Loopback,
     /// The address leads to this machine, and other machines can use it too.
     Here,
@@ -115,7 +114,7 @@ pub(crate) enum ProbeFailure {
 pub(crate) struct Broker {
     pub(crate) id: i32,
     pub(crate) version: String,
-    /// The broker's answer at its advertised address.
+    /// Result of probing the broker's advertised client address.
     pub(crate) asked: Probe,
     /// The broker's answer to `/readyz`, or the reason why there is none.
     pub(crate) ready: Result<Answer, String>,
@@ -132,7 +131,7 @@ impl Broker {
 }
 
 impl Facts {
-    /// Returns whether any broker answered at the given addresses.
+    /// Returns whether a broker responded at any of the bootstrap addresses.
     pub(crate) fn is_reached(&self) -> bool {
         self.servers.iter().any(|server| server.told.is_ok())
     }
@@ -198,8 +197,8 @@ pub(crate) async fn gather(common: &Common) -> Outcome<Facts> {
     Ok(Facts { origin: common.origin.to_string(), servers, brokers, health, hanging })
 }
 
-/// Returns the address and version of all brokers in the metadata that these answers contain. If answers differ, the
-/// first answer counts.
+/// Returns the address and version of each broker id, merged from the metadata that `servers` returned. If two servers
+/// disagree, the first one wins.
 fn known(servers: &[Probe]) -> BTreeMap<i32, (String, String)> {
     let cluster = servers.iter().find_map(|server| Some(server.told.as_ref().ok()?.cluster.clone()));
     let mut known = BTreeMap::new();
@@ -300,8 +299,8 @@ impl BrokerInfo {
     }
 }
 
-/// Returns the address of a broker's admin listener. If it listens on all addresses, the host is taken from the
-/// broker's address for clients.
+/// Returns the address at which to reach a broker's admin listener. A wildcard host in `admin`, such as `0.0.0.0`, is
+/// replaced with the host of the broker's `client` address.
 fn reached_by(admin: &str, client: &str) -> String {
     let is_every = admin.parse::<SocketAddr>().is_ok_and(|address| address.ip().is_unspecified());
     match (is_every, client.rsplit_once(':'), admin.rsplit_once(':')) {

@@ -16,7 +16,8 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pause after a failed attempt to write or read.
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// Waits until all producers and readers have ended, then does the same as [`heal_and_read_all`].
+/// Waits until all producers and readers have stopped and the cluster accepts writes, then reads all records. Returns
+/// the offset of the final record written to each partition.
 pub(super) async fn wait_and_read_all(
     bench: &Arc<Workbench>,
     heal: Duration,
@@ -31,8 +32,8 @@ pub(super) async fn wait_and_read_all(
     heal_and_read_all(bench, heal).await
 }
 
-/// Waits until each partition accepts a record, then reads all records. Returns the offset of that record for each
-/// partition. Reports an anomaly if this is not possible within `heal`.
+/// Writes a final record to each partition, then reads all records. Returns the offset of each final record. Reports an
+/// anomaly if a partition does not recover within the timeout `heal`.
 pub(super) async fn heal_and_read_all(bench: &Arc<Workbench>, heal: Duration) -> Vec<(Log, i64)> {
     let deadline = Instant::now() + heal;
     bench.progress.show(|| "waiting for the cluster to heal".to_owned());

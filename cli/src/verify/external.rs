@@ -20,13 +20,13 @@ use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
-/// Maximum number of records of one program whose result is not known yet.
+/// Maximum number of records that one external program may have in flight.
 const IN_FLIGHT_MAX: usize = 256;
-/// Number of lines of a program that may wait to be checked.
+/// Maximum number of output lines buffered for each external program.
 const LINES_MAX: usize = 1024;
 
-/// Starts the command once for each producer. After it is told to stop, a task ends when its program has reported the
-/// results of all its records, and has read them back.
+/// Runs `command` once per producer, each driven by a task. After `stop` is signalled, a task ends once its program has
+/// reported the result of every send and has read its records back.
 pub(super) fn start(
     bench: &Arc<Workbench>,
     args: &VerifyArgs,
@@ -81,15 +81,15 @@ impl Drop for Program {
     }
 }
 
-/// One program as a producer and a reader of all partitions.
+/// Drives one external program, which both writes to and reads from all partitions.
 struct ExternalClient {
     bench: Arc<Workbench>,
     program: Program,
     sender: SenderId,
     reader: ReaderId,
-    /// Number of records that were ordered. The next order has it as its id.
+    /// Number of `send` lines written to the program so far. Used as the id of the next one.
     sent: usize,
-    /// Values whose result is not known yet, by the id of their order.
+    /// Values for which the program has not reported a result yet, keyed by the id in their `send` line.
     in_flight: HashMap<usize, ValueId>,
     /// Highest offset that the program has written, by partition.
     written: Vec<i64>,
@@ -147,7 +147,7 @@ impl ExternalClient {
         self.read[at] >= self.written[at] && self.in_flight.keys().all(|id| id % self.written.len() != at)
     }
 
-    /// Orders the next record. Records go to the partitions in turn.
+    /// Instructs the external program to produce the next record. Partitions are chosen round-robin.
     fn send(&mut self) {
         let bench = &self.bench;
         let log = bench.logs[self.sent % bench.logs.len()];
@@ -169,7 +169,7 @@ impl ExternalClient {
         })
     }
 
-    /// Adds a line of the program to the history. Returns `None` if the line is not valid.
+    /// Parses one output line of the external program and records it in the history. Returns `None` if it is invalid.
     fn record(&mut self, line: &str) -> Option<()> {
         let bench = &self.bench;
         let offset_of = |text: &str| text.parse().ok().filter(|offset: &i64| *offset >= 0);

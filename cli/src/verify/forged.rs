@@ -1,5 +1,5 @@
-//! Workbenches without a cluster, for tests. A test writes the history itself, and checks which anomalies are found in
-//! it.
+//! Test fixtures for `flowstone verify` that need no cluster. A test makes up a history of sends and reads, and checks
+//! which anomalies are reported.
 
 use super::{Log, Workbench};
 use crate::args::Common;
@@ -27,15 +27,14 @@ impl Workbench {
         })
     }
 
-    /// Adds to the history that a new sender sends a value to the partition. Returns the value.
+    /// Records a made-up send by a new producer in the history. Returns the id of the sent value.
     pub(super) fn send(&self) -> ValueId {
         let mut history = self.history();
         let sender = history.sender(SenderKind::IDEMPOTENT);
         history.send(sender, self.logs[0].id, Duration::ZERO)
     }
 
-    /// As [`send`](Self::send). Also adds to the history that a reader of committed records got the value at this
-    /// offset.
+    /// Records a made-up send in the history, followed by a `read_committed` read of the same value at `offset`.
     pub(super) fn put(&self, offset: i64) -> ValueId {
         let value = self.send();
         let (log, offset) = (self.logs[0].id, Offset::new(offset));

@@ -40,12 +40,12 @@ pub(super) struct Group {
     pub(super) bench: Arc<Workbench>,
     pub(super) name: String,
     mark: GroupId,
-    /// The ranges of offsets that members have read or passed, by partition. The lock is held only to access them.
+    /// For each partition, the offset ranges that the group's members have consumed, including offsets without a
+    /// readable record. The lock is held only briefly.
     passed: Mutex<Vec<Vec<(i64, i64)>>>,
 }
 
-/// Starts the members. They continue after the end of the workload, because they must read all records that were
-/// written until then.
+/// Starts the consumer group's members. They keep running after the producers stop, to read the remaining records.
 pub(super) async fn start(bench: &Arc<Workbench>, client: &Client) -> Outcome<Members> {
     // Open the connections first: if one fails, there is nothing to clean up.
     let asking = connect(&bench.common).await?;
@@ -64,7 +64,8 @@ pub(super) async fn start(bench: &Arc<Workbench>, client: &Client) -> Outcome<Me
 }
 
 impl Members {
-    /// Waits until the group has read all records up to these offsets. Then checks that the group skipped no record.
+    /// Waits at most `heal` for the group to read each partition up to its offset in `ends`. Then stops the members and
+    /// checks that they skipped no record.
     pub(super) async fn finish(&mut self, heal: Duration, ends: &[(Log, i64)]) {
         let committed = self.group.wait(heal, ends).await;
         let _ = self.stop.send(true);
@@ -94,7 +95,7 @@ impl Group {
         self.passed.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Adds a range of offsets that a member has read or passed.
+    /// Records that a group member has consumed the offsets `from..to` of `partition`.
     pub(super) fn pass(&self, partition: i32, from: i64, to: i64) {
         let mut passed = self.passed();
         let Some(ranges) = passed.get_mut(partition as usize) else { return };
@@ -130,7 +131,8 @@ impl Group {
         Ok(committed)
     }
 
-    /// Waits until the group has committed all records up to these offsets. Returns the last known committed offsets.
+    /// Waits at most `heal` for the group to commit past each partition's offset in `ends`. Returns the last known
+    /// committed offsets.
     pub(super) async fn wait(&self, heal: Duration, ends: &[(Log, i64)]) -> HashMap<i32, i64> {
         self.bench.progress.show(|| "waiting for the group to read everything".to_owned());
         let deadline = Instant::now() + heal;
@@ -163,7 +165,7 @@ impl Group {
         }
     }
 
-    /// Reports the records before the committed offsets that no member has read.
+    /// Reports an anomaly if the group committed past a record that no member has read.
     fn judge(&self, committed: &HashMap<i32, i64>) {
         let mut passed = self.passed().clone();
         for log in &self.bench.logs {
@@ -213,7 +215,7 @@ impl Dice {
     }
 }
 
-/// Runs members of the group one after the other, until the workload ends.
+/// Repeatedly joins the consumer group as a new member with a random lifetime, until `stop` is signalled.
 async fn be_members(group: Arc<Group>, client: Client, number: u64, mut stop: Stop) {
     let mut dice = Dice(group.bench.run.0 ^ number.wrapping_mul(0x9e37_79b9_7f4a_7c15));
     while !*stop.borrow() {
@@ -242,7 +244,7 @@ async fn be_members(group: Arc<Group>, client: Client, number: u64, mut stop: St
     }
 }
 
-/// The next position of one member in each of its partitions.
+/// Next offset that one group member will read in each of its partitions.
 #[derive(Default)]
 pub(super) struct Current(HashMap<i32, i64>);
 
@@ -263,7 +265,8 @@ impl Current {
         }
     }
 
-    /// Adds a batch that a member received to the history. The batch's partition may be new to the member.
+    /// Records in the history that a group member received `batch`, and advances the member's position. The first batch
+    /// from a partition is also recorded as an assignment.
     pub(super) fn note(&mut self, group: &Group, reader: ReaderId, batch: &RecordBatch) {
         let bench = &*group.bench;
         let Some(log) = bench.log(batch.partition()) else { return };
@@ -331,8 +334,8 @@ impl Group {
 mod tests {
     use super::*;
 
-    /// Returns the anomalies of a partition with ten values. Members passed these ranges of offsets, in this order, and
-    /// the group committed the offset `committed`.
+    /// Returns the anomalies reported for a ten-record partition if the group consumed the offset ranges `passed`, in
+    /// order, and committed the offset `committed`.
     fn found(passed: &[(i64, i64)], committed: i64) -> Vec<Kind> {
         let bench = Workbench::forged("in", &Arc::default());
         for offset in 0..10 {

@@ -116,8 +116,8 @@ struct Workbench {
     value_bytes: usize,
     run: payload::Run,
     began: Instant,
-    /// The history of the workload in the order of its events. The lock is held only while an event is written, never
-    /// across an await.
+    /// Everything that the workload's clients sent and observed, in order. The lock is held only to record an event,
+    /// never across an await.
     history: Arc<Mutex<History>>,
     /// Number of acknowledged records, for the progress line.
     acknowledged: Arc<AtomicU64>,

@@ -14,13 +14,13 @@ use tokio::task::JoinSet;
 
 /// Maximum number of records in flight for each producer and partition. It is enough for several batches.
 const UNDER_WAY_MAX: usize = 16;
-/// Delivery timeouts of the producers, which are assigned in turn. With the short timeout, the result of some records
-/// stays unknown, and the producer must begin a new sequence.
+/// Delivery timeouts, assigned to the producers alternately. The short one makes some sends time out with an unknown
+/// outcome, which forces the producer to restart its sequence numbers.
 const PATIENCE: [Duration; 2] = [Duration::from_secs(30), Duration::from_secs(2)];
 /// Pause after the producer has refused a record.
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// Starts the producers. After it is told to stop, a producer ends when it knows the results of all its records.
+/// Starts the producers. After `stop` is signalled, each one waits for its in-flight records and then exits.
 pub(super) async fn start(bench: &Arc<Workbench>, args: &VerifyArgs, stop: &Stop) -> Outcome<JoinSet<Outcome>> {
     let mut tasks = JoinSet::new();
     let lines = u32::from(args.producers) * bench.logs.len() as u32;
@@ -45,12 +45,12 @@ pub(super) struct Line {
     producer: Producer,
     sender: SenderId,
     log: Log,
-    /// Time between two records of this line.
+    /// Time between two sends of this producer to this partition.
     interval: Duration,
 }
 
 impl Line {
-    /// Creates a line that writes without pauses. It is used to check whether a partition accepts records.
+    /// Creates a writer without a rate limit, used to check whether the partition `log` accepts records.
     pub(super) fn new(bench: &Arc<Workbench>, producer: Producer, sender: SenderId, log: Log) -> Self {
         Line { bench: bench.clone(), producer, sender, log, interval: Duration::ZERO }
     }
@@ -98,7 +98,7 @@ impl Line {
         }
     }
 
-    /// Adds the result of sending a value to the history.
+    /// Records in the history whether `value` was acknowledged or has an unknown outcome. `told` is the send's result.
     fn settle(&self, value: ValueId, told: flowstone_client::Result<RecordMetadata>) {
         match told {
             Ok(at) => {

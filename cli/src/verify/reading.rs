@@ -13,9 +13,9 @@ use tokio::task::JoinSet;
 
 /// Isolation levels of the readers that follow the end of the topic. There is one reader for each level.
 const FOLLOWERS: [Isolation; 2] = [Isolation::ReadCommitted, Isolation::ReadUncommitted];
-/// Number of records after which the rereading consumer continues at another offset.
+/// Number of records after which the random-offset reader jumps to a new offset.
 const REREAD_MAX: usize = 20_000;
-/// Maximum time after which the rereading consumer continues at another offset.
+/// Maximum time before the random-offset reader jumps to a new offset.
 const REREAD_FOR: Duration = Duration::from_secs(5);
 /// Time between two requests for the end offsets.
 const ASK_INTERVAL: Duration = Duration::from_millis(50);
@@ -33,7 +33,7 @@ pub(super) async fn start(bench: &Arc<Workbench>, stop: &Stop) -> Outcome<JoinSe
     Ok(tasks)
 }
 
-/// A consumer of the workload, with its ids in the history.
+/// A consumer whose reads are recorded in the history that is checked at the end of the run.
 pub(super) struct Reading {
     bench: Arc<Workbench>,
     pub(super) consumer: Consumer,
@@ -99,7 +99,8 @@ impl Reading {
         history.told(asked, Offset::new(batch.high_watermark()));
     }
 
-    /// Reports an error that a reader must never get. Then makes the consumer continue with the partition.
+    /// Reports `error` as an anomaly if it shows that the log lost records. In either case, resumes reading the
+    /// partition at the same position.
     fn note_error(&mut self, error: &flowstone_client::Error) {
         let bench = self.bench.clone();
         let Some(log) = error.partition().and_then(|partition| bench.log(partition)) else { return };

@@ -32,7 +32,7 @@ const TRANSACTION_TIMEOUT: Duration = Duration::from_secs(10);
 /// Pause of a worker after an error.
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// The running workers, and the readers of the second topic.
+/// The tasks that copy records to an output topic in transactions, and the tasks that read that topic.
 pub(super) struct Workers {
     pipe: Arc<Pipe>,
     tasks: JoinSet<()>,
@@ -42,16 +42,17 @@ pub(super) struct Workers {
 
 /// State that all workers share: the group that they read with and the topic that they write to.
 struct Pipe {
-    /// The consumer group that reads the first topic.
+    /// Consumer group through which the workers read the input topic.
     group: Arc<Group>,
-    /// The second topic, to which the workers write.
+    /// Output topic, to which the workers copy the records.
     out: Arc<Workbench>,
-    /// Partition and offset of the original record for each copied value. The lock is held only to access them.
+    /// Maps each value in the output topic to the partition and offset of its input record. The lock is held only
+    /// briefly.
     made_of: Mutex<HashMap<ValueId, (i32, i64)>>,
 }
 
-/// Starts the workers. They continue after the end of the workload, because they must copy all records that were
-/// written until then.
+/// Creates an output topic and starts the workers that copy records to it. They keep running after the producers stop,
+/// to copy the remaining records.
 pub(super) async fn start(
     args: &VerifyArgs,
     bench: &Arc<Workbench>,
@@ -88,7 +89,8 @@ async fn start_into(
 }
 
 impl Workers {
-    /// Waits until the group has copied all records up to these offsets. Then checks the copies.
+    /// Waits at most `heal` for the workers to copy each partition up to its offset in `ends`. Then checks that every
+    /// record was copied exactly once.
     pub(super) async fn finish(&mut self, heal: Duration, ends: &[(Log, i64)]) {
         self.pipe.group.wait(heal, ends).await;
         let _ = self.stop.send(true);
@@ -261,9 +263,8 @@ impl Worker<'_> {
         whole && end == if commit { TransactionEnd::Committed } else { TransactionEnd::Aborted }
     }
 
-    /// Starts a new producer with the same transactional id during a transaction, which fences this worker. Then the
-    /// worker tries to continue. None of its transaction may be committed. Returns the sender of the new producer,
-    /// which is now the last one.
+    /// Tests fencing: starts a second producer with the same transactional id in the middle of a transaction, then
+    /// tries to continue and commit that transaction, which must fail. Returns the second producer's id in the history.
     async fn be_fenced(mut self) -> Option<SenderId> {
         let batch = tokio::time::timeout(PAUSE * 5, self.consumer.next_batch()).await.ok()??.ok()?;
         let transaction = self.producer.begin().await.ok()?;
@@ -323,7 +324,7 @@ async fn send_all(
     (sent, true)
 }
 
-/// Adds the results of these values to the history. If a value is not acknowledged by now, its result is unknown.
+/// Records the outcome of each send in `sent` in the history. A send that is not acknowledged yet counts as unknown.
 fn settle(pipe: &Pipe, sent: Sent) {
     for (value, ack) in sent {
         let told = ack.now_or_never();
@@ -339,7 +340,8 @@ fn settle(pipe: &Pipe, sent: Sent) {
 mod tests {
     use super::*;
 
-    /// Returns the anomalies if the first topic has four records, and the second has copies of these offsets.
+    /// Returns the anomalies reported if the input topic has four records and the output topic has copies of those at
+    /// the offsets `came_out`.
     fn found(came_out: &[i64]) -> Vec<Kind> {
         let history = Arc::default();
         let (bench, out) = (Workbench::forged("in", &history), Workbench::forged("out", &history));

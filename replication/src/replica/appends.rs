@@ -59,8 +59,8 @@ impl<M: Machine> Replica<M> {
         }
     }
 
-    /// Returns index, offset and latest timestamp of the client's batch, which was appended now or is already in the
-    /// log.
+    /// Appends a client's batch unless it is a duplicate. Returns the Raft index, base offset and maximum timestamp
+    /// that the batch has in the log.
     fn try_produce(&mut self, produce: &Produce, now: Timestamp) -> Result<(RaftIndex, Offset, Timestamp), Error> {
         if let Some(error) = self.unavailable() {
             return Err(error);
@@ -136,7 +136,7 @@ impl<M: Machine> Replica<M> {
         }
     }
 
-    /// Returns the index of the transaction's marker, which was appended now or is already in the log.
+    /// Appends a transaction marker unless it is already in the log. Returns its Raft index in both cases.
     fn try_marker(&mut self, marker: &Marker, now: Timestamp) -> Result<RaftIndex, Error> {
         if let Some(error) = self.unavailable().or_else(|| self.handing_over()) {
             return Err(error);
@@ -182,8 +182,7 @@ impl<M: Machine> Replica<M> {
         fx.answers.push(Answer::Trim { reply, result });
     }
 
-    /// Adds a batch to the entries that this step proposes, if the disk has space for it. Returns its index and first
-    /// offset.
+    /// Reserves disk space for a batch and queues it as a Raft proposal. Returns its Raft index and base offset.
     fn accept(&mut self, batch: Bytes, header: &BatchHeader) -> Result<(RaftIndex, Offset), Error> {
         if let Some(error) = self.handing_over() {
             return Err(error);
@@ -192,8 +191,8 @@ impl<M: Machine> Replica<M> {
         Ok(self.take_in(batch, header))
     }
 
-    /// Adds a batch to the entries that this step proposes. Its disk space must be reserved. Returns its index and
-    /// first offset.
+    /// Queues a batch as a Raft proposal, and returns its Raft index and base offset. The caller must have reserved
+    /// disk space for it.
     fn take_in(&mut self, batch: Bytes, header: &BatchHeader) -> (RaftIndex, Offset) {
         let index = self.next_index();
         let term = self.raft.term();
@@ -211,8 +210,8 @@ impl<M: Machine> Replica<M> {
         (index, base_offset)
     }
 
-    /// Adds a control batch to the entries that this step proposes. It may use the disk space that is reserved for
-    /// freeing a full disk.
+    /// Queues a control batch as a Raft proposal, and returns its Raft index. The batch may use the emergency disk
+    /// reserve, so that records can still be deleted when the disk is full.
     pub(super) fn accept_control(&mut self, ctype: ControlType, payload: Bytes) -> Result<RaftIndex, Error> {
         if let Some(error) = self.handing_over() {
             return Err(error);
@@ -254,7 +253,8 @@ impl<M: Machine> Replica<M> {
         })
     }
 
-    /// Reserves disk space for the log's own entries. They may use the space that is reserved for freeing a full disk.
+    /// Reserves disk space for a control batch or transaction marker. These may use the emergency disk reserve, because
+    /// they are needed to "cure" a full disk and to unblock readers.
     fn reserve_cure(&mut self, bytes: usize) -> Result<(), Error> {
         self.raft.log_mut().reserve_privileged(bytes).map_err(|error| {
             let code = if error.is_disk_full() { ErrorCode::DiskFull } else { ErrorCode::StorageFailed };

@@ -85,8 +85,7 @@ impl<M: Machine> Replica<M> {
         self.read_now(request, reply, fx);
     }
 
-    /// Lets a read wait until more records are committed. If the read must not wait, it fails with the error
-    /// `otherwise`.
+    /// Queues a read until more records are committed. If `request.wait` is false, fails it with `otherwise()` instead.
     fn park_read(
         &mut self,
         request: ReadRequest,
@@ -106,8 +105,8 @@ impl<M: Machine> Replica<M> {
         }
     }
 
-    /// Fails the reads that wait at this replica if it has no leader or its disk is full. Other replicas of the
-    /// partition may go on without it, and the waiting readers would not notice.
+    /// Fails a follower's waiting reads if the follower has lost contact with the leader or its disk is full. Otherwise
+    /// consumers would keep waiting here while the other replicas commit new records.
     pub(super) fn follow_silence(&mut self, fx: &mut Effects<M>) {
         if self.leadership.is_serving()
             || self.reads.is_empty()
@@ -175,15 +174,15 @@ impl<M: Machine> Replica<M> {
         }
     }
 
-    /// Returns the offset at which a reader at `from` continues. That is the log start if only control batches lie in
-    /// between, which readers never receive. Retention and elections write such batches, so a reader that has read
-    /// every record may be below the log start.
+    /// Returns the offset at which to serve a read of `from`: the log start if only control batches were deleted from
+    /// `from` onwards, otherwise `from`. Retention and elections write control batches, so even a consumer that has
+    /// read every record can be below the log start.
     fn resumes_at(&self, from: Offset) -> Offset {
         let log_start = self.log().log_start();
         if from < log_start && from >= self.machine.records_end(log_start) { log_start } else { from }
     }
 
-    /// Returns the highest offset at which a leader epoch can end, as far as this log knows.
+    /// Returns the end offset of leader epoch `epoch`, or an upper bound if it is older than all epochs in the log.
     pub(super) fn epoch_end(&self, epoch: LeaderEpoch) -> Option<Offset> {
         let log = self.log();
         // An epoch before the first known one ends where that one begins, at the latest.

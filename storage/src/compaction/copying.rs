@@ -530,8 +530,8 @@ impl OffsetCopy {
         self.outputs.wanted()
     }
 
-    /// Returns the compaction progress of the log under repair. The sending replica uses it to check that the transfer
-    /// cannot resurrect deleted records.
+    /// Returns how far the data that this replica already holds has been compacted. The replica being copied from
+    /// compares this with its own log, so that the repair never keeps a deleted record while losing its tombstone.
     pub fn held(&self) -> Cleanness {
         self.held
     }
