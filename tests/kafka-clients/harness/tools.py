@@ -23,10 +23,14 @@ CLASSES = {
 }
 
 
+def class_path():
+    kafka = (f"org.apache.kafka:kafka-tools:{KAFKA}", f"org.apache.kafka:kafka_2.13:{KAFKA}")
+    return packages.maven(*LOGGING, *kafka)
+
+
 def scripts():
     """Returns a directory with `kafka-topics.sh` and the other scripts, like `bin` of a Kafka distribution."""
-    kafka = (f"org.apache.kafka:kafka-tools:{KAFKA}", f"org.apache.kafka:kafka_2.13:{KAFKA}")
-    java = shlex.join(packages.java(packages.maven(*LOGGING, *kafka), "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn"))
+    java = shlex.join(packages.java(class_path(), "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn"))
 
     def build(context):
         for name, main in CLASSES.items():
