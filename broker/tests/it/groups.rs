@@ -427,7 +427,7 @@ async fn invalid_joins_are_refused_with_advice() {
             ErrorCode::InvalidRequest,
             "rebalance timeout",
         ),
-        ("unknown", pb::JoinGroup { member_epoch: 4, ..join("a", &[]) }, ErrorCode::UnknownMember, "anew"),
+        ("unknown", pb::JoinGroup { member_epoch: 4, ..join("a", &[]) }, ErrorCode::UnknownMember, "join again"),
     ];
     for (what, asked, code, part) in rows {
         let joined = until(what, async || match Member::try_join(&world, asked.clone()).await {
