@@ -20,23 +20,25 @@ class Subject:
     def __init__(self, context, address):
         self._context, self._address = context, address
 
-    def measure(self, topic):
-        self._tool("TopicCommand", "--bootstrap-server", self._address, "--create", "--topic", topic, "--partitions", 8)
+    def latency(self, topic):
+        self._topics("--create", "--topic", topic, "--partitions", 1)
         single = self._produce(topic, SINGLE_RECORDS, SINGLE_RATE, "linger.ms=0")
+        return {"one by one, mean ms": single("ms avg"), "one by one, p99 ms": single("ms 99th")}
+
+    def throughput(self, topic):
+        self._topics("--create", "--topic", topic, "--partitions", 8)
         bulk = self._produce(topic, RECORDS, -1, "linger.ms=5", "batch.size=262144", "buffer.memory=134217728")
         options = ["--bootstrap-server", self._address, "--topic", topic, "--messages", RECORDS]
         headings, values = self._tool("ConsumerPerformance", *options).splitlines()[-2:]
         read = dict(zip(headings.split(", "), values.split(", ")))
         expect(int(read["data.consumed.in.nMsg"]) >= RECORDS, f"not all records were read: {read}")
-        self._tool("TopicCommand", "--bootstrap-server", self._address, "--delete", "--topic", topic)
+        self._topics("--delete", "--topic", topic)
         # Otherwise the next broker would share the disk with what this one has not flushed.
         os.sync()
-        return {
-            "in, MiB/s": bulk("MB/sec"),
-            "out, MiB/s": float(read["fetch.MB.sec"]),
-            "one by one, mean ms": single("ms avg"),
-            "one by one, p99 ms": single("ms 99th"),
-        }
+        return {"in, MiB/s": bulk("MB/sec"), "out, MiB/s": float(read["fetch.MB.sec"])}
+
+    def _topics(self, *arguments):
+        self._tool("TopicCommand", "--bootstrap-server", self._address, *arguments)
 
     def _produce(self, topic, records, rate, *settings):
         """Returns a function that finds a figure of the result by the text after it."""
@@ -60,15 +62,24 @@ def spread(values):
     return f"{statistics.median(values):.2f} ({min(values):.2f} to {max(values):.2f})"
 
 
-@check("speed", default=False)
-def speed(context):
+@check("speed/latency", default=False)
+def latency(context):
+    return compare(context, Subject.latency)
+
+
+@check("speed/throughput", default=False)
+def throughput(context):
+    return compare(context, Subject.throughput)
+
+
+def compare(context, measure):
     kafka = Subject(context, apache_kafka.start(context, for_speed=True))
     flowstone = Subject(context, context.cluster(1).bootstrap)
     # The JVM of Kafka's broker compiles its code during the first run.
-    kafka.measure("warm-up")
+    measure(kafka, "warm-up")
     rows = collections.defaultdict(list)
     for pair in range(PAIRS):
-        theirs, ours = kafka.measure(f"load-{pair}"), flowstone.measure(f"load-{pair}")
+        theirs, ours = measure(kafka, f"load-{pair}"), measure(flowstone, f"load-{pair}")
         for name in ours:
             rows[name].append((theirs[name], ours[name], ours[name] / max(theirs[name], 0.01)))
     line = "{}: Kafka {}, Flowstone {}, ratio {}"
