@@ -84,7 +84,7 @@ def groups_continue_on_flowstone(context):
     mirror.wait_until("group offsets", lambda: min(offsets("current")) >= OLD + NEW and min(offsets("behind")) > 0)
     mirror.stop()
     # MirrorMaker rounds down the offsets of a group with lag.
-    behind = offsets("behind")
+    behind = wait_for("the last offsets", lambda: min(found := offsets("behind")) > 0 and found)
     expect(max(behind) <= PROCESSED, f"a group that processed {PROCESSED} records continues at {behind}")
 
     _write(target, "moved", 1)

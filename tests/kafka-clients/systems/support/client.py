@@ -1,5 +1,6 @@
 """Writes a program's input and reads its output with confluent-kafka, on Flowstone and on Kafka."""
 
+import contextlib
 import importlib
 import logging
 import sys
@@ -55,10 +56,16 @@ class Client:
         expect_equal([position.error for position in committed if position.error], [], f"errors of {group}'s commit")
 
     def committed(self, group, topic):
-        """Returns a group's offsets by partition."""
-        request = self.library.ConsumerGroupTopicPartitions(group)
-        positions = self.admin.list_consumer_group_offsets([request])[group].result().topic_partitions
-        return {position.partition: position.offset for position in positions if position.topic == topic}
+        """Returns a group's offsets by partition; none while its coordinator is moving."""
+        # The admin client can crash in this lookup if the coordinator moves (librdkafka issue 5040).
+        with contextlib.closing(self.library.Consumer(self._settings | {"group.id": group})) as consumer:
+            try:
+                positions = consumer.committed(self._positions(topic, self.library.OFFSET_INVALID), TIMEOUT)
+            except self.library.KafkaException as error:
+                if "COORDINATOR" not in error.args[0].name():
+                    raise
+                positions = []
+        return {position.partition: position.offset for position in positions}
 
     def reader(self, topic, isolation="read_committed"):
         """Returns a `Reader` of the whole topic."""
