@@ -131,7 +131,7 @@ async fn move_to_dead_broker_is_listed_until_cancelled() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn election_returns_leadership_to_the_first_replica() {
-    let mut world = passive_cluster().await;
+    let world = passive_cluster().await;
     let client = &mut Client::of_broker(&world, 1).await;
     create_orders(client, &[2, 1, 3]).await;
     for only in [Some(0), None] {
@@ -151,6 +151,15 @@ async fn election_returns_leadership_to_the_first_replica() {
     assert_eq!(elect(client, UNCLEAN, Some(0)).await, [Code::ELECTION_NOT_NEEDED]);
     assert_eq!(elect(client, PREFERRED, None).await, []);
     assert_eq!(elect(client, PREFERRED, Some(1)).await, [Code::UNKNOWN_TOPIC_OR_PARTITION]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn unclean_election_is_refused_while_the_only_replica_is_down() {
+    // The session timeout must be short. A controller that is elected during the shutdown learns of it in no other way.
+    let mut world = prepare_cluster(3).await;
+    world.start_all(&[1, 2, 3]).await;
+    let client = &mut Client::of_broker(&world, 1).await;
+    create_orders(client, &[3]).await;
     world.stop(3).await;
     until("a refusal", async || match elect(client, UNCLEAN, Some(0)).await[..] {
         [Code::ELIGIBLE_LEADERS_NOT_AVAILABLE] => Ok(()),
