@@ -1,9 +1,14 @@
-//! Names and settings of the internal topics that store coordinator state, and the mapping of keys to their partitions.
+//! Names and settings of the internal topics, and the mapping of keys to the partitions of coordinators.
 
 use flowstone_protocol::murmur2::partition_for_key;
 use flowstone_protocol::{PartitionId, pb};
 
 use crate::config::topic::TopicOverrides;
+
+/// Name of the internal topic that stores the cluster metadata.
+pub const METADATA_TOPIC: &str = "__cluster_metadata";
+/// Name of the internal topic that stores the audit log. It has one partition, and no coordinator.
+pub const AUDIT_TOPIC: &str = "__audit";
 
 /// Segment size of internal topics. It is small because the active segment is never compacted.
 const SEGMENT_BYTES: &str = "33554432";
@@ -53,6 +58,17 @@ impl InternalTopic {
         let settings = [("cleanup.policy", "compact"), ("retention.ms", "-1"), ("segment.bytes", SEGMENT_BYTES)];
         settings.into_iter().map(|(key, value)| (key.to_owned(), value.to_owned())).collect()
     }
+}
+
+/// Returns the settings of `__audit`: events are kept for 30 days, up to 1 GiB. A new segment begins every day.
+pub fn audit_overrides() -> TopicOverrides {
+    let settings = [
+        ("retention.ms", "2592000000"),
+        ("retention.bytes", "1073741824"),
+        ("segment.bytes", SEGMENT_BYTES),
+        ("segment.ms", "86400000"),
+    ];
+    settings.into_iter().map(|(key, value)| (key.to_owned(), value.to_owned())).collect()
 }
 
 #[cfg(test)]

@@ -8,6 +8,7 @@
 //! - [`coordinator`]: runs such a state machine behind a replica's log.
 //! - [`producers`]: detects duplicate batches and tracks open transactions, in partitions with users' records.
 //! - [`partition_machine`]: one type for all these state machines, for the replicas of a broker.
+//! - [`access`]: users, roles, ACLs and quotas, which are a part of the metadata.
 //! - [`config`]: settings of topics and of the cluster.
 //!
 //! This crate must not depend on clocks, threads, sockets or files: time and random seeds are arguments.
@@ -15,6 +16,7 @@
 #![forbid(unsafe_code)]
 #![allow(missing_docs, reason = "only this workspace uses the crate, and most field names need no comment")]
 
+pub mod access;
 pub mod config;
 pub mod coordinator;
 pub mod groups;

@@ -13,6 +13,7 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use flowstone_coordination::access::AccessRules;
 use flowstone_coordination::groups::commands::{GroupCommand, unknown_member};
 use flowstone_coordination::groups::liveness::Verdict;
 use flowstone_coordination::groups::pattern::Patterns;
@@ -124,6 +125,8 @@ struct Driver {
     seen: Offset,
     /// Offset in the metadata log up to which changes of topics were handled.
     topics_seen: Offset,
+    /// Access rules whose effect on members' patterns was handled.
+    rules_seen: Arc<AccessRules>,
 }
 
 impl Drop for Driver {
@@ -152,6 +155,7 @@ impl Driver {
             deleted_topics: HashSet::new(),
             seen: Offset::new(-1),
             topics_seen: Offset::new(-1),
+            rules_seen: Arc::default(),
         }
     }
 
@@ -170,6 +174,7 @@ impl Driver {
         }
         topics.borrow_and_update();
         self.topics_seen = self.node.table.with(MetadataTable::applied);
+        self.rules_seen = self.node.table.with(|table| Arc::clone(table.access()));
         self.deleted_topics = self.unknown_topics().into_iter().collect();
         self.forget_deleted_topics().await;
         let sweep_every = self.node.config.group.offsets_retention.clamp(TICK, SWEEP_EVERY);
@@ -188,6 +193,7 @@ impl Driver {
                 changed = changes.changed() => if changed.is_err() { return },
                 changed = topics.changed() => {
                     if changed.is_err() { return }
+                    self.rules_changed();
                     self.topics_changed().await;
                 }
                 () = self.led.classic.has_groups.notified() => {}
@@ -316,6 +322,24 @@ impl Driver {
                 }
             }
         }
+    }
+
+    /// Schedules a new target assignment for groups with a pattern if permissions have changed. A pattern matches only
+    /// topics that its member may read.
+    fn rules_changed(&mut self) {
+        let rules = self.node.table.with(|table| Arc::clone(table.access()));
+        if Arc::ptr_eq(&rules, &self.rules_seen) {
+            return;
+        }
+        self.rules_seen = rules;
+        let (now, dirty) = (Instant::now(), &mut self.dirty);
+        self.led.view.with(|table| {
+            for (name, group) in table.groups() {
+                if group.members.values().any(|member| !member.pattern.is_empty()) {
+                    dirty.entry(Arc::clone(name)).or_insert(now);
+                }
+            }
+        });
     }
 
     /// Handles topics that were created, deleted or given more partitions.

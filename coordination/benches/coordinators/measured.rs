@@ -98,6 +98,7 @@ impl Groups {
             instance: String::new(),
             client_id: "client".to_owned(),
             host: "127.0.0.1".to_owned(),
+            identity: None,
             rack: String::new(),
             subscription: Subscription { topics: vec!["topic".to_owned()], pattern: String::new() },
             assignor: String::new(),

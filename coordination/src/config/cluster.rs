@@ -12,9 +12,12 @@ use flowstone_protocol::{Error, ErrorCode};
 use super::log_level;
 use super::topic::{self, TOPIC_KEYS, TopicOverrides, topic_key};
 use super::units::did_you_mean;
+use crate::access::Mode;
 
 /// Config key for the log level of all brokers. If it is unset, each broker uses the level in its configuration file.
 const LOG_LEVEL: &str = "log.level";
+/// Config key for what brokers do about permissions. Its values are the names of [`Mode`].
+pub const SECURITY_ACCESS: &str = "security.access";
 /// Prefix of the keys for topic defaults.
 pub const TOPIC: &str = "topic.";
 
@@ -54,10 +57,16 @@ impl ClusterConfig {
         self.settings.get(LOG_LEVEL).map(String::as_str)
     }
 
+    /// Returns the value of `security.access`. A value that only a newer release knows counts as `enforce`.
+    pub fn access_mode(&self) -> Mode {
+        self.settings.get(SECURITY_ACCESS).map_or(Mode::Open, |name| Mode::named(name).unwrap_or(Mode::Enforce))
+    }
+
     /// Returns every known key, sorted, with its value and whether the cluster sets it. The value of an unset
-    /// `log.level` is empty.
+    /// `log.level` is empty. `security.access` is listed only if it is set.
     pub fn entries(&self) -> impl Iterator<Item = (String, &str, bool)> {
-        keys().map(move |(key, default)| {
+        let listed = keys().filter(|(key, _)| key != SECURITY_ACCESS || self.settings.contains_key(key));
+        listed.map(move |(key, default)| {
             let set = self.settings.get(&key).map(String::as_str);
             (key, set.unwrap_or(default), set.is_some())
         })
@@ -84,7 +93,7 @@ impl ClusterConfig {
 /// Returns every key of the cluster's configuration with its default, sorted.
 fn keys() -> impl Iterator<Item = (String, &'static str)> {
     let topics = TOPIC_KEYS.iter().map(|key| (format!("{TOPIC}{}", key.name), key.default));
-    std::iter::once((LOG_LEVEL.to_owned(), "")).chain(topics)
+    [(LOG_LEVEL.to_owned(), ""), (SECURITY_ACCESS.to_owned(), Mode::Open.as_str())].into_iter().chain(topics)
 }
 
 /// Checks that `key` is a setting of the cluster.
@@ -94,7 +103,8 @@ fn keys() -> impl Iterator<Item = (String, &'static str)> {
 /// the brokers' own files. `broker_keys` are the keys of these files.
 pub fn check_key(key: &str, broker_keys: &[&str]) -> Result<(), Error> {
     topic::check_length(key, "")?;
-    if key == LOG_LEVEL || key.strip_prefix(TOPIC).is_some_and(|key| topic_key(key).is_some()) {
+    if key == LOG_LEVEL || key == SECURITY_ACCESS || key.strip_prefix(TOPIC).is_some_and(|key| topic_key(key).is_some())
+    {
         return Ok(());
     }
     let refuse = |text: String| Err(Error::new(ErrorCode::InvalidConfig, text));
@@ -124,6 +134,9 @@ pub fn canonical_value(key: &str, value: &str, broker_keys: &[&str]) -> Result<S
     if let Some(key) = key.strip_prefix(TOPIC) {
         return topic::canonical_value(key, value);
     }
+    if key == SECURITY_ACCESS {
+        return canonical_mode(value.trim());
+    }
     let level = value.trim();
     topic::check_length(key, level)?;
     let checked = match level {
@@ -136,6 +149,18 @@ pub fn canonical_value(key: &str, value: &str, broker_keys: &[&str]) -> Result<S
     let invalid =
         |why: String| Error::new(ErrorCode::InvalidConfig, format!("cluster config {key} = `{level}`: {why}"));
     checked.map(|()| level.to_owned()).map_err(invalid)
+}
+
+fn canonical_mode(name: &str) -> Result<String, Error> {
+    topic::check_length(SECURITY_ACCESS, name)?;
+    Mode::named(name).map(|mode| mode.as_str().to_owned()).ok_or_else(|| {
+        let hint = match did_you_mean(name, Mode::ALL.map(Mode::as_str)) {
+            Some(near) => format!("did you mean `{near}`?"),
+            None => "write `open`, `observe` or `enforce`".to_owned(),
+        };
+        let message = format!("cluster config {SECURITY_ACCESS} = `{}`: unknown value; {hint}", name.escape_debug());
+        Error::new(ErrorCode::InvalidConfig, message)
+    })
 }
 
 #[cfg(test)]
@@ -196,7 +221,9 @@ mod tests {
         check("topic.retention.mss", "1", "did you mean `topic.retention.ms`?");
         check("segment.ms", "1", "did you mean `topic.segment.ms`?");
         check("log.levle", "info", "did you mean `log.level`?");
-        check("colour", "red", "known are: log.level, topic.cleanup.policy");
+        check("colour", "red", "known are: log.level, security.access, topic.cleanup.policy");
+        check("security.access", "enforc", "did you mean `enforce`?");
+        check("security.access", "true", "write `open`, `observe` or `enforce`");
         check("limits.topics", "5", "is a broker setting");
         check("topic.retention.ms", "soon", "not a duration");
         check("log.level", "", "unset log.level");

@@ -29,6 +29,7 @@ use flowstone_protocol::{
 use self::draft::Draft;
 use self::offsets::CommitRules;
 use super::assignment::Assignor;
+use super::identity::Identity;
 use super::records::GroupLogRecord;
 use super::state::{Generation, Group, GroupTable, Member, TransactionEnd};
 use super::unread::ExpiredTopics;
@@ -98,6 +99,8 @@ pub struct Join {
     pub instance: String,
     pub client_id: String,
     pub host: String,
+    /// `None` stands for [`Identity::anonymous`]. Anything else needs feature level 2.
+    pub identity: Option<Arc<Identity>>,
     pub rack: String,
     pub subscription: Subscription,
     /// Assignor that the member requests; empty for any.
@@ -322,7 +325,8 @@ fn take_over(mut draft: Draft<'_>, place: &Arc<str>, wanted: Join, polls: bool) 
     let is_another = before.topics != wanted.subscription.topics
         || before.pattern != wanted.subscription.pattern
         || before.rack != wanted.rack
-        || before.assignor != wanted.assignor;
+        || before.assignor != wanted.assignor
+        || changes_pattern_matches(&before, &wanted);
     if is_another {
         draft.grow();
     }
@@ -340,12 +344,19 @@ fn take_over(mut draft: Draft<'_>, place: &Arc<str>, wanted: Join, polls: bool) 
     Ok((draft.into_records(), reply))
 }
 
+/// Returns whether a member's pattern may match other topics after this join, because other ACLs apply to the member.
+fn changes_pattern_matches(known: &Member, wanted: &Join) -> bool {
+    let has_moved = wanted.identity.is_some() && known.host != wanted.host;
+    !known.pattern.is_empty() && (known.identity != wanted.identity || has_moved)
+}
+
 /// Returns the id and the state of a new member, without partitions.
 fn newcomer(wanted: Join, epoch: i32, polls: bool) -> (Arc<str>, Member) {
     let member = Member {
         instance: wanted.instance,
         client_id: wanted.client_id,
         host: wanted.host,
+        identity: wanted.identity,
         rack: wanted.rack,
         topics: wanted.subscription.topics,
         pattern: wanted.subscription.pattern,
@@ -379,6 +390,7 @@ fn go_on(table: &GroupTable, wanted: &Join, known: &Member, polls: bool, now: Ti
     let mut member = Member {
         client_id: wanted.client_id.clone(),
         host: wanted.host.clone(),
+        identity: wanted.identity.clone(),
         rack: wanted.rack.clone(),
         topics: wanted.subscription.topics.clone(),
         pattern: wanted.subscription.pattern.clone(),
@@ -403,7 +415,8 @@ fn go_on(table: &GroupTable, wanted: &Join, known: &Member, polls: bool, now: Ti
     let is_another = member.topics != known.topics
         || member.pattern != known.pattern
         || member.rack != known.rack
-        || member.assignor != known.assignor;
+        || member.assignor != known.assignor
+        || changes_pattern_matches(known, wanted);
     if is_another {
         draft.grow();
     }

@@ -18,6 +18,7 @@
 pub mod assignment;
 pub mod classic;
 pub mod commands;
+pub mod identity;
 pub mod liveness;
 pub mod pattern;
 pub mod plan;

@@ -9,8 +9,10 @@ use flowstone_storage::injected_bugs::{Bug, is_injected};
 
 use super::assignment::{Assignor, Candidate, WantedTopic, assign};
 use super::commands::Install;
+use super::identity::Identity;
 use super::pattern::Patterns;
 use super::state::{Group, Member};
+use crate::access::AccessRules;
 use crate::metadata::table::{MetadataTable, Topic};
 
 /// Copy of the parts of a group that determine its members' targets.
@@ -66,14 +68,20 @@ impl AssignmentInput {
     }
 
     /// Computes the members' target assignment. Returns `None` if the stored one is up to date.
-    pub fn plan(&self, topics: &[WantedTopic], patterns: &mut Patterns) -> Option<Install> {
+    ///
+    /// A member's pattern matches only topics that `rules` let the member read.
+    pub fn plan(&self, topics: &[WantedTopic], patterns: &mut Patterns, rules: &AccessRules) -> Option<Install> {
+        let anonymous = Identity::anonymous();
         let candidates: Vec<Candidate> = self
             .members
             .iter()
             .map(|(id, member)| {
                 let names: HashSet<&str> = member.topics.iter().map(String::as_str).collect();
+                let (identity, host) = (member.identity.as_deref().unwrap_or(&anonymous), member.host.parse().ok());
                 let wants = |topic: &WantedTopic, patterns: &mut Patterns| {
-                    names.contains(topic.name.as_str()) || patterns.matches(&member.pattern, &topic.name)
+                    names.contains(topic.name.as_str())
+                        || (patterns.matches(&member.pattern, &topic.name)
+                            && identity.may_read(rules, host, &topic.name))
                 };
                 let wanted = topics.iter().enumerate().filter(|(_, topic)| wants(topic, patterns));
                 Candidate {

@@ -1,12 +1,14 @@
 //! Converts groups, members and offsets to and from records of `__consumer_offsets`.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use flowstone_protocol::internal::group_record_key::Key;
 use flowstone_protocol::internal::group_record_value::Value;
 use flowstone_protocol::internal::{
     AssignmentEpochs, EndedTransaction, EndedTransactionKey, Generation as GenerationValue, GroupKey, GroupRecord,
-    GroupRecordKey, GroupRecordValue, GroupValue, MemberKey, MemberValue, OffsetKey, OffsetValue, OwnedPartitions,
-    PendingOffsetKey, PendingOffsetValue,
+    GroupRecordKey, GroupRecordValue, GroupValue, MemberIdentity, MemberKey, MemberValue, OffsetKey, OffsetValue,
+    OwnedPartitions, PendingOffsetKey, PendingOffsetValue,
 };
 use flowstone_protocol::{
     Error, ErrorCode, LeaderEpoch, Offset, PartitionId, ProducerEpoch, ProducerId, Timestamp, TopicId, TopicPartition,
@@ -14,6 +16,7 @@ use flowstone_protocol::{
 };
 use prost::Message;
 
+use super::identity::Identity;
 use super::state::{CommittedOffset, Generation, Group, Member, PendingOffset, TransactionEnd};
 use crate::coordinator::LoggedRecord;
 
@@ -81,6 +84,9 @@ pub(super) fn show_member(group: &str, id: &str, member: Option<&Member>) -> Gro
             instance_id: member.instance.clone(),
             client_id: member.client_id.clone(),
             host: member.host.clone(),
+            identity: member.identity.as_deref().cloned().map(|Identity { principals, is_exposed, is_local }| {
+                MemberIdentity { principals, is_exposed, is_local }
+            }),
             rack: member.rack.clone(),
             topics: member.topics.clone(),
             topic_pattern: member.pattern.clone(),
@@ -110,6 +116,9 @@ pub(super) fn parse_member(value: MemberValue, at: Offset) -> Result<Member, Err
         instance: value.instance_id,
         client_id: value.client_id,
         host: value.host,
+        identity: value.identity.map(|MemberIdentity { principals, is_exposed, is_local }| {
+            Arc::new(Identity { principals, is_exposed, is_local })
+        }),
         rack: value.rack,
         topics: value.topics,
         pattern: value.topic_pattern,

@@ -11,6 +11,8 @@ use flowstone_protocol::{
     LeaderEpoch, Offset, ProducerEpoch, ProducerId, Timestamp, TopicPartition, TransactionNumber,
 };
 
+use super::identity::Identity;
+
 /// Smaller than the offset of any record.
 const NEVER: Offset = Offset::new(i64::MIN);
 
@@ -51,6 +53,8 @@ pub struct Member {
     pub instance: String,
     pub client_id: String,
     pub host: String,
+    /// `None` stands for [`Identity::anonymous`].
+    pub identity: Option<Arc<Identity>>,
     pub rack: String,
     pub topics: Vec<String>,
     pub pattern: String,
@@ -90,6 +94,7 @@ impl Default for Member {
             instance: String::new(),
             client_id: String::new(),
             host: String::new(),
+            identity: None,
             rack: String::new(),
             topics: Vec::new(),
             pattern: String::new(),
@@ -148,7 +153,8 @@ impl Member {
     /// log record of the member repeats them.
     pub fn word_bytes(&self) -> usize {
         let words = [&self.instance, &self.client_id, &self.host, &self.rack, &self.pattern, &self.assignor];
-        words.into_iter().chain(&self.topics).map(|word| word.len() + 4).sum()
+        let principals = self.identity.iter().flat_map(|identity| &identity.principals);
+        words.into_iter().chain(&self.topics).chain(principals).map(|word| word.len() + 4).sum()
     }
 
     /// Returns the partitions in `owned`, then those in `revoking`.

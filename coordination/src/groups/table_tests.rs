@@ -11,11 +11,14 @@ use flowstone_protocol::{
 
 use super::assignment::WantedTopic;
 use super::commands::{Commit, GroupCommand, GroupReply, Install, Join, NewOffset, Report, Subscription, offsets};
+use super::identity::Identity;
 use super::pattern::Patterns;
 use super::plan::AssignmentInput;
 use super::records::GroupLogRecord;
 use super::state::{Group, GroupRules, GroupTable, Member, TransactionEnd};
 use super::unread::UnreadTopics;
+use crate::access::testing::{Cluster, allow};
+use crate::access::{AccessRules, Authority};
 use crate::coordinator::{LoggedRecord, PIECE_BYTES, StateMachine};
 use crate::metadata::placement::SeededRandom;
 
@@ -31,6 +34,7 @@ struct World {
     table: GroupTable,
     log: Vec<GroupLogRecord>,
     topics: Vec<WantedTopic>,
+    rules: Arc<AccessRules>,
     now: Timestamp,
     /// Monotonic time. It advances together with `now`.
     clock: Instant,
@@ -51,6 +55,7 @@ impl World {
             table: GroupTable::new(Arc::new(rules)),
             log: Vec::new(),
             topics: topics.iter().map(topic).collect(),
+            rules: Arc::default(),
             now: Timestamp::new(1_700_000_000_000),
             clock: Instant::now(),
             unread: UnreadTopics::default(),
@@ -87,6 +92,7 @@ impl World {
             instance: String::new(),
             client_id: "c".to_owned(),
             host: "127.0.0.1".to_owned(),
+            identity: None,
             rack: String::new(),
             subscription: Subscription {
                 topics: self.topics.iter().map(|topic| topic.name.clone()).collect(),
@@ -119,7 +125,7 @@ impl World {
     fn plan(&mut self) -> Option<Install> {
         let name: Arc<str> = GROUP.into();
         let group = self.table.group(GROUP)?;
-        AssignmentInput::of(&name, group).plan(&self.topics, &mut Patterns::default())
+        AssignmentInput::of(&name, group).plan(&self.topics, &mut Patterns::default(), &self.rules)
     }
 
     fn assign(&mut self) {
@@ -1211,4 +1217,35 @@ fn deleted_offset_does_not_return_when_a_transaction_commits() {
     world.run(GroupCommand::DeleteOffsets { group: GROUP.into(), partitions: vec![tp(1, 0)] }).expect("deleted");
     world.end(7, 1, true);
     assert_eq!((world.committed(tp(1, 0)), world.committed(tp(1, 1))), (None, Some(2)));
+}
+
+#[test]
+fn pattern_matches_only_topics_that_the_member_may_read() {
+    let mut world = World::new(&[(1, 1), (2, 1), (3, 1)]);
+    let mut cluster = Cluster::new();
+    let read = flowstone_protocol::pb::AclOperation::Read;
+    let from_loopback =
+        flowstone_protocol::pb::Acl { host: "127.0.0.1".to_owned(), ..allow("User:bob", read, "topic-2") };
+    cluster.acls(&[allow("User:ann", read, "topic-1"), from_loopback], &[]).expect("valid");
+    // Joins under the same member id each time, and returns the ids of the topics in the member's target.
+    let mut topics = |cluster: &Cluster, identity: Option<Identity>| {
+        let subscription = Subscription { topics: Vec::new(), pattern: "topic-.*".to_owned() };
+        let join = Join { subscription, identity: identity.map(Arc::new), ..world.joining("a") };
+        world.rules = Arc::clone(cluster.rules());
+        world.join_as(join).expect("joined");
+        let group = world.table.group(GROUP).expect("it exists");
+        let is_due = group.epoch != group.assigned_epoch;
+        world.assign();
+        (Vec::from_iter(world.member("a").target.iter().map(|tp| tp.topic.get())), is_due)
+    };
+    let user = |name: &str| Identity { principals: vec![name.to_owned()], ..Identity::anonymous() };
+
+    cluster.set_mode(Authority::Local, Some("observe")).expect("valid");
+    assert_eq!(topics(&cluster, Some(user("User:ann"))), (vec![1, 2, 3], true));
+    assert_eq!(topics(&cluster, Some(user("User:ann"))), (vec![1, 2, 3], false));
+    assert_eq!(topics(&cluster, Some(Identity { is_exposed: true, ..user("User:ann") })), (vec![1], true));
+    cluster.set_mode(Authority::Local, Some("enforce")).expect("valid");
+    assert_eq!(topics(&cluster, Some(user("User:bob"))), (vec![2], true));
+    assert_eq!(topics(&cluster, None), (vec![], true));
+    assert_eq!(topics(&cluster, Some(Identity { is_local: true, ..user("User:cem") })), (vec![1, 2, 3], true));
 }

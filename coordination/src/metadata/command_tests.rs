@@ -222,6 +222,7 @@ fn configure(set: &[(&str, &str)], unset: &[&str], validate_only: bool) -> Metad
     MetadataCommand::AlterClusterConfig(AlterClusterConfig {
         set: set.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect(),
         unset: unset.iter().map(|key| (*key).to_owned()).collect(),
+        authority: crate::access::Authority::Operator,
         validate_only,
     })
 }

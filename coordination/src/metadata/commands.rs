@@ -18,6 +18,7 @@ use flowstone_protocol::{
 };
 
 use super::table::{KafkaListener, MetadataTable, ReplicaLocation, Topic};
+use crate::access::{self, AccessCommand, Authority};
 use crate::config::cluster::ClusterConfig;
 use crate::internal_topics::InternalTopic;
 
@@ -49,6 +50,8 @@ pub enum MetadataCommand {
     ReplaceBroker(ReplaceBroker),
     /// Changes settings of the whole cluster.
     AlterClusterConfig(AlterClusterConfig),
+    /// Changes principals, ACLs or quotas. The reply is [`MetadataReply::Done`].
+    Access(AccessCommand),
     /// Creates a topic.
     CreateTopic(CreateTopic),
     /// Creates a topic on the given brokers: one list for each partition, the preferred leader first.
@@ -59,6 +62,8 @@ pub enum MetadataCommand {
     AlterTopic(AlterTopic),
     /// Creates one of the cluster's internal topics. Succeeds without a change if it exists.
     EnsureInternalTopic { topic: InternalTopic, topic_id: TopicId, seed: u64 },
+    /// Creates the topic `__audit`. Succeeds without a change if it exists.
+    EnsureAuditTopic { topic_id: TopicId, seed: u64 },
     /// Deletes a topic.
     DeleteTopic { name: String },
     /// Deletes a topic, but never a newer one with the same name.
@@ -115,6 +120,8 @@ pub struct AlterClusterConfig {
     /// Keys and values as the user wrote them.
     pub set: Vec<(String, String)>,
     pub unset: Vec<String>,
+    /// Authority of the sender. It matters only for `security.access`.
+    pub authority: Authority,
     pub validate_only: bool,
 }
 
@@ -260,11 +267,16 @@ pub fn decide(table: &MetadataTable, command: MetadataCommand, now: Timestamp) -
         }
         MetadataCommand::ReplaceBroker(replace) => brokers::replace(table, &replace),
         MetadataCommand::AlterClusterConfig(alter) => config::alter(table, &alter),
+        MetadataCommand::Access(command) => {
+            access::check_level(table.feature_level(), "users, roles, ACLs and quotas")?;
+            Ok((access::decide(table.access(), &command, table.applied())?, MetadataReply::Done))
+        }
         MetadataCommand::CreateTopic(create) => topics::create(table, create, None),
         MetadataCommand::CreateAssignedTopic { topic, assigned } => topics::create(table, topic, Some(&assigned)),
         MetadataCommand::AddPartitions(add) => topics::add_partitions(table, &add),
         MetadataCommand::AlterTopic(alter) => topics::alter(table, alter),
         MetadataCommand::EnsureInternalTopic { topic, topic_id, seed } => topics::ensure(table, topic, topic_id, seed),
+        MetadataCommand::EnsureAuditTopic { topic_id, seed } => topics::ensure_audit(table, topic_id, seed),
         MetadataCommand::DeleteTopic { name } => topics::delete(table, &name),
         MetadataCommand::DeleteTopicById(id) => topics::delete_by_id(table, id),
         MetadataCommand::MovePartition(wanted) => partitions::move_to(table, &wanted),

@@ -58,6 +58,7 @@ impl MetadataTable {
             .chain(brokers)
             .chain(metadata)
             .chain(topics)
+            .chain(self.access().checkpoint_records())
             .map(|record| MetadataRecord { record: Some(record) })
             .collect()
     }

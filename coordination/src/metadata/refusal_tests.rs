@@ -142,6 +142,7 @@ fn defaults_that_break_topics_are_refused() {
     use ErrorCode::InvalidConfig;
     let configure = |set: &[(&str, &str)], unset: &[&str]| {
         MetadataCommand::AlterClusterConfig(AlterClusterConfig {
+            authority: crate::access::Authority::Operator,
             set: set.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect(),
             unset: unset.iter().map(|key| (*key).to_owned()).collect(),
             validate_only: false,

@@ -1,4 +1,4 @@
-//! State of the metadata state machine: brokers, topics, partitions and the cluster's configuration.
+//! State of the metadata state machine: brokers, topics, partitions, the cluster's configuration and its access rules.
 
 mod apply;
 mod machine;
@@ -13,13 +13,13 @@ use flowstone_protocol::{
 
 use super::change::PartitionEntry;
 use super::chunked::Chunked;
+use crate::access::AccessRules;
 use crate::config::cluster::ClusterConfig;
 use crate::config::topic::TopicOverrides;
 
 pub use super::change::ReplicaLocation;
+pub use crate::internal_topics::METADATA_TOPIC;
 
-/// Name of the internal topic that stores the cluster metadata.
-pub const METADATA_TOPIC: &str = "__cluster_metadata";
 /// Id of the metadata topic. It is the same in every cluster, because it must be known before any metadata exists.
 pub const METADATA_TOPIC_ID: TopicId = TopicId::new(1);
 /// The only partition of the metadata topic.
@@ -161,6 +161,7 @@ pub struct MetadataTable {
     supports: i32,
     founding: Option<Founding>,
     config: ClusterConfig,
+    access: Arc<AccessRules>,
     brokers: BTreeMap<BrokerId, Arc<BrokerEntry>>,
     /// Data directories of decommissioned brokers. No broker may register with one of these directories again.
     removed: BTreeMap<DirectoryId, BrokerId>,
@@ -200,6 +201,7 @@ impl MetadataTable {
             supports: FEATURE_LEVEL,
             founding: None,
             config: ClusterConfig::default(),
+            access: Arc::default(),
             brokers: BTreeMap::new(),
             removed: BTreeMap::new(),
             topics: HashMap::new(),
@@ -255,6 +257,12 @@ impl MetadataTable {
 
     pub fn config(&self) -> &ClusterConfig {
         &self.config
+    }
+
+    /// Returns the principals, ACLs and quotas. A caller that keeps a clone of the `Arc` can detect changes with
+    /// `Arc::ptr_eq`: records about anything else leave it as it is.
+    pub fn access(&self) -> &Arc<AccessRules> {
+        &self.access
     }
 
     /// Returns the cluster-wide default settings that `topic` inherits. Internal topics inherit none, so that users

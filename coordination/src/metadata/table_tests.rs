@@ -373,7 +373,8 @@ fn any_command(cluster: &Cluster, draws: &mut SeededRandom) -> MetadataCommand {
                     value => set.push((key.to_owned(), values[value as usize - 1].to_owned())),
                 }
             }
-            MetadataCommand::AlterClusterConfig(AlterClusterConfig { set, unset, validate_only })
+            let authority = crate::access::Authority::Operator;
+            MetadataCommand::AlterClusterConfig(AlterClusterConfig { set, unset, authority, validate_only })
         }
         _ => MetadataCommand::RecoverPartition(RecoverPartition {
             tp,
@@ -544,5 +545,10 @@ fn kind(record: &MetadataRecord) -> &'static str {
         Kind::PartitionRecovered(_) => "recovered",
         Kind::FeatureLevelRaised(_) => "level raised",
         Kind::ClusterConfigChanged(_) => "cluster configured",
+        Kind::PrincipalChanged(_)
+        | Kind::PrincipalRemoved(_)
+        | Kind::AclsChanged(_)
+        | Kind::QuotaChanged(_)
+        | Kind::DecoyKeyCreated(_) => "access changed",
     }
 }

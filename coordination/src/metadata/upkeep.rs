@@ -16,7 +16,7 @@ use super::change::PartitionEntry;
 use super::commands::{MetadataCommand, MovePartition, REPLICATION_FACTOR_DEFAULT, can_replace};
 use super::placement::SeededRandom;
 use super::table::{MetadataTable, ReplicaLocation};
-use crate::internal_topics::InternalTopic;
+use crate::internal_topics::{AUDIT_TOPIC, InternalTopic};
 
 /// Maximum number of replicas that one call of [`due`] replaces. Each replacement is a record in the log, and starts
 /// copying a partition.
@@ -59,12 +59,13 @@ pub fn due(table: &MetadataTable, moves_max: usize, seed: u64) -> Vec<MetadataCo
     due
 }
 
-/// Returns commands that add replicas to at most `room` partitions of the coordinators' internal topics. The target is
+/// Returns commands that add replicas to at most `room` partitions of internal topics. The target is
 /// the default replication factor, capped at the number of available brokers.
 fn raises(table: &MetadataTable, room: usize, draws: &mut SeededRandom) -> Vec<MetadataCommand> {
     let able: Vec<_> = table.brokers().filter(|broker| broker.takes_replicas()).collect();
     let wanted = able.len().min(REPLICATION_FACTOR_DEFAULT as usize);
-    let topics = InternalTopic::ALL.into_iter().filter_map(|topic| table.topic_named(topic.name()));
+    let names = InternalTopic::ALL.into_iter().map(InternalTopic::name).chain([AUDIT_TOPIC]);
+    let topics = names.filter_map(|name| table.topic_named(name));
     let short =
         topics.flat_map(|topic| topic.entries().map(move |(tp, entry)| (topic, tp, entry))).filter(|(_, _, entry)| {
             let staying = entry.replicas().iter().filter(|place| able.iter().any(|broker| broker.id == place.broker));
@@ -115,6 +116,7 @@ mod tests {
     use super::super::table::METADATA_PARTITION;
     use super::super::testing::Cluster;
     use super::*;
+    use crate::config::topic::TopicConfig;
     use flowstone_protocol::TopicId;
 
     /// Runs the controller's maintenance until nothing is due, completing each reassignment at once. Returns the number
@@ -162,6 +164,21 @@ mod tests {
             assert_eq!(brokers, [1, 2, 3]);
         }
         assert_eq!(settle(&mut cluster, 2), 0, "nothing is left to do");
+    }
+
+    #[test]
+    fn audit_topic_has_one_partition_and_gets_replicas_as_brokers_join() {
+        let mut cluster = Cluster::of(1);
+        cluster.run(MetadataCommand::RaiseFeatureLevel).expect("raised");
+        cluster.run(MetadataCommand::EnsureAuditTopic { topic_id: TopicId::new(70), seed: 5 }).expect("created");
+        cluster.register(2);
+        cluster.register(3);
+        settle(&mut cluster, 2);
+        let topic = cluster.topic(AUDIT_TOPIC);
+        assert_eq!(Vec::from_iter(topic.entries().map(|(_, entry)| entry.replicas().len())), [3]);
+        let config = TopicConfig::resolve(&cluster.table().inherited(&topic), &topic.overrides).expect("valid");
+        assert!(topic.internal && config.deletes);
+        assert_eq!(config.retention, Some(std::time::Duration::from_secs(30 * 86_400)));
     }
 
     #[test]

@@ -46,15 +46,16 @@ impl Driver {
             return None;
         }
         let patterns = &mut self.patterns;
-        let topics = self.node.table.with(|table| {
+        let (topics, rules) = self.node.table.with(|table| {
             let topics = wanting.topics(table, patterns);
             let has_racks = wanting.has_racks();
-            topics.iter().map(|topic| wanted_topic(topic, has_racks, table)).collect::<Vec<_>>()
+            let topics: Vec<_> = topics.iter().map(|topic| wanted_topic(topic, has_racks, table)).collect();
+            (topics, Arc::clone(table.access()))
         });
         // On a blocking thread, because the computation takes long for very many partitions.
         let mut patterns = std::mem::take(&mut self.patterns);
         let planned = tokio::task::spawn_blocking(move || {
-            let install = wanting.plan(&topics, &mut patterns);
+            let install = wanting.plan(&topics, &mut patterns, &rules);
             (install, patterns)
         });
         match planned.await {

@@ -483,6 +483,7 @@ fn kinds_of_groups_do_not_mix() {
             instance: String::new(),
             client_id: String::new(),
             host: String::new(),
+            identity: None,
             rack: String::new(),
             subscription: Subscription::default(),
             assignor: String::new(),

@@ -8,7 +8,8 @@ use super::super::records::show_configs;
 use super::super::table::MetadataTable;
 use super::replica_count::{default_replicas, fewest_replicas};
 use super::{AlterClusterConfig, Decided, MetadataReply};
-use crate::config::cluster::{ClusterConfig, canonical_value, check_key};
+use crate::access;
+use crate::config::cluster::{ClusterConfig, SECURITY_ACCESS, canonical_value, check_key};
 use crate::config::topic::{TopicConfig, TopicOverrides};
 
 pub(super) fn alter(table: &MetadataTable, alter: &AlterClusterConfig) -> Result<Decided, Error> {
@@ -16,6 +17,10 @@ pub(super) fn alter(table: &MetadataTable, alter: &AlterClusterConfig) -> Result
     let broker_keys = &table.rules().broker_keys;
     let set = canonical(&alter.set, |key, value| canonical_value(key, value, broker_keys))?;
     let after = ClusterConfig::new(changed(before.settings(), &set, &alter.unset, |key| check_key(key, broker_keys))?);
+    if set.contains_key(SECURITY_ACCESS) || alter.unset.iter().any(|key| key == SECURITY_ACCESS) {
+        access::check_level(table.feature_level(), "`security.access`")?;
+        access::check_mode_change(table.access(), after.access_mode(), alter.authority)?;
+    }
     if after.topic_defaults() != before.topic_defaults() {
         check_heirs(table, after.topic_defaults())?;
     }

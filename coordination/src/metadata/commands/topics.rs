@@ -20,8 +20,9 @@ use super::replica_count::{check_replicas, fewest_replicas};
 use super::{
     AddPartitions, AlterTopic, CreateTopic, Decided, MetadataReply, internal_topic, unknown_topic, unknown_topic_id,
 };
-use crate::config::topic::{canonical_value, known_key};
-use crate::internal_topics::InternalTopic;
+use crate::access;
+use crate::config::topic::{TopicOverrides, canonical_value, known_key};
+use crate::internal_topics::{AUDIT_TOPIC, InternalTopic, audit_overrides};
 
 pub(super) fn create(
     table: &MetadataTable,
@@ -92,29 +93,60 @@ pub(super) fn create(
     Ok((records, MetadataReply::Topic(Arc::new(topic))))
 }
 
-/// Creates one of the cluster's internal topics if it does not exist. Internal topics do not count towards the
-/// cluster's limits.
+/// Creates the internal topic of a coordinator if it does not exist.
 pub(super) fn ensure(
     table: &MetadataTable,
     wanted: InternalTopic,
     topic_id: TopicId,
     seed: u64,
 ) -> Result<Decided, Error> {
-    if let Some(existing) = table.topic_named(wanted.name()) {
+    let shape = InternalShape {
+        name: wanted.name(),
+        partitions: table.rules().internal_partitions.max(1),
+        overrides: wanted.overrides(),
+        control_format: ControlFormat::WithOffset,
+    };
+    ensure_internal(table, shape, topic_id, seed)
+}
+
+/// Creates `__audit` if it does not exist.
+pub(super) fn ensure_audit(table: &MetadataTable, topic_id: TopicId, seed: u64) -> Result<Decided, Error> {
+    access::check_level(table.feature_level(), "the topic `__audit`")?;
+    let control_format = table.rules().control_format;
+    let shape = InternalShape { name: AUDIT_TOPIC, partitions: 1, overrides: audit_overrides(), control_format };
+    ensure_internal(table, shape, topic_id, seed)
+}
+
+/// The properties in which internal topics differ from each other.
+struct InternalShape {
+    name: &'static str,
+    partitions: u32,
+    overrides: TopicOverrides,
+    control_format: ControlFormat,
+}
+
+/// Creates an internal topic if it does not exist. Internal topics do not count towards the cluster's limits.
+fn ensure_internal(
+    table: &MetadataTable,
+    shape: InternalShape,
+    topic_id: TopicId,
+    seed: u64,
+) -> Result<Decided, Error> {
+    let InternalShape { name, partitions, overrides, control_format } = shape;
+    if let Some(existing) = table.topic_named(name) {
         return Ok((Vec::new(), MetadataReply::Topic(Arc::clone(existing))));
     }
-    let replicas = check_replicas(table, 0).map_err(|error| error.with_topic(wanted.name()))?;
+    let replicas = check_replicas(table, 0).map_err(|error| error.with_topic(name))?;
     let (mut placement, mut draws) = (Placement::of_new(table), SeededRandom::from_seed(seed));
-    let partitions = table.rules().internal_partitions.max(1);
     let topic = Topic {
         id: topic_id,
-        name: wanted.name().to_owned(),
+        name: name.to_owned(),
         replication_factor: replicas,
         internal: true,
         partitions: (0..partitions).map(|_| place(&mut placement, replicas, &mut draws)).collect(),
         changed_at: table.applied(),
-        overrides: wanted.overrides(),
-        control_format: ControlFormat::WithOffset,
+        overrides,
+        control_format,
     };
     Ok((vec![show_created(&topic)], MetadataReply::Topic(Arc::new(topic))))
 }

@@ -75,6 +75,9 @@ impl MetadataTable {
         let mut settings = self.config.settings().clone();
         records::change_configs(&mut settings, record.set, &record.unset);
         let before = std::mem::replace(&mut self.config, ClusterConfig::new(settings));
+        if self.access.mode() != self.config.access_mode() {
+            Arc::make_mut(&mut self.access).set_mode(self.config.access_mode());
+        }
         if before.topic_defaults() == self.config.topic_defaults() {
             return Ok(());
         }
@@ -337,6 +340,24 @@ impl MetadataTable {
             Kind::PartitionReassigned(record) => self.reassign(&record, at),
             Kind::PartitionRecovered(record) => self.recover(record, at),
             Kind::LeadersChanged(record) => self.lead(&record, at),
+            Kind::PrincipalChanged(record) => {
+                Arc::make_mut(&mut self.access).change_principal(record);
+                Ok(())
+            }
+            Kind::PrincipalRemoved(record) => {
+                Arc::make_mut(&mut self.access).remove_principal(&record.name);
+                Ok(())
+            }
+            Kind::AclsChanged(record) => {
+                Arc::make_mut(&mut self.access).change_acls(record).map_err(|field| malformed(at, field))
+            }
+            Kind::QuotaChanged(record) => {
+                Arc::make_mut(&mut self.access).change_quota(&record).map_err(|field| malformed(at, field))
+            }
+            Kind::DecoyKeyCreated(record) => {
+                Arc::make_mut(&mut self.access).set_decoy_key(&record.key);
+                Ok(())
+            }
         }
     }
 }

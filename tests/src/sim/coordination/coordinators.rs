@@ -239,6 +239,7 @@ impl Command {
             instance: joining.instance.clone(),
             client_id: String::new(),
             host: String::new(),
+            identity: None,
             rack: String::new(),
             subscription: Subscription { topics: vec![joining.topic.clone()], pattern: String::new() },
             assignor: String::new(),
@@ -425,7 +426,8 @@ impl GroupDuty {
                     let topics = wanting.topics(known, &mut self.patterns);
                     topics.iter().map(|topic| wanted_topic(topic, false, known)).collect::<Vec<_>>()
                 });
-                due.extend(wanting.plan(&topics, &mut self.patterns).map(GroupCommand::Install));
+                let rules = metadata.0.with(|known| Arc::clone(known.access()));
+                due.extend(wanting.plan(&topics, &mut self.patterns, &rules).map(GroupCommand::Install));
             }
             due.into_iter().map(Command::groups).collect()
         })

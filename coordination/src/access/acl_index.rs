@@ -1,0 +1,142 @@
+//! Stores ACLs so that a decision reads only those that name its principal, its resource and its host.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use flowstone_protocol::TopicName;
+
+use super::acl::{Acl, WILDCARD};
+use super::names::ROLE;
+use super::resource::Resource;
+
+type ByName = BTreeMap<Arc<str>, Arc<PrincipalAcls>>;
+
+/// All ACLs, by principal. Copies share the ACLs of each principal until these change.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct AclIndex {
+    /// ACLs of users and groups, by principal.
+    named: ByName,
+    /// ACLs of roles, by the role's name without `Role:`.
+    roles: ByName,
+    count: usize,
+}
+
+/// The ACLs that name one principal.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct PrincipalAcls {
+    sorted: Vec<Arc<Acl>>,
+    /// Number of prefix ACLs for each length of prefix. Only prefixes of these lengths are looked up.
+    prefix_lengths: BTreeMap<usize, usize>,
+    /// Number of ACLs that allow something.
+    allowing: usize,
+}
+
+impl AclIndex {
+    pub(super) fn count(&self) -> usize {
+        self.count
+    }
+
+    /// Returns all ACLs: those of groups and users, sorted, then those of roles, sorted.
+    pub(super) fn iter(&self) -> impl Iterator<Item = &Acl> {
+        self.named.values().chain(self.roles.values()).flat_map(|acls| acls.sorted.iter().map(Arc::as_ref))
+    }
+
+    pub(super) fn of(&self, principal: &str) -> Option<&PrincipalAcls> {
+        match principal.strip_prefix(ROLE) {
+            Some(role) => self.of_role(role),
+            None => self.named.get(principal).map(Arc::as_ref),
+        }
+    }
+
+    pub(super) fn of_role(&self, role: &str) -> Option<&PrincipalAcls> {
+        self.roles.get(role).map(Arc::as_ref)
+    }
+
+    /// Returns the map for this kind of principal, and the principal's key in it.
+    fn map_of<'a>(&mut self, principal: &'a str) -> (&mut ByName, &'a str) {
+        match principal.strip_prefix(ROLE) {
+            Some(role) => (&mut self.roles, role),
+            None => (&mut self.named, principal),
+        }
+    }
+
+    pub(super) fn contains(&self, acl: &Acl) -> bool {
+        self.of(&acl.principal).is_some_and(|acls| acls.position(acl).is_ok())
+    }
+
+    pub(super) fn insert(&mut self, acl: Acl) {
+        let (map, key) = self.map_of(&acl.principal);
+        let acls = Arc::make_mut(map.entry(key.into()).or_default());
+        let Err(position) = acls.position(&acl) else { return };
+        if acl.is_prefix {
+            *acls.prefix_lengths.entry(acl.name.len()).or_default() += 1;
+        }
+        acls.allowing += usize::from(!acl.denies);
+        acls.sorted.insert(position, Arc::new(acl));
+        self.count += 1;
+    }
+
+    pub(super) fn remove(&mut self, acl: &Acl) {
+        let (map, key) = self.map_of(&acl.principal);
+        let Some(acls) = map.get_mut(key).map(Arc::make_mut) else { return };
+        let Ok(position) = acls.position(acl) else { return };
+        acls.sorted.remove(position);
+        acls.allowing -= usize::from(!acl.denies);
+        if let Some(count) = acls.prefix_lengths.get_mut(&acl.name.len()).filter(|_| acl.is_prefix) {
+            *count -= 1;
+            if *count == 0 {
+                acls.prefix_lengths.remove(&acl.name.len());
+            }
+        }
+        if acls.sorted.is_empty() {
+            map.remove(key);
+        }
+        self.count -= 1;
+    }
+}
+
+impl PrincipalAcls {
+    pub(super) fn allows_something(&self) -> bool {
+        self.allowing > 0
+    }
+
+    fn position(&self, acl: &Acl) -> Result<usize, usize> {
+        self.sorted.binary_search_by(|known| Acl::cmp(known, acl))
+    }
+
+    /// Calls `visit` with each ACL that covers this resource and host, whatever its operation. `host` must be in
+    /// canonical form.
+    pub(super) fn visit<'a>(&'a self, resource: Resource<'_>, host: Option<IpAddr>, visit: &mut impl FnMut(&'a Acl)) {
+        let (resource_type, name) = resource.to_pb();
+        let mut look_up = |is_prefix: bool, name: &str| {
+            for host in host.map(Some).into_iter().chain([None]) {
+                let compare = |acl: &Acl| {
+                    (acl.resource_type, acl.is_prefix, acl.name.as_str(), acl.host).cmp(&(
+                        resource_type,
+                        is_prefix,
+                        name,
+                        host,
+                    ))
+                };
+                let first = self.sorted.partition_point(|acl| compare(acl).is_lt());
+                self.sorted[first..].iter().take_while(|acl| compare(acl).is_eq()).for_each(|acl| visit(acl));
+            }
+        };
+        look_up(false, name);
+        if resource == Resource::Cluster || is_internal(resource) {
+            return;
+        }
+        for (length, _) in self.prefix_lengths.range(..=name.len()) {
+            if let Some(prefix) = name.get(..*length) {
+                look_up(true, prefix);
+            }
+        }
+        look_up(false, WILDCARD);
+    }
+}
+
+/// Returns whether the resource is an internal topic.
+pub(super) fn is_internal(resource: Resource<'_>) -> bool {
+    matches!(resource, Resource::Topic(name) if TopicName::is_reserved(name))
+}

@@ -1,0 +1,235 @@
+//! Commands that change principals, ACLs and quotas, and the conditions for changing `security.access`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use flowstone_protocol::internal::PrincipalRemoved;
+use flowstone_protocol::internal::metadata_record::Record as Kind;
+use flowstone_protocol::{Error, ErrorCode, Offset, pb};
+
+use super::acl::Acl;
+use super::mode::Mode;
+use super::names::{ADMIN, ROLE, USER, invalid};
+use super::principal::Principal;
+use super::quota::{Entity, Limits, QuotaKey};
+use super::records::{show_acls, show_decoy_key, show_principal, show_quota};
+use super::rules::AccessRules;
+
+/// Minimum feature level for principals, ACLs, quotas, `security.access` and the topic `__audit`. Older brokers cannot
+/// read their records, and would let every client in.
+pub const FEATURE_LEVEL: i32 = 2;
+/// Maximum number of users and groups.
+pub const PRINCIPALS_MAX: usize = 10_000;
+/// Maximum number of ACLs.
+pub const ACLS_MAX: usize = 50_000;
+/// Maximum number of users and addresses that have quotas.
+pub const QUOTA_ENTITIES_MAX: usize = 10_000;
+
+/// How far the sender of a command is trusted. A greater value may do more.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Authority {
+    /// Has the permission for the call, but not the role `admin`.
+    Operator,
+    /// Has the role `admin`.
+    Admin,
+    /// Uses a broker's local socket, which works even if no administrator can log in.
+    Local,
+}
+
+/// A requested change of the [`AccessRules`]. It is applied as a whole or not at all. Its `Debug` output has no keys.
+#[derive(Clone)]
+pub enum AccessCommand {
+    Principals {
+        /// Applied in this order.
+        changes: Vec<pb::PrincipalChange>,
+        authority: Authority,
+        /// Secret random bytes. They become the decoy key if this command creates the cluster's first user.
+        random: [u8; 32],
+    },
+    /// An ACL that is both added and removed exists afterwards.
+    Acls(pb::AlterAclsRequest),
+    Quotas(pb::AlterQuotasRequest),
+}
+
+impl fmt::Debug for AccessCommand {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Principals { changes, authority, .. } => {
+                let names: Vec<&str> = changes.iter().map(|change| change.principal.as_str()).collect();
+                f.debug_struct("Principals")
+                    .field("names", &names)
+                    .field("authority", authority)
+                    .finish_non_exhaustive()
+            }
+            Self::Acls(request) => request.fmt(f),
+            Self::Quotas(request) => request.fmt(f),
+        }
+    }
+}
+
+/// Returns the records that `command` leads to. `applied` is the offset of the last record in the metadata log.
+pub(crate) fn decide(rules: &AccessRules, command: &AccessCommand, applied: Offset) -> Result<Vec<Kind>, Error> {
+    match command {
+        AccessCommand::Principals { changes, authority, random } => {
+            // Offsets only grow, so a user who is deleted and created again gets a new version.
+            alter_principals(rules, changes, *authority, random, applied.next().get().unsigned_abs())
+        }
+        AccessCommand::Acls(request) => alter_acls(rules, request),
+        AccessCommand::Quotas(request) => alter_quotas(rules, request),
+    }
+}
+
+/// Checks that all brokers can read the records of security. `what` names the feature in the error.
+pub(crate) fn check_level(feature_level: i32, what: &str) -> Result<(), Error> {
+    if feature_level >= FEATURE_LEVEL {
+        return Ok(());
+    }
+    let message = format!(
+        "{what} can be used from feature level {FEATURE_LEVEL} on, but the cluster is at level {feature_level}; \
+         upgrade all brokers, and check with `flowstone cluster describe`"
+    );
+    Err(Error::new(ErrorCode::Unsupported, message))
+}
+
+/// Checks that a sender with this authority may set `security.access` to `mode`.
+pub(crate) fn check_mode_change(rules: &AccessRules, mode: Mode, authority: Authority) -> Result<(), Error> {
+    if authority < Authority::Admin {
+        let message = "only the role `admin` may change `security.access`; ask an administrator";
+        return Err(Error::new(ErrorCode::PermissionDenied, message));
+    }
+    let starts_enforcing = mode == Mode::Enforce && rules.mode() != Mode::Enforce;
+    let administrators = Administrators::among(rules.principals().map(|(_, principal)| principal));
+    if starts_enforcing && !administrators.has_password && authority < Authority::Local {
+        let message = "`security.access` cannot be `enforce`, because no administrator can log in with a password; run \
+                       `flowstone user create NAME --role admin` first. If administrators use certificates or OIDC, \
+                       set it through a broker's local socket: `--server unix:DATA_DIR/admin.sock`";
+        return Err(Error::new(ErrorCode::InvalidConfig, message));
+    }
+    Ok(())
+}
+
+/// Which administrators the cluster has. Disabled users do not count.
+struct Administrators {
+    exist: bool,
+    /// Whether one of them has a password. The metadata does not show whether the others have a way to log in.
+    has_password: bool,
+}
+
+impl Administrators {
+    fn among<'a>(principals: impl Iterator<Item = &'a Principal>) -> Self {
+        let mut enabled = principals.filter(|principal| principal.has_admin_role() && !principal.disabled).peekable();
+        Self { exist: enabled.peek().is_some(), has_password: enabled.any(|principal| !principal.keys.is_empty()) }
+    }
+}
+
+/// New state of each principal that a command names; `None` if it does not exist afterwards.
+type Changed<'a> = BTreeMap<&'a str, Option<Principal>>;
+
+fn alter_principals(
+    rules: &AccessRules,
+    changes: &[pb::PrincipalChange],
+    authority: Authority,
+    random: &[u8],
+    new_version: u64,
+) -> Result<Vec<Kind>, Error> {
+    let mut changed = Changed::new();
+    for change in changes {
+        let name = change.principal.as_str();
+        let before = changed.remove(name).unwrap_or_else(|| rules.principal(name).cloned());
+        let was_admin = before.as_ref().is_some_and(Principal::has_admin_role);
+        let after = Principal::changed(before, change)?;
+        if authority < Authority::Admin && (was_admin || after.as_ref().is_some_and(Principal::has_admin_role)) {
+            let message = format!(
+                "`{name}` has or would get the role `admin`, and only administrators may change administrators; ask one"
+            );
+            return Err(Error::new(ErrorCode::PermissionDenied, message));
+        }
+        changed.insert(name, after);
+    }
+    let afterwards = || {
+        let kept = rules.principals().filter(|(name, _)| !changed.contains_key(name));
+        kept.map(|(_, principal)| principal).chain(changed.values().flatten())
+    };
+    check_count("users and groups", rules.principals.len(), afterwards().count(), PRINCIPALS_MAX)?;
+    if authority < Authority::Local {
+        check_administrator_stays(rules, &Administrators::among(afterwards()))?;
+    }
+
+    let has_user = changed.iter().any(|(name, after)| name.starts_with(USER) && after.is_some());
+    let mut records = Vec::from_iter((has_user && rules.decoy_key().is_none()).then(|| show_decoy_key(random)));
+    let nobody = Principal::default();
+    for (name, after) in changed {
+        let before = rules.principal(name);
+        let Some(mut after) = after else {
+            records.extend(before.map(|_| Kind::PrincipalRemoved(PrincipalRemoved { name: name.to_owned() })));
+            continue;
+        };
+        let old = before.unwrap_or(&nobody);
+        let keeps_logins = after.keys == old.keys && after.disabled == old.disabled;
+        after.credential_version = if keeps_logins { old.credential_version } else { new_version };
+        if before != Some(&after) {
+            records.push(show_principal(name, &after));
+        }
+    }
+    Ok(records)
+}
+
+fn check_administrator_stays(rules: &AccessRules, after: &Administrators) -> Result<(), Error> {
+    let before = Administrators::among(rules.principals().map(|(_, principal)| principal));
+    let lost = if before.exist && !after.exist {
+        "the last administrator"
+    } else if before.has_password && !after.has_password {
+        "the last administrator with a password"
+    } else {
+        return Ok(());
+    };
+    Err(invalid(format!(
+        "this change would lock out {lost}; create another one first, or make the change through a broker's local \
+         socket: `--server unix:DATA_DIR/admin.sock`"
+    )))
+}
+
+/// Refuses a change that increases the number of `things` to more than `max`.
+fn check_count(things: &str, before: usize, after: usize, max: usize) -> Result<(), Error> {
+    if after <= max.max(before) {
+        return Ok(());
+    }
+    Err(invalid(format!("the cluster would have {after} {things}, and the limit is {max}; delete some first")))
+}
+
+fn alter_acls(rules: &AccessRules, request: &pb::AlterAclsRequest) -> Result<Vec<Kind>, Error> {
+    let parse = |acls: &[pb::Acl]| acls.iter().map(Acl::from_pb).collect::<Result<BTreeSet<_>, _>>();
+    let (mut added, mut removed) = (parse(&request.add)?, parse(&request.remove)?);
+    if added.iter().any(|acl| acl.denies && acl.principal.strip_prefix(ROLE) == Some(ADMIN)) {
+        return Err(invalid("no ACL can restrict the role `admin`; revoke the role, and allow what is needed instead"));
+    }
+    removed.retain(|acl| rules.acls.contains(acl) && !added.contains(acl));
+    added.retain(|acl| !rules.acls.contains(acl));
+    let before = rules.acls.count();
+    check_count("ACLs", before, before + added.len() - removed.len(), ACLS_MAX)?;
+    let is_change = !added.is_empty() || !removed.is_empty();
+    Ok(Vec::from_iter(is_change.then(|| show_acls(&added, &removed))))
+}
+
+fn alter_quotas(rules: &AccessRules, request: &pb::AlterQuotasRequest) -> Result<Vec<Kind>, Error> {
+    let mut changed: BTreeMap<Entity, Limits> = BTreeMap::new();
+    for quota in &request.quotas {
+        let (entity, key) = (Entity::parse(&quota.entity)?, QuotaKey::parse(&quota.key)?);
+        if quota.value == Some(0) {
+            return Err(invalid(format!(
+                "the quota `{}` of `{entity}` is 0; give at least 1, or remove the limit with `flowstone quota unset`",
+                key.as_str()
+            )));
+        }
+        changed.entry(entity).or_insert_with_key(|entity| rules.quotas.get(entity)).set(key, quota.value);
+    }
+    changed.retain(|entity, limits| *limits != rules.quotas.get(entity));
+    let added = changed.keys().filter(|entity| rules.quotas.get(entity).is_empty()).count();
+    let removed = changed.values().filter(|limits| limits.is_empty()).count();
+    let before = rules.quotas.count();
+    check_count("users and addresses with quotas", before, before + added - removed, QUOTA_ENTITIES_MAX)?;
+    if request.validate_only {
+        return Ok(Vec::new());
+    }
+    Ok(changed.iter().map(|(entity, limits)| show_quota(entity, *limits)).collect())
+}

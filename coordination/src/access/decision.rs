@@ -1,0 +1,55 @@
+//! The result of a permission check.
+
+use super::acl::Acl;
+
+/// Whether an operation is allowed, and why.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Decision<'a> {
+    /// Allowed by the role `admin`.
+    Admin,
+    /// Allowed by the role `viewer`.
+    Viewer,
+    /// Allowed or denied by this ACL.
+    ByAcl(&'a Acl),
+    /// Denied, because no ACL allows it.
+    NoAcl,
+    /// Denied, because the resource is an internal topic, and no ACL with the topic's full name allows it.
+    InternalTopic,
+    /// Denied, because only administrators may read the metadata log.
+    MetadataLog,
+    /// Denied, because the user is disabled.
+    Disabled,
+}
+
+impl<'a> Decision<'a> {
+    pub fn is_allowed(self) -> bool {
+        match self {
+            Self::Admin | Self::Viewer => true,
+            Self::ByAcl(acl) => !acl.denies,
+            Self::NoAcl | Self::InternalTopic | Self::MetadataLog | Self::Disabled => false,
+        }
+    }
+
+    /// Returns the ACL that decided, if one did.
+    pub fn acl(self) -> Option<&'a Acl> {
+        match self {
+            Self::ByAcl(acl) => Some(acl),
+            _ => None,
+        }
+    }
+
+    /// Returns the reason as a sentence for users, without a full stop.
+    pub fn reason(self) -> String {
+        let reason = match self {
+            Self::ByAcl(acl) if acl.denies => return format!("an ACL denies it: {acl}"),
+            Self::ByAcl(acl) => return format!("an ACL allows it: {acl}"),
+            Self::Admin => "the role `admin` allows everything",
+            Self::Viewer => "the role `viewer` allows describing everything",
+            Self::NoAcl => "no ACL allows it",
+            Self::InternalTopic => "no ACL allows it; wildcards and prefixes do not cover internal topics",
+            Self::MetadataLog => "only the role `admin` may read the metadata log",
+            Self::Disabled => "the user is disabled",
+        };
+        reason.to_owned()
+    }
+}

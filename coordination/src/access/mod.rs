@@ -1,0 +1,38 @@
+//! Users, roles, ACLs and quotas, and the decision whether a client may perform an operation.
+//!
+//! [`AccessRules`] is a part of the cluster's metadata, and [`AccessCommand`] changes it. ACLs work as in Kafka, with
+//! these differences:
+//!
+//! - ACLs may name roles and groups. The roles `admin` and `viewer` are built in.
+//! - `User:*` does not include clients that have not logged in.
+//! - Wildcards and prefixes do not cover internal topics. Only `admin` reads the metadata log.
+
+mod acl;
+mod acl_index;
+mod commands;
+mod decision;
+mod mode;
+mod names;
+mod principal;
+mod quota;
+mod records;
+mod resource;
+mod rules;
+
+#[cfg(test)]
+mod command_tests;
+#[cfg(test)]
+mod decision_tests;
+#[cfg(test)]
+pub(crate) mod testing;
+
+pub use acl::Acl;
+pub use commands::{ACLS_MAX, AccessCommand, Authority, FEATURE_LEVEL, PRINCIPALS_MAX, QUOTA_ENTITIES_MAX};
+pub(crate) use commands::{check_level, check_mode_change, decide};
+pub use decision::Decision;
+pub use mode::Mode;
+pub use names::{ADMIN, ANONYMOUS, NAME_BYTES_MAX, VIEWER, check_principal};
+pub use principal::{ITERATIONS_MAX, ITERATIONS_MIN, Principal};
+pub use quota::QuotaKey;
+pub use resource::{Operation, Resource};
+pub use rules::AccessRules;

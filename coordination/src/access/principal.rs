@@ -1,0 +1,144 @@
+//! What is stored about a user or a group, and how one requested change alters it.
+
+use std::fmt;
+
+use flowstone_protocol::{Error, pb};
+
+use super::names::{ADMIN, ANONYMOUS, EVERY_USER, GROUP, ROLE, check_principal, check_role, invalid};
+
+/// Smallest number of SCRAM iterations, as in RFC 7677.
+pub const ITERATIONS_MIN: u32 = 4096;
+/// Largest number of SCRAM iterations, as in Kafka. It bounds the time that a broker spends on one PLAIN login.
+pub const ITERATIONS_MAX: u32 = 16_384;
+/// Maximum length of a salt, in bytes.
+const SALT_BYTES_MAX: usize = 128;
+/// Maximum number of roles of one principal.
+const ROLES_MAX: usize = 32;
+
+/// A user or a group. Its `Debug` output omits the keys.
+#[derive(Clone, Default, PartialEq)]
+pub struct Principal {
+    /// At most one key for each hash, sorted by hash. Empty if the principal has no password.
+    pub keys: Vec<pb::ScramKey>,
+    /// Names of roles without `Role:`, sorted.
+    pub roles: Vec<String>,
+    pub disabled: bool,
+    /// Changes whenever `keys` or `disabled` change. It is 0 until then. A deleted user's numbers are not used again.
+    pub credential_version: u64,
+}
+
+impl fmt::Debug for Principal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Principal")
+            .field("roles", &self.roles)
+            .field("disabled", &self.disabled)
+            .field("credential_version", &self.credential_version)
+            .finish_non_exhaustive()
+    }
+}
+
+impl Principal {
+    pub(super) fn has_admin_role(&self) -> bool {
+        self.roles.iter().any(|role| role == ADMIN)
+    }
+
+    /// Returns a principal after one change. `None` stands for a principal that does not exist, before or after.
+    pub(super) fn changed(before: Option<Self>, change: &pb::PrincipalChange) -> Result<Option<Self>, Error> {
+        let name = &change.principal;
+        check_storable(name)?;
+        let existence = pb::Existence::try_from(change.existence)
+            .map_err(|_| invalid("the change has an unknown value in `existence`; upgrade the brokers"))?;
+        match (existence, &before) {
+            (pb::Existence::New, Some(_)) => {
+                return Err(invalid(format!("`{name}` exists already; choose another name, or delete it first")));
+            }
+            (pb::Existence::Existing, None) => {
+                return Err(invalid(format!("`{name}` does not exist; check the name with `flowstone user list`")));
+            }
+            _ => {}
+        }
+        if change.delete {
+            return Ok(None);
+        }
+        let is_group = name.starts_with(GROUP);
+        if is_group && (!change.set_keys.is_empty() || change.disabled == Some(true)) {
+            return Err(invalid(format!("`{name}` is a group, and groups can only have roles; change a user instead")));
+        }
+        let existed = before.is_some();
+        let mut principal = before.unwrap_or_default();
+        principal.change_keys(change)?;
+        principal.change_roles(change)?;
+        principal.disabled = change.disabled.unwrap_or(principal.disabled);
+
+        // Taking something away from an unknown user must not create that user.
+        let only_removes = existence == pb::Existence::Any
+            && (!change.revoke_roles.is_empty() || !change.remove_keys.is_empty() || change.disabled == Some(false));
+        let is_empty = principal.keys.is_empty() && principal.roles.is_empty() && !principal.disabled;
+        let is_needless = is_empty && (is_group || (!existed && only_removes));
+        Ok((!is_needless).then_some(principal))
+    }
+
+    fn change_keys(&mut self, change: &pb::PrincipalChange) -> Result<(), Error> {
+        self.keys.retain(|key| !change.remove_keys.contains(&key.hash));
+        for key in &change.set_keys {
+            check_key(key)?;
+            self.keys.retain(|known| known.hash != key.hash);
+            self.keys.push(key.clone());
+        }
+        self.keys.sort_by_key(|key| key.hash);
+        Ok(())
+    }
+
+    fn change_roles(&mut self, change: &pb::PrincipalChange) -> Result<(), Error> {
+        change.grant_roles.iter().chain(&change.revoke_roles).try_for_each(|role| check_role(role))?;
+        self.roles.retain(|role| !change.revoke_roles.contains(role));
+        self.roles.extend(change.grant_roles.iter().cloned());
+        self.roles.sort_unstable();
+        self.roles.dedup();
+        if self.roles.len() > ROLES_MAX {
+            return Err(invalid(format!(
+                "`{}` would have {} roles, and the limit is {ROLES_MAX}; revoke some, or merge roles",
+                change.principal,
+                self.roles.len()
+            )));
+        }
+        Ok(())
+    }
+}
+
+/// Checks that `name` is one user or one group.
+fn check_storable(name: &str) -> Result<(), Error> {
+    check_principal(name)?;
+    if name == ANONYMOUS || name == EVERY_USER {
+        return Err(invalid(format!(
+            "`{name}` stands for many clients, so it cannot be created or given roles; use it in ACLs and quotas only"
+        )));
+    }
+    if name.starts_with(ROLE) {
+        return Err(invalid(format!("`{name}` is a role, and cannot be changed; grant it to a user or a group")));
+    }
+    Ok(())
+}
+
+fn check_key(key: &pb::ScramKey) -> Result<(), Error> {
+    let key_bytes = match key.hash() {
+        pb::ScramHash::Sha256 => 32,
+        pb::ScramHash::Sha512 => 64,
+        pb::ScramHash::Unspecified => return Err(invalid("the SCRAM key has no known hash; use SHA-256 or SHA-512")),
+    };
+    if !(ITERATIONS_MIN..=ITERATIONS_MAX).contains(&key.iterations) {
+        return Err(invalid(format!(
+            "the SCRAM key has {} iterations; use {ITERATIONS_MIN} to {ITERATIONS_MAX}",
+            key.iterations
+        )));
+    }
+    if !(1..=SALT_BYTES_MAX).contains(&key.salt.len()) {
+        return Err(invalid(format!("the SCRAM key's salt has {} bytes; use 1 to {SALT_BYTES_MAX}", key.salt.len())));
+    }
+    if key.stored_key.len() != key_bytes || key.server_key.len() != key_bytes {
+        return Err(invalid(format!(
+            "`stored_key` and `server_key` must have {key_bytes} bytes each for this hash; compute them as in RFC 5802"
+        )));
+    }
+    Ok(())
+}

@@ -1,0 +1,134 @@
+//! Converts principals, ACLs and quotas to and from metadata records.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use flowstone_protocol::internal::metadata_record::Record as Kind;
+use flowstone_protocol::internal::{
+    AclValue, AclsChanged, ConfigValue, DecoyKeyCreated, PasswordKey, PrincipalChanged, QuotaChanged,
+};
+use flowstone_protocol::pb;
+
+use super::acl::{Acl, parse_host, show_host};
+use super::principal::Principal;
+use super::quota::{Entity, Limits, QuotaKey};
+use super::rules::AccessRules;
+
+/// Name of a record's field that cannot be read.
+type Malformed = &'static str;
+
+impl AccessRules {
+    /// Returns the records that rebuild these rules, except for the mode, which is a setting of the cluster.
+    pub(crate) fn checkpoint_records(&self) -> impl Iterator<Item = Kind> {
+        let principals = self.principals().map(|(name, principal)| show_principal(name, principal));
+        let acls = (self.acls.count() > 0).then(|| show_acls(self.acls(), []));
+        let quotas = self.quotas.iter().map(|(entity, limits)| show_quota(&entity, limits));
+        self.decoy_key().map(show_decoy_key).into_iter().chain(principals).chain(acls).chain(quotas)
+    }
+
+    pub(crate) fn change_principal(&mut self, record: PrincipalChanged) {
+        // Copied, because a slice would keep the whole batch in memory.
+        let keys = record.keys.iter().map(|key| pb::ScramKey {
+            hash: key.hash,
+            salt: Bytes::copy_from_slice(&key.salt),
+            iterations: key.iterations,
+            stored_key: Bytes::copy_from_slice(&key.stored_key),
+            server_key: Bytes::copy_from_slice(&key.server_key),
+        });
+        let principal = Principal {
+            keys: keys.collect(),
+            roles: record.roles,
+            disabled: record.disabled,
+            credential_version: record.credential_version,
+        };
+        Arc::make_mut(&mut self.principals).insert(record.name.into(), Arc::new(principal));
+    }
+
+    pub(crate) fn remove_principal(&mut self, name: &str) {
+        Arc::make_mut(&mut self.principals).remove(name);
+    }
+
+    pub(crate) fn change_acls(&mut self, record: AclsChanged) -> Result<(), Malformed> {
+        let parse = |acls: Vec<AclValue>| acls.into_iter().map(parse_acl).collect::<Result<Vec<_>, _>>();
+        let (added, removed) = (parse(record.added)?, parse(record.removed)?);
+        let acls = Arc::make_mut(&mut self.acls);
+        // Last one first: the lists are sorted, so fewer ACLs have to move.
+        removed.iter().rev().for_each(|acl| acls.remove(acl));
+        added.into_iter().for_each(|acl| acls.insert(acl));
+        Ok(())
+    }
+
+    pub(crate) fn change_quota(&mut self, record: &QuotaChanged) -> Result<(), Malformed> {
+        let entity = Entity::parse(&record.entity).map_err(|_| "entity")?;
+        let mut limits = Limits::default();
+        for limit in &record.limits {
+            let key = QuotaKey::parse(&limit.key).map_err(|_| "key")?;
+            limits.set(key, Some(limit.value.parse().map_err(|_| "value")?));
+        }
+        Arc::make_mut(&mut self.quotas).set(entity, limits);
+        Ok(())
+    }
+
+    pub(crate) fn set_decoy_key(&mut self, key: &[u8]) {
+        self.decoy_key = Some(key.into());
+    }
+}
+
+pub(super) fn show_principal(name: &str, principal: &Principal) -> Kind {
+    let keys = principal.keys.iter().cloned().map(|key| {
+        let pb::ScramKey { hash, salt, iterations, stored_key, server_key } = key;
+        PasswordKey { hash, salt, iterations, stored_key, server_key }
+    });
+    Kind::PrincipalChanged(PrincipalChanged {
+        name: name.to_owned(),
+        keys: keys.collect(),
+        roles: principal.roles.clone(),
+        disabled: principal.disabled,
+        credential_version: principal.credential_version,
+    })
+}
+
+pub(super) fn show_acls<'a>(
+    added: impl IntoIterator<Item = &'a Acl>,
+    removed: impl IntoIterator<Item = &'a Acl>,
+) -> Kind {
+    Kind::AclsChanged(AclsChanged {
+        added: added.into_iter().map(show_acl).collect(),
+        removed: removed.into_iter().map(show_acl).collect(),
+    })
+}
+
+fn show_acl(acl: &Acl) -> AclValue {
+    AclValue {
+        principal: acl.principal.clone(),
+        host: show_host(acl.host),
+        operation: acl.operation.into(),
+        resource_type: acl.resource_type.into(),
+        name: acl.name.clone(),
+        is_prefix: acl.is_prefix,
+        denies: acl.denies,
+    }
+}
+
+/// Reads a stored ACL. Does not check names again: a stored ACL stays valid if a later release has stricter checks.
+fn parse_acl(acl: AclValue) -> Result<Acl, Malformed> {
+    Ok(Acl {
+        principal: acl.principal,
+        resource_type: acl.resource_type.try_into().map_err(|_| "resource_type")?,
+        is_prefix: acl.is_prefix,
+        name: acl.name,
+        host: parse_host(&acl.host).map_err(|_| "host")?,
+        operation: acl.operation.try_into().map_err(|_| "operation")?,
+        denies: acl.denies,
+    })
+}
+
+pub(super) fn show_quota(entity: &Entity, limits: Limits) -> Kind {
+    let limits =
+        limits.entries().map(|(key, value)| ConfigValue { key: key.as_str().to_owned(), value: value.to_string() });
+    Kind::QuotaChanged(QuotaChanged { entity: entity.to_string(), limits: limits.collect() })
+}
+
+pub(super) fn show_decoy_key(key: &[u8]) -> Kind {
+    Kind::DecoyKeyCreated(DecoyKeyCreated { key: Bytes::copy_from_slice(key) })
+}

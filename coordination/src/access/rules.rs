@@ -1,0 +1,200 @@
+//! The cluster's principals, ACLs and quotas, and the permission check.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use flowstone_protocol::pb;
+
+use super::acl::Acl;
+use super::acl_index::{AclIndex, is_internal};
+use super::decision::Decision;
+use super::mode::Mode;
+use super::names::{ADMIN, ANONYMOUS, EVERY_USER, ROLE, VIEWER};
+use super::principal::Principal;
+use super::quota::{QuotaKey, QuotaTable};
+use super::resource::{Operation, Resource};
+use crate::internal_topics::METADATA_TOPIC;
+
+/// Everything that decides what clients may do. Its `Debug` output contains no keys.
+///
+/// Copies share their parts, so that a change copies only the part that it touches.
+#[derive(Clone, Default, PartialEq)]
+pub struct AccessRules {
+    pub(super) mode: Mode,
+    pub(super) principals: Arc<BTreeMap<Arc<str>, Arc<Principal>>>,
+    pub(super) acls: Arc<AclIndex>,
+    pub(super) quotas: Arc<QuotaTable>,
+    pub(super) decoy_key: Option<Arc<[u8]>>,
+}
+
+impl fmt::Debug for AccessRules {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("AccessRules")
+            .field("mode", &self.mode)
+            .field("principals", &self.principals.len())
+            .field("acls", &self.acls.count())
+            .field("quotas", &self.quotas.count())
+            .finish_non_exhaustive()
+    }
+}
+
+impl AccessRules {
+    /// Returns the value of `security.access`.
+    pub fn mode(&self) -> Mode {
+        self.mode
+    }
+
+    pub(crate) fn set_mode(&mut self, mode: Mode) {
+        self.mode = mode;
+    }
+
+    /// Decides whether a client may perform an operation, whatever the mode. Does not allocate.
+    ///
+    /// `principals` are the client's user and its groups; their roles are added here. Without a `host`, only ACLs for
+    /// all hosts apply. The first of these rules that applies decides:
+    ///
+    /// 1. A disabled user may do nothing.
+    /// 2. An administrator may do everything.
+    /// 3. Nobody else may read the metadata log.
+    /// 4. An ACL denies the operation.
+    /// 5. An ACL allows the operation.
+    /// 6. A viewer may describe everything.
+    /// 7. A client that may create on the cluster may create every topic.
+    pub fn authorize(
+        &self,
+        principals: &[String],
+        host: Option<IpAddr>,
+        operation: Operation,
+        resource: Resource<'_>,
+    ) -> Decision<'_> {
+        if self.is_disabled(principals) {
+            return Decision::Disabled;
+        }
+        if self.has_role(principals, ADMIN) {
+            return Decision::Admin;
+        }
+        if operation == Operation::Read && resource == Resource::Topic(METADATA_TOPIC) {
+            return Decision::MetadataLog;
+        }
+        let host = host.map(|host| host.to_canonical());
+        if let Some(acl) = self.deciding_acl(principals, host, operation, resource) {
+            return Decision::ByAcl(acl);
+        }
+        if matches!(operation, Operation::Describe | Operation::DescribeConfigs) && self.has_role(principals, VIEWER) {
+            return Decision::Viewer;
+        }
+        if is_internal(resource) {
+            return Decision::InternalTopic;
+        }
+        if operation == Operation::Create && matches!(resource, Resource::Topic(_)) {
+            let on_cluster = self.deciding_acl(principals, host, operation, Resource::Cluster);
+            return on_cluster.filter(|acl| !acl.denies).map_or(Decision::NoAcl, Decision::ByAcl);
+        }
+        Decision::NoAcl
+    }
+
+    /// Returns an ACL that denies the operation. If there is none, returns one that allows it.
+    fn deciding_acl<'a>(
+        &'a self,
+        principals: &[String],
+        host: Option<IpAddr>,
+        operation: Operation,
+        resource: Resource<'_>,
+    ) -> Option<&'a Acl> {
+        let has_logged_in = principals.first().is_some_and(|user| user != ANONYMOUS);
+        let named = principals.iter().map(String::as_str).chain(has_logged_in.then_some(EVERY_USER));
+        let of_roles = self.roles(principals).filter_map(|role| self.acls.of_role(role));
+        let mut deciding: Option<&Acl> = None;
+        for acls in named.filter_map(|principal| self.acls.of(principal)).chain(of_roles) {
+            acls.visit(resource, host, &mut |acl| {
+                if acl.covers(operation) && deciding.is_none_or(|found| acl.denies && !found.denies) {
+                    deciding = Some(acl);
+                }
+            });
+        }
+        deciding
+    }
+
+    /// Returns the roles that were granted to these principals, without `Role:`. A role may occur more than once.
+    fn roles<'a>(&'a self, principals: &'a [String]) -> impl Iterator<Item = &'a str> {
+        let stored = principals.iter().filter_map(|principal| self.principal(principal));
+        stored.flat_map(|principal| principal.roles.iter().map(String::as_str))
+    }
+
+    /// Returns whether one of the principals has the role, or is the role.
+    fn has_role(&self, principals: &[String], role: &str) -> bool {
+        let named = principals.iter().filter_map(|principal| principal.strip_prefix(ROLE));
+        named.chain(self.roles(principals)).any(|held| held == role)
+    }
+
+    fn is_disabled(&self, principals: &[String]) -> bool {
+        principals.first().and_then(|user| self.principal(user)).is_some_and(|user| user.disabled)
+    }
+
+    /// Returns whether a user or one of its groups has the role `admin`. A disabled user is no administrator.
+    pub fn is_admin(&self, principals: &[String]) -> bool {
+        !self.is_disabled(principals) && self.has_role(principals, ADMIN)
+    }
+
+    /// Returns the groups and roles of a user as principals, sorted. `principals` are the user and its groups.
+    pub fn memberships(&self, principals: &[String]) -> Vec<String> {
+        let roles = self.roles(principals).map(|role| format!("{ROLE}{role}"));
+        let mut memberships: Vec<String> = principals.iter().skip(1).cloned().chain(roles).collect();
+        memberships.sort_unstable();
+        memberships.dedup();
+        memberships
+    }
+
+    /// Returns whether some ACL allows something to clients that have not logged in.
+    pub fn allows_anonymous(&self) -> bool {
+        self.acls.of(ANONYMOUS).is_some_and(|acls| acls.allows_something())
+    }
+
+    /// Returns the principal with this name, such as `User:billing`.
+    pub fn principal(&self, name: &str) -> Option<&Principal> {
+        self.principals.get(name).map(Arc::as_ref)
+    }
+
+    /// Returns all users and groups with their names, sorted by name.
+    pub fn principals(&self) -> impl Iterator<Item = (&str, &Principal)> {
+        self.principals.iter().map(|(name, principal)| (name.as_ref(), principal.as_ref()))
+    }
+
+    /// Returns all ACLs. Those of one principal follow each other.
+    pub fn acls(&self) -> impl Iterator<Item = &Acl> {
+        self.acls.iter()
+    }
+
+    /// Returns all limits: first those of users, then those of addresses.
+    pub fn quotas(&self) -> Vec<pb::Quota> {
+        let quotas = self.quotas.iter().flat_map(|(entity, limits)| {
+            limits.entries().map(move |(key, value)| pb::Quota {
+                entity: entity.to_string(),
+                key: key.as_str().to_owned(),
+                value: Some(value),
+            })
+        });
+        quotas.collect()
+    }
+
+    pub fn has_quotas(&self) -> bool {
+        self.quotas.count() > 0
+    }
+
+    /// Returns the limit of a user such as `User:billing`: its own, or else that of `User:*`.
+    pub fn user_limit(&self, user: &str, key: QuotaKey) -> Option<u64> {
+        self.quotas.of_user(user, key)
+    }
+
+    /// Returns the limit of an address: its own, or else that of `Ip:*`.
+    pub fn address_limit(&self, address: IpAddr, key: QuotaKey) -> Option<u64> {
+        self.quotas.of_address(address, key)
+    }
+
+    /// Returns the key from which brokers derive false salts for unknown users; `None` until the first user is created.
+    pub fn decoy_key(&self) -> Option<&[u8]> {
+        self.decoy_key.as_deref()
+    }
+}
