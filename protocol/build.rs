@@ -13,6 +13,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "flowstone/v1/coordinator.proto",
         "flowstone/v1/groups.proto",
         "flowstone/v1/transactions.proto",
+        "flowstone/v1/security.proto",
     ];
     let internal = [
         "flowstone/internal/v1/metadata.proto",

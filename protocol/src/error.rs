@@ -84,6 +84,7 @@ impl ErrorCode {
             | Self::Overloaded
             | Self::DiskFull
             | Self::StorageFailed
+            | Self::Unauthenticated
             | Self::NotCoordinator
             | Self::UnstableOffsets
             | Self::ConcurrentTransactions => ErrorKind::Retriable,
@@ -150,6 +151,7 @@ impl ErrorCode {
             | Self::UnknownTransaction => Code::NotFound,
             Self::TopicAlreadyExists | Self::DuplicateSequence => Code::AlreadyExists,
             Self::PermissionDenied | Self::InternalTopic => Code::PermissionDenied,
+            Self::Unauthenticated => Code::Unauthenticated,
             Self::Unsupported => Code::Unimplemented,
             Self::InvalidRequest
             | Self::InvalidTopicName
