@@ -1,0 +1,211 @@
+use aws_lc_rs::hmac;
+use aws_lc_rs::rand::SystemRandom;
+use aws_lc_rs::rsa::KeySize;
+use aws_lc_rs::signature::{
+    ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, Ed25519KeyPair, KeyPair, RSA_PKCS1_SHA256, RsaKeyPair,
+};
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use serde_json::{Value, json};
+
+use super::*;
+
+const NOW: i64 = 1_800_000_000;
+
+fn encode(bytes: impl AsRef<[u8]>) -> String {
+    URL_SAFE_NO_PAD.encode(bytes)
+}
+
+fn claims() -> Value {
+    json!({"iss": "https://id.example.com", "aud": "flowstone", "sub": "billing", "exp": NOW + 1})
+}
+
+fn token(header: &Value, claims: &Value, sign: impl Fn(&[u8]) -> Vec<u8>) -> String {
+    let signed = format!("{}.{}", encode(header.to_string()), encode(claims.to_string()));
+    format!("{signed}.{}", encode(sign(signed.as_bytes())))
+}
+
+fn key_set(keys: &[Value]) -> Result<KeySet, String> {
+    KeySet::parse(json!({"keys": keys}).to_string().as_bytes())
+}
+
+fn check(token: &str, keys: &[Value]) -> Result<Identity, JwtError> {
+    let expected = Expected {
+        issuer: "https://id.example.com".into(),
+        audience: "flowstone".into(),
+        principal_claim: "sub".into(),
+    };
+    verify(token, &key_set(keys).unwrap(), &expected, NOW * 1000)
+}
+
+/// Returns `object` with the fields of `changes`. A null removes a field.
+fn with(mut object: Value, changes: &Value) -> Value {
+    let fields = object.as_object_mut().unwrap();
+    fields.extend(changes.as_object().unwrap().clone());
+    fields.retain(|_, value| !value.is_null());
+    object
+}
+
+struct Provider(Ed25519KeyPair);
+
+impl Provider {
+    fn new() -> Provider {
+        Provider(Ed25519KeyPair::generate().unwrap())
+    }
+
+    fn key(&self) -> Value {
+        json!({"kty": "OKP", "crv": "Ed25519", "kid": "a", "x": encode(self.0.public_key())})
+    }
+
+    /// Returns a token that differs from a valid one by the given fields.
+    fn token(&self, header: &Value, changes: &Value) -> String {
+        let header = with(json!({"alg": "EdDSA", "kid": "a"}), header);
+        token(&header, &with(claims(), changes), |message| self.0.sign(message).as_ref().to_vec())
+    }
+
+    fn check(&self, header: &Value, changes: &Value) -> Result<Identity, JwtError> {
+        check(&self.token(header, changes), &[self.key()])
+    }
+}
+
+#[test]
+fn tokens_of_all_three_algorithms_are_accepted_only_with_their_signature() {
+    let (ed, rsa) = (Provider::new(), RsaKeyPair::generate(KeySize::Rsa2048).unwrap());
+    let ec = EcdsaKeyPair::generate(&ECDSA_P256_SHA256_FIXED_SIGNING).unwrap();
+    let (x, y) = ec.public_key().as_ref()[1..].split_at(32);
+    let modulus = [&[0], rsa.public_key().modulus().big_endian_without_leading_zero()].concat();
+    let keys = [
+        ed.key(),
+        json!({"kty": "EC", "crv": "P-256", "kid": "a", "x": encode(x), "y": encode(y)}),
+        json!({"kty": "RSA", "kid": "a", "use": "sig", "alg": "RS256", "n": encode(modulus), "e": "AQAB"}),
+    ];
+    let sign = |algorithm: &str, message: &[u8]| match algorithm {
+        "EdDSA" => ed.0.sign(message).as_ref().to_vec(),
+        "ES256" => ec.sign(&SystemRandom::new(), message).unwrap().as_ref().to_vec(),
+        _ => {
+            let mut signature = vec![0; 256];
+            rsa.sign(&RSA_PKCS1_SHA256, &SystemRandom::new(), message, &mut signature).unwrap();
+            signature
+        }
+    };
+    for algorithm in ["EdDSA", "ES256", "RS256"] {
+        let header = json!({"alg": algorithm, "kid": "a"});
+        let identity = Identity { user: "billing".into(), groups: Vec::new(), expires_ms: (NOW + 1) * 1000 };
+        assert_eq!(check(&token(&header, &claims(), |message| sign(algorithm, message)), &keys), Ok(identity));
+        for signature in [sign(algorithm, b"another message"), Vec::new()] {
+            let refusal = check(&token(&header, &claims(), |_| signature.clone()), &keys);
+            assert_eq!(refusal, Err(JwtError::Invalid("the token's signature is wrong".into())));
+        }
+    }
+}
+
+#[test]
+fn unsigned_token_and_token_signed_with_the_public_key_are_refused() {
+    let provider = Provider::new();
+    let public = hmac::Key::new(hmac::HMAC_SHA256, provider.0.public_key().as_ref());
+    for token in [
+        token(&json!({"alg": "none"}), &claims(), |_| Vec::new()),
+        token(&json!({"alg": "HS256", "kid": "a"}), &claims(), |message| {
+            hmac::sign(&public, message).as_ref().to_vec()
+        }),
+    ] {
+        assert!(check(&token, &[provider.key()]).unwrap_err().to_string().contains("RS256, ES256 or EdDSA"));
+    }
+}
+
+#[test]
+fn header_with_a_url_or_a_key_is_refused() {
+    let provider = Provider::new();
+    for name in ["jku", "x5u", "jwk", "crit"] {
+        let error = provider.check(&json!({name: "https://example.invalid"}), &json!({})).unwrap_err();
+        assert!(error.to_string().contains(name), "{error}");
+    }
+}
+
+#[test]
+fn wrong_or_missing_claim_is_refused_with_the_cause() {
+    let provider = Provider::new();
+    for (changes, cause) in [
+        (json!({"iss": null}), "`iss`"),
+        (json!({"iss": "https://id.example.com/"}), "`iss`"),
+        (json!({"aud": null}), "`aud`"),
+        (json!({"aud": "flowstone2"}), "`aud`"),
+        (json!({"aud": ["other"]}), "`aud`"),
+        (json!({"exp": null}), "`exp`"),
+        (json!({"exp": "never"}), "`exp`"),
+        (json!({"exp": NOW}), "expired"),
+        (json!({"nbf": NOW + 61}), "not valid yet"),
+        (json!({"nbf": "tomorrow"}), "`nbf`"),
+        (json!({"sub": null}), "`sub`"),
+        (json!({"sub": ""}), "`sub`"),
+        (json!({"sub": "a\nb"}), "`sub`"),
+        (json!({"groups": ["a", 1]}), "`groups`"),
+    ] {
+        let error = provider.check(&json!({}), &changes).unwrap_err().to_string();
+        assert!(error.contains(cause), "{changes}: {error}");
+    }
+}
+
+#[test]
+fn groups_audience_lists_and_a_clock_that_is_ahead_are_accepted() {
+    let provider = Provider::new();
+    for (changes, groups) in [
+        (json!({"groups": ["ops", "/dev team"], "aud": ["other", "flowstone"]}), vec!["ops", "/dev team"]),
+        (json!({"groups": "ops", "nbf": NOW + 60, "exp": 1e300}), vec!["ops"]),
+    ] {
+        assert_eq!(provider.check(&json!({}), &changes).unwrap().groups, groups);
+    }
+}
+
+#[test]
+fn unknown_key_is_reported_only_for_an_otherwise_valid_token() {
+    let provider = Provider::new();
+    assert_eq!(provider.check(&json!({"kid": "b"}), &json!({})), Err(JwtError::UnknownKey));
+    assert!(matches!(provider.check(&json!({"kid": "b"}), &json!({"aud": "other"})), Err(JwtError::Invalid(_))));
+}
+
+#[test]
+fn token_without_key_id_is_tried_against_all_keys() {
+    let (provider, other) = (Provider::new(), Provider::new());
+    let token = provider.token(&json!({"kid": null}), &json!({}));
+    assert!(check(&token, &[other.key(), provider.key()]).is_ok());
+    assert_eq!(check(&token, &[other.key()]), Err(JwtError::UnknownKey));
+}
+
+#[test]
+fn text_that_is_no_jwt_is_refused() {
+    let provider = Provider::new();
+    let extended = provider.token(&json!({}), &json!({})) + ".e30";
+    for token in ["", "..", "a.b.c", "e30.e30", "W10.W10.", &extended, &"a".repeat(70_000)] {
+        assert!(matches!(check(token, &[provider.key()]), Err(JwtError::Invalid(_))));
+    }
+}
+
+#[test]
+fn unusable_keys_are_skipped() {
+    let provider = Provider::new();
+    let mut keys = vec![
+        json!(7),
+        json!({"kty": "oct", "k": "c2VjcmV0"}),
+        json!({"kty": "AKP", "alg": "ML-DSA-44"}),
+        json!({"kty": "RSA", "n": encode([0xff; 128]), "e": "AQAB"}),
+    ];
+    let changes = [
+        json!({"use": "enc"}),
+        json!({"key_ops": ["encrypt"]}),
+        json!({"alg": "HS256"}),
+        json!({"crv": "X25519"}),
+        json!({"x": "AA"}),
+    ];
+    keys.extend(changes.iter().map(|change| with(provider.key(), change)));
+    assert!(key_set(&keys).unwrap_err().contains("no signing key"));
+    keys.push(provider.key());
+    assert!(check(&provider.token(&json!({}), &json!({})), &keys).is_ok());
+}
+
+#[test]
+fn document_that_is_no_jwks_is_refused_with_the_cause() {
+    for (document, cause) in [("<html>", "not JSON"), ("[]", "`keys`"), (r#"{"jwks_uri": "x"}"#, "`jwks_uri`")] {
+        assert!(KeySet::parse(document.as_bytes()).unwrap_err().contains(cause), "{document}");
+    }
+}

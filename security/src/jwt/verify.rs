@@ -1,0 +1,147 @@
+//! Checks the header, the claims and the signature of a JWT.
+
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use jsonwebtoken::Algorithm;
+use serde_json::Value;
+
+use super::keys::{KeySet, accepted_algorithm};
+
+const MAX_TOKEN_BYTES: usize = 64 * 1024;
+/// A new token is accepted this long before its `nbf`, because the provider's clock may be ahead. An expired token gets
+/// no such allowance: its session would end at once (KAFKA-13848).
+const CLOCK_SKEW_MS: i64 = 60_000;
+
+/// What a token must contain.
+#[derive(Debug, Clone)]
+pub struct Expected {
+    /// The exact value of `iss`.
+    pub issuer: String,
+    /// A value that `aud` must be or contain.
+    pub audience: String,
+    /// The name of the claim that contains the user name, such as `sub`.
+    pub principal_claim: String,
+}
+
+/// The owner of a verified token.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Identity {
+    /// The user name, without `User:`.
+    pub user: String,
+    /// The names in the claim `groups`, without `Group:`.
+    pub groups: Vec<String>,
+    /// The first time at which the token is invalid, in milliseconds since 1970.
+    pub expires_ms: i64,
+}
+
+/// Why a token was refused. No message repeats a part of the token.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum JwtError {
+    /// The token's key is not in the set. Everything else is in order, so newer keys may help.
+    #[error("the token is signed with a key that is not in `oidc.jwks`")]
+    UnknownKey,
+    /// The token is invalid with any keys.
+    #[error("{0}")]
+    Invalid(String),
+}
+
+fn invalid(cause: impl Into<String>) -> JwtError {
+    JwtError::Invalid(cause.into())
+}
+
+/// Verifies a token, and returns its owner.
+pub fn verify(token: &str, keys: &KeySet, expected: &Expected, now_ms: i64) -> Result<Identity, JwtError> {
+    if token.len() > MAX_TOKEN_BYTES {
+        return Err(invalid("the token is larger than 64 KiB"));
+    }
+    let parts = Parts::split(token).ok_or_else(|| invalid("the token is not a signed JWT"))?;
+    let algorithm = check_header(&parts.header)?;
+    // The claims come before the signature, so that a token for another service never causes a download of keys.
+    let identity = check_claims(&parts.claims, expected, now_ms)?;
+    let id = parts.header["kid"].as_str();
+    if keys.candidates(algorithm, id).any(|key| key.has_signed(parts.signed.as_bytes(), &parts.signature)) {
+        Ok(identity)
+    } else if id.is_some() && keys.candidates(algorithm, id).any(|key| key.id.is_some()) {
+        Err(invalid("the token's signature is wrong"))
+    } else {
+        Err(JwtError::UnknownKey)
+    }
+}
+
+struct Parts<'a> {
+    header: Value,
+    claims: Value,
+    /// The text that the signature covers.
+    signed: &'a str,
+    signature: Vec<u8>,
+}
+
+impl Parts<'_> {
+    fn split(token: &str) -> Option<Parts<'_>> {
+        let object = |part| serde_json::from_slice(&URL_SAFE_NO_PAD.decode(part).ok()?).ok().filter(Value::is_object);
+        let (signed, signature) = token.rsplit_once('.')?;
+        let (header, claims) = signed.split_once('.')?;
+        let signature = URL_SAFE_NO_PAD.decode(signature).ok()?;
+        Some(Parts { header: object(header)?, claims: object(claims)?, signed, signature })
+    }
+}
+
+fn check_header(header: &Value) -> Result<Algorithm, JwtError> {
+    if let Some(name) = ["jku", "x5u", "jwk"].into_iter().find(|name| header.get(name).is_some()) {
+        return Err(invalid(format!("the token's header contains `{name}`, but keys come only from `oidc.jwks`")));
+    }
+    if header.get("crit").is_some() {
+        return Err(invalid("the token's header contains `crit`, but no extension is supported"));
+    }
+    let algorithm = header["alg"].as_str().and_then(accepted_algorithm);
+    algorithm.ok_or_else(|| invalid("the token is not signed with RS256, ES256 or EdDSA"))
+}
+
+fn check_claims(claims: &Value, expected: &Expected, now_ms: i64) -> Result<Identity, JwtError> {
+    if claims["iss"] != expected.issuer {
+        return Err(invalid("the token's claim `iss` differs from the broker's `oidc.issuer`"));
+    }
+    if !strings(&claims["aud"]).is_some_and(|audiences| audiences.contains(&expected.audience.as_str())) {
+        return Err(invalid("the token's claim `aud` does not contain the broker's `oidc.audience`"));
+    }
+    let expires_ms = time_ms(claims, "exp")?;
+    if now_ms >= expires_ms {
+        return Err(invalid("the token has expired; get a new one from the identity provider"));
+    }
+    // `nbf` is optional in access tokens (RFC 9068), and many providers leave it out.
+    if claims.get("nbf").is_some() && time_ms(claims, "nbf")? > now_ms.saturating_add(CLOCK_SKEW_MS) {
+        return Err(invalid("the token is not valid yet; check the clocks of the broker and the identity provider"));
+    }
+    let name = &expected.principal_claim;
+    let user = claims[name].as_str().filter(|user| is_name(user)).ok_or_else(|| {
+        invalid(format!("the token has no user name in the claim `{name}`; check the broker's `oidc.principal`"))
+    })?;
+    // A group that cannot be read is not skipped, because an ACL may deny something to that group.
+    let groups = strings(&claims["groups"])
+        .filter(|groups| groups.iter().all(|group| is_name(group)))
+        .ok_or_else(|| invalid("the token's claim `groups` is not a list of names"))?;
+    Ok(Identity { user: user.to_owned(), groups: groups.into_iter().map(str::to_owned).collect(), expires_ms })
+}
+
+/// Reads a claim that is missing, a string or a list of strings. Returns `None` for anything else.
+fn strings(claim: &Value) -> Option<Vec<&str>> {
+    match claim {
+        Value::Null => Some(Vec::new()),
+        Value::String(one) => Some(vec![one]),
+        Value::Array(several) => several.iter().map(Value::as_str).collect(),
+        _ => None,
+    }
+}
+
+fn time_ms(claims: &Value, name: &str) -> Result<i64, JwtError> {
+    /// The end of the year 9999. Later times could overflow a timer.
+    const MAX_SECONDS: f64 = 253_402_300_799.0;
+    let seconds = claims[name].as_f64().ok_or_else(|| {
+        invalid(format!("the token has no time in the claim `{name}`; configure the identity provider to add it"))
+    })?;
+    Ok((seconds.clamp(0.0, MAX_SECONDS) * 1000.0) as i64)
+}
+
+fn is_name(name: &str) -> bool {
+    !name.is_empty() && !name.contains(char::is_control)
+}

@@ -1,0 +1,26 @@
+//! TLS, SCRAM, tokens and certificates for Flowstone's brokers and clients.
+//!
+//! This crate opens no sockets. Only [`Secret::read`] and [`tls::Roots::system`] read files. Protocols take the time
+//! and their nonces as arguments. The feature `server` adds what a client does not need.
+
+#[cfg(feature = "server")]
+pub mod authority;
+#[cfg(feature = "server")]
+pub mod certificate;
+#[cfg(feature = "server")]
+pub mod jwt;
+pub mod oauth;
+mod pem;
+pub mod plain;
+mod random;
+mod sasl;
+pub mod scram;
+mod secret;
+pub mod tls;
+#[cfg(feature = "server")]
+pub mod token;
+
+pub use random::random;
+pub use rustls;
+pub use sasl::SaslError;
+pub use secret::Secret;

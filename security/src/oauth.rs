@@ -1,0 +1,59 @@
+//! The SASL mechanism OAUTHBEARER (RFC 7628), by which Kafka's clients send a JWT.
+
+use crate::sasl::{self, SaslError};
+use crate::secret::Secret;
+
+/// The name of the mechanism.
+pub const MECHANISM: &str = "OAUTHBEARER";
+
+const MAX_MESSAGE_BYTES: usize = 64 * 1024;
+
+/// Returns the token in a client's first message.
+///
+/// Ignores extensions and the authorization id: only the token decides who the user is.
+pub fn parse(message: &[u8]) -> Result<Secret, SaslError> {
+    let (_, rest) = sasl::split_header(sasl::text(message, MAX_MESSAGE_BYTES)?)?;
+    let pairs = rest
+        .strip_prefix('\x01')
+        .and_then(|rest| rest.strip_suffix("\x01\x01"))
+        .ok_or(SaslError::Malformed("the separators of OAUTHBEARER are missing"))?;
+    let mut values = pairs.split('\x01').filter_map(|pair| pair.strip_prefix("auth="));
+    let (Some(value), None) = (values.next(), values.next()) else {
+        return Err(SaslError::Malformed("OAUTHBEARER needs exactly one `auth` value"));
+    };
+    match value.split_once(' ').map(|(scheme, token)| (scheme, token.trim())) {
+        Some((scheme, token)) if scheme.eq_ignore_ascii_case("bearer") && !token.is_empty() => Ok(Secret::new(token)),
+        _ => Err(SaslError::Malformed("the `auth` value is not `Bearer TOKEN`")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn token_is_found_among_extensions() {
+        for message in [
+            "n,,\x01auth=Bearer a.b.c\x01\x01",
+            "n,,\x01auth=bearer  a.b.c\x01logicalCluster=x\x01\x01",
+            "n,a=user@example.com,\x01host=example.com\x01port=143\x01auth=Bearer a.b.c\x01\x01",
+        ] {
+            assert_eq!(parse(message.as_bytes()).unwrap().expose(), "a.b.c");
+        }
+    }
+
+    #[test]
+    fn invalid_message_is_refused() {
+        for message in [
+            "",
+            "\x01",
+            "n,,\x01\x01",
+            "n,,\x01auth=Bearer a",
+            "n,,\x01auth=Bearer \x01\x01",
+            "n,,\x01auth=Basic a\x01\x01",
+            "n,,\x01auth=Bearer a\x01auth=Bearer b\x01\x01",
+        ] {
+            assert!(parse(message.as_bytes()).is_err(), "{message:?}");
+        }
+    }
+}

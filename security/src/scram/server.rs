@@ -1,0 +1,96 @@
+//! The server's side of a SCRAM exchange.
+
+use super::keys::{Hash, Keys};
+use super::syntax::{attribute, check_extensions, check_nonce, decode, encode, unescape_name};
+use crate::sasl::{self, SaslError};
+
+/// The first message of a client.
+#[derive(Debug)]
+pub struct ClientFirst {
+    hash: Hash,
+    user: String,
+    nonce: String,
+    /// The start of the message, such as `n,,`. The client repeats it in its last message.
+    header: String,
+    /// The message without its header.
+    body: String,
+}
+
+impl ClientFirst {
+    /// Parses the message.
+    pub fn parse(hash: Hash, message: &[u8]) -> Result<ClientFirst, SaslError> {
+        let message = sasl::text(message, sasl::MAX_MESSAGE_BYTES)?;
+        let (authorization_id, body) = sasl::split_header(message)?;
+        let mut attributes = body.split(',');
+        let user = unescape_name(attribute(&mut attributes, "n=", "the user name is missing")?)?;
+        let nonce = attribute(&mut attributes, "r=", "the nonce is missing")?;
+        check_extensions(attributes)?;
+        check_nonce(nonce)?;
+        sasl::check_user(&user)?;
+        sasl::check_authorization_id(&unescape_name(authorization_id)?, &user)?;
+        let header = message[..message.len() - body.len()].to_owned();
+        Ok(ClientFirst { hash, user, nonce: nonce.to_owned(), header, body: body.to_owned() })
+    }
+
+    /// Returns the name that the client claims. It is not verified until [`Challenge::finish`] succeeds.
+    pub fn user(&self) -> &str {
+        &self.user
+    }
+
+    /// Returns the server's first message. `keys` are the user's keys or a decoy. `nonce` comes from
+    /// [`nonce`](super::nonce).
+    pub fn challenge(self, keys: Keys, nonce: &str) -> (Challenge, Vec<u8>) {
+        let nonce = format!("{}{nonce}", self.nonce);
+        let message = format!("r={nonce},s={},i={}", encode(&keys.salt), keys.iterations);
+        (Challenge { first: self, keys, nonce, message: message.clone() }, message.into_bytes())
+    }
+}
+
+/// A server that has sent its challenge and waits for the client's proof.
+#[derive(Debug)]
+pub struct Challenge {
+    first: ClientFirst,
+    keys: Keys,
+    /// The client's nonce followed by the server's.
+    nonce: String,
+    /// The server's first message.
+    message: String,
+}
+
+impl Challenge {
+    /// Returns the name that the client claims.
+    pub fn user(&self) -> &str {
+        self.first.user()
+    }
+
+    /// Verifies the client's last message, and returns the server's last message.
+    pub fn finish(self, message: &[u8]) -> Result<Vec<u8>, SaslError> {
+        let message = sasl::text(message, sasl::MAX_MESSAGE_BYTES)?;
+        let (without_proof, proof) = message.rsplit_once(",p=").ok_or(SaslError::Malformed("the proof is missing"))?;
+        let mut attributes = without_proof.split(',');
+        let header = decode(attribute(&mut attributes, "c=", "the channel binding is missing")?)?;
+        let nonce = attribute(&mut attributes, "r=", "the nonce is missing")?;
+        check_extensions(attributes)?;
+        if header != self.first.header.as_bytes() {
+            return Err(SaslError::Malformed("the channel binding differs from the header of the first message"));
+        }
+        if !self.accepts_nonce(nonce) {
+            return Err(SaslError::Malformed("the nonce differs from the one that the server sent"));
+        }
+        let proof = decode(proof)?;
+        if proof.len() != self.first.hash.output_bytes() {
+            return Err(SaslError::Malformed("the proof does not have the length of the hash"));
+        }
+        let transcript = format!("{},{},{without_proof}", self.first.body, self.message);
+        if !self.keys.matches_client_key(&self.keys.mask(&proof, &transcript)) {
+            return Err(SaslError::WrongProof);
+        }
+        Ok(format!("v={}", encode(self.keys.server_signature(&transcript))).into_bytes())
+    }
+
+    /// The nonce must match exactly (CVE-2024-56128), with one exception. librdkafka before 2.6.1 puts the client's
+    /// nonce in front once more (librdkafka#4895). That form still contains the server's nonce, so it cannot be replayed.
+    fn accepts_nonce(&self, nonce: &str) -> bool {
+        nonce == self.nonce || nonce.strip_prefix(&self.first.nonce) == Some(&self.nonce)
+    }
+}

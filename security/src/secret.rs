@@ -1,0 +1,135 @@
+//! Keeps passwords, tokens and private keys out of logs.
+
+use std::fmt;
+use std::fs::File;
+use std::io::{self, Read};
+use std::path::Path;
+
+use aws_lc_rs::constant_time::verify_slices_are_equal;
+use zeroize::Zeroizing;
+
+use crate::random::random;
+
+const MAX_FILE_BYTES: usize = 64 * 1024;
+
+/// A text that prints as `***`. Its memory is overwritten when it is dropped.
+#[derive(Clone)]
+pub struct Secret(Zeroizing<String>);
+
+impl Secret {
+    /// Wraps `text`.
+    pub fn new(text: impl Into<String>) -> Secret {
+        Secret(Zeroizing::new(text.into()))
+    }
+
+    /// Reads a secret from a file. Drops a byte order mark and one final line break, which editors add.
+    ///
+    /// Fails if the file is empty, is not UTF-8 or is larger than 64 KiB. The error does not contain the path.
+    pub fn read(path: &Path) -> io::Result<Secret> {
+        // A buffer that grows would leave copies of the secret in freed memory.
+        let mut bytes = Zeroizing::new(Vec::with_capacity(MAX_FILE_BYTES + 2));
+        File::open(path)?.take(MAX_FILE_BYTES as u64 + 1).read_to_end(&mut bytes)?;
+        Secret::from_file_content(&bytes).map_err(|cause| io::Error::new(io::ErrorKind::InvalidData, cause))
+    }
+
+    fn from_file_content(bytes: &[u8]) -> Result<Secret, &'static str> {
+        if bytes.len() > MAX_FILE_BYTES {
+            return Err("the file is larger than 64 KiB; it must contain only the password or token");
+        }
+        if bytes.starts_with(b"\xff\xfe") || bytes.starts_with(b"\xfe\xff") {
+            return Err("the file is encoded as UTF-16; save it as UTF-8");
+        }
+        if bytes.contains(&0) {
+            return Err("the file contains zero bytes, so it is binary or UTF-16; save it as UTF-8 text");
+        }
+        let text = str::from_utf8(bytes).map_err(|_| "the file is not UTF-8 text; save it as UTF-8")?;
+        let text = text.strip_prefix('\u{feff}').unwrap_or(text);
+        let text = text.strip_suffix("\r\n").or_else(|| text.strip_suffix('\n')).unwrap_or(text);
+        if text.is_empty() {
+            return Err("the file is empty; write the password or token into it");
+        }
+        Ok(Secret::new(text))
+    }
+
+    /// Returns a random password of 160 bits: 32 letters and digits, which need no quoting anywhere.
+    pub fn generate() -> Secret {
+        const ALPHABET: &[u8; 32] = b"abcdefghijkmnpqrstuvwxyz23456789";
+        let bytes = Zeroizing::new(random::<32>());
+        Secret::new(bytes.iter().map(|byte| char::from(ALPHABET[usize::from(byte % 32)])).collect::<String>())
+    }
+
+    /// Returns the text. Never log it.
+    pub fn expose(&self) -> &str {
+        &self.0
+    }
+}
+
+/// The time of a comparison depends only on the lengths.
+impl PartialEq for Secret {
+    fn eq(&self, other: &Secret) -> bool {
+        verify_slices_are_equal(self.0.as_bytes(), other.0.as_bytes()).is_ok()
+    }
+}
+
+impl Eq for Secret {}
+
+impl fmt::Debug for Secret {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("***")
+    }
+}
+
+impl fmt::Display for Secret {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("***")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn secret_prints_as_stars() {
+        let secret = Secret::new("pencil");
+        assert_eq!(format!("{secret} {secret:?} {secret:#?}"), "*** *** ***");
+    }
+
+    #[test]
+    fn file_loses_byte_order_mark_and_one_line_break() {
+        for (content, expected) in [
+            ("pencil", "pencil"),
+            ("pencil\n", "pencil"),
+            ("\u{feff}pencil\r\n", "pencil"),
+            (" pencil \n", " pencil "),
+            ("pencil\n\n", "pencil\n"),
+        ] {
+            assert_eq!(Secret::from_file_content(content.as_bytes()).unwrap().expose(), expected);
+        }
+    }
+
+    #[test]
+    fn unusable_file_is_refused_with_the_cause() {
+        for (content, cause) in [
+            (&b""[..], "empty"),
+            (b"\xef\xbb\xbf\r\n", "empty"),
+            (b"\xff\xfep\0w\0", "UTF-16"),
+            (b"p\0w\0", "UTF-16"),
+            (b"gr\xfcn", "not UTF-8"),
+        ] {
+            assert!(Secret::from_file_content(content).unwrap_err().contains(cause), "{content:?}");
+        }
+    }
+
+    #[test]
+    fn endless_file_is_refused() {
+        assert!(Secret::read(Path::new("/dev/zero")).unwrap_err().to_string().contains("64 KiB"));
+    }
+
+    #[test]
+    fn generated_passwords_differ_and_need_no_quoting() {
+        let password = Secret::generate();
+        assert_ne!(password, Secret::generate());
+        assert_eq!(password.expose().bytes().filter(u8::is_ascii_alphanumeric).count(), 32);
+    }
+}

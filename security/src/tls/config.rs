@@ -1,0 +1,71 @@
+//! Chooses the settings of rustls.
+
+use std::sync::Arc;
+
+use rustls::client::Resumption;
+use rustls::pki_types::ServerName;
+use rustls::server::NoServerSessionStorage;
+use rustls::version::{TLS12, TLS13};
+use rustls::{ClientConfig, ServerConfig, SupportedProtocolVersion};
+
+use super::material::{Identity, Roots, provider};
+
+/// The ALPN name of HTTP/2, which gRPC needs.
+pub const ALPN_H2: &[u8] = b"h2";
+/// The ALPN name of HTTP/1.1.
+pub const ALPN_HTTP1: &[u8] = b"http/1.1";
+
+/// Older Kafka clients lack TLS 1.3.
+const VERSIONS: &[&SupportedProtocolVersion] = &[&TLS13, &TLS12];
+
+/// Whether a server asks clients for a certificate, and which CAs it trusts.
+#[derive(Debug, Clone, Copy)]
+pub enum ClientCertificates<'a> {
+    /// The server does not ask.
+    Ignored,
+    /// The handshake succeeds without a certificate, but fails with an invalid one.
+    Optional(&'a Roots),
+    /// The handshake succeeds only with a valid certificate.
+    Required(&'a Roots),
+}
+
+/// Returns the configuration of a client that trusts `roots`. It sends `identity` if the server asks for a certificate.
+pub fn client_config(roots: &Roots, identity: Option<&Identity>, alpn: &[&[u8]]) -> Arc<ClientConfig> {
+    let builder = ClientConfig::builder_with_provider(provider())
+        .with_protocol_versions(VERSIONS)
+        .expect("the provider supports TLS 1.2 and 1.3")
+        .with_root_certificates(roots.0.clone());
+    let mut config = match identity {
+        Some(identity) => builder.with_client_cert_resolver(identity.resolver()),
+        None => builder.with_no_client_auth(),
+    };
+    config.alpn_protocols = alpn.iter().map(|name| name.to_vec()).collect();
+    config.resumption = Resumption::disabled();
+    config.enable_early_data = false;
+    Arc::new(config)
+}
+
+/// Returns the configuration of a server. A client that offers no ALPN name is accepted too.
+pub fn server_config(identity: &Identity, clients: ClientCertificates<'_>, alpn: &[&[u8]]) -> Arc<ServerConfig> {
+    let builder = ServerConfig::builder_with_provider(provider())
+        .with_protocol_versions(VERSIONS)
+        .expect("the provider supports TLS 1.2 and 1.3");
+    let builder = match clients {
+        ClientCertificates::Ignored => builder.with_no_client_auth(),
+        ClientCertificates::Optional(roots) => builder.with_client_cert_verifier(roots.client_verifier(false)),
+        ClientCertificates::Required(roots) => builder.with_client_cert_verifier(roots.client_verifier(true)),
+    };
+    let mut config = builder.with_cert_resolver(identity.resolver());
+    config.alpn_protocols = alpn.iter().map(|name| name.to_vec()).collect();
+    // A resumed session would accept a client certificate that has expired since the first handshake.
+    config.session_storage = Arc::new(NoServerSessionStorage {});
+    config.send_tls13_tickets = 0;
+    config.max_early_data_size = 0;
+    Arc::new(config)
+}
+
+/// Returns the name that a server's certificate must contain. `host` has no port. An IPv6 address may have brackets.
+pub fn server_name(host: &str) -> Result<ServerName<'static>, String> {
+    let bare = host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(host);
+    ServerName::try_from(bare.to_owned()).map_err(|_| format!("`{host}` is neither a host name nor an IP address"))
+}

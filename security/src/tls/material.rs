@@ -1,0 +1,150 @@
+//! Loads and checks own certificates and trusted CAs.
+
+use std::fmt;
+use std::sync::{Arc, LazyLock};
+use std::time::Duration;
+
+use rustls::client::verify_server_cert_signed_by_trust_anchor;
+use rustls::crypto::CryptoProvider;
+use rustls::pki_types::{CertificateDer, UnixTime};
+use rustls::server::danger::ClientCertVerifier;
+use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::{InconsistentKeys, RootCertStore};
+
+use super::explain::explain_own;
+use crate::pem;
+
+/// Returns the cryptography for rustls. It is always passed explicitly: rustls panics when it has to choose in a
+/// program that links two providers.
+pub(super) fn provider() -> Arc<CryptoProvider> {
+    static PROVIDER: LazyLock<Arc<CryptoProvider>> =
+        LazyLock::new(|| Arc::new(rustls::crypto::aws_lc_rs::default_provider()));
+    PROVIDER.clone()
+}
+
+/// Which file is unusable, and why. The message fits after "cannot use PATH: ".
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum TlsError {
+    /// The file with the own certificate is unusable.
+    #[error("{0}")]
+    Certificate(String),
+    /// The file with the private key is unusable, or does not match the certificate.
+    #[error("{0}")]
+    Key(String),
+    /// The file with the CAs is unusable, or the system has no CAs.
+    #[error("{0}")]
+    Ca(String),
+}
+
+/// An own certificate with its intermediate certificates and its private key.
+#[derive(Clone)]
+pub struct Identity(Arc<CertifiedKey>);
+
+impl Identity {
+    /// Loads the contents of two PEM files, which may be the same file. The own certificate must come first.
+    ///
+    /// Checks that the key matches. Does not check the dates: see [`Identity::verify_as_server`].
+    pub fn from_pem(certificate: &[u8], key: &[u8]) -> Result<Identity, TlsError> {
+        let chain = pem::certificates(certificate).map_err(TlsError::Certificate)?;
+        let key = pem::private_key(key).map_err(TlsError::Key)?;
+        let key = provider().key_provider.load_private_key(key).map_err(|_| {
+            TlsError::Key(
+                "the private key is damaged or of an unsupported type; use RSA with at least 2048 bits, P-256, P-384, \
+                 P-521 or Ed25519"
+                    .into(),
+            )
+        })?;
+        let pair = CertifiedKey::new(chain, key);
+        match pair.keys_match() {
+            Ok(()) => Ok(Identity(Arc::new(pair))),
+            Err(rustls::Error::InconsistentKeys(InconsistentKeys::KeyMismatch)) => Err(TlsError::Key(
+                "the private key does not match the certificate; use the key that was created with it, and put the \
+                 own certificate before those of CAs"
+                    .into(),
+            )),
+            Err(error) => Err(TlsError::Certificate(explain_own(&error))),
+        }
+    }
+
+    /// Returns the own certificate, followed by the intermediate certificates.
+    pub fn chain(&self) -> &[CertificateDer<'static>] {
+        &self.0.cert
+    }
+
+    /// Checks that a client which trusts `roots` would accept this certificate, apart from its host names.
+    pub fn verify_as_server(&self, roots: &Roots, now_ms: i64) -> Result<(), String> {
+        let (own, intermediates) = (&self.chain()[0], &self.chain()[1..]);
+        let algorithms = provider().signature_verification_algorithms.all;
+        ParsedCertificate::try_from(own)
+            .and_then(|own| {
+                verify_server_cert_signed_by_trust_anchor(&own, &roots.0, intermediates, unix_time(now_ms), algorithms)
+            })
+            .map_err(|error| explain_own(&error))
+    }
+
+    /// Checks that a server which trusts `roots` would accept this certificate from a client.
+    pub fn verify_as_client(&self, roots: &Roots, now_ms: i64) -> Result<(), String> {
+        let verified =
+            roots.client_verifier(true).verify_client_cert(&self.chain()[0], &self.chain()[1..], unix_time(now_ms));
+        verified.map(drop).map_err(|error| explain_own(&error))
+    }
+
+    pub(super) fn resolver(&self) -> Arc<SingleCertAndKey> {
+        Arc::new(SingleCertAndKey::from(self.0.clone()))
+    }
+}
+
+impl fmt::Debug for Identity {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Identity").finish_non_exhaustive()
+    }
+}
+
+/// The CAs that are trusted. There is at least one.
+#[derive(Debug, Clone)]
+pub struct Roots(pub(super) Arc<RootCertStore>);
+
+impl Roots {
+    /// Loads all certificates in the contents of a PEM file.
+    pub fn from_pem(file: &[u8]) -> Result<Roots, TlsError> {
+        let mut store = RootCertStore::empty();
+        for (index, certificate) in pem::certificates(file).map_err(TlsError::Ca)?.into_iter().enumerate() {
+            store.add(certificate).map_err(|_| {
+                TlsError::Ca(format!("certificate number {} in the file is damaged; copy it again", index + 1))
+            })?;
+        }
+        Ok(Roots(Arc::new(store)))
+    }
+
+    /// Reads the CAs of the operating system from its files, or from `SSL_CERT_FILE` and `SSL_CERT_DIR`.
+    pub fn system() -> Result<Roots, TlsError> {
+        let found = rustls_native_certs::load_native_certs();
+        let mut store = RootCertStore::empty();
+        store.add_parsable_certificates(found.certs);
+        if store.is_empty() {
+            let cause = found.errors.first().map(|error| format!(" ({error})")).unwrap_or_default();
+            return Err(TlsError::Ca(format!(
+                "this system has no trusted CAs{cause}; install the package `ca-certificates`, or name a CA file"
+            )));
+        }
+        Ok(Roots(Arc::new(store)))
+    }
+
+    /// Returns the CAs of both sets.
+    pub fn with(&self, other: &Roots) -> Roots {
+        let mut store = RootCertStore::clone(&self.0);
+        store.roots.extend(other.0.roots.iter().filter(|root| !self.0.roots.contains(root)).cloned());
+        Roots(Arc::new(store))
+    }
+
+    pub(super) fn client_verifier(&self, is_required: bool) -> Arc<dyn ClientCertVerifier> {
+        let builder = WebPkiClientVerifier::builder_with_provider(self.0.clone(), provider());
+        let builder = if is_required { builder } else { builder.allow_unauthenticated() };
+        builder.build().expect("there is at least one CA")
+    }
+}
+
+fn unix_time(ms: i64) -> UnixTime {
+    UnixTime::since_unix_epoch(Duration::from_millis(ms.try_into().unwrap_or(0)))
+}

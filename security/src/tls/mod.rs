@@ -1,0 +1,14 @@
+//! Builds rustls configurations for clients and servers from the contents of PEM files.
+//!
+//! All configurations allow TLS 1.2 and 1.3. None allows early data or resumes sessions, so each connection verifies
+//! the certificates again.
+
+mod config;
+mod explain;
+mod material;
+#[cfg(all(test, feature = "server"))]
+mod tests;
+
+pub use config::{ALPN_H2, ALPN_HTTP1, ClientCertificates, client_config, server_config, server_name};
+pub use explain::explain;
+pub use material::{Identity, Roots, TlsError};
