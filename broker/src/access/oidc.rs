@@ -1,0 +1,121 @@
+//! Verifies JWTs of the identity provider in `[oidc]`, and keeps the provider's keys up to date.
+
+mod source;
+#[cfg(test)]
+mod tests;
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use arc_swap::ArcSwap;
+use flowstone_security::jwt::{self, Expected, JwtError, KeySet};
+use tokio::sync::Mutex;
+
+use self::source::Source;
+use crate::clock::now;
+use crate::config::OidcConfig;
+
+/// Time between two regular refreshes. A key that the provider has removed stays valid for this long at most.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(3600);
+/// Time until a failed refresh is repeated. Also the shortest time between two refreshes for tokens with unknown keys.
+const RETRY_INTERVAL: Duration = Duration::from_secs(30);
+/// Time limit of one refresh. Tokens with an unknown key wait for it.
+const LOAD_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The identity provider whose tokens this broker accepts.
+#[derive(Debug)]
+pub(crate) struct Oidc {
+    expected: Expected,
+    keys: Arc<ProviderKeys>,
+    /// Start of the last refresh for a token with an unknown key. The lock is held during every refresh.
+    last_demand: Arc<Mutex<Option<Instant>>>,
+}
+
+#[derive(Debug)]
+struct ProviderKeys {
+    source: Source,
+    current: ArcSwap<KeySet>,
+}
+
+impl Oidc {
+    /// Returns `None` if `oidc.issuer` is not set. Reads files, but does not contact the provider.
+    ///
+    /// # Errors
+    /// A key of `[oidc]` is missing or invalid, or names an unusable file.
+    pub(crate) fn new(config: &OidcConfig) -> Result<Option<Arc<Self>>, String> {
+        if config.issuer.is_empty() {
+            return Ok(None);
+        }
+        if config.audience.is_empty() || config.jwks.is_empty() {
+            return Err("`oidc.issuer` is set, so `oidc.audience` and `oidc.jwks` must be set too".to_owned());
+        }
+        let (source, keys) = Source::open(config)?;
+        let expected = Expected {
+            issuer: config.issuer.clone(),
+            audience: config.audience.clone(),
+            principal_claim: if config.principal.is_empty() { "sub" } else { &config.principal }.to_owned(),
+        };
+        let keys = Arc::new(ProviderKeys { source, current: ArcSwap::from_pointee(keys) });
+        Ok(Some(Arc::new(Self { expected, keys, last_demand: Arc::default() })))
+    }
+
+    /// Returns the owner of a token. Refreshes the keys first if the token's key is unknown.
+    ///
+    /// # Errors
+    /// The reason why the token is refused, for the client.
+    pub(crate) async fn verify(&self, token: &str) -> Result<jwt::Identity, String> {
+        let mut keys = self.keys.current.load_full();
+        let mut result = jwt::verify(token, &keys, &self.expected, now().get());
+        if result == Err(JwtError::UnknownKey) {
+            self.refresh_on_demand(&keys, Instant::now()).await;
+            keys = self.keys.current.load_full();
+            result = jwt::verify(token, &keys, &self.expected, now().get());
+        }
+        result.map_err(|error| match error {
+            JwtError::UnknownKey if keys.is_empty() => {
+                "the broker could not load the keys in `oidc.jwks` yet; its log has the cause".to_owned()
+            }
+            error => error.to_string(),
+        })
+    }
+
+    /// Refreshes the keys, unless `outdated` has been replaced or another token has caused a refresh recently.
+    async fn refresh_on_demand(&self, outdated: &Arc<KeySet>, now: Instant) {
+        let mut last_demand = Arc::clone(&self.last_demand).lock_owned().await;
+        let is_recent = last_demand.is_some_and(|last| now.saturating_duration_since(last) < RETRY_INTERVAL);
+        if is_recent || !Arc::ptr_eq(outdated, &self.keys.current.load()) {
+            return;
+        }
+        *last_demand = Some(now);
+        let keys = Arc::clone(&self.keys);
+        // The refresh is a task of its own, so that a client that disconnects does not cancel it for all others.
+        let _ = tokio::spawn(async move {
+            keys.refresh().await;
+            drop(last_demand);
+        })
+        .await;
+    }
+
+    /// Loads the keys if there are none yet, and then every hour. Never returns.
+    pub(crate) async fn refresh_forever(self: Arc<Self>) {
+        let mut pause = if self.keys.current.load().is_empty() { Duration::ZERO } else { REFRESH_INTERVAL };
+        loop {
+            tokio::time::sleep(pause).await;
+            let _only_refresh = self.last_demand.lock().await;
+            pause = if self.keys.refresh().await { REFRESH_INTERVAL } else { RETRY_INTERVAL };
+        }
+    }
+}
+
+impl ProviderKeys {
+    /// Replaces the keys, and returns true. Keeps the old keys if the new ones cannot be loaded.
+    async fn refresh(&self) -> bool {
+        let loaded = self.source.load(LOAD_TIMEOUT).await.map(|keys| self.current.store(Arc::new(keys)));
+        if let Err(why) = &loaded {
+            let effect =
+                if self.current.load().is_empty() { "all JWTs are refused" } else { "the old keys stay in use" };
+            tracing::warn!("cannot load the keys in `oidc.jwks`, so {effect}: {why}");
+        }
+        loaded.is_ok()
+    }
+}

@@ -1,0 +1,235 @@
+//! Limits what password logins can cost the broker, and slows down clients that guess passwords.
+
+use std::collections::{HashMap, HashSet};
+use std::fmt;
+use std::hash::{BuildHasher, RandomState};
+use std::net::{IpAddr, Ipv6Addr};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use flowstone_security::scram::Keys;
+use flowstone_security::{Secret, random};
+use parking_lot::Mutex;
+use tokio::sync::Semaphore;
+
+/// Number of passwords that are hashed at the same time.
+const MAX_HASHING: usize = 2;
+/// Number of logins that may wait for a hash, including the running ones. At 4 ms each, the last one waits 8 s.
+const MAX_WAITING: usize = 4096;
+const MAX_CACHED: usize = 16_384;
+
+/// Number of failed logins after which logins are delayed.
+const FREE_FAILURES: u32 = 3;
+const FIRST_DELAY: Duration = Duration::from_millis(200);
+const MAX_DELAY: Duration = Duration::from_secs(10);
+/// Failures are forgotten after this time without a new one.
+const FORGET_AFTER: Duration = Duration::from_secs(15 * 60);
+/// Number of pairs of address and user whose failures are counted.
+const MAX_COUNTED: usize = 16_384;
+
+/// Verifies passwords that clients send as they are. SCRAM does not need this: there the client does the hashing.
+pub(super) struct Passwords {
+    waiting: Semaphore,
+    hashing: Arc<Semaphore>,
+    /// Keyed hashes of right passwords. A hash covers the user's keys, so it no longer matches when they change.
+    verified: Mutex<HashSet<[u8; 32]>>,
+    cache_key: [u8; 32],
+}
+
+impl Default for Passwords {
+    fn default() -> Self {
+        Self {
+            waiting: Semaphore::new(MAX_WAITING),
+            hashing: Arc::new(Semaphore::new(MAX_HASHING)),
+            verified: Mutex::default(),
+            cache_key: random(),
+        }
+    }
+}
+
+impl fmt::Debug for Passwords {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Passwords").finish_non_exhaustive()
+    }
+}
+
+impl Passwords {
+    /// Returns whether `password` matches `keys`. Also returns false if too many logins wait for a hash.
+    ///
+    /// Only right passwords are cached, so all wrong ones take the same time.
+    pub(super) async fn verify(&self, keys: Keys, password: &Secret) -> bool {
+        let tag = keys.cache_tag(password, &self.cache_key);
+        if self.verified.lock().contains(&tag) {
+            return true;
+        }
+        let Ok(_waiting) = self.waiting.try_acquire() else { return false };
+        let Ok(hashing) = Arc::clone(&self.hashing).acquire_owned().await else { return false };
+        // After a restart, many clients of one user arrive together. The first ones fill the cache for the others.
+        if self.verified.lock().contains(&tag) {
+            return true;
+        }
+        let password = password.clone();
+        // The thread holds the permit, because it goes on hashing if the client disconnects.
+        let hashed = tokio::task::spawn_blocking(move || (keys.verify_password(&password), hashing)).await;
+        let Ok((true, _hashing)) = hashed else { return false };
+        let mut verified = self.verified.lock();
+        if verified.len() >= MAX_CACHED {
+            verified.clear();
+        }
+        verified.insert(tag);
+        true
+    }
+}
+
+/// Counts failed logins per address and user. Accounts are never locked, because anybody could then lock out a user.
+#[derive(Debug, Default)]
+pub(super) struct Failures {
+    /// The keys are hashes of address and user, so that long names take no more memory.
+    counts: Mutex<HashMap<u64, FailureCount>>,
+    hasher: RandomState,
+}
+
+#[derive(Debug)]
+struct FailureCount {
+    count: u32,
+    last: Instant,
+}
+
+impl FailureCount {
+    /// Returns the count, or 0 if the failures are forgotten by `now`.
+    fn at(&self, now: Instant) -> u32 {
+        if now.saturating_duration_since(self.last) < FORGET_AFTER { self.count } else { 0 }
+    }
+}
+
+impl Failures {
+    /// Returns how long the answer to a login has to wait: 0.2 s after three failures, doubling to 10 s.
+    pub(super) fn delay(&self, address: Option<IpAddr>, user: &str, now: Instant) -> Duration {
+        let count = self.counts.lock().get(&self.key(address, user)).map_or(0, |failures| failures.at(now));
+        match count.checked_sub(FREE_FAILURES) {
+            Some(doublings) => FIRST_DELAY.saturating_mul(2u32.saturating_pow(doublings)).min(MAX_DELAY),
+            None => Duration::ZERO,
+        }
+    }
+
+    /// Counts a failed login.
+    pub(super) fn failed(&self, address: Option<IpAddr>, user: &str, now: Instant) {
+        let key = self.key(address, user);
+        let mut counts = self.counts.lock();
+        let count = counts.get(&key).map_or(0, |failures| failures.at(now)).saturating_add(1);
+        if counts.len() >= MAX_COUNTED {
+            drop_lowest_counts(&mut counts, now);
+        }
+        counts.insert(key, FailureCount { count, last: now });
+    }
+
+    /// Forgets the failures of this address and user.
+    pub(super) fn succeeded(&self, address: Option<IpAddr>, user: &str) {
+        self.counts.lock().remove(&self.key(address, user));
+    }
+
+    fn key(&self, address: Option<IpAddr>, user: &str) -> u64 {
+        let network = address.map(|address| match address.to_canonical() {
+            // One IPv6 host can use all addresses of its /64 network.
+            IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
+            address => address,
+        });
+        self.hasher.hash_one((network, user))
+    }
+}
+
+/// Frees a quarter of the table. High counts stay, so that single failures with many names do not erase them.
+fn drop_lowest_counts(counts: &mut HashMap<u64, FailureCount>, now: Instant) {
+    let mut ranked: Vec<_> = counts.iter().map(|(key, failures)| (failures.at(now), failures.last, *key)).collect();
+    let (lowest, _, _) = ranked.select_nth_unstable(MAX_COUNTED / 4);
+    for (_, _, key) in lowest {
+        counts.remove(key);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use flowstone_security::scram::Hash;
+    use futures::FutureExt;
+
+    use super::*;
+
+    fn ip(text: &str) -> Option<IpAddr> {
+        Some(text.parse().unwrap())
+    }
+
+    fn fail(failures: &Failures, address: &str, user: &str, times: usize, now: Instant) {
+        (0..times).for_each(|_| failures.failed(ip(address), user, now));
+    }
+
+    #[tokio::test]
+    async fn cached_password_matches_only_its_own_keys() {
+        let (passwords, old, new) = (Passwords::default(), Secret::new("old"), Secret::new("new"));
+        let keys = Keys::generate(Hash::Sha256, &old);
+        for _ in 0..2 {
+            assert!(passwords.verify(keys.clone(), &old).await);
+            assert!(!passwords.verify(keys.clone(), &new).await);
+        }
+        assert!(!passwords.verify(Keys::generate(Hash::Sha256, &new), &old).await);
+    }
+
+    #[tokio::test]
+    async fn full_queue_refuses_new_passwords_but_not_cached_ones() {
+        let (passwords, password) = (Passwords::default(), Secret::new("pencil"));
+        let [cached, other] = Hash::ALL.map(|hash| Keys::generate(hash, &password));
+        assert!(passwords.verify(cached.clone(), &password).await);
+        let busy = passwords.hashing.try_acquire_many(MAX_HASHING as u32).unwrap();
+        let mut queue: Vec<_> =
+            (0..MAX_WAITING).map(|_| Box::pin(passwords.verify(other.clone(), &password))).collect();
+        assert!(queue.iter_mut().all(|login| login.now_or_never().is_none()));
+        assert_eq!(passwords.verify(other.clone(), &password).now_or_never(), Some(false));
+        assert_eq!(passwords.verify(cached, &password).now_or_never(), Some(true));
+        drop((queue, busy));
+        assert!(passwords.verify(other, &password).await);
+    }
+
+    #[test]
+    fn delay_starts_after_three_failures_and_doubles_to_ten_seconds() {
+        let (failures, now) = (Failures::default(), Instant::now());
+        for expected_ms in [0, 0, 0, 200, 400, 800, 1600, 3200, 6400].into_iter().chain([10_000; 100]) {
+            assert_eq!(failures.delay(ip("10.0.0.7"), "billing", now).as_millis(), expected_ms);
+            failures.failed(ip("10.0.0.7"), "billing", now);
+        }
+    }
+
+    #[test]
+    fn delay_applies_to_one_user_and_one_ipv4_address_or_ipv6_network() {
+        let (failures, now) = (Failures::default(), Instant::now());
+        fail(&failures, "10.0.0.7", "billing", 3, now);
+        fail(&failures, "2001:db8::1", "billing", 3, now);
+        for (address, user, is_delayed) in [
+            ("::ffff:10.0.0.7", "billing", true),
+            ("10.0.0.8", "billing", false),
+            ("10.0.0.7", "admin", false),
+            ("2001:db8::2", "billing", true),
+            ("2001:db8:0:1::1", "billing", false),
+        ] {
+            assert_eq!(!failures.delay(ip(address), user, now).is_zero(), is_delayed, "{address} {user}");
+        }
+    }
+
+    #[test]
+    fn success_or_time_ends_the_delay() {
+        let (failures, now) = (Failures::default(), Instant::now());
+        fail(&failures, "10.0.0.7", "billing", 5, now);
+        assert_eq!(failures.delay(ip("10.0.0.7"), "billing", now + FORGET_AFTER), Duration::ZERO);
+        failures.succeeded(ip("10.0.0.7"), "billing");
+        assert_eq!(failures.delay(ip("10.0.0.7"), "billing", now), Duration::ZERO);
+    }
+
+    #[test]
+    fn failures_with_many_names_use_bounded_memory_and_keep_high_counts() {
+        let (failures, now) = (Failures::default(), Instant::now());
+        fail(&failures, "10.0.0.7", "admin", 3, now);
+        for number in 0..2 * MAX_COUNTED {
+            failures.failed(ip("10.0.0.7"), &number.to_string(), now + Duration::from_secs(1));
+        }
+        assert!(failures.counts.lock().len() <= MAX_COUNTED);
+        assert_eq!(failures.delay(ip("10.0.0.7"), "admin", now), FIRST_DELAY);
+    }
+}

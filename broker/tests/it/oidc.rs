@@ -1,0 +1,222 @@
+//! JWTs of an identity provider that publishes its keys by HTTPS.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use flowstone_protocol::pb::admin_client::AdminClient;
+use flowstone_protocol::pb::auth_client::AuthClient;
+use flowstone_protocol::{Error, ErrorCode, pb};
+use flowstone_security::authority::{Authority, Validity};
+use flowstone_security::tls::{self, ClientCertificates};
+use jsonwebtoken::jwk::Jwk;
+use jsonwebtoken::{Algorithm, EncodingKey, Header, get_current_timestamp};
+use parking_lot::Mutex;
+use serde_json::{Value, json};
+use tempfile::NamedTempFile;
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+use tokio::net::TcpListener;
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
+use tokio_rustls::TlsAcceptor;
+use tonic::transport::Channel;
+
+use crate::secured::{Secured, allow, with_token};
+
+const ISSUER: &str = "https://id.example.com";
+
+/// A P-256 key of the identity provider.
+struct SigningKey {
+    id: &'static str,
+    key: EncodingKey,
+}
+
+impl SigningKey {
+    fn new(id: &'static str) -> Self {
+        let ca = Authority::create("Source of a key", Validity::days(1)).expect("a key");
+        let encoded: String = ca.key().expose().lines().filter(|line| !line.starts_with('-')).collect();
+        Self { id, key: EncodingKey::from_ec_der(&STANDARD.decode(encoded).expect("base64")) }
+    }
+
+    fn jwks(&self) -> String {
+        let mut public = Jwk::from_encoding_key(&self.key, Algorithm::ES256).expect("a public key");
+        public.common.key_id = Some(self.id.to_owned());
+        json!({"keys": [public]}).to_string()
+    }
+
+    fn header(&self) -> Header {
+        Header { kid: Some(self.id.to_owned()), ..Header::new(Algorithm::ES256) }
+    }
+
+    fn sign(&self, header: &Header, claims: &Value) -> String {
+        jsonwebtoken::encode(header, claims, &self.key).expect("a token")
+    }
+
+    /// Returns a valid token of `billing`, a member of the group `ops`.
+    fn token(&self) -> String {
+        self.sign(&self.header(), &claims())
+    }
+
+    /// Returns a token in which one claim has another value.
+    fn token_with(&self, name: &str, value: Value) -> String {
+        let mut claims = claims();
+        claims[name] = value;
+        self.sign(&self.header(), &claims)
+    }
+}
+
+fn claims() -> Value {
+    let expires = get_current_timestamp() + 3600;
+    json!({"iss": ISSUER, "aud": "flowstone", "sub": "7", "name": "billing", "groups": ["ops"], "exp": expires})
+}
+
+/// An HTTPS server on loopback that answers every request with the same document.
+struct Provider {
+    url: String,
+    ca: NamedTempFile,
+    document: Arc<Mutex<String>>,
+    requests: watch::Receiver<usize>,
+    server: JoinHandle<()>,
+}
+
+impl Provider {
+    async fn start(document: String) -> Self {
+        let authority = Authority::create("Provider's CA", Validity::days(1)).expect("a CA");
+        let issued = authority.broker(&["127.0.0.1"], Validity::days(1)).expect("a certificate");
+        let identity =
+            tls::Identity::from_pem(issued.certificate.as_bytes(), issued.key.expose().as_bytes()).expect("a pair");
+        let acceptor = TlsAcceptor::from(tls::server_config(&identity, ClientCertificates::Ignored, &[]));
+        let ca = NamedTempFile::new().expect("a file");
+        std::fs::write(ca.path(), authority.certificate()).expect("written");
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+        let url = format!("https://{}/keys", listener.local_addr().expect("an address"));
+        let (document, (count, requests)) = (Arc::new(Mutex::new(document)), watch::channel(0));
+        let served = Arc::clone(&document);
+        let server = tokio::spawn(async move {
+            while let Ok((socket, _)) = listener.accept().await {
+                let body = served.lock().clone();
+                count.send_modify(|count| *count += 1);
+                let mut lines = BufReader::new(acceptor.accept(socket).await.expect("a handshake")).lines();
+                while lines.next_line().await.expect("a request").is_some_and(|line| !line.is_empty()) {}
+                let response = format!("HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{body}", body.len());
+                lines.get_mut().write_all(response.as_bytes()).await.expect("sent");
+                let _ = lines.get_mut().shutdown().await;
+            }
+        });
+        Self { url, ca, document, requests, server }
+    }
+
+    /// Starts a broker that trusts this provider, and waits until the broker asks for the keys.
+    async fn start_broker(&mut self) -> Secured {
+        let secured = Secured::start(&[
+            ("oidc.issuer", ISSUER),
+            ("oidc.audience", "flowstone"),
+            ("oidc.jwks", &self.url),
+            ("oidc.principal", "name"),
+            ("oidc.ca", self.ca.path().to_str().expect("UTF-8")),
+        ])
+        .await;
+        let asked = tokio::time::timeout(Duration::from_secs(60), self.requests.wait_for(|count| *count > 0));
+        asked.await.expect("the broker asks for the keys").expect("the provider runs");
+        secured
+    }
+
+    fn requests(&self) -> usize {
+        *self.requests.borrow()
+    }
+}
+
+impl Drop for Provider {
+    fn drop(&mut self) {
+        self.server.abort();
+    }
+}
+
+async fn who_am_i(channel: &Channel, token: &str) -> Result<pb::WhoAmIResponse, Error> {
+    let response = AuthClient::new(channel.clone()).who_am_i(with_token(token, pb::WhoAmIRequest {})).await;
+    response.map(tonic::Response::into_inner).map_err(|status| Error::from_status(&status).expect("an error detail"))
+}
+
+async fn assert_refused(channel: &Channel, token: &str, cause: &str) {
+    let error = who_am_i(channel, token).await.expect_err(cause);
+    assert_eq!(error.code, ErrorCode::Unauthenticated, "{error}");
+    assert!(error.message.contains(cause), "expected `{cause}` in: {error}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn jwt_gives_the_permissions_of_its_user_and_groups_until_the_user_is_disabled() {
+    let key = SigningKey::new("a");
+    let mut provider = Provider::start(key.jwks()).await;
+    let secured = provider.start_broker().await;
+    let channel = secured.channel(None).await;
+
+    let me = who_am_i(&channel, &key.token()).await.expect("accepted");
+    assert_eq!((me.principal.as_str(), me.method.as_str()), ("User:billing", "OIDC"));
+    assert_eq!(me.memberships, ["Group:ops"]);
+
+    let acl = allow("", pb::AclOperation::Create, pb::ResourceType::Topic, "orders");
+    secured.add_acls(vec![pb::Acl { principal: "Group:ops".into(), ..acl }]).await;
+    let create = async |token: String| {
+        let request = pb::CreateTopicRequest { name: "orders".into(), partitions: 1, ..Default::default() };
+        AdminClient::new(channel.clone()).create_topic(with_token(&token, request)).await
+    };
+    let denied = create(key.token_with("groups", json!(["sales"]))).await.expect_err("not in the group");
+    assert_eq!(denied.code(), tonic::Code::PermissionDenied);
+    create(key.token()).await.expect("the group may create the topic");
+
+    secured.disable("billing").await;
+    assert_refused(&channel, &key.token(), "disabled").await;
+    secured.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn invalid_jwts_send_no_request_and_unknown_keys_send_one() {
+    let (old, new) = (SigningKey::new("old"), SigningKey::new("new"));
+    let mut provider = Provider::start(old.jwks()).await;
+    let secured = provider.start_broker().await;
+    let channel = secured.channel(None).await;
+    who_am_i(&channel, &old.token()).await.expect("accepted");
+
+    let hmac_header = Header { kid: Some("new".into()), ..Header::new(Algorithm::HS256) };
+    let hmac =
+        jsonwebtoken::encode(&hmac_header, &claims(), &EncodingKey::from_secret(old.jwks().as_bytes()).expect("a key"));
+    // The first part is `{"alg":"none"}`.
+    let unsigned = format!("eyJhbGciOiJub25lIn0.{}.", old.token().split('.').nth(1).expect("claims"));
+    for (token, cause) in [
+        (unsigned, "not signed with"),
+        (hmac.expect("a token"), "not signed with"),
+        (new.sign(&Header { jku: Some(provider.url.clone()), ..new.header() }, &claims()), "`jku`"),
+        (new.sign(&old.header(), &claims()), "signature"),
+        (new.token_with("aud", json!("other")), "`aud`"),
+        (new.token_with("iss", json!("https://other.example.com")), "`iss`"),
+        (old.token_with("exp", json!(get_current_timestamp() - 1)), "expired"),
+        (old.token_with("name", json!("ANONYMOUS")), "`ANONYMOUS`"),
+    ] {
+        assert_refused(&channel, &token, cause).await;
+    }
+    assert_eq!(provider.requests(), 1);
+
+    // The provider replaces its key. Concurrent calls with the new key share one download.
+    *provider.document.lock() = new.jwks();
+    let token = new.token();
+    futures::future::try_join_all((0..8).map(|_| who_am_i(&channel, &token))).await.expect("accepted");
+    assert_eq!(provider.requests(), 2);
+    assert_refused(&channel, &old.token(), "not in `oidc.jwks`").await;
+    secured.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn old_keys_stay_valid_while_the_provider_is_broken() {
+    let key = SigningKey::new("a");
+    let mut provider = Provider::start(key.jwks()).await;
+    let secured = provider.start_broker().await;
+    let channel = secured.channel(None).await;
+    who_am_i(&channel, &key.token()).await.expect("accepted");
+
+    *provider.document.lock() = "<html>maintenance</html>".to_owned();
+    assert_refused(&channel, &SigningKey::new("b").token(), "not in `oidc.jwks`").await;
+    assert_eq!(provider.requests(), 2);
+    who_am_i(&channel, &key.token()).await.expect("still accepted");
+    secured.stop().await;
+}
