@@ -1,71 +1,122 @@
 //! HTTP endpoints for probes and metrics.
 
 mod connections;
+mod guard;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::Router;
-use axum::extract::State;
-use axum::http::{StatusCode, header};
-use axum::response::IntoResponse;
+use axum::extract::{Request, State};
+use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
+use axum::middleware::{Next, from_fn_with_state};
+use axum::response::{IntoResponse, Response};
 use axum::routing::get;
+use axum::{Extension, Router};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
-use crate::config::LimitsConfig;
+use self::connections::Endpoint;
+use self::guard::Guard;
+use crate::access::Origin;
+use crate::config::Config;
 use crate::metrics::Metrics;
+use crate::net::admission::Admission;
+use crate::net::listener::is_off_loopback;
 use crate::readiness::Readiness;
+use crate::tls::Service;
 
 /// Maximum duration of one HTTP request from a probe or a metrics scraper.
 const REQUEST_MAX: Duration = Duration::from_secs(30);
+/// Tells browsers that a response may load nothing from other sites, and may not be shown in their frames.
+const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; \
+                                       connect-src 'self'; frame-ancestors 'none'";
 
 #[derive(Clone, Debug)]
 struct HttpState {
     readiness: Readiness,
     metrics: Arc<Metrics>,
+    guard: Arc<Guard>,
 }
 
-/// Serves `/livez`, `/readyz` and `/metrics` until `stop` becomes true.
+/// Serves `/livez`, `/readyz` and `/metrics` until `stop` becomes true. The first two need neither TLS nor a login.
 pub(crate) async fn serve(
     listener: TcpListener,
-    limits: LimitsConfig,
+    config: Config,
+    admission: Admission,
     readiness: Readiness,
     metrics: Arc<Metrics>,
     stop: watch::Receiver<bool>,
 ) -> std::io::Result<()> {
+    let (tls, is_off_loopback) = (admission.acceptor(Service::Admin), is_off_loopback(&listener));
+    let guard = Arc::new(Guard::new(&config, Arc::clone(&admission.access), tls.clone(), !is_off_loopback));
     let router = Router::new()
         .route("/livez", get(|| async { "ok\n" }))
         .route("/readyz", get(readyz))
         .route("/metrics", get(show_metrics))
-        .with_state(HttpState { readiness, metrics });
-    connections::serve(listener, limits, router, stop).await
+        .layer(from_fn_with_state(Arc::clone(&guard), guard_against_websites))
+        .with_state(HttpState { readiness, metrics, guard });
+    let is_exposed = admission.is_exposed(is_off_loopback);
+    let endpoint = Endpoint { router, tls, is_exposed, head_timeout: config.limits.handshake_timeout };
+    connections::serve(listener, endpoint, stop).await
 }
 
-async fn readyz(State(served): State<HttpState>) -> impl IntoResponse {
+/// Refuses requests of other websites, and adds the headers that restrict browsers to every response.
+async fn guard_against_websites(
+    State(guard): State<Arc<Guard>>,
+    Extension(origin): Extension<Origin>,
+    request: Request,
+    next: Next,
+) -> Response {
+    let mut response = match guard.check_site(&origin, request.headers()) {
+        Ok(()) => next.run(request).await,
+        Err(refusal) => refusal.into_response(),
+    };
+    let headers = response.headers_mut();
+    headers.insert(header::CONTENT_SECURITY_POLICY, HeaderValue::from_static(CONTENT_SECURITY_POLICY));
+    headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    response
+}
+
+async fn readyz(
+    State(served): State<HttpState>,
+    Extension(origin): Extension<Origin>,
+    headers: HeaderMap,
+) -> impl IntoResponse {
+    let shows_reasons = served.guard.shows_reasons(&origin, &headers).await;
     let mut reasons = served.readiness.held();
     let (recovering, lost) = served.readiness.unhealthy();
     reasons.extend(recovering);
-    if reasons.is_empty() {
+    let (status, first_line) = if reasons.is_empty() {
         // Replicas that only an operator can restore are listed, but the broker is still ready.
-        let lost: String = lost.iter().map(|lost| format!("lost: {lost}\n")).collect();
-        return (StatusCode::OK, format!("ready\n{lost}"));
-    }
-    reasons.extend(lost);
-    (StatusCode::SERVICE_UNAVAILABLE, format!("not ready\n{}\n", reasons.join("\n")))
+        reasons.extend(lost.iter().map(|lost| format!("lost: {lost}")));
+        (StatusCode::OK, "ready")
+    } else {
+        reasons.extend(lost);
+        (StatusCode::SERVICE_UNAVAILABLE, "not ready")
+    };
+    let shown: String = reasons.iter().filter(|_| shows_reasons).map(|reason| format!("{reason}\n")).collect();
+    (status, format!("{first_line}\n{shown}"))
 }
 
-async fn show_metrics(State(served): State<HttpState>) -> impl IntoResponse {
+async fn show_metrics(
+    State(served): State<HttpState>,
+    Extension(origin): Extension<Origin>,
+    headers: HeaderMap,
+) -> Response {
+    if let Err(refusal) = served.guard.check_describe(&origin, &headers).await {
+        return refusal.into_response();
+    }
     // Runs on a blocking thread, because encoding the metrics of thousands of partitions takes a while.
     let text = tokio::time::timeout(REQUEST_MAX, tokio::task::spawn_blocking(move || served.metrics.encode())).await;
     match text {
         Ok(Ok(Ok(text))) => {
             let kind = "application/openmetrics-text; version=1.0.0; charset=utf-8";
-            (StatusCode::OK, [(header::CONTENT_TYPE, kind)], text)
+            (StatusCode::OK, [(header::CONTENT_TYPE, kind)], text).into_response()
         }
         _ => {
             let kind = "text/plain; charset=utf-8";
-            (StatusCode::INTERNAL_SERVER_ERROR, [(header::CONTENT_TYPE, kind)], "cannot gather metrics\n".to_owned())
+            (StatusCode::INTERNAL_SERVER_ERROR, [(header::CONTENT_TYPE, kind)], "cannot gather metrics\n")
+                .into_response()
         }
     }
 }

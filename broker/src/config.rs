@@ -6,6 +6,7 @@
 //! `docs/configuration.md` is generated from this table.
 
 mod check;
+mod check_security;
 mod kafka_addresses;
 mod keys;
 mod origin;
@@ -13,14 +14,17 @@ mod settings;
 mod sources;
 #[cfg(test)]
 mod tests;
+mod tls_files;
 mod values;
 mod windows;
 
+pub(crate) use self::check_security::is_off_loopback;
 pub use self::kafka_addresses::KafkaAddress;
 pub use self::keys::{KEYS, Key, NEW_KEYS};
 pub use self::origin::{ConfigError, Explained, Origin};
 pub use self::settings::{
-    Addresses, ClusterConfig, Config, GroupConfig, KafkaConfig, LimitsConfig, LogConfig, LogFormat, NodeConfig,
-    ProducerConfig, SecurityConfig, StorageConfig, TransactionConfig,
+    Addresses, ClusterConfig, Config, GroupConfig, KafkaConfig, LimitsConfig, LocalSocket, LogConfig, LogFormat,
+    NodeConfig, OidcConfig, ProducerConfig, SecurityConfig, StorageConfig, TlsConfig, TlsMode, TransactionConfig,
 };
+pub(crate) use self::tls_files::{TlsFiles, TlsMaterial};
 pub(crate) use self::values::split_address;

@@ -1,6 +1,7 @@
 //! A running broker: waiting for its failure, and shutting it down.
 
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -14,11 +15,13 @@ use futures::future::join_all;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
+use crate::metrics::Metrics;
 use crate::partitions::calls;
 use crate::partitions::open::{LocalReplica, LocalReplicas, OpenPartition, Replica};
 use crate::peer::PeerNetwork;
 use crate::readiness::Readiness;
 use crate::telemetry::LogLevel;
+use crate::tls::Certificates;
 
 /// Maximum time that a shutdown waits for connections to close after it has aborted their calls.
 const CUT_MAX: Duration = Duration::from_secs(2);
@@ -40,6 +43,8 @@ pub struct RunningBroker {
     pub admin_addr: SocketAddr,
     /// Addresses of the listeners for Kafka clients, in the order of the configuration.
     pub kafka_addrs: Vec<SocketAddr>,
+    /// Path of the Unix socket for administrators on this machine; `None` if the broker has none.
+    pub local_socket: Option<PathBuf>,
     /// Id of this broker.
     pub broker_id: BrokerId,
     /// Id of the cluster that this broker belongs to.
@@ -63,6 +68,14 @@ impl RunningBroker {
     /// several brokers, it may call this for only one of them.
     pub fn follow_log_level(&mut self, level: LogLevel) {
         self.life.background.push(tokio::spawn(level.follow(self.table.clone())));
+    }
+
+    /// Loads changed files of the section `[tls]` now; the broker also does this by itself every 10 s. If the files
+    /// cannot be used, logs why and keeps the old certificates. Does nothing without TLS.
+    pub async fn reload_certificates(&self) {
+        if let Some(certificates) = &self.life.certificates {
+            certificates.reload().await;
+        }
     }
 
     /// Waits until the broker fails, and returns the reason. Does not return while the broker works.
@@ -183,6 +196,8 @@ pub(crate) struct BrokerTasks {
     /// Tasks that do not serve requests. They run until they are aborted.
     pub(crate) background: Vec<JoinHandle<()>>,
     pub(crate) network: Option<Arc<PeerNetwork>>,
+    /// `None` without TLS.
+    certificates: Option<Arc<Certificates>>,
     /// Shards that run the replicas. This is the only strong reference, so dropping it stops them.
     pub(crate) shards: Option<Arc<Shards<PartitionMachine>>>,
 }
@@ -203,8 +218,18 @@ impl BrokerTasks {
             admin: None,
             background: Vec::new(),
             network: None,
+            certificates: None,
             shards: None,
         }
+    }
+
+    /// Reloads `certificates` from now on whenever their files change, and reports their expiry in `metrics`.
+    pub(crate) fn keep_certificates(&mut self, certificates: Option<Arc<Certificates>>, metrics: &Metrics) {
+        if let Some(certificates) = &certificates {
+            certificates.register(metrics);
+            self.background.push(tokio::spawn(Arc::clone(certificates).reload_forever()));
+        }
+        self.certificates = certificates;
     }
 
     /// Spawns a server as a task. If the server ends with an error, the broker counts as failed. `listener` is the

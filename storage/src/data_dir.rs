@@ -2,6 +2,8 @@
 //!
 //! ```text
 //! LOCK                                     locked by the process that uses the directory
+//! admin.sock                               the broker's Unix socket, while it runs
+//! tls/                                     certificates, if `flowstone dev --secure` has created them
 //! manifest                                 format version, directory id, cluster id once known, and number of
 //!                                          hard-state files
 //! founding                                 how the cluster began, and which replica of its metadata is here, as the
@@ -34,6 +36,10 @@ const BOOTSTRAP_MAGIC: [u8; 8] = *b"FLOWFOUN";
 const BOOTSTRAP_FORMAT_VERSION: u32 = 1;
 /// Name of a file that the broker writes. It shows whether a broker is running or has stopped cleanly.
 const RUNNING_NAME: &str = "running";
+/// Name of the Unix socket on which the broker serves administrators.
+pub const LOCAL_SOCKET_NAME: &str = "admin.sock";
+/// Name of a directory in which `flowstone dev --secure` keeps certificates.
+const TLS_NAME: &str = "tls";
 const MANIFEST_MAGIC: [u8; 8] = *b"FLOWDATA";
 /// Newest format version of a data directory.
 pub const DATA_DIR_FORMAT_VERSION: u32 = 1;
@@ -155,6 +161,8 @@ impl DataDir {
             name == LOCK_NAME
                 || name == TOPICS_NAME
                 || name == RUNNING_NAME
+                || name == LOCAL_SOCKET_NAME
+                || name == TLS_NAME
                 || name.starts_with("hard-state-")
                 || name.ends_with(small_file::TEMPORARY_SUFFIX)
                 || name == "lost+found"

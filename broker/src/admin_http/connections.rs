@@ -5,7 +5,7 @@
 
 use std::collections::HashMap;
 use std::io;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -21,7 +21,10 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::codegen::Service;
 
-use crate::config::LimitsConfig;
+use crate::access::{Channel, Origin};
+use crate::net::acceptor::{Acceptor, Remote};
+use crate::net::listener::canonical;
+use crate::net::stream::ByteStream;
 
 /// Maximum number of open connections. This is far more than probes and scrapers need, and costs little memory.
 const CONNECTIONS_MAX: usize = 128;
@@ -34,11 +37,23 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// Minimum interval between warnings that old connections are evicted because the listener is at its limit.
 const LOG_EVERY: Duration = Duration::from_secs(60);
 
+/// What the listener does with each connection.
+#[derive(Clone, Debug)]
+pub(super) struct Endpoint {
+    /// Gets every request, with its [`Origin`] as an extension.
+    pub(super) router: Router,
+    /// `None` if the broker has no certificate.
+    pub(super) tls: Option<Acceptor>,
+    /// Whether the listener enforces permissions, whatever `security.access` says.
+    pub(super) is_exposed: bool,
+    /// Time limit for the TLS handshake, and again for the head of the request.
+    pub(super) head_timeout: Duration,
+}
+
 /// Answers requests until `stop` becomes true. Then finishes the requests in progress and returns.
 pub(super) async fn serve(
     listener: TcpListener,
-    limits: LimitsConfig,
-    router: Router,
+    endpoint: Endpoint,
     mut stop: watch::Receiver<bool>,
 ) -> io::Result<()> {
     let open_connections = Arc::new(OpenConnections::new(CONNECTIONS_MAX));
@@ -53,7 +68,7 @@ pub(super) async fn serve(
         match accepted {
             Ok((socket, address)) => {
                 let permit = open_connections.take(address.ip());
-                connections.spawn(answer(socket, permit, router.clone(), limits.handshake_timeout, stop.clone()));
+                connections.spawn(answer(socket, canonical(address), permit, endpoint.clone(), stop.clone()));
             }
             // The client closed the connection before the broker accepted it.
             Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
@@ -72,20 +87,30 @@ pub(super) async fn serve(
 /// [`CONNECTION_AGE_MAX`].
 async fn answer(
     socket: TcpStream,
+    address: SocketAddr,
     mut permit: ConnectionPermit,
-    router: Router,
-    head_timeout: Duration,
+    Endpoint { router, tls, is_exposed, head_timeout }: Endpoint,
     mut stop: watch::Receiver<bool>,
 ) {
     let has_request = AtomicBool::new(false);
-    let service = service_fn(|request| {
-        has_request.store(true, Ordering::Relaxed);
-        let mut router = router.clone();
-        async move { router.call(request).await }
+    let connection = timeout(CONNECTION_AGE_MAX, async {
+        let (stream, remote) = match tls {
+            Some(tls) => timeout(head_timeout, tls.open(socket)).await??,
+            None => (ByteStream::Plain(socket), Remote::default()),
+        };
+        let channel = if remote.is_tls { Channel::Tls } else { Channel::Plain };
+        let origin = Origin { address: Some(address), channel, certificate_user: remote.user, is_exposed };
+        let service = service_fn(|mut request: http::Request<hyper::body::Incoming>| {
+            has_request.store(true, Ordering::Relaxed);
+            request.extensions_mut().insert(origin.clone());
+            let mut router = router.clone();
+            async move { router.call(request).await }
+        });
+        let mut builder = http1::Builder::new();
+        builder.timer(TokioTimer::new()).header_read_timeout(head_timeout);
+        builder.max_buf_size(HEAD_BYTES_MAX).keep_alive(false);
+        builder.serve_connection(TokioIo::new(stream), service).await.map_err(io::Error::other)
     });
-    let mut builder = http1::Builder::new();
-    builder.timer(TokioTimer::new()).header_read_timeout(head_timeout).max_buf_size(HEAD_BYTES_MAX).keep_alive(false);
-    let connection = timeout(CONNECTION_AGE_MAX, builder.serve_connection(TokioIo::new(socket), service));
     // An error means that the broker has shut down completely.
     let stopped = async move { drop(stop.wait_for(|stops| *stops).await) };
     tokio::pin!(connection);

@@ -1,7 +1,5 @@
 //! Validates the rules that involve more than one configuration key.
 
-use std::net::IpAddr;
-
 use flowstone_coordination::config::topic::{TopicConfig, TopicOverrides};
 use flowstone_coordination::config::units::show_duration;
 
@@ -14,8 +12,8 @@ use super::values::{is_unspecified, split_address};
 const REQUEST_OVERHEAD_BYTES: usize = 1 << 10;
 
 impl Config {
-    /// Checks rules that concern several keys. For example, listeners that other machines can reach need
-    /// `security.insecure`, and the topic defaults must obey the limits.
+    /// Checks rules that concern several keys. For example, listeners that other machines can reach need TLS or
+    /// `security.insecure`, and the topic defaults must obey the limits. Also reads and checks the files in `[tls]`.
     ///
     /// # Errors
     /// [`ConfigError::Conflict`], with an explanation of what to change.
@@ -29,13 +27,7 @@ impl Config {
         for (name, listen, advertise) in listeners {
             let (host, _) = split_address(listen)
                 .map_err(|reason| ConfigError::Conflict(format!("listen.{name} = `{listen}`: {reason}")))?;
-            if is_off_loopback(&host) && !self.security.insecure {
-                return conflict(format!(
-                    "listen.{name} = `{listen}` is off loopback, and there is no TLS and no login yet: anyone who \
-                     reaches it can read, write and delete everything; listen on 127.0.0.1 or [::1], or set \
-                     security.insecure = true if the network is trusted"
-                ));
-            }
+            self.check_protected(name, listen, &host)?;
             // The admin address may be unspecified: `flowstone doctor` then uses the host of the broker's client
             // address. The other two must be reachable as advertised.
             if advertise.is_empty() && is_unspecified(&host) && name != "admin" {
@@ -88,25 +80,20 @@ impl Config {
                  which other brokers reach that broker"
             ));
         }
+        self.check_tls()?;
+        self.check_oidc()?;
         let topics = TopicConfig::resolve(&self.topic, &TopicOverrides::new())
             .and_then(|topics| topics.check(1, self.batch_bytes_max()));
         topics.map_err(|error| ConfigError::Conflict(format!("section [topic]: {}", error.message)))
     }
 
-    /// Checks that the Kafka listeners are on loopback unless `security.insecure` is set, and that each has an address
-    /// to advertise.
+    /// Checks that the Kafka listeners are protected, and that each has an address to advertise.
     fn check_kafka(&self) -> Result<(), ConfigError> {
         let conflict = |text: String| Err(ConfigError::Conflict(text));
         for listener in &self.kafka.listen {
             let (host, _) = split_address(&listener.address)
                 .map_err(|reason| ConfigError::Conflict(format!("listen.kafka = `{listener}`: {reason}")))?;
-            if is_off_loopback(&host) && !self.security.insecure {
-                return conflict(format!(
-                    "listen.kafka = `{listener}` is off loopback, and there is no TLS and no login yet: anyone who \
-                     reaches it can read, write and delete everything; listen on 127.0.0.1 or [::1], or set \
-                     security.insecure = true if the network is trusted"
-                ));
-            }
+            self.check_protected("kafka", &listener.to_string(), &host)?;
             let is_told = self.kafka.advertise.iter().any(|address| address.name == listener.name);
             if is_unspecified(&host) && !is_told {
                 return conflict(format!(
@@ -134,13 +121,5 @@ impl Config {
     /// reach this one. Without other seeds, this broker forms a cluster alone.
     pub(crate) fn has_other_seeds(&self, peer_address: &str) -> bool {
         self.cluster.seeds.iter().any(|seed| *seed != self.listen.peer && seed != peer_address)
-    }
-}
-
-/// Returns whether other machines can reach a listener on `host`.
-fn is_off_loopback(host: &str) -> bool {
-    match host.parse::<IpAddr>() {
-        Ok(ip) => !ip.is_loopback(),
-        Err(_) => !host.eq_ignore_ascii_case("localhost"),
     }
 }

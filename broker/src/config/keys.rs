@@ -7,9 +7,10 @@ use flowstone_coordination::config::units::{parse_bytes, parse_duration};
 use super::kafka_addresses::{listened, shown as shown_addresses, told};
 use super::settings::Config;
 use super::values::{
-    address, addresses, advertised, assignor, broker_id, choice, decompressed_size, log_format, log_level, parsed,
-    path, positive, positive_duration, positive32, shown, shown_choice, shown_duration, shown_format, shown_list,
-    shown_path, size, size_u32, size_u64, size_usize, size32, size64, text, window,
+    address, addresses, advertised, assignor, broker_id, certificate_field, choice, decompressed_size, host_patterns,
+    local_socket, log_format, log_level, optional_path, parsed, path, positive, positive_duration, positive32, shown,
+    shown_choice, shown_duration, shown_format, shown_list, shown_path, shown_socket, shown_tls_mode, size, size_u32,
+    size_u64, size_usize, size32, size64, text, tls_mode, window,
 };
 
 /// A configuration key of the broker, with its default and description. The reference in `docs/configuration.md` is
@@ -57,6 +58,20 @@ pub const NEW_KEYS: &[&str] = &[
     "group.initial_delay",
     "limits.kafka_connections",
     "limits.kafka_connections_per_address",
+    "listen.local",
+    "tls.certificate",
+    "tls.key",
+    "tls.ca",
+    "tls.clients",
+    "tls.peers",
+    "tls.client_ca",
+    "tls.principal",
+    "tls.peer_names",
+    "oidc.issuer",
+    "oidc.audience",
+    "oidc.jwks",
+    "oidc.principal",
+    "oidc.ca",
 ];
 
 /// All configuration keys except the topic defaults, such as `topic.retention.ms`.
@@ -81,6 +96,15 @@ pub const KEYS: &[Key] = &[
         listened,
         shown_addresses,
         "Where Kafka clients connect; several as `name=host:port,name=host:port`; `[]`: nowhere."
+    ),
+    key!(
+        "listen.local",
+        "auto",
+        local_socket,
+        local_socket,
+        shown_socket,
+        "Path of a Unix socket whose clients are administrators without a login. `auto`: `admin.sock` in the data \
+         directory, unless that path is too long for a socket; `off`: none."
     ),
     key!(
         "advertise.client",
@@ -161,7 +185,98 @@ pub const KEYS: &[Key] = &[
         security.insecure,
         parsed,
         shown,
-        "Allows listeners on addresses other than loopback, although there is no TLS and no authentication yet."
+        "Lets listeners off loopback accept plain connections, and follow the cluster's `security.access`. Without \
+         it, they require TLS and always enforce permissions."
+    ),
+    key!(
+        "tls.certificate",
+        "",
+        tls.certificate,
+        optional_path,
+        shown_path,
+        "PEM file with this broker's certificate, followed by any intermediate certificates. Turns TLS on for all \
+         listeners. Changed files are reloaded every 10 s and on SIGHUP."
+    ),
+    key!("tls.key", "", tls.key, optional_path, shown_path, "PEM file with the private key of `tls.certificate`."),
+    key!(
+        "tls.ca",
+        "",
+        tls.ca,
+        optional_path,
+        shown_path,
+        "PEM file with the CAs that sign the certificates of brokers; two while a CA is replaced. Only a single \
+         broker can do without."
+    ),
+    key!(
+        "tls.clients",
+        "required",
+        tls.clients,
+        tls_mode,
+        shown_tls_mode,
+        "Whether clients must use TLS on the client, Kafka and admin listeners, if `tls.certificate` is set: \
+         `required`, or `optional` while a running cluster moves to TLS."
+    ),
+    key!(
+        "tls.peers",
+        "required",
+        tls.peers,
+        tls_mode,
+        shown_tls_mode,
+        "Whether brokers must use TLS with each other, if `tls.certificate` is set: `required`, or `optional`, which \
+         tries TLS first and then a plain connection."
+    ),
+    key!(
+        "tls.client_ca",
+        "",
+        tls.client_ca,
+        optional_path,
+        shown_path,
+        "PEM file with the CAs that sign the certificates of clients. If it is set, a client may log in with a \
+         certificate."
+    ),
+    key!(
+        "tls.principal",
+        "cn",
+        tls.principal,
+        certificate_field,
+        shown,
+        "Field of a client certificate that has the user's name: `cn`, `uri`, `dns` or `dn`."
+    ),
+    key!(
+        "tls.peer_names",
+        "[]",
+        tls.peer_names,
+        host_patterns,
+        shown_list,
+        "Hosts on which brokers may join with TLS, besides the hosts in `cluster.seeds`. `*.brokers.example.com` \
+         allows any \
+         name in place of the star, `*` every host that has a broker's certificate."
+    ),
+    key!(
+        "oidc.issuer",
+        "",
+        oidc.issuer,
+        text,
+        shown,
+        "Identity provider whose tokens (JWTs) clients may log in with: the value of the claim `iss`."
+    ),
+    key!("oidc.audience", "", oidc.audience, text, shown, "Value that the claim `aud` of a token must contain."),
+    key!(
+        "oidc.jwks",
+        "",
+        oidc.jwks,
+        text,
+        shown,
+        "Public keys of the identity provider: an `https://` URL, or the path of a file."
+    ),
+    key!("oidc.principal", "sub", oidc.principal, text, shown, "Claim of a token that has the user's name."),
+    key!(
+        "oidc.ca",
+        "",
+        oidc.ca,
+        optional_path,
+        shown_path,
+        "PEM file with the CAs of the server in `oidc.jwks`, if not the system's."
     ),
     key!(
         "storage.shards",
@@ -284,8 +399,8 @@ pub const KEYS: &[Key] = &[
         limits.handshake_timeout,
         positive_duration,
         shown_duration,
-        "Timeout for the HTTP/2 handshake of a new connection, and for the request on a connection to the admin \
-         listener."
+        "Timeout for the TLS and HTTP/2 handshakes of a new connection, and for the request on a connection to the \
+         admin listener."
     ),
     key!(
         "limits.idle_timeout",

@@ -17,6 +17,8 @@ pub struct Config {
     pub node: NodeConfig,
     /// Section `[listen]`: addresses on which the broker listens.
     pub listen: Addresses,
+    /// Key `listen.local`: the Unix socket for administrators on this machine.
+    pub local_socket: LocalSocket,
     /// Section `[advertise]`: addresses at which clients and other brokers reach this broker. An empty address stands
     /// for the one in `listen`.
     pub advertise: Addresses,
@@ -26,6 +28,10 @@ pub struct Config {
     pub cluster: ClusterConfig,
     /// Section `[security]`: who may reach the broker.
     pub security: SecurityConfig,
+    /// Section `[tls]`: certificates, and which connections must use them.
+    pub tls: TlsConfig,
+    /// Section `[oidc]`: the identity provider whose tokens the broker accepts.
+    pub oidc: OidcConfig,
     /// Section `[storage]`: disks and the threads that use them.
     pub storage: StorageConfig,
     /// Section `[limits]`: limits for clients, the cluster and background work.
@@ -103,8 +109,73 @@ pub struct ClusterConfig {
 /// Section `[security]` of the configuration.
 #[derive(Clone, Debug, PartialEq)]
 pub struct SecurityConfig {
-    /// Whether other machines may reach the broker's listeners, although there is neither TLS nor login.
+    /// Whether listeners that other machines can reach may accept plain connections, and may leave permissions
+    /// unchecked.
     pub insecure: bool,
+}
+
+/// Location of the Unix socket for administrators on the broker's machine.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum LocalSocket {
+    /// `admin.sock` in the data directory. The broker runs without the socket if it cannot create it there.
+    InDataDir,
+    /// The socket has this path. The broker does not start if it cannot create it.
+    At(PathBuf),
+    /// The broker has no socket.
+    Off,
+}
+
+/// Section `[tls]` of the configuration. An empty path means that the key is not set.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct TlsConfig {
+    /// PEM file with the broker's certificate, followed by any intermediate certificates.
+    pub certificate: PathBuf,
+    /// PEM file with the private key of `certificate`.
+    pub key: PathBuf,
+    /// PEM file with the CAs that sign the certificates of brokers.
+    pub ca: PathBuf,
+    /// Whether clients must use TLS on the client, Kafka and admin listeners.
+    pub clients: TlsMode,
+    /// Whether connections between brokers must use TLS.
+    pub peers: TlsMode,
+    /// PEM file with the CAs that sign the certificates of clients. Without it, clients are not asked for one.
+    pub client_ca: PathBuf,
+    /// Field of a client certificate that has the user's name: `cn`, `uri`, `dns` or `dn`.
+    pub principal: String,
+    /// Hosts on which brokers may join, besides those in `cluster.seeds`. `*.example.com` is a pattern.
+    pub peer_names: Vec<String>,
+}
+
+impl TlsConfig {
+    /// Returns whether the broker has a certificate. Without one, all connections are plain.
+    pub fn is_on(&self) -> bool {
+        !self.certificate.as_os_str().is_empty()
+    }
+}
+
+/// Whether a broker with a certificate also accepts plain connections.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum TlsMode {
+    /// Plain connections are refused.
+    #[default]
+    Required,
+    /// Plain connections are accepted too. This is for turning TLS on in a running cluster.
+    Optional,
+}
+
+/// Section `[oidc]` of the configuration. An empty value means that the key is not set.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct OidcConfig {
+    /// Required value of a token's claim `iss`. If it is empty, the broker accepts no tokens of an identity provider.
+    pub issuer: String,
+    /// Value that a token's claim `aud` must contain.
+    pub audience: String,
+    /// Location of the provider's public keys: an `https://` URL, or the path of a file.
+    pub jwks: String,
+    /// Claim that has the user's name.
+    pub principal: String,
+    /// PEM file with the CAs that sign the certificate of the server in `jwks`. Without it, the system's CAs are used.
+    pub ca: PathBuf,
 }
 
 /// Section `[storage]` of the configuration.

@@ -12,8 +12,8 @@ use flowstone_protocol::BrokerId;
 use super::keys::KEYS;
 use super::origin::{ConfigError, Explained, Origin};
 use super::settings::{
-    Addresses, ClusterConfig, Config, GroupConfig, KafkaConfig, LimitsConfig, LogConfig, LogFormat, NodeConfig,
-    ProducerConfig, SecurityConfig, StorageConfig, TransactionConfig,
+    Addresses, ClusterConfig, Config, GroupConfig, KafkaConfig, LimitsConfig, LocalSocket, LogConfig, LogFormat,
+    NodeConfig, OidcConfig, ProducerConfig, SecurityConfig, StorageConfig, TlsConfig, TransactionConfig,
 };
 use super::values::EMPTY_LIST;
 
@@ -117,6 +117,7 @@ impl Config {
         let mut config = Config {
             node: NodeConfig { id: BrokerId::new(0), data_dir: PathBuf::new(), rack: String::new() },
             listen: nothing(),
+            local_socket: LocalSocket::InDataDir,
             advertise: nothing(),
             kafka: KafkaConfig {
                 listen: Vec::new(),
@@ -132,6 +133,8 @@ impl Config {
                 dense_offsets: None,
             },
             security: SecurityConfig { insecure: false },
+            tls: TlsConfig::default(),
+            oidc: OidcConfig::default(),
             storage: StorageConfig {
                 shards: 0,
                 flush_threads: 0,

@@ -1,6 +1,7 @@
 use std::path::Path;
 
 use flowstone_protocol::BrokerId;
+use flowstone_security::authority::{Authority, Issued, Validity};
 use flowstone_storage::DECOMPRESSED_BYTES_MAX;
 
 use super::keys::{KEYS, NEW_KEYS};
@@ -107,6 +108,17 @@ fn mistakes_are_refused_with_remedy() {
     check("", &["listen.client=::1:7070"], "needs brackets");
     check("", &["listen.client=[::1:7070"], "bracket");
     check("", &["listen.client=10.0.0.1:7070"], "security.insecure = true");
+    check("", &["tls.key=b.key"], "TLS would be off");
+    check("", &["tls.certificate=b.crt"], "tls.key is not");
+    check("", &["tls.certificate=/nonexistent/b.crt", "tls.key=b.key"], "tls.certificate = `/nonexistent/b.crt`");
+    check("", &["tls.certificate=b.crt", "tls.key=b.key", "cluster.seeds=b2:7071"], "tls.ca is not set");
+    check("", &["tls.clients=off"], "required or optional");
+    check("", &["tls.principal=email"], "cn, uri, dns or dn");
+    check("", &["tls.peer_names=b4:7071"], "without a port");
+    check("", &["tls.peer_names=b*.example.com"], "is not a host");
+    check("", &["oidc.issuer=https://id.example"], "oidc.audience is not set");
+    check("", &["oidc.issuer=a", "oidc.audience=b", "oidc.jwks=http://id.example/keys"], "https://");
+    check("", &[&format!("listen.local=/{}", "x".repeat(120))], "choose a shorter one");
     check("", &["listen.client=0.0.0.0:7070", "security.insecure=true"], "set advertise.client");
     check("", &["listen.client=[::]:7070", "security.insecure=true"], "set advertise.client");
     check("", &["advertise.client=0.0.0.0:7070"], "cannot be connected to");
@@ -151,4 +163,52 @@ fn listeners_off_loopback_need_insecure_flag() {
         valid(&["listen.client=0.0.0.0:7070", "advertise.client=a.example:7070", "security.insecure=true"]),
         Ok(())
     );
+}
+
+/// Loads a configuration whose section `[tls]` names files with these contents. Returns the text of its error.
+fn check_tls(certificate: &Issued, key: &Issued, ca: &Authority, sets: &[&str]) -> Result<(), String> {
+    let dir = tempfile::tempdir().expect("a temporary folder");
+    let mut toml = String::from("[tls]\n");
+    for (name, text) in
+        [("certificate", &*certificate.certificate), ("key", key.key.expose()), ("ca", ca.certificate())]
+    {
+        std::fs::write(dir.path().join(name), text).expect("written");
+        toml += &format!("{name} = '{}'\n", dir.path().join(name).display());
+    }
+    load(&toml, &[], sets).map(drop).map_err(|error| error.to_string())
+}
+
+#[test]
+fn listeners_off_loopback_are_accepted_if_tls_is_required() {
+    let ca = Authority::create("test", Validity::days(1)).expect("a CA");
+    let own = ca.broker(&["b1.test"], Validity::days(1)).expect("issued");
+    for (listener, mode) in [("client", "clients"), ("admin", "clients"), ("kafka", "clients"), ("peer", "peers")] {
+        let (listen, optional) = (format!("listen.{listener}=b1.test:7000"), format!("tls.{mode}=optional"));
+        assert_eq!(check_tls(&own, &own, &ca, &[&listen]), Ok(()));
+        let error = check_tls(&own, &own, &ca, &[&listen, &optional]).expect_err(listener);
+        assert!(error.contains(&format!("tls.{mode} is `optional`")), "{error}");
+        assert_eq!(check_tls(&own, &own, &ca, &[&listen, &optional, "security.insecure=true"]), Ok(()));
+    }
+}
+
+#[test]
+fn unusable_certificate_is_a_configuration_error() {
+    let day = Validity::days(1);
+    let [ca, other_ca] = ["test", "other"].map(|name| Authority::create(name, day).expect("a CA"));
+    let [own, second, foreign] = [&ca, &ca, &other_ca].map(|ca| ca.broker(&["b1.test"], day).expect("issued"));
+    let expired =
+        ca.broker(&["b1.test"], Validity { from_ms: day.from_ms - 1000, until_ms: day.from_ms }).expect("issued");
+    let client = ca.client("billing", day).expect("issued");
+    let seeds = "cluster.seeds=b1.test:7071,b2.test:7071";
+    assert_eq!(check_tls(&own, &own, &ca, &[seeds, "advertise.peer=b1.test:7071"]), Ok(()));
+    for (certificate, key, sets, part) in [
+        (&expired, &expired, &[][..], "the certificate expired at"),
+        (&own, &second, &[], "does not match the certificate"),
+        (&foreign, &foreign, &[], "not signed by a trusted CA"),
+        (&client, &client, &[], "a client's certificate"),
+        (&own, &own, &[seeds, "advertise.peer=b2.test:7071"], "flowstone cert create-broker b2.test"),
+    ] {
+        let error = check_tls(certificate, key, &ca, sets).expect_err(part);
+        assert!(error.starts_with("cannot use tls.") && error.contains(part), "wanted `{part}` in: {error}");
+    }
 }

@@ -11,7 +11,7 @@ use flowstone_coordination::groups::assignment::Assignor;
 use flowstone_protocol::BrokerId;
 use flowstone_storage::DECOMPRESSED_BYTES_MAX;
 
-use super::settings::LogFormat;
+use super::settings::{LocalSocket, LogFormat, TlsMode};
 
 /// How an empty list is written in the configuration file, in environment variables and in `--set`.
 pub(super) const EMPTY_LIST: &str = "[]";
@@ -46,6 +46,74 @@ pub(super) fn text(text: &str) -> Result<String, String> {
 
 pub(super) fn path(text: &str) -> Result<PathBuf, String> {
     if text.is_empty() { Err("must not be empty".to_owned()) } else { Ok(PathBuf::from(text)) }
+}
+
+/// Parses the path of a file that need not be set. An empty path stands for no file.
+pub(super) fn optional_path(text: &str) -> Result<PathBuf, String> {
+    Ok(PathBuf::from(text))
+}
+
+pub(super) fn local_socket(text: &str) -> Result<LocalSocket, String> {
+    match text {
+        "auto" => Ok(LocalSocket::InDataDir),
+        "off" => Ok(LocalSocket::Off),
+        _ => {
+            let path = path(text.strip_prefix("unix:").unwrap_or(text))?;
+            match std::os::unix::net::SocketAddr::from_pathname(&path) {
+                Ok(_) => Ok(LocalSocket::At(path)),
+                Err(_) => Err("the path of a socket is limited to about 100 bytes; choose a shorter one".to_owned()),
+            }
+        }
+    }
+}
+
+pub(super) fn shown_socket(socket: &LocalSocket) -> String {
+    match socket {
+        LocalSocket::InDataDir => "auto".to_owned(),
+        LocalSocket::At(path) => shown_path(path),
+        LocalSocket::Off => "off".to_owned(),
+    }
+}
+
+pub(super) fn tls_mode(text: &str) -> Result<TlsMode, String> {
+    match text {
+        "required" => Ok(TlsMode::Required),
+        "optional" => Ok(TlsMode::Optional),
+        _ => Err("must be required or optional".to_owned()),
+    }
+}
+
+pub(super) fn shown_tls_mode(mode: &TlsMode) -> String {
+    match mode {
+        TlsMode::Required => "required",
+        TlsMode::Optional => "optional",
+    }
+    .to_owned()
+}
+
+pub(super) fn certificate_field(text: &str) -> Result<String, String> {
+    match text {
+        "cn" | "uri" | "dns" | "dn" => Ok(text.to_owned()),
+        _ => Err("must be cn, uri, dns or dn".to_owned()),
+    }
+}
+
+/// Parses a list of hosts that are separated by commas. Each is a name, an IP address, `*.` followed by a domain, or
+/// `*`.
+pub(super) fn host_patterns(text: &str) -> Result<Vec<String>, String> {
+    if text.trim() == EMPTY_LIST {
+        return Ok(Vec::new());
+    }
+    let is_label =
+        |label: &str| !label.is_empty() && label.chars().all(|c| c.is_ascii_alphanumeric() || "-_".contains(c));
+    let pattern = |item: &str| {
+        let is_name = item.strip_prefix("*.").unwrap_or(item).split('.').all(is_label);
+        if is_name || item == "*" || item.parse::<IpAddr>().is_ok() {
+            return Ok(item.to_owned());
+        }
+        Err(format!("`{item}` is not a host; write it without a port, as in b4.example.com, *.example.com or 10.0.0.4"))
+    };
+    text.split(',').map(str::trim).map(pattern).collect()
 }
 
 pub(super) fn broker_id(text: &str) -> Result<BrokerId, String> {

@@ -1,29 +1,38 @@
 //! Accepts connections from clients. Limits the number of connections, the time for the handshake, and the idle time.
 //!
 //! The HTTP/2 server has no such limits. So the accepted socket is wrapped here, and reading from it fails after a
-//! deadline. This module does not depend on the protocol that a client speaks.
+//! deadline. TLS is inside this wrapper, so the deadline covers its handshake. This module does not depend on the
+//! protocol that a client speaks.
 
-use std::collections::HashMap;
 use std::future::Future;
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::pin::Pin;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use flowstone_protocol::{Error, ErrorCode};
+use flowstone_security::certificate::Certificate;
 use futures::Stream;
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, Sleep, sleep, sleep_until};
 
-use crate::config::{KafkaConfig, LimitsConfig};
+use super::acceptor::{Acceptor, Remote};
+use super::admission::Admission;
+use super::listener::Listener;
+use super::slots::{Admitted, Limit, Slot, Slots};
+use super::stream::ByteStream;
+use crate::access::{Channel, ConnectionQuota, Mode, Origin};
+use crate::config::{Config, LimitsConfig};
 use crate::metrics::Metrics;
+use crate::tls::Service;
 
 /// Pause after a connection could not be accepted because file descriptors or memory ran out. The connection stays in
 /// the system's queue, so an immediate retry would only waste processor time.
@@ -32,12 +41,18 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// Minimum interval between two log messages about refused connections.
 const LOG_EVERY_MS: u64 = 1_000;
 
+/// Maximum number of users whose quotas count one connection. Only a proxy sends the calls of several users on one.
+const USERS_PER_CONNECTION_MAX: usize = 64;
+
+/// Stands for the address of a client on the Unix socket.
+const NO_ADDRESS: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0);
+
 /// Metrics of one listener's connections.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ConnectionMetrics {
     /// Number of open connections.
     pub(crate) open: Gauge,
-    /// Number of connections that were refused because of a limit.
+    /// Number of connections that were refused, or closed for newer ones, because of a limit.
     pub(crate) refused: Counter,
     /// Number of connections closed by the handshake timeout or the idle timeout.
     pub(crate) timed_out: Counter,
@@ -45,8 +60,8 @@ pub(crate) struct ConnectionMetrics {
     pub(crate) accept_errors: Counter,
 }
 
-impl From<Arc<Metrics>> for ConnectionMetrics {
-    fn from(metrics: Arc<Metrics>) -> Self {
+impl From<&Metrics> for ConnectionMetrics {
+    fn from(metrics: &Metrics) -> Self {
         Self {
             open: metrics.connections.clone(),
             refused: metrics.connections_refused.clone(),
@@ -56,77 +71,113 @@ impl From<Arc<Metrics>> for ConnectionMetrics {
     }
 }
 
-/// Counts the open connections of one listener, in total and by client address.
+/// Counts the open connections of one listener, and decides whether it takes a new one.
 #[derive(Debug)]
 pub(crate) struct Connections {
     limits: LimitsConfig,
     /// Configuration keys of the total and the per-address connection limit, for log messages.
     keys: [&'static str; 2],
     metrics: ConnectionMetrics,
-    /// Number of open connections from each address. Locked only briefly; no `await` while it is held.
-    by_address: Mutex<HashMap<IpAddr, usize>>,
-    open: AtomicUsize,
+    /// `None` if the listener has no TLS.
+    tls: Option<Acceptor>,
+    /// `None` on the Unix socket and on the peer listener, where users' rules do not apply.
+    admission: Option<Admission>,
+    /// Locked only briefly; no `await` while it is held.
+    slots: Mutex<Slots>,
     /// When a refused connection was last logged, in milliseconds after `since`. It limits the number of log messages.
     refusal_logged_ms: AtomicU64,
     since: Instant,
 }
 
 impl Connections {
-    pub(crate) fn new(limits: LimitsConfig, metrics: impl Into<ConnectionMetrics>) -> Arc<Self> {
-        Self::with_keys(limits, ["limits.connections", "limits.connections_per_address"], metrics.into())
+    /// Creates the connection counter for the gRPC listener of clients.
+    pub(crate) fn for_clients(config: &Config, metrics: &Metrics, admission: &Admission) -> Arc<Self> {
+        let connections = Self::new(config.limits.clone(), metrics.into());
+        Arc::new(Self { tls: admission.acceptor(Service::Grpc), admission: Some(admission.clone()), ..connections })
     }
 
-    /// Creates the connection counter for a Kafka listener. The connection limits in `kafka` override those in
-    /// `limits`.
-    pub(crate) fn for_kafka(limits: LimitsConfig, kafka: &KafkaConfig, metrics: Arc<Metrics>) -> Arc<Self> {
+    /// Creates the connection counter for the Kafka listeners, which have limits of their own.
+    pub(crate) fn for_kafka(config: &Config, metrics: &Metrics, admission: &Admission) -> Arc<Self> {
         let limits = LimitsConfig {
-            connections: kafka.connections,
-            connections_per_address: kafka.connections_per_address,
-            ..limits
+            connections: config.kafka.connections,
+            connections_per_address: config.kafka.connections_per_address,
+            ..config.limits.clone()
         };
-        let keys = ["limits.kafka_connections", "limits.kafka_connections_per_address"];
-        Self::with_keys(limits, keys, metrics.into())
-    }
-
-    fn with_keys(limits: LimitsConfig, keys: [&'static str; 2], metrics: ConnectionMetrics) -> Arc<Self> {
         Arc::new(Self {
-            limits,
-            keys,
-            metrics,
-            by_address: Mutex::new(HashMap::new()),
-            open: AtomicUsize::new(0),
-            refusal_logged_ms: AtomicU64::new(0),
-            since: Instant::now(),
+            keys: ["limits.kafka_connections", "limits.kafka_connections_per_address"],
+            tls: admission.acceptor(Service::Kafka),
+            admission: Some(admission.clone()),
+            ..Self::new(limits, metrics.into())
         })
     }
 
-    /// Admits and counts a new connection from `address`. If a connection limit is reached, fails with that limit's
-    /// configuration key.
-    fn admit(self: &Arc<Self>, address: IpAddr) -> Result<ConnectionPermit, &'static str> {
-        let mut by_address = self.by_address.lock();
-        if self.open.load(Ordering::Relaxed) >= self.limits.connections {
-            return Err(self.keys[0]);
-        }
-        let from_there = by_address.entry(address).or_default();
-        if *from_there >= self.limits.connections_per_address {
-            return Err(self.keys[1]);
-        }
-        *from_there += 1;
-        self.open.fetch_add(1, Ordering::Relaxed);
-        self.metrics.open.inc();
-        Ok(ConnectionPermit { connections: Arc::clone(self), address })
+    /// Creates the connection counter for the Unix socket. It counts separately, so that an administrator gets in even
+    /// if the client listener is full.
+    pub(crate) fn for_local(config: &Config, metrics: &Metrics) -> Arc<Self> {
+        Arc::new(Self::new(config.limits.clone(), metrics.into()))
     }
-}
 
-impl Connections {
+    /// Creates the connection counter for the peer listener.
+    pub(crate) fn for_peers(limits: LimitsConfig, metrics: ConnectionMetrics, tls: Option<Acceptor>) -> Arc<Self> {
+        Arc::new(Self { tls, ..Self::new(limits, metrics) })
+    }
+
+    fn new(limits: LimitsConfig, metrics: ConnectionMetrics) -> Self {
+        Self {
+            slots: Mutex::new(Slots::new(limits.connections, limits.connections_per_address)),
+            limits,
+            keys: ["limits.connections", "limits.connections_per_address"],
+            metrics,
+            tls: None,
+            admission: None,
+            refusal_logged_ms: AtomicU64::new(0),
+            since: Instant::now(),
+        }
+    }
+
+    fn requires_tls(&self) -> bool {
+        self.tls.as_ref().is_some_and(Acceptor::requires_tls)
+    }
+
+    /// Admits and counts a new connection. Returns `None` if a limit or a quota of its address is reached.
+    fn admit(self: &Arc<Self>, origin: &Origin) -> Option<ConnectionPermit> {
+        let address = origin.address.unwrap_or(NO_ADDRESS);
+        let access = self.admission.as_ref().map(|admission| &admission.access);
+        let quota = access.map(|access| access.admit_address(address.ip())).transpose();
+        let quota = quota.inspect_err(|error| self.refused(address, &error.message)).ok()?;
+        let needs_login = access.map_or_else(|| self.requires_tls(), |access| access.mode(origin) == Mode::Enforce);
+        let admitted = self.slots.lock().admit(address.ip(), needs_login);
+        let key = |limit: &Limit| self.keys[usize::from(*limit == Limit::PerAddress)];
+        let Admitted { slot, evicted, displaced } =
+            admitted.inspect_err(|limit| self.refused(address, key(limit))).ok()?;
+        if displaced > 0 {
+            self.metrics.refused.inc_by(displaced);
+            if self.may_log() {
+                tracing::warn!(
+                    %address, limit = self.keys[0],
+                    "too many connections have not logged in: closing old ones to accept new ones"
+                );
+            }
+        }
+        self.metrics.open.inc();
+        Some(ConnectionPermit { connections: Arc::clone(self), slot, evicted: Some(evicted), _quota: quota })
+    }
+
     fn refused(&self, address: SocketAddr, limit: &str) {
         self.metrics.refused.inc();
-        let now = u64::try_from(self.since.elapsed().as_millis()).unwrap_or(u64::MAX).max(1);
-        let last = self.refusal_logged_ms.load(Ordering::Relaxed);
-        if last == 0 || now - last >= LOG_EVERY_MS {
-            self.refusal_logged_ms.store(now, Ordering::Relaxed);
+        if self.may_log() {
             tracing::warn!(%address, limit, "refusing connections: a connection limit is reached");
         }
+    }
+
+    fn may_log(&self) -> bool {
+        let now = u64::try_from(self.since.elapsed().as_millis()).unwrap_or(u64::MAX).max(1);
+        let last = self.refusal_logged_ms.load(Ordering::Relaxed);
+        let is_due = last == 0 || now.saturating_sub(last) >= LOG_EVERY_MS;
+        if is_due {
+            self.refusal_logged_ms.store(now, Ordering::Relaxed);
+        }
+        is_due
     }
 }
 
@@ -134,19 +185,28 @@ impl Connections {
 #[derive(Debug)]
 struct ConnectionPermit {
     connections: Arc<Connections>,
-    address: IpAddr,
+    slot: Slot,
+    /// Completes when the connection must make way for a newer one. `None` after that.
+    evicted: Option<oneshot::Receiver<()>>,
+    /// Counts the connection against the quotas of its address.
+    _quota: Option<ConnectionQuota>,
+}
+
+impl ConnectionPermit {
+    /// Returns an error if the connection must make way for a newer one. Otherwise makes sure that the task wakes up
+    /// when it must.
+    fn check(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
+        if self.evicted.as_mut().is_some_and(|evicted| Pin::new(evicted).poll(cx).is_pending()) {
+            return Ok(());
+        }
+        self.evicted = None;
+        Err(io::Error::new(io::ErrorKind::ConnectionAborted, "too many connections have not logged in"))
+    }
 }
 
 impl Drop for ConnectionPermit {
     fn drop(&mut self) {
-        let mut by_address = self.connections.by_address.lock();
-        if let Some(from_there) = by_address.get_mut(&self.address) {
-            *from_there -= 1;
-            if *from_there == 0 {
-                by_address.remove(&self.address);
-            }
-        }
-        self.connections.open.fetch_sub(1, Ordering::Relaxed);
+        self.connections.slots.lock().release(self.slot);
         self.connections.metrics.open.dec();
     }
 }
@@ -161,7 +221,9 @@ pub(crate) struct Handshake {
 
 /// Stream of the sockets that one listener accepts, each wrapped in a [`GuardedSocket`].
 pub(crate) struct Incoming {
-    listener: TcpListener,
+    listener: Listener,
+    /// Whether the listener enforces permissions, whatever `security.access` says.
+    is_exposed: bool,
     connections: Arc<Connections>,
     handshake: Handshake,
     /// Closes every connection when its value becomes true.
@@ -177,12 +239,15 @@ impl std::fmt::Debug for Incoming {
 
 impl Incoming {
     pub(crate) fn new(
-        listener: TcpListener,
+        listener: impl Into<Listener>,
         connections: Arc<Connections>,
         handshake: Handshake,
         cut: watch::Receiver<bool>,
     ) -> Self {
-        Self { listener, connections, handshake, cut, pause: None }
+        let listener = listener.into();
+        let admission = connections.admission.as_ref();
+        let is_exposed = admission.is_some_and(|admission| admission.is_exposed(listener.is_off_loopback()));
+        Self { listener, is_exposed, connections, handshake, cut, pause: None }
     }
 }
 
@@ -196,18 +261,14 @@ impl Stream for Incoming {
                 self.pause = None;
             }
             match ready!(self.listener.poll_accept(cx)) {
-                Ok((socket, address)) => match self.connections.admit(address.ip()) {
-                    Ok(place) => {
-                        // Without this, small responses would wait for the client's delayed acknowledgement. An error
-                        // means that the socket is already closed. The first read then returns the error.
-                        drop(socket.set_nodelay(true));
-                        let guarded = GuardedSocket::new(socket, place, self.handshake, self.cut.clone());
+                Ok((stream, address)) => {
+                    let channel = if address.is_some() { Channel::Plain } else { Channel::Local };
+                    let origin = Origin { address, channel, certificate_user: None, is_exposed: self.is_exposed };
+                    if let Some(permit) = self.connections.admit(&origin) {
+                        let guarded = GuardedSocket::new(stream, origin, permit, self.handshake, self.cut.clone());
                         return Poll::Ready(Some(Ok(guarded)));
                     }
-                    Err(limit) => {
-                        self.connections.refused(address, limit);
-                    }
-                },
+                }
                 // The client closed the connection before the broker accepted it.
                 Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
                 Err(error) => {
@@ -224,7 +285,8 @@ impl Stream for Incoming {
     }
 }
 
-/// Counts the open calls on a connection, so that a connection in use does not count as idle.
+/// What the requests on a connection know about it. Also counts the open calls, so that a connection in use does not
+/// count as idle.
 #[derive(Clone, Debug)]
 pub(crate) struct ConnectionCalls {
     state: Arc<CallsState>,
@@ -232,7 +294,15 @@ pub(crate) struct ConnectionCalls {
 
 #[derive(Debug)]
 struct CallsState {
-    peer: SocketAddr,
+    connections: Arc<Connections>,
+    slot: Slot,
+    /// The connection as it was accepted, before any TLS handshake.
+    accepted: Origin,
+    /// Set before the first byte is passed on, if the listener has TLS.
+    remote: OnceLock<Remote>,
+    is_authenticated: AtomicBool,
+    /// Users that have called on the connection, each with the guard that counts it against the user's quotas.
+    quotas: Mutex<Vec<(String, ConnectionQuota)>>,
     since: Instant,
     open: AtomicUsize,
     /// When the last call on the connection ended, in milliseconds after the connection was accepted.
@@ -240,9 +310,68 @@ struct CallsState {
 }
 
 impl ConnectionCalls {
-    /// Returns the address of the client.
+    /// Returns the address of the client; `0.0.0.0:0` on the Unix socket.
     pub(crate) fn peer(&self) -> SocketAddr {
-        self.state.peer
+        self.state.accepted.address.unwrap_or(NO_ADDRESS)
+    }
+
+    /// Returns how the client is connected. Until a byte has been read, a TLS connection looks like a plain one.
+    pub(crate) fn origin(&self) -> Origin {
+        let accepted = self.state.accepted.clone();
+        match self.tls() {
+            Some(remote) => Origin { channel: Channel::Tls, certificate_user: remote.user.clone(), ..accepted },
+            None => accepted,
+        }
+    }
+
+    fn tls(&self) -> Option<&Remote> {
+        self.state.remote.get().filter(|remote| remote.is_tls)
+    }
+
+    pub(crate) fn is_tls(&self) -> bool {
+        self.tls().is_some()
+    }
+
+    /// Returns the verified certificate of the other side, if it has shown one.
+    pub(crate) fn certificate(&self) -> Option<&Certificate> {
+        self.tls()?.certificate.as_ref()
+    }
+
+    /// Returns the error for every request on this connection, if it is plain and the listener requires TLS.
+    pub(crate) fn refusal(&self) -> Option<Error> {
+        let is_refused = self.state.connections.requires_tls() && !self.is_tls();
+        is_refused.then(|| Error::new(ErrorCode::Unsupported, "this listener requires TLS; add --ca"))
+    }
+
+    /// Records that the other side has proved who it is. The connection is then never closed for a newer one.
+    pub(crate) fn mark_authenticated(&self) {
+        if !self.is_authenticated() && self.state.connections.slots.lock().authenticate(self.state.slot) {
+            self.state.is_authenticated.store(true, Ordering::Relaxed);
+        }
+    }
+
+    pub(crate) fn is_authenticated(&self) -> bool {
+        self.state.is_authenticated.load(Ordering::Relaxed)
+    }
+
+    /// Counts the connection against the quotas of `user` until it closes. Calls `admit` only for a new user.
+    ///
+    /// # Errors
+    /// The error of `admit`.
+    pub(crate) fn hold_quota(
+        &self,
+        user: &str,
+        admit: impl FnOnce() -> Result<ConnectionQuota, Error>,
+    ) -> Result<(), Error> {
+        let mut quotas = self.state.quotas.lock();
+        if quotas.iter().all(|(known, _)| known != user) {
+            let quota = admit()?;
+            if quotas.len() == USERS_PER_CONNECTION_MAX {
+                quotas.remove(0);
+            }
+            quotas.push((user.to_owned(), quota));
+        }
+        Ok(())
     }
 
     /// Counts a call as open until the returned guard is dropped.
@@ -266,9 +395,21 @@ impl Drop for CallGuard {
     }
 }
 
+/// Progress of a connection until its bytes can be read and written.
+enum Phase {
+    /// The connection waits for its first byte, or for the end of its TLS handshake.
+    Opening(BoxFuture<'static, io::Result<(ByteStream, Remote)>>),
+    Open(ByteStream),
+    /// The TLS handshake has failed.
+    Failed,
+}
+
 /// Socket of a client. Reading from it fails if the client misses a deadline.
+///
+/// The first read or write runs the TLS handshake, so one task must do both. Written bytes may stay in a buffer until
+/// the socket is flushed.
 pub(crate) struct GuardedSocket {
-    socket: TcpStream,
+    phase: Phase,
     place: ConnectionPermit,
     calls: ConnectionCalls,
     handshake: Handshake,
@@ -280,17 +421,35 @@ pub(crate) struct GuardedSocket {
 }
 
 impl GuardedSocket {
-    fn new(socket: TcpStream, place: ConnectionPermit, handshake: Handshake, mut cut: watch::Receiver<bool>) -> Self {
-        let peer = socket.peer_addr().unwrap_or_else(|_| SocketAddr::new(place.address, 0));
-        let state =
-            CallsState { peer, since: Instant::now(), open: AtomicUsize::new(0), last_end_ms: AtomicU64::new(0) };
+    fn new(
+        stream: ByteStream,
+        accepted: Origin,
+        place: ConnectionPermit,
+        handshake: Handshake,
+        mut cut: watch::Receiver<bool>,
+    ) -> Self {
+        let phase = match (stream, &place.connections.tls) {
+            (ByteStream::Plain(socket), Some(acceptor)) => Phase::Opening(Box::pin(acceptor.clone().open(socket))),
+            (stream, _) => Phase::Open(stream),
+        };
+        let state = CallsState {
+            connections: Arc::clone(&place.connections),
+            slot: place.slot,
+            accepted,
+            remote: OnceLock::new(),
+            is_authenticated: AtomicBool::new(false),
+            quotas: Mutex::default(),
+            since: Instant::now(),
+            open: AtomicUsize::new(0),
+            last_end_ms: AtomicU64::new(0),
+        };
         let deadline = Box::pin(sleep(place.connections.limits.handshake_timeout));
         let cut = Box::pin(async move {
             // An error means that the broker has shut down completely.
             drop(cut.wait_for(|cut| *cut).await);
         });
         Self {
-            socket,
+            phase,
             place,
             calls: ConnectionCalls { state: Arc::new(state) },
             handshake,
@@ -298,6 +457,29 @@ impl GuardedSocket {
             deadline,
             cut,
         }
+    }
+
+    /// Returns the stream once any TLS handshake is complete. Fails if the connection must make way for a newer one.
+    fn poll_open(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<Pin<&mut ByteStream>>> {
+        if !self.calls.is_authenticated() {
+            self.place.check(cx)?;
+        }
+        if let Phase::Opening(opening) = &mut self.phase {
+            let Poll::Ready(opened) = opening.as_mut().poll(cx) else {
+                self.check(cx)?;
+                return Poll::Pending;
+            };
+            self.phase = Phase::Failed;
+            let (stream, remote) = opened?;
+            self.phase = Phase::Open(stream);
+            if self.calls.state.remote.get_or_init(|| remote).user.is_some() {
+                self.calls.mark_authenticated();
+            }
+        }
+        Poll::Ready(match &mut self.phase {
+            Phase::Open(stream) => Ok(Pin::new(stream)),
+            _ => Err(io::Error::new(io::ErrorKind::NotConnected, "the TLS handshake has failed")),
+        })
     }
 
     /// Returns an error if this connection has missed its deadline. Otherwise makes sure that the task wakes up at the
@@ -309,7 +491,9 @@ impl GuardedSocket {
         while self.deadline.as_mut().poll(cx).is_ready() {
             let limits = &self.place.connections.limits;
             let calls = &self.calls.state;
-            let what = if self.handshake_bytes < self.handshake.bytes {
+            let what = if matches!(self.phase, Phase::Opening(_)) {
+                "no TLS handshake within limits.handshake_timeout"
+            } else if self.handshake_bytes < self.handshake.bytes {
                 self.handshake.missing
             } else {
                 let last_end = calls.since + Duration::from_millis(calls.last_end_ms.load(Ordering::Relaxed));
@@ -325,7 +509,7 @@ impl GuardedSocket {
                 "no call within limits.idle_timeout"
             };
             self.place.connections.metrics.timed_out.inc();
-            tracing::debug!(peer = %calls.peer, what, "a connection is closed");
+            tracing::debug!(peer = %self.calls.peer(), what, "a connection is closed");
             return Err(io::Error::new(io::ErrorKind::TimedOut, what));
         }
         Ok(())
@@ -336,7 +520,7 @@ impl AsyncRead for GuardedSocket {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let guarded = &mut *self;
         let before = buf.filled().len();
-        match Pin::new(&mut guarded.socket).poll_read(cx, buf) {
+        match ready!(guarded.poll_open(cx))?.poll_read(cx, buf) {
             Poll::Ready(Ok(())) => {
                 if guarded.handshake_bytes < guarded.handshake.bytes {
                     guarded.handshake_bytes += buf.filled().len() - before;
@@ -356,7 +540,7 @@ impl AsyncRead for GuardedSocket {
 
 impl AsyncWrite for GuardedSocket {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.socket).poll_write(cx, buf)
+        ready!(self.poll_open(cx))?.poll_write(cx, buf)
     }
 
     fn poll_write_vectored(
@@ -364,19 +548,25 @@ impl AsyncWrite for GuardedSocket {
         cx: &mut Context<'_>,
         bufs: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.socket).poll_write_vectored(cx, bufs)
+        ready!(self.poll_open(cx))?.poll_write_vectored(cx, bufs)
     }
 
     fn is_write_vectored(&self) -> bool {
-        self.socket.is_write_vectored()
+        true
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.socket).poll_flush(cx)
+        if !matches!(self.phase, Phase::Open(_)) {
+            return Poll::Ready(Ok(()));
+        }
+        ready!(self.poll_open(cx))?.poll_flush(cx)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.socket).poll_shutdown(cx)
+        if !matches!(self.phase, Phase::Open(_)) {
+            return Poll::Ready(Ok(()));
+        }
+        ready!(self.poll_open(cx))?.poll_shutdown(cx)
     }
 }
 

@@ -34,10 +34,11 @@ const PROGRESS_BYTES_MIN: usize = 1 << 20;
 /// Size of the prefix of a gRPC message: a flag and the length.
 const PREFIX_BYTES: usize = 5;
 /// Paths of the client-streaming gRPC calls, in which a client may pause indefinitely between messages.
-const STREAMS: [&str; 6] = [
+const STREAMS: [&str; 7] = [
     "/flowstone.v1.Log/Produce",
     "/flowstone.v1.Log/Fetch",
     "/flowstone.v1.Groups/Session",
+    "/flowstone.v1.Auth/Login",
     "/flowstone.peer.v1.Peer/Votes",
     "/flowstone.peer.v1.Peer/Appends",
     "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo",
@@ -422,6 +423,7 @@ mod tests {
             include_str!("../../../protocol/proto/flowstone/v1/admin.proto"),
             include_str!("../../../protocol/proto/flowstone/v1/coordinator.proto"),
             include_str!("../../../protocol/proto/flowstone/v1/transactions.proto"),
+            include_str!("../../../protocol/proto/flowstone/v1/security.proto"),
             include_str!("../../../protocol/proto/flowstone/peer/v1/peer.proto"),
         ]
         .concat();

@@ -1,20 +1,25 @@
 //! Client for calls to other brokers. Each call has a deadline.
 
 use std::sync::Arc;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use flowstone_protocol::peer as pb;
 use flowstone_protocol::{BrokerId, DirectoryId, Error, ErrorCode};
+use hyper_util::rt::TokioIo;
 use pb::peer_client::PeerClient as GrpcClient;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
-use tonic::transport::{Channel, Endpoint};
+use tonic::codegen::{BoxFuture, Service};
+use tonic::transport::{Channel, Endpoint, Uri};
 use tonic::{Code, Request, Response, Status};
 
 use super::channels::Lane;
 use super::config::RESPONSE_BYTES_MAX;
 use super::identity::PeerIdentity;
 use super::shared::NetworkState;
+use super::tls::{self, PeerTls};
+use crate::net::stream::ByteStream;
 
 /// HTTP/2 window for the response of one call. It is large enough for one log range of a snapshot transfer.
 const STREAM_WINDOW_BYTES: u32 = 4 << 20;
@@ -216,14 +221,41 @@ fn connect(shared: &NetworkState, address: &str) -> Result<Channel, Error> {
         )
     })?;
     let config = &shared.config;
-    Ok(endpoint
-        .connect_timeout(config.connect_timeout)
-        .tcp_nodelay(true)
+    let endpoint = endpoint
         .http2_keep_alive_interval(config.keepalive_interval)
         .keep_alive_timeout(config.keepalive_timeout)
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
-        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-        .connect_lazy())
+        .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
+    Ok(match &config.tls {
+        Some(tls) => {
+            let connector = Connector { tls: Arc::clone(tls), address: address.into(), within: config.connect_timeout };
+            endpoint.connect_with_connector_lazy(connector)
+        }
+        None => endpoint.connect_timeout(config.connect_timeout).tcp_nodelay(true).connect_lazy(),
+    })
+}
+
+/// Opens the connections of a gRPC channel with TLS. Each one uses the certificates of that moment.
+#[derive(Clone)]
+struct Connector {
+    tls: Arc<PeerTls>,
+    address: Arc<str>,
+    within: Duration,
+}
+
+impl Service<Uri> for Connector {
+    type Response = TokioIo<ByteStream>;
+    type Error = std::io::Error;
+    type Future = BoxFuture<Self::Response, Self::Error>;
+
+    fn poll_ready(&mut self, _cx: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, _uri: Uri) -> Self::Future {
+        let Self { tls, address, within } = self.clone();
+        Box::pin(async move { tls::connect(Some(&tls), &address, within).await.map(TokioIo::new) })
+    }
 }
 
 async fn answered<T>(

@@ -1,8 +1,11 @@
 //! Limits and timeouts of the network between brokers.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use crate::config::LimitsConfig;
+use super::tls::PeerTls;
+use crate::config::{Config, LimitsConfig};
+use crate::tls::Certificates;
 
 /// Settings of a [`super::PeerNetwork`]. Brokers use the values from [`PeerConfig::new`]; only tests change them.
 #[derive(Clone, Debug)]
@@ -34,6 +37,8 @@ pub struct PeerConfig {
     pub pulls_asked_max: usize,
     /// Maximum number of snapshot transfer requests that are queued on this broker.
     pub pulls_waiting_max: usize,
+    /// `None` if the broker has no certificate.
+    pub(crate) tls: Option<Arc<PeerTls>>,
 }
 
 /// Limits of a message queue. An empty queue accepts a single message of any size.
@@ -86,6 +91,12 @@ impl PeerConfig {
             pull_timeout: Duration::from_secs(30),
             pulls_asked_max: 8,
             pulls_waiting_max: 4096,
+            tls: None,
         }
+    }
+
+    /// Turns mutual TLS on if the broker has `certificates`.
+    pub(crate) fn with_tls(self, config: &Config, certificates: Option<Arc<Certificates>>) -> Self {
+        Self { tls: certificates.map(|certificates| Arc::new(PeerTls::new(config, certificates))), ..self }
     }
 }

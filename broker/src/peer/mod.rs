@@ -11,12 +11,13 @@
 //!   socket and the replica either.
 //! - Received bytes can neither cause a panic nor take unlimited memory.
 //! - A stream is accepted only from a broker that is registered with the data directory that it names.
+//! - With TLS, a call or stream is accepted only if its certificate is valid for the host of the broker that it names.
 //!
 //! This module does not depend on what messages mean to Raft, or what calls mean to the controller.
 //!
 //! Reading order: [`PeerNetwork`] (the connections of one broker), `link` and `sending` (streams to other brokers),
-//! `streams` (streams from other brokers), `wire` (encoding), `identity` (checks of other brokers), `server` and
-//! `client` (calls), `pull` (copied ranges of logs).
+//! `streams` (streams from other brokers), `wire` (encoding), `identity` and `tls` (checks of other brokers),
+//! `server` and `client` (calls), `pull` (copied ranges of logs).
 
 mod book;
 mod calls;
@@ -39,6 +40,7 @@ mod stream_kind;
 mod streams;
 #[cfg(test)]
 mod tests;
+mod tls;
 mod wire;
 pub(crate) mod wrong_port;
 

@@ -27,7 +27,6 @@ use h2::client::{Connection, ResponseFuture, SendRequest};
 use h2::{PingPong, RecvStream, SendStream};
 use prost::Message;
 use rand::Rng;
-use tokio::net::TcpStream;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval, sleep, timeout};
 use tonic::Status;
 
@@ -37,7 +36,9 @@ use super::identity::check_answerer;
 use super::link::Link;
 use super::shared::NetworkState;
 use super::stream_kind::StreamKind;
+use super::tls;
 use super::wire::{self, PREFIX_BYTES};
+use crate::net::stream::ByteStream;
 
 /// Target size of the gRPC messages into which Raft messages are packed. Each is sent as one HTTP/2 frame, and this
 /// size makes the cost per frame negligible.
@@ -182,17 +183,8 @@ impl Link {
             Some(entry) if !entry.address.is_empty() => entry.address,
             _ => return Err(End::Broken("its peer address is not known".to_owned())),
         };
-        let connecting = async {
-            let socket = TcpStream::connect(&address).await?;
-            // Without this, small messages would wait for the other broker's delayed acknowledgement.
-            socket.set_nodelay(true)?;
-            Ok::<_, io::Error>(socket)
-        };
-        let socket = match timeout(shared.config.connect_timeout, connecting).await {
-            Ok(Ok(socket)) => socket,
-            Ok(Err(error)) => return Err(End::Broken(format!("cannot connect to {address}: {error}"))),
-            Err(_) => return Err(End::Broken(format!("cannot connect to {address}: no answer"))),
-        };
+        let socket = tls::connect(shared.config.tls.as_deref(), &address, shared.config.connect_timeout).await;
+        let socket = socket.map_err(|error| End::Broken(format!("cannot connect to {address}: {error}")))?;
         let handshake = h2::client::Builder::new()
             .enable_push(false)
             .initial_window_size(ANSWER_WINDOW_BYTES)
@@ -233,7 +225,7 @@ struct Stream {
     to: BrokerId,
     /// Address to which the connection was opened.
     address: String,
-    connection: Connection<TcpStream, Chunks>,
+    connection: Connection<ByteStream, Chunks>,
     /// Keeps the connection open. The connection ends when this is dropped.
     _send_request: SendRequest<Chunks>,
     sender: SendStream<Chunks>,

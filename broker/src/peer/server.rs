@@ -5,8 +5,8 @@ use std::future::{Future, ready};
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use flowstone_protocol::Error;
 use flowstone_protocol::peer as pb;
+use flowstone_protocol::{Error, ErrorCode};
 use futures::stream;
 use pb::peer_server::{Peer, PeerServer};
 use tokio::net::TcpListener;
@@ -27,7 +27,7 @@ use super::stream_kind::StreamKind;
 use super::wrong_port::{OnlyOn, Port};
 use super::{pull, streams};
 use crate::net::buffer_space::BufferSpace;
-use crate::net::connections::{Connections, Incoming};
+use crate::net::connections::{ConnectionCalls, Connections, Incoming};
 use crate::net::guarded_calls::{CALL_ERRORS_MAX, GuardedCalls, HTTP2};
 use crate::net::receiving::Receiving;
 
@@ -41,6 +41,9 @@ const REQUEST_BYTES_MIN: usize = 16 << 20;
 /// HTTP/2 window of a connection, which all its streams and calls share.
 const CONNECTION_WINDOW_BYTES: u32 = 12 << 20;
 
+/// Paths of the calls with which a new broker joins.
+const JOINING_PATHS: [&str; 2] = ["/flowstone.peer.v1.Peer/Hello", "/flowstone.peer.v1.Peer/Register"];
+
 const _: () = assert!(FRAME_BYTES < 1 << 24 && FRAME_BYTES < STREAM_WINDOW_BYTES);
 
 pub(crate) async fn serve(
@@ -52,7 +55,8 @@ pub(crate) async fn serve(
     cut: watch::Receiver<bool>,
 ) -> Result<(), tonic::transport::Error> {
     let limits = shared.config.limits.clone();
-    let connections = Connections::new(limits.clone(), shared.counters.connections.clone());
+    let tls = shared.config.tls.as_ref().map(|tls| tls.acceptor.clone());
+    let connections = Connections::for_peers(limits.clone(), shared.counters.connections.clone(), tls);
     let receiving = Receiving::new(BufferSpace::new(limits.receiving_bytes), limits.message_timeout);
     let (keepalive_interval, keepalive_timeout) = (shared.config.keepalive_interval, shared.config.keepalive_timeout);
     let service = PeerService { shared: Arc::clone(&shared), calls };
@@ -91,6 +95,23 @@ struct Dispatch {
     generated: PeerServer<PeerService>,
 }
 
+impl Dispatch {
+    /// Checks that `request` comes from some broker, as far as TLS can tell. Passes if this broker has no TLS.
+    fn check_connection(&self, request: &http::Request<Body>) -> Result<(), Error> {
+        let (Some(tls), Some(connection)) = (&self.shared.config.tls, request.extensions().get::<ConnectionCalls>())
+        else {
+            return Ok(());
+        };
+        tls.check_connection(&self.shared.book, connection).map_err(|error| {
+            // A starting broker has not filled its address book yet, so the caller may be a registered broker.
+            let may_be_known = connection.certificate().is_some_and(|certificate| certificate.has_server_usage)
+                && self.shared.book.all().is_empty()
+                && !JOINING_PATHS.contains(&request.uri().path());
+            if may_be_known { Error::new(ErrorCode::LeaderNotReady, error.message) } else { error }
+        })
+    }
+}
+
 impl NamedService for Dispatch {
     const NAME: &'static str = <PeerServer<PeerService> as NamedService>::NAME;
 }
@@ -105,6 +126,10 @@ impl Service<http::Request<Body>> for Dispatch {
     }
 
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
+        if let Err(error) = self.check_connection(&request) {
+            self.shared.refused("a connection to the peer listener", None, &error);
+            return Box::pin(ready(Ok(error.to_status().into_http())));
+        }
         let path = request.uri().path();
         match [StreamKind::Votes, StreamKind::Appends].into_iter().find(|kind| kind.path() == path) {
             Some(kind) => {
@@ -123,17 +148,22 @@ struct PeerService {
 }
 
 impl PeerService {
-    /// Checks the calling broker's identity as strictly as `trust` requires, then runs `call`.
+    /// Checks the calling broker's certificate, and its identity as strictly as `trust` requires. Then runs `call`.
+    /// `announced` is the peer address in a `Hello` or `Register` request, or empty.
     async fn answer<T, A>(
         &self,
+        connection: Option<&ConnectionCalls>,
         caller: Option<&pb::Caller>,
+        announced: &str,
         trust: Trust,
         call: impl FnOnce(PeerIdentity) -> A,
     ) -> Result<Response<T>, Status>
     where
         A: Future<Output = Result<T, Error>>,
     {
-        let checked = check_caller(&self.shared.identity(), &self.shared.book, caller, trust).and_then(|from| {
+        let checked = PeerIdentity::from_caller(caller).and_then(|named| {
+            self.shared.check_certificate(connection, named.broker, announced)?;
+            let from = check_caller(&self.shared.identity(), &self.shared.book, caller, trust)?;
             // The caller's process is not checked if a broker calls itself, or if unregistered brokers may make this
             // call. In the second case, the controller refuses the wrong process and gives the reason.
             let is_asked = trust == Trust::Registered && from.broker != self.shared.identity().broker;
@@ -151,10 +181,15 @@ impl PeerService {
 }
 
 macro_rules! check_and_call {
-    ($self:ident, $request:ident, $trust:expr, $call:ident) => {{
-        let request = $request.into_inner();
+    ($self:ident, $request:ident, $trust:expr, $call:ident) => {
+        check_and_call!($self, $request, $trust, $call, "")
+    };
+    ($self:ident, $request:ident, $trust:expr, $call:ident, $announced:expr) => {{
+        let (_, extensions, request) = $request.into_parts();
         let caller = request.caller.clone();
-        $self.answer(caller.as_ref(), $trust, |from| $self.calls.$call(from, request)).await
+        $self
+            .answer(extensions.get(), caller.as_ref(), $announced, $trust, |from| $self.calls.$call(from, request))
+            .await
     }};
 }
 
@@ -180,11 +215,13 @@ impl Peer for PeerService {
     }
 
     async fn hello(&self, request: Request<pb::HelloRequest>) -> Result<Response<pb::HelloResponse>, Status> {
-        check_and_call!(self, request, Trust::Anyone, hello)
+        let announced = request.get_ref().peer_address.clone();
+        check_and_call!(self, request, Trust::Anyone, hello, &announced)
     }
 
     async fn register(&self, request: Request<pb::RegisterRequest>) -> Result<Response<pb::RegisterResponse>, Status> {
-        check_and_call!(self, request, Trust::SameCluster, register)
+        let announced = request.get_ref().peer_address.clone();
+        check_and_call!(self, request, Trust::SameCluster, register, &announced)
     }
 
     async fn broker_heartbeat(
@@ -223,7 +260,8 @@ impl Peer for PeerService {
     }
 
     async fn pull(&self, request: Request<pb::PullRequest>) -> Result<Response<pb::PullResponse>, Status> {
-        let request = request.get_ref();
-        self.answer(request.caller.as_ref(), Trust::Registered, |_| pull::serve(&self.shared, request)).await
+        let (connection, request) = (request.extensions().get(), request.get_ref());
+        self.answer(connection, request.caller.as_ref(), "", Trust::Registered, |_| pull::serve(&self.shared, request))
+            .await
     }
 }

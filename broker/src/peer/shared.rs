@@ -21,6 +21,7 @@ use super::link::Link;
 use super::pull_limits::{ReceiveLimits, ServeLimits};
 use super::reach::Refusals;
 use super::stream_kind::StreamKind;
+use crate::net::connections::ConnectionCalls;
 
 /// State of the peer network that all of its tasks use.
 pub(crate) struct NetworkState {
@@ -107,6 +108,20 @@ impl NetworkState {
     #[cfg(test)]
     pub(super) fn links(&self) -> usize {
         2 * self.peers.read().len()
+    }
+
+    /// Checks that the certificate on `connection` is valid for the host of `broker`. `announced` is the peer address
+    /// in a `Hello` or `Register` request, or empty. Passes without TLS.
+    pub(super) fn check_certificate(
+        &self,
+        connection: Option<&ConnectionCalls>,
+        broker: BrokerId,
+        announced: &str,
+    ) -> Result<(), Error> {
+        match (&self.config.tls, connection.and_then(ConnectionCalls::certificate)) {
+            (Some(tls), Some(certificate)) => tls.allowed.check_broker(&self.book, certificate, broker, announced),
+            _ => Ok(()),
+        }
     }
 
     /// Refuses the caller `from` if another process is registered under the same broker id and has an open Raft stream

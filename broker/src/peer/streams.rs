@@ -22,6 +22,7 @@ use super::identity::{PeerIdentity, Trust, check_caller, check_directory};
 use super::shared::NetworkState;
 use super::stream_kind::StreamKind;
 use super::wire::{self, PREFIX_BYTES};
+use crate::net::connections::ConnectionCalls;
 use crate::net::receiving::CallReservations;
 
 /// Maximum size of the first message on a stream, which identifies the sender.
@@ -37,6 +38,7 @@ pub(crate) fn serve(
     request: http::Request<Body>,
 ) -> http::Response<Body> {
     let held = request.extensions().get::<CallReservations>().cloned().unwrap_or_default();
+    let connection = request.extensions().get::<ConnectionCalls>().cloned();
     let deadline = Box::pin(sleep(shared.config.hello_timeout));
     let mut drain = drain;
     let drained = Box::pin(async move {
@@ -46,6 +48,7 @@ pub(crate) fn serve(
     let session = Session {
         shared,
         kind,
+        connection,
         messages: request.into_body(),
         held,
         received: Chunks::default(),
@@ -65,6 +68,7 @@ pub(crate) fn serve(
 struct Session {
     shared: Arc<NetworkState>,
     kind: StreamKind,
+    connection: Option<ConnectionCalls>,
     messages: Body,
     /// Buffer space reserved for messages that are still arriving.
     held: CallReservations,
@@ -200,6 +204,7 @@ impl Session {
             (None, Some(caller)) => {
                 let own = self.shared.identity();
                 let book_version = self.shared.book.version();
+                self.shared.check_certificate(self.connection.as_ref(), caller.broker_id.into(), "")?;
                 let identity = check_caller(&own, &self.shared.book, Some(&caller), Trust::Registered)?;
                 if identity.broker == own.broker {
                     return Err(invalid("came from this broker itself"));

@@ -4,10 +4,12 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use flowstone_protocol::peer::Listener;
+use flowstone_storage::data_dir::LOCAL_SOCKET_NAME;
 use tokio::net::TcpListener;
 
 use super::error::StartError;
-use crate::config::{Config, KafkaAddress, KafkaConfig, split_address};
+use crate::config::{Config, KafkaAddress, KafkaConfig, LocalSocket, split_address};
+use crate::net::listener::LocalListener;
 
 /// Listening sockets of a broker. They are bound before the broker starts, so the ports are known by then even if the
 /// configuration says port 0.
@@ -66,6 +68,45 @@ async fn bind(listener: &'static str, address: &str) -> Result<TcpListener, Star
     })
 }
 
+/// Creates the Unix socket of `listen.local`. Call this only while the data directory is locked, so that a second
+/// broker on the same directory cannot disturb the first. Returns `None` if the broker runs without the socket.
+pub(super) fn bind_local(config: &Config) -> Result<Option<LocalListener>, StartError> {
+    match &config.local_socket {
+        LocalSocket::Off => Ok(None),
+        LocalSocket::At(path) => LocalListener::bind(path).map(Some).map_err(|source| {
+            let remedy = match source.kind() {
+                std::io::ErrorKind::AddrInUse => {
+                    "another process or file has this path: set listen.local to another one"
+                }
+                _ => "set listen.local to a path in a directory that the broker may write",
+            };
+            StartError::Bind {
+                listener: "local",
+                address: path.display().to_string(),
+                source,
+                remedy: remedy.to_owned(),
+            }
+        }),
+        LocalSocket::InDataDir => {
+            let path = config.node.data_dir.join(LOCAL_SOCKET_NAME);
+            // Any file with this name is left over from a killed broker, or from a copy of its directory.
+            drop(std::fs::remove_file(&path));
+            // The path may be too long for a socket, or the file system may not support sockets.
+            let bound = LocalListener::bind(&path).inspect_err(|error| {
+                let text =
+                    "this broker has no socket for administrators; to get one, set `listen.local` to a short path";
+                // With TLS, the socket is probably needed to create the first user.
+                if config.tls.is_on() {
+                    tracing::info!(path = %path.display(), %error, "{text}");
+                } else {
+                    tracing::debug!(path = %path.display(), %error, "{text}");
+                }
+            });
+            Ok(bound.ok())
+        }
+    }
+}
+
 /// Returns the advertised address: `advertise` if it is set, otherwise `listen` with the port that was bound.
 pub(super) fn advertised(advertise: &str, listen: &str, bound: SocketAddr) -> String {
     if !advertise.is_empty() {
@@ -89,8 +130,8 @@ pub(super) fn kafka_advertised(config: &KafkaConfig, bound: &[SocketAddr]) -> Ve
     config.listen.iter().zip(bound).map(|(listener, bound)| address(listener, *bound)).collect()
 }
 
-/// Logs a warning if other machines can connect to the listeners.
-pub(super) fn warn_of_open_listeners(listeners: &Listeners) {
+/// Logs a warning if other machines can connect to listeners that `security.insecure` leaves unprotected.
+pub(super) fn warn_of_open_listeners(config: &Config, listeners: &Listeners) {
     let Listeners { client_addr, peer_addr, admin_addr, kafka_addrs, .. } = listeners;
     let listening = [("client", client_addr), ("peer", peer_addr), ("admin", admin_addr)];
     let (open, addresses): (Vec<&str>, Vec<String>) = listening
@@ -99,12 +140,15 @@ pub(super) fn warn_of_open_listeners(listeners: &Listeners) {
         .filter(|(_, address)| !address.ip().is_loopback())
         .map(|(listener, address)| (listener, address.to_string()))
         .unzip();
-    if !open.is_empty() {
-        tracing::warn!(
-            listener = open.join(", "),
-            address = addresses.join(", "),
-            "there is no TLS and no login yet: anyone who reaches these listeners may read, write and delete \
-             everything; keep them to a network that you trust"
-        );
+    if open.is_empty() || (config.tls.is_on() && !config.security.insecure) {
+        return;
     }
+    let text = if config.tls.is_on() {
+        "`security.insecure` is set: these listeners are safe only if `tls.clients` and `tls.peers` are `required` and \
+         `security.access` is `enforce`; remove it once they are"
+    } else {
+        "these listeners have no TLS and no login by default: anyone who reaches them may read, write and delete \
+         everything; set up `[tls]` and remove `security.insecure`, or keep them to a network that you trust"
+    };
+    tracing::warn!(listener = open.join(", "), address = addresses.join(", "), "{text}");
 }

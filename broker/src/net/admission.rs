@@ -1,0 +1,45 @@
+//! What all listeners for clients need in order to take a connection: the certificates and the access rules.
+
+use std::sync::Arc;
+
+use super::acceptor::Acceptor;
+use crate::access::Access;
+use crate::config::{Config, ConfigError};
+use crate::tls::{Certificates, Service};
+
+/// Security settings that the client, Kafka and admin listeners share.
+#[derive(Clone, Debug)]
+pub(crate) struct Admission {
+    pub(crate) access: Arc<Access>,
+    /// `None` if the broker has no certificate.
+    tls: Option<Acceptor>,
+    /// Value of `security.insecure`.
+    is_insecure: bool,
+}
+
+impl Admission {
+    /// Loads the certificates that `config` names.
+    ///
+    /// # Errors
+    /// A file of the section `[tls]` cannot be used.
+    pub(crate) fn new(config: &Config, access: &Arc<Access>) -> Result<Self, ConfigError> {
+        let tls = Certificates::load(config)?;
+        let tls = tls.map(|certificates| Acceptor::new(certificates, Service::Grpc, config.tls.clients));
+        Ok(Self { access: Arc::clone(access), tls, is_insecure: config.security.insecure })
+    }
+
+    /// Returns the broker's certificates; `None` without TLS.
+    pub(crate) fn certificates(&self) -> Option<Arc<Certificates>> {
+        self.tls.as_ref().map(|acceptor| Arc::clone(acceptor.certificates()))
+    }
+
+    /// Returns the TLS acceptor for the listener of `service`; `None` without TLS.
+    pub(crate) fn acceptor(&self, service: Service) -> Option<Acceptor> {
+        self.tls.as_ref().map(|acceptor| acceptor.for_service(service))
+    }
+
+    /// Returns whether a listener enforces permissions, whatever `security.access` says.
+    pub(crate) fn is_exposed(&self, is_off_loopback: bool) -> bool {
+        is_off_loopback && !self.is_insecure
+    }
+}

@@ -1,0 +1,185 @@
+//! The broker's certificate and trusted CAs. Reloads them while the broker runs.
+//!
+//! A reload affects only new connections. Open connections continue with the certificates of their handshake.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::time::Duration;
+
+use arc_swap::ArcSwap;
+use flowstone_security::certificate::{Certificate, PrincipalField, format_time};
+use flowstone_security::rustls::{ClientConfig, ServerConfig};
+use flowstone_security::tls::{ALPN_H2, ALPN_HTTP1, ClientCertificates, Roots, client_config, server_config};
+use parking_lot::Mutex;
+use prometheus_client::metrics::gauge::Gauge;
+
+use crate::clock::now;
+use crate::config::{Config, ConfigError, TlsFiles, TlsMaterial};
+use crate::metrics::Metrics;
+
+/// Interval at which the files are compared with the loaded ones.
+const RELOAD_EVERY: Duration = Duration::from_secs(10);
+const DAY_MS: f64 = 86_400_000.0;
+
+/// What a listener serves. Each kind has its own TLS settings.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Service {
+    Grpc,
+    Kafka,
+    Admin,
+    Peer,
+}
+
+impl Service {
+    /// Returns the listener's name in the section `[listen]`.
+    pub(crate) fn listener(self) -> &'static str {
+        match self {
+            Self::Grpc => "client",
+            Self::Kafka => "kafka",
+            Self::Admin => "admin",
+            Self::Peer => "peer",
+        }
+    }
+}
+
+/// The certificates that a broker uses at the moment.
+#[derive(Debug)]
+pub(crate) struct Certificates {
+    config: Config,
+    principal: PrincipalField,
+    loaded: ArcSwap<Loaded>,
+    /// Why the last reload failed; `None` if it did not. Locked during a reload, so that reloads do not overlap.
+    failure: Mutex<Option<String>>,
+    /// Days until the broker's certificate expires.
+    days_left: Gauge<f64, AtomicU64>,
+}
+
+/// TLS settings that were built from one version of the files.
+#[derive(Debug)]
+struct Loaded {
+    files: TlsFiles,
+    certificate: Certificate,
+    grpc: Arc<ServerConfig>,
+    kafka: Arc<ServerConfig>,
+    admin: Arc<ServerConfig>,
+    peer: Arc<ServerConfig>,
+    /// Settings for connections to other brokers; `None` without `tls.ca`.
+    to_peers: Option<Arc<ClientConfig>>,
+}
+
+impl Loaded {
+    fn new(config: &Config, files: TlsFiles) -> Result<Self, ConfigError> {
+        let TlsMaterial { identity, certificate, ca, client_ca } = files.validate(config, now().get())?;
+        // No handshake requires a certificate. A request that lacks one gets an error that says so.
+        let server = |callers: Option<&Roots>, alpn: &[&[u8]]| {
+            server_config(&identity, callers.map_or(ClientCertificates::Ignored, ClientCertificates::Optional), alpn)
+        };
+        Ok(Self {
+            grpc: server(client_ca.as_ref(), &[ALPN_H2]),
+            kafka: server(client_ca.as_ref(), &[]),
+            admin: server(client_ca.as_ref(), &[ALPN_HTTP1]),
+            peer: server(ca.as_ref(), &[ALPN_H2]),
+            to_peers: ca.as_ref().map(|ca| client_config(ca, Some(&identity), &[ALPN_H2])),
+            files,
+            certificate,
+        })
+    }
+}
+
+impl Certificates {
+    /// Loads the files in the section `[tls]`. Returns `None` if `tls.certificate` is not set.
+    ///
+    /// # Errors
+    /// A file cannot be used. The error names it and says why.
+    pub(crate) fn load(config: &Config) -> Result<Option<Arc<Self>>, ConfigError> {
+        if !config.tls.is_on() {
+            return Ok(None);
+        }
+        let principal =
+            config.tls.principal.parse().map_err(|why| ConfigError::Conflict(format!("tls.principal: {why}")))?;
+        let certificates = Self {
+            config: config.clone(),
+            principal,
+            loaded: ArcSwap::from_pointee(Loaded::new(config, TlsFiles::read(config)?)?),
+            failure: Mutex::default(),
+            days_left: Gauge::default(),
+        };
+        certificates.update_days_left();
+        Ok(Some(Arc::new(certificates)))
+    }
+
+    pub(crate) fn server_config(&self, service: Service) -> Arc<ServerConfig> {
+        let loaded = self.loaded.load();
+        Arc::clone(match service {
+            Service::Grpc => &loaded.grpc,
+            Service::Kafka => &loaded.kafka,
+            Service::Admin => &loaded.admin,
+            Service::Peer => &loaded.peer,
+        })
+    }
+
+    /// Returns the settings for a connection to another broker; `None` without `tls.ca`.
+    pub(crate) fn peer_client_config(&self) -> Option<Arc<ClientConfig>> {
+        self.loaded.load().to_peers.clone()
+    }
+
+    /// Returns the user name in a client's certificate, or the reason why it has none.
+    pub(crate) fn user_of(&self, certificate: &Certificate) -> Result<String, String> {
+        certificate.principal(self.principal)
+    }
+
+    /// Returns whether the broker's own certificate is valid for `host`.
+    pub(crate) fn covers(&self, host: &str) -> bool {
+        self.loaded.load().certificate.is_valid_for(host)
+    }
+
+    pub(crate) fn register(&self, metrics: &Metrics) {
+        let help = "Days until the broker's certificate expires";
+        metrics.register(|registry| registry.register("tls_certificate_expiry_days", help, self.days_left.clone()));
+    }
+
+    /// Reloads changed files every [`RELOAD_EVERY`], until the task is aborted.
+    pub(crate) async fn reload_forever(self: Arc<Self>) {
+        loop {
+            tokio::time::sleep(RELOAD_EVERY).await;
+            self.reload().await;
+        }
+    }
+
+    /// Loads the files again if they have changed. If they cannot be used, logs why and keeps the old certificates.
+    pub(crate) async fn reload(self: &Arc<Self>) {
+        let this = Arc::clone(self);
+        // An error means that the runtime is shutting down.
+        drop(tokio::task::spawn_blocking(move || this.reload_blocking()).await);
+    }
+
+    fn reload_blocking(&self) {
+        let mut logged = self.failure.lock();
+        let failure = self.replace_if_changed().err().map(|error| error.to_string());
+        if let Some(error) = &failure
+            && failure != *logged
+        {
+            tracing::warn!(error, "cannot reload the certificates: the broker keeps using the ones it has");
+        }
+        *logged = failure;
+        self.update_days_left();
+    }
+
+    fn replace_if_changed(&self) -> Result<(), ConfigError> {
+        let (files, old) = (TlsFiles::read(&self.config)?, self.loaded.load_full());
+        // Unchanged files are checked again once the certificate has expired, so that this is logged.
+        if files == old.files && now().get() <= old.certificate.not_after_ms {
+            return Ok(());
+        }
+        let new = Loaded::new(&self.config, files)?;
+        let (serial, expires) = (new.certificate.serial.clone(), format_time(new.certificate.not_after_ms));
+        self.loaded.store(Arc::new(new));
+        tracing::info!(serial, expires, "reloaded the certificates");
+        Ok(())
+    }
+
+    fn update_days_left(&self) {
+        let left_ms = self.loaded.load().certificate.not_after_ms.saturating_sub(now().get());
+        self.days_left.set(left_ms as f64 / DAY_MS);
+    }
+}
