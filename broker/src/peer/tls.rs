@@ -1,7 +1,7 @@
 //! Mutual TLS between brokers: opens connections, and checks that a caller's certificate is the right broker's.
 //!
 //! The handshake only shows that `tls.ca` has signed a certificate. That CA may also sign the certificates of clients
-//! and of other services. So the certificate must also be valid for the host of the broker that the caller claims to be.
+//! and of other services. So the certificate must also be valid for the host of the broker that the caller names.
 
 use std::io;
 use std::net::IpAddr;
@@ -98,7 +98,7 @@ impl PeerTls {
                     tracing::warn!(
                         address,
                         why = explain(error),
-                        "connecting to another broker without TLS: correct this before you set `tls.peers` to `required`"
+                        "connecting to another broker without TLS: correct this before `tls.peers` becomes `required`"
                     );
                 }
                 true
