@@ -7,6 +7,7 @@ use flowstone_kafka::{ApiKey, ErrorCode};
 use flowstone_protocol::Error;
 
 use super::errors::code;
+use super::throttle::Throttle;
 use crate::access::Caller;
 use crate::node::Node;
 
@@ -23,6 +24,8 @@ pub(super) struct Call {
     /// Name of the listener that the client uses. The client is told the addresses that brokers advertise under this
     /// name.
     pub(super) listener: Arc<str>,
+    /// The pause that the caller's quotas require because of this request.
+    pub(super) throttle: Throttle,
 }
 
 impl Call {

@@ -3,6 +3,9 @@
 //! Kafka handles one request of a connection at a time, and clients rely on that. Here, too, a request waits until the
 //! one before it is answered. `Produce` is an exception: the next batches are appended while earlier ones wait for their
 //! majority. The next request is received ahead, so the end of a connection is noticed while a response is prepared.
+//!
+//! No request starts during a login, or while the client has to pause because of a quota. If the client's login ends,
+//! the requests that have started are answered, and then the connection is closed.
 
 use std::collections::VecDeque;
 use std::future::{poll_fn, ready};
@@ -19,55 +22,37 @@ use flowstone_kafka::{
 };
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, WriteHalf, split};
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, split};
 use tokio::time::{sleep, timeout};
 
 use super::call::Call;
+use super::closed::Closed;
 use super::cluster::{api_versions, unknown_version};
-use super::dispatch::{handle, is_served};
-use super::frames::{FrameError, Frames, Received};
+use super::dispatch::{Answer, Handled, handle, is_served};
+use super::frames::{Accept, FrameError, Frames, LOGIN_BYTES_MAX, Received};
 use super::listener::Server;
 use super::metrics::Software;
 use super::records::produce::Producing;
-use crate::access::Caller;
+use super::sasl::{Outcome, Reply, Sasl, Turn};
+use super::session::Session;
+use super::throttle::Throttle;
+use crate::access::Usage;
 use crate::net::buffer_space::Reserved;
 use crate::net::connections::{CallGuard, ConnectionCalls};
 use crate::records::write::Writer;
 
 /// Maximum number of `Produce` requests of a connection that are handled at the same time.
 const PRODUCES_MAX: usize = 64;
-/// Time that a client gets to read a response once the broker shuts down.
+/// Time that a client gets to read the last bytes of a connection that the broker closes.
 const LAST_RESPONSE_TIME: Duration = Duration::from_secs(1);
-
-/// Reasons why the broker closes a connection.
-#[derive(Debug, thiserror::Error)]
-pub(super) enum Closed {
-    #[error(transparent)]
-    Frame(#[from] FrameError),
-    #[error(transparent)]
-    Request(#[from] RequestError),
-    #[error("API {0} is not supported")]
-    NotServed(ApiKey),
-    #[error("a batch with acks=0 was refused, and the client expects no answer: {0}")]
-    Refused(String),
-    #[error("the response cannot be encoded: {0}")]
-    Response(#[from] flowstone_kafka::EncodeError),
-    #[error("malformed request: {0}")]
-    Malformed(#[from] flowstone_kafka::DecodeError),
-    #[error("the client has not read its response within {0}")]
-    NotRead(&'static str),
-    #[error(transparent)]
-    Socket(#[from] std::io::Error),
-}
-
-/// What a handled request leads to: a response, or `None` if the client expects none.
-pub(super) type Handled = Result<Option<Frame>, Closed>;
 
 /// A request that has arrived and is not handled yet.
 struct Arrived {
     header: RequestHeader,
     /// `None` for an `ApiVersions` request in a version that the broker does not know.
     body: Option<RequestBody>,
+    /// Size of the frame.
+    bytes: usize,
     reserved: Reserved,
     at: Instant,
 }
@@ -83,9 +68,9 @@ struct Open {
 }
 
 /// State of one connection.
-pub(super) struct Connection {
+struct Connection {
     server: Arc<Server>,
-    caller: Caller,
+    session: Session,
     calls: ConnectionCalls,
     /// Name of the client in its last request.
     client_id: ByteString,
@@ -94,77 +79,163 @@ pub(super) struct Connection {
     /// Requests that are being handled, in the order in which their responses leave.
     open: VecDeque<Open>,
     next: Option<Arrived>,
+    /// The pause during which no request starts.
+    throttle: Throttle,
+}
+
+/// Serves a client until it closes the connection, or until the broker shuts down. Logs the reason if the broker closes
+/// the connection.
+pub(super) async fn serve(server: Arc<Server>, calls: ConnectionCalls, socket: impl AsyncRead + AsyncWrite + Send) {
+    let (read, mut write) = split(socket);
+    let mut frames = Frames::new(read, server.space.clone(), server.node.config.limits.message_timeout);
+    // The first bytes show whether the client uses TLS, and with which certificate.
+    let session = tokio::select! {
+        () = server.node.drained() => return,
+        has_bytes = frames.first_bytes() => match has_bytes {
+            Ok(true) => Session::new(&server.node.access, calls.clone()),
+            Ok(false) => return,
+            Err(error) => Err(error.into()),
+        },
+    };
+    match session {
+        Ok(session) => {
+            let mut connection = Connection::new(Arc::clone(&server), session, calls.clone());
+            match connection.exchange(&mut frames, &mut write).await {
+                Ok(()) => connection.finish_writes().await,
+                Err(reason) => server.report_closed(calls.peer(), &connection.client_id, &reason),
+            }
+        }
+        Err(reason) => server.report_closed(calls.peer(), "", &reason),
+    }
+    drop(frames);
+    // Tells a TLS client that the connection ends on purpose.
+    drop(timeout(LAST_RESPONSE_TIME, write.shutdown()).await);
 }
 
 impl Connection {
-    pub(super) fn new(server: Arc<Server>, calls: ConnectionCalls) -> Self {
-        let caller = Caller::anonymous(Some(calls.peer()));
-        let writer = Writer::new(Arc::clone(&server.node), caller.clone(), Producing::answer);
+    fn new(server: Arc<Server>, session: Session, calls: ConnectionCalls) -> Self {
+        let writer = Writer::new(Arc::clone(&server.node), session.caller().clone(), Producing::answer);
         Self {
             software: server.metrics.software(""),
             server,
-            caller,
+            session,
             calls,
             client_id: ByteString::new(),
             producing: Producing::new(writer),
             open: VecDeque::new(),
             next: None,
-        }
-    }
-
-    /// Serves the client until it closes the connection, or until the broker shuts down. Logs the reason if the broker
-    /// closes the connection.
-    pub(super) async fn serve(mut self, socket: impl AsyncRead + AsyncWrite + Send) {
-        let address = self.calls.peer();
-        match self.exchange(socket).await {
-            Ok(()) => self.finish_writes().await,
-            Err(Closed::Socket(error) | Closed::Frame(FrameError::Socket(error))) => {
-                tracing::debug!(%address, %error, "a Kafka client's connection has ended");
-            }
-            Err(reason) => self.server.report_closed(address, &self.client_id, &reason),
+            throttle: Throttle::default(),
         }
     }
 
     /// Receives requests and sends responses until the connection ends.
-    async fn exchange(&mut self, socket: impl AsyncRead + AsyncWrite + Send) -> Result<(), Closed> {
-        let (read, mut write) = split(socket);
-        let limits = &self.server.node.config.limits;
-        let mut frames = Frames::new(read, self.server.space.clone(), limits.message_timeout);
+    async fn exchange(
+        &mut self,
+        frames: &mut Frames<impl AsyncRead + Unpin>,
+        write: &mut (impl AsyncWrite + Unpin),
+    ) -> Result<(), Closed> {
         let mut drained = self.server.node.drained();
         let mut drains = false;
         loop {
-            self.start_next()?;
-            if drains && self.open.is_empty() {
-                return Ok(());
+            if let Some(first) = self.next.take_if(|next| is_login(next.header.api) && self.open.is_empty()) {
+                self.session.check_not_ended()?;
+                let drained = self.server.node.drained();
+                tokio::select! {
+                    logged_in = Box::pin(self.log_in(first, frames, write)) => logged_in?,
+                    () = drained => return Ok(()),
+                }
             }
-            // Other requests may wait for minutes. A large frame behind one must not hold buffer space for so long.
-            let may_reserve = self.open.back().is_none_or(|last| last.api == ApiKey::Produce);
+            self.start_next()?;
+            if self.open.is_empty() {
+                self.session.check_not_ended()?;
+                if drains {
+                    return Ok(());
+                }
+            }
+            let accept = self.accept();
+            // A client that pauses is not idle.
+            let _pausing = self.throttle.is_set().then(|| self.calls.begin());
             tokio::select! {
                 biased;
                 handled = next_handled(&mut self.producing, &mut self.open) => {
                     let Some(handled) = handled else { continue };
                     let Open { api, version, arrived, call, .. } = self.open.pop_front().expect("it was just handled");
-                    let response = handled?;
+                    let Answer { response, throttle } = handled?;
+                    self.throttle = self.throttle.max(throttle);
                     let error = response.as_ref().map_or(ErrorCode::NONE, Frame::first_error);
                     self.server.metrics.handled(&self.software, api, version, arrived, error);
                     if let Some(response) = response {
                         let holds_space =
                             frames.holds_space() || self.next.as_ref().is_some_and(|next| !next.reserved.is_empty());
-                        self.send(&mut write, response, holds_space).await?;
+                        self.send(write, response, holds_space).await?;
                     }
                     drop(call);
                 }
                 () = &mut drained, if !drains => drains = true,
-                received = frames.next(may_reserve), if self.next.is_none() && !drains => match received? {
+                () = self.throttle.passed(), if self.throttle.is_set() => self.throttle = Throttle::default(),
+                received = frames.next(accept), if self.next.is_none() && !drains => match received? {
                     Some(received) => self.receive(received)?,
                     None => return Ok(()),
                 },
+                () = self.session.ends() => {}
             }
+        }
+    }
+
+    /// Returns which frames the connection may receive now.
+    fn accept(&self) -> Accept {
+        if self.session.needs_login() {
+            return Accept::Login;
+        }
+        // A pause, or a request other than `Produce`, may take minutes. A large frame behind it must not hold buffer
+        // space for so long.
+        let starts_soon = !self.throttle.is_set() && self.open.back().is_none_or(|last| last.api == ApiKey::Produce);
+        if starts_soon { Accept::All } else { Accept::Small }
+    }
+
+    /// Exchanges the messages of a login that begins with the request `first`. Later requests come from the user that
+    /// has logged in.
+    async fn log_in(
+        &mut self,
+        first: Arrived,
+        frames: &mut Frames<impl AsyncRead + Unpin>,
+        write: &mut (impl AsyncWrite + Unpin),
+    ) -> Result<(), Closed> {
+        let node = Arc::clone(&self.server.node);
+        let (Some(body), mut at) = (first.body, first.at) else { return Err(Closed::NotServed(first.header.api)) };
+        let _call = self.calls.begin();
+        let mut turn = Sasl::begin(&node.access, self.calls.origin(), self.session.sasl_user(), &first.header, body)?;
+        loop {
+            let Turn { reply, outcome } = turn;
+            if let Outcome::LoggedIn(caller) = &outcome {
+                self.session.logged_in(caller.clone())?;
+                self.producing.replace_writer(Writer::new(Arc::clone(&node), caller.clone(), Producing::answer));
+            }
+            match reply {
+                Reply::Response(api, version, frame) => {
+                    self.server.metrics.handled(&self.software, api, version, at, frame.first_error());
+                    self.send(write, frame, true).await?;
+                }
+                Reply::Raw(message) => self.send(write, message, true).await?,
+            }
+            let sasl = match outcome {
+                Outcome::Continues(sasl) => sasl,
+                Outcome::LoggedIn(_) => return Ok(()),
+                Outcome::Failed(why) => return Err(Closed::LoginFailed(why)),
+            };
+            let received = match timeout(node.config.limits.handshake_timeout, frames.next(Accept::Login)).await {
+                Ok(received) => received?.ok_or("the client closed the connection in the middle of it"),
+                Err(_) => Err("the client's next message did not arrive within `limits.handshake_timeout`"),
+            };
+            let received = received.map_err(|why| Closed::LoginFailed(why.to_owned()))?;
+            at = received.at;
+            turn = sasl.next(received.frame).await?;
         }
     }
 
     /// Reads the header of a request, and queues the request.
     fn receive(&mut self, Received { frame, reserved, at }: Received) -> Result<(), Closed> {
+        let bytes = frame.len();
         let parsed = parse_request(frame);
         let client_id = match &parsed {
             Ok((header, _)) | Err(RequestError::UnknownVersion(header)) => header.client_id.as_deref(),
@@ -178,47 +249,67 @@ impl Connection {
         }
         let (header, body) = match parsed {
             Ok((header, _)) if !is_served(header.api) => return Err(Closed::NotServed(header.api)),
+            Ok((header, _)) if is_login(header.api) && bytes > LOGIN_BYTES_MAX => {
+                return Err(FrameError::TooLongForLogin(bytes).into());
+            }
             Ok((header, body)) => (header, Some(body)),
             Err(RequestError::UnknownVersion(header)) if header.api == ApiKey::ApiVersions => {
                 (RequestHeader { version: 0, ..header }, None)
             }
             Err(error) => return Err(error.into()),
         };
-        self.next = Some(Arrived { header, body, reserved, at });
+        self.next = Some(Arrived { header, body, bytes, reserved, at });
         Ok(())
     }
 
     /// Starts to handle the request that has arrived, if it need not wait for earlier ones.
     fn start_next(&mut self) -> Result<(), Closed> {
+        if self.throttle.is_set() || self.session.has_ended() {
+            return Ok(());
+        }
         let may_start = |next: &mut Arrived| {
             let joins = next.header.api == ApiKey::Produce && self.open.len() < PRODUCES_MAX;
-            !self.producing.is_backed_up() && self.open.back().is_none_or(|last| joins && last.api == ApiKey::Produce)
+            let has_turn = self.open.back().is_none_or(|last| joins && last.api == ApiKey::Produce);
+            has_turn && !self.producing.is_backed_up()
         };
-        let Some(Arrived { header, body, reserved, at }) = self.next.take_if(may_start) else { return Ok(()) };
+        let Some(Arrived { header, body, bytes, reserved, at }) = self.next.take_if(may_start) else { return Ok(()) };
         let RequestHeader { api, version, correlation_id: id, .. } = header;
+        if api != ApiKey::ApiVersions {
+            if !self.session.admit(api)? {
+                return Ok(());
+            }
+            self.throttle = Throttle::charge(self.session.caller(), Usage::Requests, 1);
+        }
+        if api == ApiKey::Produce {
+            self.throttle = self.throttle.max(Throttle::charge(self.session.caller(), Usage::BytesIn, bytes));
+        }
         let call = Call {
             node: Arc::clone(&self.server.node),
-            caller: self.caller.clone(),
+            caller: self.session.caller().clone(),
             api,
             version,
             client_id: self.client_id.clone(),
             listener: Arc::clone(&self.server.name),
+            throttle: self.throttle,
         };
         let handled = match (api, body) {
-            (_, None) => ready(Ok(Some(encode_response(version, id, &unknown_version())?))).boxed(),
+            (_, None) => ready(Ok(Some(encode_response(version, id, &unknown_version())?).into())).boxed(),
             (ApiKey::ApiVersions, Some(body)) => {
                 let request: ApiVersionsRequest = body.decode()?;
                 self.software = self.server.metrics.software(&request.client_software_name);
-                ready(Ok(Some(encode_response(version, id, &api_versions(&call, &request))?))).boxed()
+                ready(Ok(Some(encode_response(version, id, &api_versions(&call, &request))?).into())).boxed()
             }
             (ApiKey::Produce, Some(body)) => {
                 let request: ProduceRequest = body.decode()?;
-                let is_answered = request.acks != 0;
+                let (is_answered, throttle) = (request.acks != 0, call.throttle);
                 let written = self.producing.begin(call, request, reserved);
-                let handled = written.map(move |written| match written.error {
+                let handled = written.map(move |mut written| match written.error {
                     Some(error) if !is_answered => Err(Closed::Refused(error.message)),
-                    _ if !is_answered => Ok(None),
-                    _ => Ok(Some(encode_response(version, id, &written.response)?)),
+                    _ if !is_answered => Ok(None.into()),
+                    _ => {
+                        written.response.throttle_time_ms = throttle.ms();
+                        Ok(Some(encode_response(version, id, &written.response)?).into())
+                    }
                 });
                 handled.boxed()
             }
@@ -234,8 +325,8 @@ impl Connection {
     /// request `holds_space`, because other clients may wait for that buffer space.
     async fn send(
         &mut self,
-        write: &mut WriteHalf<impl AsyncWrite>,
-        mut response: Frame,
+        write: &mut (impl AsyncWrite + Unpin),
+        mut response: impl Buf,
         holds_space: bool,
     ) -> Result<(), Closed> {
         let node = &self.server.node;
@@ -248,11 +339,12 @@ impl Connection {
             node.drained().await;
             sleep(LAST_RESPONSE_TIME).await;
         });
-        while response.has_remaining() {
+        let mut is_sent = false;
+        while !is_sent {
             tokio::select! {
                 biased;
-                written = timeout(silence_max, write.write_buf(&mut response)) => {
-                    written.map_err(|_| Closed::NotRead(key))??;
+                written = timeout(silence_max, write_part(write, &mut response)) => {
+                    is_sent = written.map_err(|_| Closed::NotRead(key))??;
                 }
                 () = &mut too_late => return Err(Closed::NotRead("a second of the broker's shutdown")),
                 // A batch that is not driven would block the queue for its shard's buffer space.
@@ -275,6 +367,22 @@ impl Connection {
         })
         .await;
     }
+}
+
+const fn is_login(api: ApiKey) -> bool {
+    matches!(api, ApiKey::SaslHandshake | ApiKey::SaslAuthenticate)
+}
+
+/// Writes as much of `response` as the socket takes. Returns whether all of it has been sent.
+async fn write_part(write: &mut (impl AsyncWrite + Unpin), response: &mut impl Buf) -> std::io::Result<bool> {
+    if write.write_buf(response).await? == 0 {
+        return Err(std::io::ErrorKind::WriteZero.into());
+    }
+    if response.has_remaining() {
+        return Ok(false);
+    }
+    // TLS keeps the last bytes in its own buffer while the socket is full.
+    write.flush().await.map(|()| true)
 }
 
 /// Drives the writes of all requests until the oldest request is handled. Returns `None` earlier if the writer has taken

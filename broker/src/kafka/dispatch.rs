@@ -1,13 +1,32 @@
 //! Passes each request to the handler of its API.
 
-use flowstone_kafka::{ApiKey, RequestBody};
+use flowstone_kafka::{ApiKey, Frame, RequestBody};
 
 use super::call::Call;
-use super::connection::Handled;
+use super::closed::Closed;
+use super::throttle::Throttle;
 use super::{admin, cluster, groups, membership, records, transactions};
 
+/// The result of a handled request.
+pub(super) struct Answer {
+    /// `None` if the client expects no response.
+    pub(super) response: Option<Frame>,
+    /// The pause that the response announces.
+    pub(super) throttle: Throttle,
+}
+
+impl From<Option<Frame>> for Answer {
+    fn from(response: Option<Frame>) -> Self {
+        Self { response, throttle: Throttle::default() }
+    }
+}
+
+/// What a handled request leads to: an answer, or the end of the connection.
+pub(super) type Handled = Result<Answer, Closed>;
+
 /// Generates a module's `handle` and `serves` functions from a list of `Api => handler` pairs. A handler is an
-/// `async fn` that takes a `&Call` and the decoded request, and returns the response.
+/// `async fn` that takes a `&Call` and the decoded request, and returns the response. A handler sets
+/// `throttle_time_ms` only if the response itself counts against a quota.
 macro_rules! handlers {
     ($($api:ident => $handler:path,)*) => {
         /// Decodes a request, calls this module's handler for its API, and encodes the response.
@@ -15,15 +34,18 @@ macro_rules! handlers {
             call: $crate::kafka::call::Call,
             correlation_id: i32,
             body: flowstone_kafka::RequestBody,
-        ) -> $crate::kafka::connection::Handled {
+        ) -> $crate::kafka::dispatch::Handled {
             match call.api {
                 $(flowstone_kafka::ApiKey::$api => {
                     let request = body.decode()?;
                     // Without the box, each connection would need the memory of the largest handler.
-                    let response = futures::FutureExt::boxed($handler(&call, request)).await;
-                    Ok(Some(flowstone_kafka::encode_response(call.version, correlation_id, &response)?))
+                    let mut response = futures::FutureExt::boxed($handler(&call, request)).await;
+                    let throttle = $crate::kafka::throttle::Throttle::from_ms(response.throttle_time_ms);
+                    response.throttle_time_ms = response.throttle_time_ms.max(call.throttle.ms());
+                    let response = Some(flowstone_kafka::encode_response(call.version, correlation_id, &response)?);
+                    Ok($crate::kafka::dispatch::Answer { response, throttle })
                 })*
-                other => Err($crate::kafka::connection::Closed::NotServed(other)),
+                other => Err($crate::kafka::closed::Closed::NotServed(other)),
             }
         }
 
@@ -35,7 +57,8 @@ macro_rules! handlers {
     };
 }
 
-/// Handles one request and encodes its response. The connection handles `Produce` and `ApiVersions` itself.
+/// Handles one request and encodes its response. The connection itself handles `Produce`, `ApiVersions` and
+/// logins.
 pub(super) async fn handle(call: Call, correlation_id: i32, body: RequestBody) -> Handled {
     match call.api {
         api if records::serves(api) => records::handle(call, correlation_id, body).await,
@@ -49,7 +72,7 @@ pub(super) async fn handle(call: Call, correlation_id: i32, body: RequestBody) -
 
 /// Returns whether the broker has a handler for this API.
 pub(super) fn is_served(api: ApiKey) -> bool {
-    matches!(api, ApiKey::Produce | ApiKey::ApiVersions)
+    matches!(api, ApiKey::Produce | ApiKey::ApiVersions | ApiKey::SaslHandshake | ApiKey::SaslAuthenticate)
         || records::serves(api)
         || cluster::serves(api)
         || groups::serves(api)

@@ -85,7 +85,8 @@ fn closest_code(api: ApiKey, version: i16, error: &Error) -> Code {
         E::TimedOut if family == Read => Code::NOT_LEADER_OR_FOLLOWER,
         E::TimedOut if family == Coordinator && api != ApiKey::OffsetCommit => Code::COORDINATOR_NOT_AVAILABLE,
         E::TimedOut => Code::REQUEST_TIMED_OUT,
-        E::Overloaded | E::Unspecified => match family {
+        // A client whose login has ended tries again, on a new connection.
+        E::Overloaded | E::Unspecified | E::Unauthenticated => match family {
             Produce => Code::NOT_ENOUGH_REPLICAS,
             Read => Code::NOT_LEADER_OR_FOLLOWER,
             Coordinator => Code::COORDINATOR_NOT_AVAILABLE,
@@ -142,20 +143,31 @@ fn closest_code(api: ApiKey, version: i16, error: &Error) -> Code {
         E::InvalidPartitions => Code::INVALID_PARTITIONS,
         E::InvalidReplicationFactor => Code::INVALID_REPLICATION_FACTOR,
         E::InvalidConfig => Code::INVALID_CONFIG,
-        E::PermissionDenied => match family {
-            Produce | Read | Partitions => Code::TOPIC_AUTHORIZATION_FAILED,
-            Coordinator if names_transactional_id(api) => Code::TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
-            Coordinator => Code::GROUP_AUTHORIZATION_FAILED,
-            Cluster => Code::CLUSTER_AUTHORIZATION_FAILED,
-        },
+        E::PermissionDenied => denied(api),
         E::Unsupported => Code::UNSUPPORTED_VERSION,
         E::Internal => Code::UNKNOWN_SERVER_ERROR,
     }
 }
 
-const fn names_transactional_id(api: ApiKey) -> bool {
-    use ApiKey::{AddOffsetsToTxn, AddPartitionsToTxn, DescribeTransactions, EndTxn, InitProducerId};
-    matches!(api, InitProducerId | AddPartitionsToTxn | AddOffsetsToTxn | EndTxn | DescribeTransactions)
+/// Returns the code for a denial of the resource that this API is about. A handler whose API names other kinds of
+/// resources too checks those itself.
+const fn denied(api: ApiKey) -> Code {
+    use ApiKey::{
+        AddOffsetsToTxn, AddPartitionsToTxn, CreatePartitions, CreateTopics, DeleteTopics, DescribeTopicPartitions,
+        DescribeTransactions, ElectLeaders, EndTxn, InitProducerId, Metadata,
+    };
+
+    match (api, family(api)) {
+        (InitProducerId | AddPartitionsToTxn | AddOffsetsToTxn | EndTxn | DescribeTransactions, _) => {
+            Code::TRANSACTIONAL_ID_AUTHORIZATION_FAILED
+        }
+        (Metadata | DescribeTopicPartitions | CreateTopics | CreatePartitions | DeleteTopics, _) => {
+            Code::TOPIC_AUTHORIZATION_FAILED
+        }
+        (ElectLeaders, _) | (_, Family::Cluster) => Code::CLUSTER_AUTHORIZATION_FAILED,
+        (_, Family::Coordinator) => Code::GROUP_AUTHORIZATION_FAILED,
+        (_, Family::Produce | Family::Read | Family::Partitions) => Code::TOPIC_AUTHORIZATION_FAILED,
+    }
 }
 
 /// Returns the code for a producer that was replaced by a newer one with the same transactional id.

@@ -17,6 +17,8 @@ use crate::net::buffer_space::{BufferSpace, FREE_BYTES_MAX, Reserved};
 const PRODUCE_BYTES_MAX: usize = 100 << 20;
 /// Maximum size of any request other than `Produce`.
 const REQUEST_BYTES_MAX: usize = 16 << 20;
+/// Maximum size of a frame from a client that has to log in first, and of every message of a login.
+pub(super) const LOGIN_BYTES_MAX: usize = 64 << 10;
 /// Size of the length in front of each frame.
 const LENGTH_BYTES: usize = 4;
 /// Size of a frame's length prefix plus the API key that follows it.
@@ -33,6 +35,8 @@ const PROGRESS_BYTES_MIN: usize = 1 << 20;
 pub(super) enum FrameError {
     #[error(transparent)]
     Length(#[from] FrameLengthError),
+    #[error("a frame of {0} bytes before the end of a login, but at most {LOGIN_BYTES_MAX} are allowed")]
+    TooLongForLogin(usize),
     #[error("the connection was cut in the middle of a request")]
     Cut,
     #[error("the client stopped sending in the middle of a request (limits.message_timeout)")]
@@ -48,6 +52,16 @@ pub(super) struct Received {
     /// Buffer space of the frame. Must be kept until the request no longer needs the frame's bytes.
     pub(super) reserved: Reserved,
     pub(super) at: std::time::Instant,
+}
+
+/// Which frames a connection takes at the moment.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Accept {
+    All,
+    /// A frame that needs buffer space stays in the socket.
+    Small,
+    /// A frame above [`LOGIN_BYTES_MAX`] is an error.
+    Login,
 }
 
 /// Reads frames from a socket.
@@ -71,13 +85,22 @@ impl<S: AsyncRead + Unpin> Frames<S> {
         Self { socket, space, message_timeout, buffer: BytesMut::new(), waiting: None, reserved: None, deadline: None }
     }
 
+    /// Waits for the client's first bytes, which follow the TLS handshake if there is one. Returns `false` if the
+    /// client has closed the connection without sending any.
+    pub(super) async fn first_bytes(&mut self) -> Result<bool, FrameError> {
+        self.buffer.reserve(READ_BYTES);
+        Ok(self.read().await? > 0)
+    }
+
     /// Returns the next frame, or `None` if the client has closed the connection after a complete frame. The returned
-    /// future may be dropped and created again without losing bytes. Unless `may_reserve` is set, the future never
-    /// completes for a frame that needs buffer space.
-    pub(super) async fn next(&mut self, may_reserve: bool) -> Result<Option<Received>, FrameError> {
+    /// future may be dropped and created again without losing bytes.
+    pub(super) async fn next(&mut self, accept: Accept) -> Result<Option<Received>, FrameError> {
         loop {
             if let Some(length) = self.length()? {
-                if !may_reserve && length > FREE_BYTES_MAX as usize {
+                if accept == Accept::Login && length > LOGIN_BYTES_MAX {
+                    return Err(FrameError::TooLongForLogin(length));
+                }
+                if accept == Accept::Small && length > FREE_BYTES_MAX as usize {
                     return std::future::pending().await;
                 }
                 self.reserve(length).await;
@@ -151,7 +174,11 @@ impl<S: AsyncRead + Unpin> Frames<S> {
 
     async fn read(&mut self) -> Result<usize, FrameError> {
         if self.buffer.is_empty() {
-            return Ok(self.socket.read_buf(&mut self.buffer).await?);
+            return match self.socket.read_buf(&mut self.buffer).await {
+                // Many clients close a TLS connection without saying so. Between two frames, nothing is lost by that.
+                Err(error) if error.kind() == std::io::ErrorKind::UnexpectedEof => Ok(0),
+                read => Ok(read?),
+            };
         }
         let have = self.buffer.len();
         let (until, _) = match self.deadline {
@@ -179,22 +206,29 @@ mod tests {
     async fn frames_are_separated() {
         let mut frames = frames(b"\0\0\0\x02ab\0\0\0\0\0\0\0\x03cde");
         for expected in [&b"ab"[..], b"", b"cde"] {
-            let received = frames.next(true).await.expect("valid").expect("a frame");
+            let received = frames.next(Accept::All).await.expect("valid").expect("a frame");
             assert_eq!(received.frame, expected);
         }
-        assert!(frames.next(true).await.expect("a clean end").is_none());
+        assert!(frames.next(Accept::All).await.expect("a clean end").is_none());
     }
 
     #[test]
     fn large_frame_takes_no_space_before_it_may() {
         let mut frames = frames(b"\0\x02\0\0\0\0");
-        assert!(futures::FutureExt::now_or_never(frames.next(false)).is_none());
+        assert!(futures::FutureExt::now_or_never(frames.next(Accept::Small)).is_none());
         assert!(!frames.holds_space());
     }
 
     #[tokio::test]
+    async fn frame_above_64_kib_is_refused_before_a_login() {
+        let refused = async |sent| frames(sent).next(Accept::Login).await.expect_err("refused");
+        assert!(matches!(refused(b"\0\x01\0\x01").await, FrameError::TooLongForLogin(65_537)));
+        assert!(matches!(refused(b"\0\x01\0\0").await, FrameError::Cut));
+    }
+
+    #[tokio::test]
     async fn unusable_starts_are_refused() {
-        let refused = async |sent| frames(sent).next(true).await.expect_err("refused").to_string();
+        let refused = async |sent| frames(sent).next(Accept::All).await.expect_err("refused").to_string();
         assert!(refused(b"\0\0\0\x05ab").await.contains("cut in the middle"));
         assert!(refused(b"\0\0").await.contains("cut in the middle"));
         assert!(refused(b"\x16\x03\x01\0\0").await.contains("TLS"));
@@ -211,8 +245,8 @@ mod tests {
         let (mut client, server) = tokio::io::duplex(64);
         let mut frames = Frames::new(server, BufferSpace::new(1 << 20), TIMEOUT);
         // Between two frames, a client may be silent for any time.
-        assert!(tokio::time::timeout(10 * TIMEOUT, frames.next(true)).await.is_err());
+        assert!(tokio::time::timeout(10 * TIMEOUT, frames.next(Accept::All)).await.is_err());
         tokio::io::AsyncWriteExt::write_all(&mut client, b"\0\0\0\x05ab").await.expect("open");
-        assert!(matches!(frames.next(true).await, Err(FrameError::Silent)));
+        assert!(matches!(frames.next(Accept::All).await, Err(FrameError::Silent)));
     }
 }

@@ -12,7 +12,9 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use super::connection::{Closed, Connection};
+use super::closed::Closed;
+use super::connection;
+use super::frames::FrameError;
 use super::metrics::KafkaMetrics;
 use crate::names::repeated;
 use crate::net::buffer_space::BufferSpace;
@@ -40,10 +42,19 @@ pub(crate) struct Server {
 }
 
 impl Server {
-    /// Counts and logs a connection that the broker has closed. Kafka's protocol cannot give the reason to the client.
+    /// Logs why a connection has ended, and counts it if the client is at fault. Kafka's protocol cannot give the reason to the client.
     pub(super) fn report_closed(&self, address: SocketAddr, client_id: &str, reason: &Closed) {
-        self.metrics.closed.inc();
         let client = repeated(client_id);
+        match reason {
+            Closed::Socket(error) | Closed::Frame(FrameError::Socket(error)) => {
+                return tracing::debug!(%address, %error, "a Kafka client's connection has ended");
+            }
+            // The client has done nothing wrong. Idle connections end in this way when their tokens expire.
+            Closed::Revoked(_) => {
+                return tracing::info!(%address, ?client, %reason, "closed a Kafka client's connection");
+            }
+            _ => self.metrics.closed.inc(),
+        };
         let mut warned = self.warned.lock();
         if warned.is_none_or(|at| at.elapsed() >= WARN_EVERY) {
             *warned = Some(Instant::now());
@@ -97,7 +108,7 @@ pub(crate) async fn serve(
             Some(_) = open.join_next(), if !open.is_empty() => {}
             accepted = incoming.next() => {
                 let Some(Ok(socket)) = accepted else { continue };
-                open.spawn(Connection::new(Arc::clone(&server), socket.calls()).serve(socket));
+                open.spawn(connection::serve(Arc::clone(&server), socket.calls(), socket));
             }
         }
     }

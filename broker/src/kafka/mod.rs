@@ -8,6 +8,7 @@
 //!   listener --socket--> connection --frames--> dispatch --request--> records, cluster, admin, groups, membership,
 //!                             |                                        transactions: one handler for each API
 //!                             +-- Produce --> records/produce: appends in the order of arrival
+//!                             +-- SaslHandshake --> sasl: replaces the connection's caller
 //! ```
 //!
 //! Responses leave in the order of their requests, as clients expect. To add an API, write its handler and add it to
@@ -18,6 +19,7 @@ mod dispatch;
 
 mod admin;
 mod call;
+mod closed;
 mod cluster;
 mod connection;
 mod errors;
@@ -26,6 +28,10 @@ mod groups;
 pub(crate) mod listener;
 mod membership;
 pub(crate) mod metrics;
+mod permissions;
 mod records;
+mod sasl;
+mod session;
+mod throttle;
 mod topic_names;
 mod transactions;

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use bytes::{Buf, Bytes};
 use flowstone_kafka::messages::{PartitionProduceData, ProduceRequest, TopicProduceData};
 use flowstone_kafka::{Request, Response, decode_response, encode_request};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use uuid::Uuid;
 
@@ -13,7 +13,7 @@ use crate::cluster;
 use crate::world::{Topic, World, soon};
 
 /// Settings of every broker in these tests. Few internal partitions let coordinators start quickly.
-const SETTINGS: [(&str, &str); 2] = [("listen.kafka", "127.0.0.1:0"), ("cluster.internal_partitions", "4")];
+pub(crate) const SETTINGS: [(&str, &str); 2] = [("listen.kafka", "127.0.0.1:0"), ("cluster.internal_partitions", "4")];
 
 /// Starts one broker with these additional settings.
 pub(crate) async fn start(sets: &[(&str, &str)]) -> World {
@@ -56,9 +56,14 @@ pub(crate) fn encoded<R: Request>(version: i16, correlation_id: i32, request: &R
     frame.copy_to_bytes(frame.remaining())
 }
 
+/// A connection with or without TLS.
+pub(crate) trait Socket: AsyncRead + AsyncWrite + Unpin + Send + Sync {}
+
+impl<S: AsyncRead + AsyncWrite + Unpin + Send + Sync> Socket for S {}
+
 /// One connection to a broker.
 pub(crate) struct Client {
-    pub(crate) socket: TcpStream,
+    pub(crate) socket: Box<dyn Socket>,
     correlation_id: i32,
 }
 
@@ -74,7 +79,11 @@ impl Client {
     pub(crate) async fn connect(address: SocketAddr) -> Self {
         let socket = TcpStream::connect(address).await.expect("the broker listens");
         socket.set_nodelay(true).expect("an open socket");
-        Self { socket, correlation_id: 0 }
+        Self::over(socket)
+    }
+
+    pub(crate) fn over(socket: impl Socket + 'static) -> Self {
+        Self { socket: Box::new(socket), correlation_id: 0 }
     }
 
     /// Sends a request and waits for its response.
@@ -94,14 +103,27 @@ impl Client {
 
     pub(crate) async fn send_bytes(&mut self, bytes: &[u8]) {
         soon("sending", self.socket.write_all(bytes)).await.expect("an open connection");
+        soon("flushing", self.socket.flush()).await.expect("an open connection");
+    }
+
+    /// Sends bytes that the broker must not answer, and waits until it closes the connection.
+    pub(crate) async fn closed_by(&mut self, bytes: &[u8]) {
+        // The broker may close the connection before it has received everything.
+        soon("sending", async { self.socket.write_all(bytes).await.and(self.socket.flush().await) }).await.ok();
+        self.closed().await;
     }
 
     /// Returns the next response, with its correlation id.
     pub(crate) async fn receive<R: Response>(&mut self, version: i16) -> (i32, R) {
+        decode_response(version, self.frame().await).expect("a valid response")
+    }
+
+    /// Returns the next frame without its length.
+    pub(crate) async fn frame(&mut self) -> Bytes {
         let length = soon("a response", self.socket.read_u32()).await.expect("an open connection");
         let mut frame = vec![0; length as usize];
         soon("the rest of a response", self.socket.read_exact(&mut frame)).await.expect("an open connection");
-        decode_response(version, frame.into()).expect("a valid response")
+        frame.into()
     }
 
     /// Waits until the broker closes the connection. Fails if a response arrives.

@@ -1,4 +1,4 @@
-//! Settings of topics and brokers, and the APIs for security.
+//! Settings of topics and brokers.
 
 use flowstone_kafka::ErrorCode as Code;
 use flowstone_kafka::messages::*;
@@ -247,33 +247,4 @@ async fn resources_are_listed_by_type() {
     }
     let unknown = client.call(1, &ListConfigResourcesRequest { resource_types: vec![3] }).await;
     assert_eq!(unknown.error_code, Code::UNSUPPORTED_VERSION);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn security_apis_list_nothing_and_refuse_changes() {
-    let world = start(&[]).await;
-    let client = &mut Client::of(&world).await;
-    let handshake = client.call(1, &SaslHandshakeRequest { mechanism: "PLAIN".into() }).await;
-    assert_eq!(handshake.error_code, Code::ILLEGAL_SASL_STATE);
-    assert_eq!(client.call(2, &SaslAuthenticateRequest::default()).await.error_code, Code::ILLEGAL_SASL_STATE);
-
-    assert_eq!(client.call(3, &DescribeAclsRequest::default()).await.error_code, Code::SECURITY_DISABLED);
-    let created = client.call(3, &CreateAclsRequest { creations: vec![AclCreation::default(); 2] }).await;
-    assert_eq!(created.results[1].error_code, Code::SECURITY_DISABLED);
-    let deleted = client.call(3, &DeleteAclsRequest { filters: vec![DeleteAclsFilter::default(); 2] }).await;
-    assert_eq!(deleted.filter_results[1].error_code, Code::SECURITY_DISABLED);
-
-    let quotas = client.call(1, &DescribeClientQuotasRequest::default()).await;
-    assert_eq!((quotas.error_code, quotas.entries), (Code::NONE, Some(Vec::new())));
-    let entity = vec![QuotaEntity { entity_type: "user".into(), entity_name: Some("ada".into()) }];
-    let entries = vec![AlterableQuotas { entity: entity.clone(), ops: Vec::new() }];
-    let altered = client.call(1, &AlterClientQuotasRequest { entries, validate_only: false }).await.entries.remove(0);
-    assert_eq!((altered.error_code, altered.entity), (Code::SECURITY_DISABLED, entity));
-
-    let users = Some(vec![DescribeScramUser { name: "ada".into() }]);
-    let described = client.call(0, &DescribeUserScramCredentialsRequest { users }).await;
-    assert_eq!((described.error_code, described.results[0].error_code), (Code::NONE, Code::RESOURCE_NOT_FOUND));
-    let deletions = [1, 2].map(|mechanism| ScramCredentialDeletion { name: "ada".into(), mechanism }).to_vec();
-    let altered = client.call(0, &AlterUserScramCredentialsRequest { deletions, upsertions: Vec::new() }).await.results;
-    assert_eq!((altered.len(), altered[0].error_code), (1, Code::SECURITY_DISABLED));
 }

@@ -5,6 +5,8 @@ use flowstone_kafka::messages::{
     MetadataRequestTopic, MetadataResponse,
 };
 use flowstone_kafka::{ApiKey, ErrorCode};
+use futures::FutureExt;
+use tokio::io::AsyncReadExt;
 
 use crate::client::{Client, prepare_cluster, start, start_cluster};
 use crate::world::{World, batch, until};
@@ -114,7 +116,7 @@ async fn clients_are_served_once_the_last_broker_is_upgraded() {
     client.send(12, &about(&[])).await;
     world.healthy().await;
     world.stop(3).await;
-    assert!(client.socket.try_read(&mut [0]).is_err(), "a response at feature level 1");
+    assert!(client.socket.read_u8().now_or_never().is_none(), "a response at feature level 1");
     world.install(3, 2);
     world.start(3).await;
     client.receive::<MetadataResponse>(12).await;

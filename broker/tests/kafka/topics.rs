@@ -177,7 +177,7 @@ async fn deletion_by_old_id_keeps_newer_topic_with_same_name() {
     assert_eq!(delete(client, Some("orders"), new).await.error_code, Code::INVALID_REQUEST);
     assert_eq!(delete(client, None, Uuid::nil()).await.error_code, Code::INVALID_REQUEST);
     let metadata_log = Uuid::from_u128(1);
-    assert_eq!(delete(client, None, metadata_log).await.error_code, Code::INVALID_TOPIC_EXCEPTION);
+    assert_eq!(delete(client, None, metadata_log).await.error_code, Code::UNKNOWN_TOPIC_ID);
     assert_eq!(delete(client, None, new).await.name.as_deref(), Some("orders"));
     assert_eq!(metadata(client, "orders").await.error_code, Code::UNKNOWN_TOPIC_OR_PARTITION);
 }

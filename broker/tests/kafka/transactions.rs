@@ -16,7 +16,7 @@ const GROUP: &str = "billing";
 const TIMEOUT_MS: i32 = 600_000;
 
 /// Returns `code` if it is final, or `None` if a client would retry.
-fn settled(code: Code) -> Option<Code> {
+pub(crate) fn settled(code: Code) -> Option<Code> {
     let retriable = [
         Code::COORDINATOR_LOAD_IN_PROGRESS,
         Code::COORDINATOR_NOT_AVAILABLE,

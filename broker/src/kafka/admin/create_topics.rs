@@ -15,6 +15,7 @@ use uuid::Uuid;
 use super::items::{Items, timeout};
 use super::refusal::{Refusal, error_fields};
 use super::settings::{changes, topic_settings};
+use crate::access::{Operation, Resource};
 use crate::admin::creation::{Created, Layout, NewTopic, create_topic, wait_for_leaders};
 use crate::kafka::call::Call;
 
@@ -48,11 +49,13 @@ async fn create(
     let topic = create_topic(&call.node, &call.caller, topic).await;
     let topic = topic.map_err(|error| Refusal::of_placement(error, is_assigned))?;
     let created = Created::of(&topic)?;
+    let may_see_configs = call.caller.may(Operation::DescribeConfigs, Resource::Topic(&topic.name));
     let shown = CreatableTopicResult {
         topic_id: if validate_only { Uuid::nil() } else { Uuid::from_bytes(created.id.to_bytes()) },
         num_partitions: created.partitions as i32,
         replication_factor: i16::try_from(topic.replication_factor).unwrap_or(i16::MAX),
-        configs: Some(show_configs(&topic.configs)),
+        topic_config_error_code: if may_see_configs { ErrorCode::NONE } else { ErrorCode::TOPIC_AUTHORIZATION_FAILED },
+        configs: Some(if may_see_configs { show_configs(&topic.configs) } else { Vec::new() }),
         ..CreatableTopicResult::default()
     };
     Ok((created, shown))

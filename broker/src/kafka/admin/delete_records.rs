@@ -11,6 +11,7 @@ use flowstone_protocol::pb;
 use super::items::{Items, by_topic, timeout};
 use super::lookup;
 use super::refusal::{Refusal, error_fields};
+use crate::access::Operation;
 use crate::admin::topics::trim;
 use crate::kafka::call::Call;
 
@@ -31,7 +32,7 @@ pub(super) async fn delete_records(call: &Call, request: DeleteRecordsRequest) -
 
 /// Deletes a partition's records before `offset`, and returns the new log start offset.
 async fn delete(call: &Call, (name, partition): (ByteString, i32), offset: i64) -> Result<i64, Refusal> {
-    let topic = lookup::topic(call, &name)?;
+    let topic = lookup::permitted_topic(call, Operation::Delete, &name)?;
     let inherited = call.node.table.with(|table| table.inherited(&topic));
     // Kafka's users rely on this: no tool empties a topic that is only compacted.
     if !topic.internal && !TopicConfig::resolve(&inherited, &topic.overrides)?.deletes {

@@ -3,13 +3,15 @@
 use bytestring::ByteString;
 use flowstone_kafka::ErrorCode;
 use flowstone_kafka::messages::{DeletableTopicResult, DeleteTopicsRequest, DeleteTopicsResponse};
-use flowstone_protocol::{TopicId, pb};
+use flowstone_protocol::{Error, pb};
 use uuid::Uuid;
 
 use super::items::{Items, timeout};
 use super::refusal::{Refusal, error_fields};
+use crate::access::Operation;
 use crate::admin::topics;
 use crate::kafka::call::Call;
+use crate::kafka::topic_names::{TopicName, topic_id};
 
 /// Name and id of a topic. A request has one of them, a successful response both.
 type NameAndId = (Option<ByteString>, Uuid);
@@ -34,7 +36,7 @@ async fn delete(call: &Call, (name, id): NameAndId) -> Result<NameAndId, Refusal
             let deleted = topics::delete(node, caller, pb::DeleteTopicRequest { name: name.to_string() }).await?;
             Ok((Some(name), Uuid::from_slice(&deleted.topic_id).unwrap_or_default()))
         }
-        None if !id.is_nil() => match topics::delete_by_id(node, caller, TopicId::from_bytes(id.into_bytes())).await {
+        None if !id.is_nil() => match delete_by_id(call, id).await {
             Ok(name) => Ok((Some(name.into()), id)),
             Err(error) if error.code == flowstone_protocol::ErrorCode::UnknownTopic => {
                 Err(Refusal::new(ErrorCode::UNKNOWN_TOPIC_ID, error.message))
@@ -43,4 +45,14 @@ async fn delete(call: &Call, (name, id): NameAndId) -> Result<NameAndId, Refusal
         },
         _ => Err(Refusal::invalid_request("give either the name or the id of a topic")),
     }
+}
+
+/// Deletes the topic with this id, and returns its name.
+async fn delete_by_id(call: &Call, id: Uuid) -> Result<String, Error> {
+    let topic = TopicName { name: ByteString::new(), id };
+    if topic_id(&call.node, &topic).is_err() {
+        // Another broker may have created the topic a moment ago.
+        call.node.control.caught_up_soon().await;
+    }
+    topics::delete_by_id(&call.node, &call.caller, call.permitted_topic(Operation::Delete, &topic)?).await
 }

@@ -8,7 +8,8 @@ use flowstone_kafka::messages::{
 
 use super::items::{Items, by_topic, timeout};
 use super::lookup;
-use super::refusal::{Refusal, error_fields};
+use super::refusal::{Refusal, error_fields, permitted};
+use crate::access::{Operation, Resource};
 use crate::admin::elections::{self, Elected, Election};
 use crate::kafka::call::Call;
 
@@ -18,21 +19,25 @@ pub(super) async fn elect_leaders(call: &Call, request: ElectLeadersRequest) -> 
         1 => Election::Unclean,
         _ => return ElectLeadersResponse { error_code: ErrorCode::INVALID_REQUEST, ..ElectLeadersResponse::default() },
     };
+    let permission = permitted(call, Operation::Alter, Resource::Cluster);
+    let (error_code, _) = error_fields(call, &permission);
     // The order of the replicas may have just been changed through another broker.
     call.node.control.caught_up_soon().await;
     let items = match request.topic_partitions {
         Some(topics) => Items::new(topics.into_iter().flat_map(|asked| {
             asked.partitions.into_iter().map(move |partition| ((asked.topic.clone(), partition), ()))
         })),
-        None => all_in_need(call, election),
+        None if permission.is_ok() => all_in_need(call, election),
+        None => Items::listed(std::iter::empty()),
     };
+    let items = items.provided(permission);
     let results = items.run(timeout(request.timeout_ms), |partition, ()| elect(call, election, partition)).await;
     let rows = results.into_iter().map(|((topic, partition_id), result)| {
         let (error_code, error_message) = error_fields(call, &result);
         (topic, ElectLeadersPartitionResult { partition_id, error_code, error_message })
     });
     let topics = by_topic(rows).map(|(topic, partition_result)| ElectLeadersTopicResult { topic, partition_result });
-    ElectLeadersResponse { replica_election_results: topics.collect(), ..ElectLeadersResponse::default() }
+    ElectLeadersResponse { error_code, replica_election_results: topics.collect(), ..ElectLeadersResponse::default() }
 }
 
 /// Returns all partitions that need a leader election of the given type.

@@ -51,6 +51,21 @@ impl<K: Clone + Eq + Hash, T> Items<K, T> {
         Self(items.map(|(key, item)| (key, Ok(item))).collect())
     }
 
+    /// Refuses all items if `condition` has failed.
+    pub(super) fn provided(mut self, condition: Result<(), Refusal>) -> Self {
+        if let Err(refusal) = condition {
+            for (_, item) in &mut self.0 {
+                *item = Err(refusal.clone());
+            }
+        }
+        self
+    }
+
+    /// Returns the items without their keys, for a request whose items are processed together.
+    pub(super) fn into_results(self) -> impl Iterator<Item = Result<T, Refusal>> {
+        self.0.into_iter().map(|(_, item)| item)
+    }
+
     /// Calls `run` for each item. Starts no item after the timeout, but waits for the results of started ones.
     pub(super) async fn run<R, F>(self, timeout: Duration, run: impl Fn(K, T) -> F) -> Vec<(K, Result<R, Refusal>)>
     where

@@ -7,25 +7,30 @@ use flowstone_coordination::metadata::commands::unknown_topic;
 use flowstone_coordination::metadata::table::{METADATA_TOPIC_ID, Topic};
 use flowstone_protocol::{Error, PartitionId, TopicPartition};
 
+use super::refusal::{Refusal, permitted};
 use crate::access::{Operation, Resource};
 use crate::admin::describe::well_named;
 use crate::kafka::call::Call;
 
-/// Returns the topic with this name, according to this broker's metadata.
+/// Returns the topic with this name, if the caller may perform `operation` on it. A denial does not show whether the
+/// topic exists.
+pub(super) fn permitted_topic(call: &Call, operation: Operation, name: &str) -> Result<Arc<Topic>, Refusal> {
+    well_named(name)?;
+    permitted(call, operation, Resource::Topic(name))?;
+    Ok(topic(call, name)?)
+}
+
+/// Returns the topic with this name, according to this broker's metadata. Checks no permission: the request's
+/// permission must have been checked before.
 pub(super) fn topic(call: &Call, name: &str) -> Result<Arc<Topic>, Error> {
     well_named(name)?;
-    call.caller.check(Operation::Describe, Resource::Topic(name))?;
     let topic = call.node.table.with(|table| table.topic_named(name).cloned());
     topic.filter(|topic| topic.id != METADATA_TOPIC_ID).ok_or_else(|| unknown_topic(name))
 }
 
-/// Returns all topics that the client may see, sorted by name.
+/// Returns all topics, sorted by name. Like [`topic`], checks no permission.
 pub(super) fn all_topics(call: &Call) -> Vec<Arc<Topic>> {
-    let mut topics: Vec<Arc<Topic>> = call.node.table.with(|table| table.topics().cloned().collect());
-    topics.retain(|topic| {
-        topic.id != METADATA_TOPIC_ID && call.caller.check(Operation::Describe, Resource::Topic(&topic.name)).is_ok()
-    });
-    topics
+    call.node.table.with(|table| table.topics().filter(|topic| topic.id != METADATA_TOPIC_ID).cloned().collect())
 }
 
 /// Resolves topic names and partition numbers to ids, skipping partitions that do not exist.

@@ -1,4 +1,4 @@
-//! APIs that create, change and describe topics, settings and replicas.
+//! APIs that create, change and describe topics, settings, replicas and access rules.
 //!
 //! Every broker accepts these requests, and forwards changes to the controller.
 
@@ -31,13 +31,11 @@ handlers! {
     AlterPartitionReassignments => reassignments::alter,
     ListPartitionReassignments => reassignments::list,
 
-    SaslHandshake => security::sasl_handshake,
-    SaslAuthenticate => security::sasl_authenticate,
-    DescribeAcls => security::describe_acls,
-    CreateAcls => security::create_acls,
-    DeleteAcls => security::delete_acls,
-    DescribeClientQuotas => security::describe_quotas,
-    AlterClientQuotas => security::alter_quotas,
-    DescribeUserScramCredentials => security::describe_passwords,
-    AlterUserScramCredentials => security::alter_passwords,
+    DescribeAcls => security::acls::describe,
+    CreateAcls => security::acls::create,
+    DeleteAcls => security::acls::delete,
+    DescribeClientQuotas => security::quotas::describe,
+    AlterClientQuotas => security::quotas::alter,
+    DescribeUserScramCredentials => security::passwords::describe,
+    AlterUserScramCredentials => security::passwords::alter,
 }

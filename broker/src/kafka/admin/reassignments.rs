@@ -13,7 +13,8 @@ use flowstone_protocol::{PartitionId, TopicPartition, pb};
 
 use super::items::{Items, by_topic, timeout};
 use super::lookup;
-use super::refusal::{Refusal, error_fields};
+use super::refusal::{Refusal, error_fields, permitted};
+use crate::access::{Operation, Resource};
 use crate::admin::partitions::list_moves;
 use crate::admin::reassignments::{NotReassigned, Reassignment, cancel, reassign};
 use crate::kafka::call::Call;
@@ -29,6 +30,9 @@ pub(super) async fn alter(
             ((topic.name.clone(), asked.partition_index), wanted)
         })
     }));
+    let permission = permitted(call, Operation::Alter, Resource::Cluster);
+    let (error_code, error_message) = error_fields(call, &permission);
+    let items = items.provided(permission);
     // The checks need the newest metadata, and the client's next request must see the changes.
     call.node.control.caught_up_soon().await;
     let results = items.run(timeout(request.timeout_ms), |partition, wanted| alter_one(call, partition, wanted)).await;
@@ -38,6 +42,8 @@ pub(super) async fn alter(
         (topic, ReassignablePartitionResponse { partition_index, error_code, error_message })
     });
     AlterPartitionReassignmentsResponse {
+        error_code,
+        error_message,
         allow_replication_factor_change: may_resize,
         responses: by_topic(rows).map(|(name, partitions)| ReassignableTopicResponse { name, partitions }).collect(),
         ..AlterPartitionReassignmentsResponse::default()

@@ -4,7 +4,9 @@ use bytestring::ByteString;
 use flowstone_kafka::ErrorCode;
 use flowstone_protocol::Error;
 
+use crate::access::{Operation, Resource};
 use crate::kafka::call::Call;
+use crate::kafka::permissions::denied_code;
 
 /// Reason why one topic, partition or resource of a request was refused.
 #[derive(Clone, Debug)]
@@ -42,6 +44,11 @@ impl From<Error> for Refusal {
     fn from(error: Error) -> Self {
         Self::Broker(Box::new(error))
     }
+}
+
+/// Checks a permission before anything else of an item is looked at. A refusal has Kafka's code for the resource.
+pub(super) fn permitted(call: &Call, operation: Operation, resource: Resource<'_>) -> Result<(), Refusal> {
+    call.check_early(operation, resource).map_err(|error| Refusal::new(denied_code(resource), error.message))
 }
 
 /// Returns the fields `error_code` and `error_message` for a result.

@@ -13,18 +13,8 @@ pub(in crate::kafka) fn allowed_operations(caller: &Caller, resource: Resource<'
         Resource::TransactionalId(_) => &[Write, Describe],
         Resource::Cluster => &[Create, Alter, Describe, DescribeConfigs, AlterConfigs],
     };
-    let number = |operation| match operation {
-        Read => 3,
-        Write => 4,
-        Create => 5,
-        Delete => 6,
-        Alter => 7,
-        Describe => 8,
-        DescribeConfigs => 10,
-        AlterConfigs => 11,
-    };
-    let allowed = operations.iter().filter(|operation| caller.check(**operation, resource).is_ok());
-    allowed.fold(0, |bits, operation| bits | 1 << number(*operation))
+    let allowed = operations.iter().filter(|operation| caller.may(**operation, resource));
+    allowed.fold(0, |bits, operation| bits | 1 << i32::from(operation.to_pb()))
 }
 
 #[cfg(test)]

@@ -1,13 +1,15 @@
 //! Creates the topics that clients ask for, if the broker is configured to do so.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::time::Duration;
 
+use bytestring::ByteString;
 use flowstone_kafka::ErrorCode;
 use flowstone_protocol::{ErrorCode as Refusal, TopicName as ValidName};
 use futures::{StreamExt, stream};
 
 use super::view::ClientView;
+use crate::access::{Operation, Resource};
 use crate::admin::creation::{Created, Layout, NewTopic, create_topic, wait_for_leaders};
 use crate::kafka::call::Call;
 use crate::kafka::topic_names::TopicName;
@@ -18,26 +20,34 @@ const AT_ONCE: usize = 16;
 const CREATE_MAX: Duration = Duration::from_secs(15);
 
 /// Creates the topics that the client has named and that do not exist, with the default number of partitions and
-/// replicas. Waits until their partitions have leaders. Returns whether there was something to create.
-pub(super) async fn create_missing(call: &Call, view: &ClientView<'_>, named: &[TopicName]) -> bool {
+/// replicas. Waits until their partitions have leaders. Returns `None` if no topic was missing, and otherwise
+/// the names of the missing topics that the client may not create.
+pub(super) async fn create_missing(
+    call: &Call,
+    view: &ClientView<'_>,
+    named: &[TopicName],
+) -> Option<HashSet<ByteString>> {
     let config = &call.node.config;
     if !config.kafka.auto_create_topics {
-        return false;
+        return None;
     }
     let is_missing = |topic: &&TopicName| {
         topic.id.is_nil()
+            && call.may_describe(&topic.name)
             && view.topic(topic).err() == Some(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)
             && !ValidName::is_reserved(&topic.name)
     };
     let missing: Vec<&TopicName> = named.iter().filter(is_missing).take(config.limits.queries_per_request).collect();
     if missing.is_empty() {
-        return false;
+        return None;
     }
+    let may_create = |topic: &&TopicName| call.check_early(Operation::Create, Resource::Topic(&topic.name)).is_ok();
+    let (missing, denied): (Vec<_>, Vec<_>) = missing.into_iter().partition(may_create);
     let creating = stream::iter(missing).for_each_concurrent(AT_ONCE, |topic| create(call, topic));
     if tokio::time::timeout(CREATE_MAX, creating).await.is_err() {
         tracing::debug!(client = %call.client_id, "topics that a client has asked for are not ready yet");
     }
-    true
+    Some(denied.into_iter().map(|topic| topic.name.clone()).collect())
 }
 
 async fn create(call: &Call, topic: &TopicName) {

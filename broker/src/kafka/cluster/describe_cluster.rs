@@ -1,12 +1,11 @@
-//! `DescribeCluster`: the brokers and the controller.
+//! `DescribeCluster`: the brokers and the controller. It needs no permission, like the same facts in `Metadata`.
 
 use flowstone_kafka::ErrorCode;
 use flowstone_kafka::messages::{DescribeClusterBroker, DescribeClusterRequest, DescribeClusterResponse};
-use flowstone_protocol::Error;
 
 use super::allowed_operations::allowed_operations;
 use super::view::ClientView;
-use crate::access::{Operation, Resource};
+use crate::access::Resource;
 use crate::kafka::call::Call;
 
 /// The `endpoint_type` that asks for broker addresses. It is the only supported type: there are no separate controller
@@ -29,10 +28,6 @@ pub(super) async fn describe_cluster(call: &Call, request: DescribeClusterReques
             return refused(ErrorCode::MISMATCHED_ENDPOINT_TYPE, message);
         }
         _ => return refused(ErrorCode::UNSUPPORTED_ENDPOINT_TYPE, "unknown type of endpoint"),
-    }
-    let checked: Result<(), Error> = call.caller.check(Operation::Describe, Resource::Cluster);
-    if let Err(error) = checked {
-        return refused(call.code(&error), &error.message);
     }
     let view = ClientView::of(call);
     let brokers = view.brokers().filter(|(_, is_alive)| *is_alive || request.include_fenced_brokers);

@@ -32,11 +32,17 @@ pub(super) async fn metadata(call: &Call, request: MetadataRequest) -> MetadataR
         Some(named) => {
             let named = distinct(named);
             let mut view = ClientView::with_topics(call, &named).await;
-            if request.allow_auto_topic_creation && create_missing(call, &view, &named).await {
-                view = ClientView::of(call);
+            let mut not_creatable = HashSet::new();
+            if request.allow_auto_topic_creation
+                && let Some(denied) = create_missing(call, &view, &named).await
+            {
+                (view, not_creatable) = (ClientView::of(call), denied);
             }
             let topics = named.into_iter().map(|topic| match view.topic(&topic) {
                 Ok(topic) => describe(&view, topic),
+                Err(_) if not_creatable.contains(&topic.name) => {
+                    refused(call, topic, ErrorCode::TOPIC_AUTHORIZATION_FAILED)
+                }
                 Err(error_code) => refused(call, topic, error_code),
             });
             let topics = topics.collect();

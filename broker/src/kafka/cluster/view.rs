@@ -8,6 +8,7 @@ use flowstone_kafka::ErrorCode;
 use flowstone_protocol::{BrokerId, Error};
 
 use super::endpoints::{Endpoint, endpoint_of};
+use crate::access::Operation;
 use crate::admin::brokers::NO_BROKER;
 use crate::cluster_view::{ClusterView, PartitionView};
 use crate::kafka::call::Call;
@@ -87,10 +88,9 @@ impl<'a> ClientView<'a> {
             let found = self.cluster.topic(caller, &topic.name).map_err(|error: Error| self.call.code(&error))?;
             return if is_hidden(found) { Err(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION) } else { Ok(found) };
         }
-        let known = topic_id(node, topic).ok();
+        let known = self.call.permitted_topic(Operation::Describe, topic).ok();
         let name = known.and_then(|id| node.table.with(|table| table.topic(id).map(|topic| topic.name.clone())));
-        let found = name.and_then(|name| self.cluster.topic(caller, &name).ok());
-        found.filter(|topic| !is_hidden(topic)).ok_or(ErrorCode::UNKNOWN_TOPIC_ID)
+        name.and_then(|name| self.cluster.topic(caller, &name).ok()).ok_or(ErrorCode::UNKNOWN_TOPIC_ID)
     }
 
     /// Returns the partitions of a topic, in the order of their numbers.

@@ -4,9 +4,13 @@ use std::collections::HashSet;
 use std::time::Duration;
 
 use bytestring::ByteString;
+use flowstone_kafka::ErrorCode as Code;
+use flowstone_protocol::TopicId;
 use futures::StreamExt;
 use futures::stream::FuturesOrdered;
 
+use crate::access::Operation;
+use crate::kafka::call::Call;
 use crate::kafka::topic_names::{TopicName, topic_id};
 use crate::node::Node;
 
@@ -40,4 +44,15 @@ pub(super) async fn each_group<T, F: Future>(
 pub(super) async fn learn_topics(node: &Node, topics: &[TopicName]) -> bool {
     topics.iter().all(|topic| topic_id(node, topic).is_ok())
         || matches!(tokio::time::timeout(CATCH_UP_MAX, node.control.caught_up()).await, Ok(Ok(())))
+}
+
+/// Returns the id of each topic, or the code for a topic that is unknown or on which `operation` is denied.
+pub(super) fn topic_ids(call: &Call, operation: Operation, topics: &[TopicName]) -> Vec<Result<TopicId, Code>> {
+    let id = |topic: &TopicName| {
+        call.permitted_topic(operation, topic).map_err(|error| match call.topic_code(&error) {
+            Code::UNKNOWN_TOPIC_OR_PARTITION if !topic.id.is_nil() => Code::UNKNOWN_TOPIC_ID,
+            code => code,
+        })
+    };
+    topics.iter().map(id).collect()
 }

@@ -17,7 +17,6 @@ use crate::groups::calls::describe::{GroupKind, describe};
 use crate::kafka::call::Call;
 use crate::kafka::cluster::allowed_operations;
 use crate::named_partitions::by_topic;
-use crate::node::Node;
 
 /// Value of `member_type` for a member that uses the consumer protocol of KIP-848.
 const CONSUMER_MEMBER: i8 = 1;
@@ -45,7 +44,7 @@ async fn described(call: &Call, group_id: ByteString, with_operations: bool) -> 
                 group_epoch: group.epoch,
                 assignment_epoch: group.assigned_epoch,
                 assignor_name: assignor(&group.assignor).into(),
-                members: group.members.iter().map(|(id, member)| to_member(&call.node, id, member)).collect(),
+                members: group.members.iter().map(|(id, member)| to_member(call, id, member)).collect(),
                 ..base
             };
         }
@@ -56,7 +55,7 @@ async fn described(call: &Call, group_id: ByteString, with_operations: bool) -> 
     DescribedConsumerGroup { error_code, error_message: Some(why.into()), ..base }
 }
 
-fn to_member(node: &Node, id: &str, member: &Member) -> DescribedConsumerGroupMember {
+fn to_member(call: &Call, id: &str, member: &Member) -> DescribedConsumerGroupMember {
     DescribedConsumerGroupMember {
         member_id: id.into(),
         instance_id: optional(&member.instance),
@@ -66,15 +65,16 @@ fn to_member(node: &Node, id: &str, member: &Member) -> DescribedConsumerGroupMe
         client_host: client_host(&member.host),
         subscribed_topic_names: member.topics.iter().map(|name| name.as_str().into()).collect(),
         subscribed_topic_regex: optional(&member.pattern),
-        assignment: to_assignment(node, member.held()),
-        target_assignment: to_assignment(node, member.target.iter().copied()),
+        assignment: to_assignment(call, member.held()),
+        target_assignment: to_assignment(call, member.target.iter().copied()),
         member_type: CONSUMER_MEMBER,
     }
 }
 
-fn to_assignment(node: &Node, partitions: impl Iterator<Item = TopicPartition>) -> DescribedAssignment {
-    let existing = by_topic(node, partitions).into_iter().filter(|topic| !topic.name.is_empty());
-    let topics = existing.map(|topic| DescribedTopicPartitions {
+fn to_assignment(call: &Call, partitions: impl Iterator<Item = TopicPartition>) -> DescribedAssignment {
+    let visible = by_topic(&call.node, partitions).into_iter();
+    let visible = visible.filter(|topic| !topic.name.is_empty() && call.may_describe(&topic.name));
+    let topics = visible.map(|topic| DescribedTopicPartitions {
         topic_id: Uuid::from_bytes(topic.topic.to_bytes()),
         topic_name: topic.name.into(),
         partitions: topic.partitions.iter().map(|partition| partition.get()).collect(),

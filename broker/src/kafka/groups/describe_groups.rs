@@ -17,7 +17,6 @@ use crate::groups::calls::describe::{GroupActivity, GroupKind, describe};
 use crate::kafka::call::Call;
 use crate::kafka::cluster::allowed_operations;
 use crate::named_partitions::by_topic;
-use crate::node::Node;
 
 /// First version in which an unknown group is an error.
 const NOT_FOUND: i16 = 6;
@@ -31,7 +30,7 @@ pub(super) async fn describe_groups(call: &Call, request: DescribeGroupsRequest)
 async fn described(call: &Call, group_id: ByteString, with_operations: bool) -> DescribedGroup {
     let dead = || DescribedGroup { group_state: "Dead".into(), ..DescribedGroup::default() };
     let mut described = match describe(&call.node, &call.caller, &group_id).await {
-        Ok((group, activity)) => to_group(&call.node, &group, activity),
+        Ok((group, activity)) => to_group(call, &group, activity),
         Err(error) if error.code == ErrorCode::UnknownGroup && call.version < NOT_FOUND => dead(),
         Err(error) => {
             return DescribedGroup {
@@ -48,7 +47,7 @@ async fn described(call: &Call, group_id: ByteString, with_operations: bool) -> 
     DescribedGroup { group_id, ..described }
 }
 
-fn to_group(node: &Node, group: &Group, activity: GroupActivity) -> DescribedGroup {
+fn to_group(call: &Call, group: &Group, activity: GroupActivity) -> DescribedGroup {
     // The protocol and the assignments of a classic group are not valid during a round.
     let is_stable = activity == GroupActivity::Stable;
     let protocol = match &group.classic {
@@ -60,7 +59,7 @@ fn to_group(node: &Node, group: &Group, activity: GroupActivity) -> DescribedGro
         let (member_metadata, member_assignment) = match group.classic {
             Some(_) if is_stable => (member.metadata.clone(), member.assignment.clone()),
             Some(_) => Default::default(),
-            None => in_consumer_format(node, member),
+            None => in_consumer_format(call, member),
         };
         DescribedGroupMember {
             member_id: (&**id).into(),
@@ -81,8 +80,9 @@ fn to_group(node: &Node, group: &Group, activity: GroupActivity) -> DescribedGro
 }
 
 /// Encodes a member's subscription and assignment in version 0, which every client can decode.
-fn in_consumer_format(node: &Node, member: &Member) -> (Bytes, Bytes) {
-    let held = by_topic(node, member.held()).into_iter().filter(|topic| !topic.name.is_empty());
+fn in_consumer_format(call: &Call, member: &Member) -> (Bytes, Bytes) {
+    let held = by_topic(&call.node, member.held()).into_iter();
+    let held = held.filter(|topic| !topic.name.is_empty() && call.may_describe(&topic.name));
     let held = held.map(|topic| ConsumerProtocolTopicPartitions {
         topic: topic.name.into(),
         partitions: topic.partitions.iter().map(|partition| partition.get()).collect(),

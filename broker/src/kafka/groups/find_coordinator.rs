@@ -6,10 +6,12 @@ use flowstone_kafka::ErrorCode as Code;
 use flowstone_kafka::messages::{Coordinator, FindCoordinatorRequest, FindCoordinatorResponse};
 use flowstone_protocol::ErrorCode;
 
+use crate::access::{Operation, Resource};
 use crate::coordinator_routing::locate;
 use crate::coordinator_topics::known_or_requested;
 use crate::kafka::call::Call;
 use crate::kafka::cluster::{Endpoint, endpoint};
+use crate::kafka::permissions::denied_code;
 
 /// First version whose requests can have several keys.
 const SEVERAL: i16 = 4;
@@ -20,7 +22,7 @@ pub(super) async fn find_coordinator(call: &Call, request: FindCoordinatorReques
             Coordinator { key, node_id: broker, host, port, ..Coordinator::default() }
         }
         Err((error_code, why)) => {
-            let error_message = Some(ByteString::from_static(why));
+            let error_message = Some(why);
             Coordinator { key, node_id: -1, host: ByteString::new(), port: -1, error_code, error_message }
         }
     };
@@ -32,18 +34,21 @@ pub(super) async fn find_coordinator(call: &Call, request: FindCoordinatorReques
     FindCoordinatorResponse { node_id, host, port, error_code, error_message, ..FindCoordinatorResponse::default() }
 }
 
-fn found(call: &Call, key_type: i8, key: &str) -> Result<Endpoint, (Code, &'static str)> {
-    let (kind, denied) = match key_type {
-        0 => (InternalTopic::Groups, Code::GROUP_AUTHORIZATION_FAILED),
-        1 => (InternalTopic::Transactions, Code::TRANSACTIONAL_ID_AUTHORIZATION_FAILED),
-        _ => return Err((Code::INVALID_REQUEST, "only groups and transactions have coordinators")),
+fn found(call: &Call, key_type: i8, key: &str) -> Result<Endpoint, (Code, ByteString)> {
+    let refused = |code, why| (code, ByteString::from_static(why));
+    let (kind, resource) = match key_type {
+        0 => (InternalTopic::Groups, Resource::Group(key)),
+        1 => (InternalTopic::Transactions, Resource::TransactionalId(key)),
+        _ => return Err(refused(Code::INVALID_REQUEST, "only groups and transactions have coordinators")),
     };
-    let located =
-        known_or_requested(&call.node, kind).and_then(|topic| locate(&call.node, &call.caller, kind, topic, key).1);
+    // The permission comes first, so that a denied client does not start the creation of the internal topic.
+    let topic = call.check_early(Operation::Describe, resource).and_then(|()| known_or_requested(&call.node, kind));
+    let located = topic.and_then(|topic| locate(&call.node, &call.caller, kind, topic, key).1);
     let (broker, _) = located.map_err(|error| match error.code {
-        ErrorCode::PermissionDenied => (denied, "permission denied"),
-        _ => (Code::COORDINATOR_NOT_AVAILABLE, "no coordinator is elected yet; try again"),
+        ErrorCode::PermissionDenied => (denied_code(resource), error.message.into()),
+        _ => refused(Code::COORDINATOR_NOT_AVAILABLE, "no coordinator is elected yet; try again"),
     })?;
-    endpoint(call, broker)
-        .ok_or((Code::COORDINATOR_NOT_AVAILABLE, "the coordinator lacks this listener; check its `listen.kafka`"))
+    endpoint(call, broker).ok_or_else(|| {
+        refused(Code::COORDINATOR_NOT_AVAILABLE, "the coordinator lacks this listener; check its `listen.kafka`")
+    })
 }

@@ -10,20 +10,18 @@ use flowstone_kafka::messages::{
 };
 use flowstone_protocol::{LeaderEpoch, Offset, PartitionId, TopicId, TopicPartition};
 
-use super::batches::learn_topics;
+use super::batches::{learn_topics, topic_ids};
+use crate::access::Operation;
 use crate::groups::calls::offsets::{OffsetCommit, commit_as};
 use crate::kafka::call::Call;
 use crate::kafka::membership::refusals;
-use crate::kafka::topic_names::{TopicName, topic_id};
-
-/// First version that names topics by id.
-const BY_ID: i16 = 10;
+use crate::kafka::topic_names::TopicName;
 
 pub(super) async fn offset_commit(call: &Call, request: OffsetCommitRequest) -> OffsetCommitResponse {
     let names: Vec<_> =
         request.topics.iter().map(|topic| TopicName { name: topic.name.clone(), id: topic.topic_id }).collect();
     learn_topics(&call.node, &names).await;
-    let ids: Vec<_> = names.iter().map(|name| topic_id(&call.node, name).ok()).collect();
+    let ids = topic_ids(call, Operation::Read, &names);
     let sender = Sender {
         member: &request.member_id,
         instance: request.group_instance_id.as_deref().unwrap_or_default(),
@@ -32,18 +30,17 @@ pub(super) async fn offset_commit(call: &Call, request: OffsetCommitRequest) -> 
     let offsets = parse_offsets(&request, &ids);
     let wanted = OffsetCommit { group: request.group_id.to_string(), member: None, offsets, transaction: None };
     let (refused, others) = match commit_as(&call.node, &call.caller, sender, wanted).await {
-        Ok(refused) => (refused.iter().map(|(tp, error)| (*tp, call.code(error))).collect(), Code::NONE),
+        Ok(refused) => (refused.iter().map(|(tp, error)| (*tp, call.topic_code(error))).collect(), Code::NONE),
         Err(refusal) => (HashMap::new(), refusals::code(call, &refusal)),
     };
-    let code = |id: Option<TopicId>, partition: i32| match id {
-        Some(id) => match refused.get(&TopicPartition::new(id, PartitionId::new(partition))).copied().unwrap_or(others)
-        {
+    let code = |id: Result<TopicId, Code>, partition: i32| match id {
+        _ if others == Code::GROUP_AUTHORIZATION_FAILED => others,
+        Ok(id) => match refused.get(&TopicPartition::new(id, PartitionId::new(partition))).copied().unwrap_or(others) {
             // Clients know another code for a commit that is too large.
             Code::MESSAGE_TOO_LARGE | Code::GROUP_MAX_SIZE_REACHED => Code::INVALID_COMMIT_OFFSET_SIZE,
             code => code,
         },
-        None if call.version >= BY_ID => Code::UNKNOWN_TOPIC_ID,
-        None => Code::UNKNOWN_TOPIC_OR_PARTITION,
+        Err(code) => code,
     };
     let topics = request.topics.into_iter().zip(ids).map(|(topic, id)| {
         let partitions = topic.partitions.iter().map(|partition| OffsetCommitResponsePartition {
@@ -55,12 +52,12 @@ pub(super) async fn offset_commit(call: &Call, request: OffsetCommitRequest) -> 
     OffsetCommitResponse { topics: topics.collect(), ..OffsetCommitResponse::default() }
 }
 
-/// Extracts the offsets to commit. `ids` holds the id of each topic in the request; unknown topics (`None`) are
+/// Extracts the offsets to commit. `ids` holds the id of each topic in the request; topics without one are
 /// skipped. If a partition is repeated, its last offset wins.
-fn parse_offsets(request: &OffsetCommitRequest, ids: &[Option<TopicId>]) -> Vec<(TopicPartition, NewOffset)> {
+fn parse_offsets(request: &OffsetCommitRequest, ids: &[Result<TopicId, Code>]) -> Vec<(TopicPartition, NewOffset)> {
     let mut offsets = BTreeMap::new();
     for (topic, id) in request.topics.iter().zip(ids) {
-        let Some(id) = *id else { continue };
+        let Ok(id) = *id else { continue };
         for partition in &topic.partitions {
             let offset = NewOffset {
                 offset: Offset::new(partition.committed_offset),

@@ -7,19 +7,20 @@ use flowstone_kafka::messages::{
 use flowstone_protocol::{ErrorCode, PartitionId, TopicId, TopicPartition};
 use uuid::Uuid;
 
-use super::batches::learn_topics;
+use super::batches::{learn_topics, topic_ids};
+use crate::access::Operation;
 use crate::groups::calls::delete_offsets::delete_offsets;
 use crate::kafka::call::Call;
-use crate::kafka::topic_names::{TopicName, topic_id};
+use crate::kafka::topic_names::TopicName;
 
 pub(super) async fn offset_delete(call: &Call, request: OffsetDeleteRequest) -> OffsetDeleteResponse {
     let names: Vec<_> =
         request.topics.iter().map(|topic| TopicName { name: topic.name.clone(), id: Uuid::nil() }).collect();
     learn_topics(&call.node, &names).await;
-    let ids: Vec<_> = names.iter().map(|name| topic_id(&call.node, name).ok()).collect();
-    let tp = |id: Option<TopicId>, index: i32| id.map(|id| TopicPartition::new(id, PartitionId::new(index)));
+    let ids = topic_ids(call, Operation::Read, &names);
+    let tp = |id: Result<TopicId, Code>, index: i32| id.map(|id| TopicPartition::new(id, PartitionId::new(index)));
     let wanted = (request.topics.iter().zip(&ids))
-        .flat_map(|(topic, id)| topic.partitions.iter().filter_map(|partition| tp(*id, partition.partition_index)))
+        .flat_map(|(topic, id)| topic.partitions.iter().filter_map(|partition| tp(*id, partition.partition_index).ok()))
         .collect();
     let refused = match delete_offsets(&call.node, &call.caller, &request.group_id, wanted).await {
         Ok(refused) => refused,
@@ -28,12 +29,12 @@ pub(super) async fn offset_delete(call: &Call, request: OffsetDeleteRequest) -> 
     let code = |tp: TopicPartition| match refused.get(&tp) {
         None => Code::NONE,
         Some(error) if error.code == ErrorCode::GroupNotEmpty => Code::GROUP_SUBSCRIBED_TO_TOPIC,
-        Some(error) => call.code(error),
+        Some(error) => call.topic_code(error),
     };
     let topics = request.topics.into_iter().zip(ids).map(|(topic, id)| {
         let partitions = topic.partitions.iter().map(|partition| OffsetDeleteResponsePartition {
             partition_index: partition.partition_index,
-            error_code: tp(id, partition.partition_index).map_or(Code::UNKNOWN_TOPIC_OR_PARTITION, code),
+            error_code: tp(id, partition.partition_index).map_or_else(|refused| refused, code),
         });
         OffsetDeleteResponseTopic { partitions: partitions.collect(), name: topic.name }
     });

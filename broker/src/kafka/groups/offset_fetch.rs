@@ -12,10 +12,11 @@ use flowstone_kafka::messages::{
 use flowstone_protocol::{PartitionId, TopicId, TopicPartition};
 use uuid::Uuid;
 
-use super::batches::{each_group, learn_topics};
+use super::batches::{each_group, learn_topics, topic_ids};
+use crate::access::Operation;
 use crate::groups::calls::offsets::{Fetched, IfPending, OffsetFetch, fetch};
 use crate::kafka::call::Call;
-use crate::kafka::topic_names::{TopicName, topic_id};
+use crate::kafka::topic_names::TopicName;
 use crate::named_partitions::by_topic;
 
 /// First version whose response has an error code for the whole group.
@@ -74,18 +75,19 @@ async fn of_topics(
         // The group may have offsets in the unknown topic. "No offset" would make the consumer skip or repeat records.
         return Err(Code::COORDINATOR_LOAD_IN_PROGRESS);
     }
-    let ids: Vec<_> = names.iter().map(|name| topic_id(&call.node, name).ok()).collect();
+    let ids = topic_ids(call, Operation::Describe, &names);
     let mut partitions = HashSet::new();
     for (topic, id) in topics.iter_mut().zip(&ids) {
         // A repeated partition is answered once, because its metadata may be large.
-        topic.partition_indexes.retain(|index| id.is_none_or(|id| partitions.insert(tp(id, *index))));
+        topic.partition_indexes.retain(|index| id.ok().is_none_or(|id| partitions.insert(tp(id, *index))));
     }
     let mut offsets =
         fetched(call, OffsetFetch { partitions: Some(partitions.into_iter().collect()), ..wanted }).await?;
     let unknown = if call.version >= BY_ID { Code::UNKNOWN_TOPIC_ID } else { Code::NONE };
     let topics = topics.iter().zip(ids).map(|(topic, id)| {
-        to_topic(topic, |index| {
-            id.and_then(|id| offsets.remove(&tp(id, index))).unwrap_or_else(|| no_offset(index, unknown))
+        to_topic(topic, |index| match id {
+            Err(code @ Code::TOPIC_AUTHORIZATION_FAILED) => no_offset(index, code),
+            _ => id.ok().and_then(|id| offsets.remove(&tp(id, index))).unwrap_or_else(|| no_offset(index, unknown)),
         })
     });
     Ok(topics.collect())
@@ -131,7 +133,7 @@ fn to_partition(call: &Call, (tp, offset): Fetched) -> OffsetFetchResponsePartit
             error_code: Code::NONE,
         },
         Ok(None) => no_offset(partition_index, Code::NONE),
-        Err(error) => no_offset(partition_index, call.code(&error)),
+        Err(error) => no_offset(partition_index, call.topic_code(&error)),
     }
 }
 

@@ -14,9 +14,12 @@ use flowstone_protocol::{Error, ErrorCode, PartitionId, TopicId, TopicPartition}
 use uuid::Uuid;
 
 use super::join_group::client_id;
+use crate::access::{Operation, Resource};
 use crate::groups::calls::members::REBALANCE_TIMEOUT_MAX;
 use crate::groups::calls::polling::{Heartbeat, MemberResponse, heartbeat, join, leave};
 use crate::kafka::call::Call;
+use crate::kafka::permissions::denied_code;
+use crate::names::repeated;
 
 /// Member epoch with which a heartbeat asks to join the group.
 const JOINS: i32 = 0;
@@ -65,6 +68,7 @@ async fn handled(
     if request.member_id.is_empty() && (request.member_epoch != JOINS || call.version > 0) {
         return invalid("the member id is empty");
     }
+    check_subscription(call, &request)?;
     let member: Arc<str> = match &*request.member_id {
         "" => Uuid::new_v4().to_string().into(),
         id => id.into(),
@@ -100,6 +104,19 @@ async fn handled(
     })
 }
 
+/// Refuses a subscription to a topic that the caller may not describe, with the code for a denied topic. A denied group
+/// is reported first.
+fn check_subscription(call: &Call, request: &ConsumerGroupHeartbeatRequest) -> Result<(), Refused> {
+    let Some(topics) = request.subscribed_topic_names.as_ref().filter(|_| request.member_epoch >= JOINS) else {
+        return Ok(());
+    };
+    let refused = |resource, error: Error| (denied_code(resource), error.message);
+    let group = Resource::Group(repeated(&request.group_id));
+    call.check_early(Operation::Read, group).map_err(|error| refused(group, error))?;
+    let mut topics = topics.iter().map(|name| Resource::Topic(repeated(name)));
+    topics.try_for_each(|topic| call.check_early(Operation::Describe, topic).map_err(|error| refused(topic, error)))
+}
+
 fn parse_join(call: &Call, request: ConsumerGroupHeartbeatRequest, member: Arc<str>) -> Result<Join, Refused> {
     let assignor = match request.server_assignor.as_deref() {
         None | Some("") => "",
@@ -119,6 +136,7 @@ fn parse_join(call: &Call, request: ConsumerGroupHeartbeatRequest, member: Arc<s
         instance: request.instance_id.unwrap_or_default().to_string(),
         client_id: client_id(call),
         host: String::new(),
+        identity: None,
         rack: request.rack_id.unwrap_or_default().to_string(),
         subscription: Subscription {
             topics: names(request.subscribed_topic_names).unwrap_or_default(),

@@ -24,7 +24,8 @@ pub(super) async fn join_group(call: &Call, request: JoinGroupRequest) -> JoinGr
     let (group, member, parsed) = (request.group_id.to_string(), request.member_id.to_string(), parse(call, &request));
     // Frees the frame before the wait for the other members.
     drop(request);
-    match join(&call.node, &call.caller, &group, parsed).await {
+    let joined = call.unless_revoked(join(&call.node, &call.caller, &group, parsed)).await;
+    match joined.unwrap_or_else(|error| Err(error.into())) {
         Ok(joined) => to_response(joined),
         Err(refusal) => JoinGroupResponse {
             error_code: code(call, &refusal),

@@ -23,7 +23,8 @@ pub(super) async fn sync_group(call: &Call, request: SyncGroupRequest) -> SyncGr
         protocol: request.protocol_name.as_deref().map(str::to_owned),
         assignments: assignments.collect(),
     };
-    match sync(&call.node, &call.caller, &request.group_id, asked).await {
+    let synced = call.unless_revoked(sync(&call.node, &call.caller, &request.group_id, asked)).await;
+    match synced.unwrap_or_else(|error| Err(error.into())) {
         Ok(synced) => SyncGroupResponse {
             protocol_type: Some(synced.protocol_type.into()),
             protocol_name: Some(synced.protocol.into()),

@@ -2,6 +2,7 @@
 //!
 //! The broker keeps no fetch sessions. It answers with session id 0, so clients name all partitions in every request.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -14,9 +15,11 @@ use flowstone_protocol::{Error, Offset, TopicPartition};
 
 use super::batches::records;
 use super::reading::{READ_COMMITTED, code, exceeds, known_epoch, partition_of};
+use crate::access::{Operation, Resource, Usage};
 use crate::kafka::call::Call;
 use crate::kafka::cluster::{Endpoint, endpoint};
-use crate::kafka::topic_names::{TopicName, topic_id};
+use crate::kafka::throttle::Throttle;
+use crate::kafka::topic_names::TopicName;
 use crate::metrics::Api;
 use crate::records::leader_epoch::Refusal;
 use crate::records::poll::{Content, PollFrom, PollSettings, Polled, poll};
@@ -36,9 +39,15 @@ pub(super) async fn fetch(call: &Call, request: FetchRequest) -> FetchResponse {
     if exceeds(call, count, call.node.config.limits.fetch_partitions, "limits.fetch_partitions") {
         return response(&request, std::iter::repeat_with(|| refused(ErrorCode::INVALID_REQUEST)));
     }
+    // As in Kafka, a client that is over its quota gets no partitions at all. Otherwise it could get more records by
+    // opening a new connection in place of pausing.
+    let owed = Throttle::charge(&call.caller, Usage::BytesOut, 0);
+    if owed.is_set() {
+        return FetchResponse { throttle_time_ms: owed.ms().max(1), ..FetchResponse::default() };
+    }
     let (settings, positions) = (settings(call, &request), positions(call, &request));
     let partitions: Vec<_> = positions.iter().map(|from| from.as_ref().ok().map(|from| from.tp)).collect();
-    let results = poll(&call.node, &call.caller, &settings, positions).await;
+    let results = poll_permitted(call, &settings, positions, &partitions).await;
     let mut node_endpoints = Vec::new();
     let answers = results.into_iter().zip(partitions).map(|(result, tp)| {
         let error_code = match result {
@@ -51,7 +60,38 @@ pub(super) async fn fetch(call: &Call, request: FetchRequest) -> FetchResponse {
         FetchablePartitionResponse { current_leader: hint.unwrap_or_default(), ..refused(error_code) }
     });
     let response = response(&request, answers);
-    FetchResponse { node_endpoints, ..response }
+    let answers = response.responses.iter().flat_map(|topic| &topic.partitions);
+    let bytes = answers.filter_map(|answer| answer.records.as_ref()).map(Bytes::len).sum();
+    let throttle_time_ms = Throttle::charge(&call.caller, Usage::BytesOut, bytes).ms();
+    FetchResponse { node_endpoints, throttle_time_ms, ..response }
+}
+
+/// Reads from `positions`, whose partitions are `partitions`. Returns no records to a client that has lost its login or
+/// its permission while it waited for them.
+async fn poll_permitted(
+    call: &Call,
+    settings: &PollSettings,
+    positions: Vec<Result<PollFrom, Error>>,
+    partitions: &[Option<TopicPartition>],
+) -> Vec<Result<Polled, Refusal>> {
+    let Call { node, caller, .. } = call;
+    let rules = node.access.rules();
+    let mut results = match call.unless_revoked(poll(node, caller, settings, positions)).await {
+        Ok(results) => results,
+        Err(error) => return partitions.iter().map(|_| Err(error.clone().into())).collect(),
+    };
+    if !Arc::ptr_eq(&rules, &node.access.rules()) {
+        for (result, tp) in results.iter_mut().zip(partitions) {
+            let topic = tp.and_then(|tp| node.table.with(|table| table.topic(tp.topic).cloned()));
+            let Some(topic) = topic.filter(|_| result.is_ok()) else { continue };
+            let checked =
+                caller.still_valid().and_then(|()| call.check_early(Operation::Read, Resource::Topic(&topic.name)));
+            if let Err(error) = checked {
+                *result = Err(error.into());
+            }
+        }
+    }
+    results
 }
 
 fn settings(call: &Call, request: &FetchRequest) -> PollSettings {
@@ -70,7 +110,7 @@ fn settings(call: &Call, request: &FetchRequest) -> PollSettings {
 fn positions(call: &Call, request: &FetchRequest) -> Vec<Result<PollFrom, Error>> {
     let mut positions = Vec::new();
     for topic in &request.topics {
-        let id = topic_id(&call.node, &TopicName { name: topic.topic.clone(), id: topic.topic_id });
+        let id = call.permitted_topic(Operation::Read, &TopicName { name: topic.topic.clone(), id: topic.topic_id });
         positions.extend(topic.partitions.iter().map(|asked| {
             Ok(PollFrom {
                 tp: partition_of(&id, asked.partition)?,

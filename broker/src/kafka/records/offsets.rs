@@ -15,6 +15,7 @@ use tokio::time::{Instant, timeout_at};
 use uuid::Uuid;
 
 use super::reading::{READ_COMMITTED, code, exceeds, known_epoch, partition_of};
+use crate::access::Operation;
 use crate::kafka::call::Call;
 use crate::kafka::topic_names::{TopicName, topic_id};
 use crate::records::offsets::{QUERIES_AT_ONCE, look_up_at_leader};
@@ -121,9 +122,8 @@ async fn look_up_all(
     if exceeds(call, lookups.len(), node.config.limits.queries_per_request, "limits.queries_per_request") {
         return vec![Err(ErrorCode::INVALID_REQUEST); lookups.len()];
     }
-    let tp = |lookup: &Lookup<'_>| {
-        partition_of(&topic_id(node, &TopicName { name: lookup.topic.clone(), id: Uuid::nil() }), lookup.partition)
-    };
+    let topic = |lookup: &Lookup<'_>| TopicName { name: lookup.topic.clone(), id: Uuid::nil() };
+    let tp = |lookup: &Lookup<'_>| partition_of(&topic_id(node, &topic(lookup)), lookup.partition);
     if !lookups.iter().all(|lookup| tp(lookup).is_ok_and(|tp| is_known(node, tp))) {
         // Another broker may have created the partition a moment ago.
         node.control.caught_up_soon().await;
@@ -132,7 +132,8 @@ async fn look_up_all(
     let results = stream::iter(0..lookups.len()).map(|at| {
         let lookup = &lookups[at];
         async move {
-            let tp = tp(lookup).map_err(|error| call.code(&error))?;
+            let topic = call.permitted_topic(Operation::Describe, &topic(lookup));
+            let tp = partition_of(&topic, lookup.partition).map_err(|error| call.code(&error))?;
             let epoch = known_epoch(lookup.current_leader_epoch);
             match timeout_at(deadline, look_up_at_leader(node, caller, tp, epoch, lookup.query?, committed)).await {
                 Ok(found) => found.map_err(|refusal| code(call, &refusal)),

@@ -25,9 +25,10 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use self::refusals::Refusals;
+use crate::access::{Operation, Resource};
 use crate::kafka::call::Call;
 use crate::kafka::cluster::{Endpoint, endpoint};
-use crate::kafka::topic_names::{TopicName, topic_id};
+use crate::kafka::topic_names::TopicName;
 use crate::kafka::transactions::version::transaction_version;
 use crate::net::buffer_space::Reserved;
 use crate::partitions::open::LocalReplica;
@@ -94,6 +95,13 @@ impl Producing {
         Self { writer, waiting: VecDeque::new(), preparing: None, refusals: Arc::default() }
     }
 
+    /// Passes all further batches to `writer`, because the connection has a new caller. Batches that still wait are
+    /// dropped. Their requests have timed out, since a login begins only after all requests are answered.
+    pub(in crate::kafka) fn replace_writer(&mut self, writer: Writer<Sender>) {
+        (self.writer, self.preparing) = (writer, None);
+        self.waiting.clear();
+    }
+
     /// Function that the connection's [`Writer`] calls with each result.
     pub(in crate::kafka) fn answer(sender: Sender, result: Result<Produced, Error>) {
         sender.batches.answer(sender.at, result);
@@ -142,24 +150,33 @@ impl Producing {
         let transactional_id = match request.transactional_id.as_deref() {
             None | Some("") => Ok(String::new()),
             // Checked here already, because each batch gets a copy.
-            Some(id) => check_id(id).map(|()| id.to_owned()),
+            Some(id) => check_id(id)
+                .and_then(|()| call.check_early(Operation::Write, Resource::TransactionalId(id)))
+                .map(|()| id.to_owned()),
+        };
+        let common_code = match (&acks, &transactional_id) {
+            (Err(_), _) => Some(ErrorCode::INVALID_REQUIRED_ACKS),
+            (_, Err(error)) if error.code == Problem::PermissionDenied => {
+                Some(ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED)
+            }
+            _ => None,
         };
         let version = transaction_version(&call);
         let mut topics = Vec::with_capacity(request.topic_data.len());
         let mut at = 0;
         for topic in request.topic_data {
             let name = TopicName { name: topic.name, id: topic.topic_id };
-            let id = topic_id(&call.node, &name);
+            let id = call.permitted_topic(Operation::Write, &name);
             let mut partitions = Vec::with_capacity(topic.partition_data.len());
             for partition in topic.partition_data {
                 let place = PartitionId::new(partition.index);
                 let sender = Sender { batches: Arc::clone(&batches), at };
                 at += 1;
                 let checked = acks.clone().and_then(|acks| {
-                    Ok((acks, id.clone()?, transactional_id.clone()?, batch(&call, partition.records)?))
+                    Ok((acks, transactional_id.clone()?, id.clone()?, batch(&call, partition.records)?))
                 });
                 match checked {
-                    Ok((acks, topic, transactional_id, batch)) => {
+                    Ok((acks, transactional_id, topic, batch)) => {
                         let tp = TopicPartition { topic, partition: place };
                         partitions.push((partition.index, Some(tp)));
                         let write = Write { sender, tp, acks, transactional_id, version, batch };
@@ -181,7 +198,7 @@ impl Producing {
                 drop(tokio::time::timeout(timeout, batches.done.notified()).await);
             }
             let results = std::mem::take(&mut batches.state.lock().results);
-            written(&call, topics, results, acks.is_ok(), &mut refusals.lock())
+            written(&call, topics, results, common_code, &mut refusals.lock())
         }
     }
 }
@@ -210,11 +227,13 @@ fn batch(call: &Call, records: Option<Bytes>) -> Result<Bytes, Error> {
 /// A topic of a request, and its partitions with their numbers. The second value is `None` for a refused partition.
 type Topic = (TopicName, Vec<(i32, Option<TopicPartition>)>);
 
+/// Builds the response from the results of the batches. `common_code` is the error code of all batches, if the request
+/// as a whole was refused.
 fn written(
     call: &Call,
     topics: Vec<Topic>,
     results: Vec<Option<Result<Produced, Error>>>,
-    has_valid_acks: bool,
+    common_code: Option<ErrorCode>,
     refusals: &mut Refusals,
 ) -> Written {
     let mut results = results.into_iter();
@@ -238,7 +257,7 @@ fn written(
                     ..PartitionProduceResponse::default()
                 },
                 Err(error) => {
-                    let error_code = if has_valid_acks { call.code(&error) } else { ErrorCode::INVALID_REQUIRED_ACKS };
+                    let error_code = common_code.unwrap_or_else(|| call.code(&error));
                     let refused = PartitionProduceResponse {
                         index,
                         error_code,

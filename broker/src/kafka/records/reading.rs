@@ -1,7 +1,7 @@
 //! Conversions of request fields and errors, shared by `Fetch`, `ListOffsets` and `OffsetForLeaderEpoch`.
 
 use flowstone_kafka::{ApiKey, ErrorCode};
-use flowstone_protocol::{Error, ErrorCode as Problem, LeaderEpoch, PartitionId, TopicId, TopicPartition};
+use flowstone_protocol::{Error, LeaderEpoch, PartitionId, TopicId, TopicPartition};
 
 use crate::kafka::call::Call;
 use crate::records::leader_epoch::Refusal;
@@ -35,8 +35,6 @@ pub(super) fn code(call: &Call, refusal: &Refusal) -> ErrorCode {
         Refusal::OlderEpoch => ErrorCode::FENCED_LEADER_EPOCH,
         Refusal::NewerEpoch => ErrorCode::UNKNOWN_LEADER_EPOCH,
         Refusal::FollowerBehind => ErrorCode::OFFSET_NOT_AVAILABLE,
-        // Kafka's clients do not see the metadata log.
-        Refusal::Failed(error) if error.code == Problem::InternalTopic => ErrorCode::UNKNOWN_TOPIC_OR_PARTITION,
         Refusal::Failed(error) => match call.code(error) {
             // Clients know this code from version 6 on.
             ErrorCode::KAFKA_STORAGE_ERROR if call.api == ApiKey::Fetch && call.version < 6 => {

@@ -10,6 +10,7 @@ use flowstone_kafka::messages::{
 use flowstone_protocol::{ErrorCode, PartitionId};
 
 use super::version::transaction;
+use crate::access::{Operation, Resource};
 use crate::kafka::call::Call;
 use crate::transactions::announce::{self, NotAdded};
 
@@ -33,8 +34,7 @@ pub(super) async fn add_partitions_to_txn(
     let mut errors = errors.into_iter();
     let mut result = |partition_index| {
         let partition_error_code = match errors.next().flatten() {
-            Some(error) if error.code == ErrorCode::PermissionDenied => Code::TOPIC_AUTHORIZATION_FAILED,
-            Some(error) => call.code(&error),
+            Some(error) => call.topic_code(&error),
             None => common,
         };
         AddPartitionsToTxnPartitionResult { partition_index, partition_error_code }
@@ -49,8 +49,11 @@ pub(super) async fn add_partitions_to_txn(
 pub(super) async fn add_offsets_to_txn(call: &Call, request: AddOffsetsToTxnRequest) -> AddOffsetsToTxnResponse {
     let transaction = transaction(call, &request.transactional_id, request.producer_id, request.producer_epoch);
     let added = announce::group(&call.node, &call.caller, &transaction, &request.group_id).await;
-    AddOffsetsToTxnResponse {
-        throttle_time_ms: 0,
-        error_code: added.err().map_or(Code::NONE, |error| call.code(&error)),
-    }
+    let owns_id = || call.caller.may(Operation::Write, Resource::TransactionalId(&request.transactional_id));
+    let error_code = match added {
+        Ok(()) => Code::NONE,
+        Err(error) if error.code == ErrorCode::PermissionDenied && owns_id() => Code::GROUP_AUTHORIZATION_FAILED,
+        Err(error) => call.code(&error),
+    };
+    AddOffsetsToTxnResponse { throttle_time_ms: 0, error_code }
 }

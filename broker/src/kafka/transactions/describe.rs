@@ -66,7 +66,8 @@ fn described(call: &Call, transactional_id: ByteString, found: Described) -> Des
     let Described { listed, partitions, pending_markers, .. } = found;
     let partitions = Vec::from_iter(if listed.stage.is_preparing() { pending_markers } else { partitions });
     let topics = partitions.chunk_by(|a, b| a.topic == b.topic).filter_map(|of_topic| {
-        let topic = call.node.table.with(|table| Some(ByteString::from(&*table.topic(of_topic[0].topic)?.name)))?;
+        let topic = call.node.table.with(|table| Some(ByteString::from(&*table.topic(of_topic[0].topic)?.name)));
+        let topic = topic.filter(|topic| call.may_describe(topic))?;
         Some(DescribedTransactionTopic { topic, partitions: of_topic.iter().map(|tp| tp.partition.get()).collect() })
     });
     DescribedTransaction {

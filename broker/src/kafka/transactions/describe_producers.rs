@@ -9,8 +9,9 @@ use flowstone_kafka::messages::{
 use flowstone_protocol::{Offset, PartitionId, TopicPartition};
 use uuid::Uuid;
 
+use crate::access::Operation;
 use crate::kafka::call::Call;
-use crate::kafka::topic_names::{TopicName, topic_id};
+use crate::kafka::topic_names::TopicName;
 use crate::transactions::producers;
 
 /// Soft limit on the producers in one response. Once it is reached, the remaining partitions get a retriable error.
@@ -23,7 +24,7 @@ pub(super) async fn describe_producers(call: &Call, request: DescribeProducersRe
     let mut topics = Vec::with_capacity(request.topics.len());
     for topic in request.topics {
         let name = TopicName { name: topic.name, id: Uuid::nil() };
-        let id = topic_id(&call.node, &name).map_err(|error| call.code(&error));
+        let id = call.permitted_topic(Operation::Read, &name).map_err(|error| call.code(&error));
         let mut partitions = Vec::new();
         for partition_index in topic.partition_indexes.into_iter().take(partitions_left) {
             let found = match id.map(|id| TopicPartition::new(id, PartitionId::new(partition_index))) {

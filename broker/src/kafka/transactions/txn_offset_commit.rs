@@ -9,16 +9,48 @@ use flowstone_kafka::messages::{
     TxnOffsetCommitRequest, TxnOffsetCommitRequestTopic, TxnOffsetCommitResponse, TxnOffsetCommitResponsePartition,
     TxnOffsetCommitResponseTopic,
 };
-use flowstone_protocol::{ErrorCode, LeaderEpoch, Offset, PartitionId, TopicId, TopicPartition};
+use flowstone_protocol::{LeaderEpoch, Offset, PartitionId, TopicId, TopicPartition};
+use uuid::Uuid;
 
 use super::version::transaction;
+use crate::access::{Operation, Resource};
 use crate::groups::calls::offsets::{OffsetCommit, commit_as};
 use crate::kafka::call::Call;
 use crate::kafka::membership::refusals;
+use crate::kafka::permissions::denied_code;
+use crate::kafka::topic_names::TopicName;
+use crate::names::repeated;
 
 pub(super) async fn txn_offset_commit(call: &Call, request: TxnOffsetCommitRequest) -> TxnOffsetCommitResponse {
     let ids = topic_ids(call, &request.topics);
-    let offsets = offsets(call, &request.topics, &ids);
+    let committed = commit(call, &request, offsets(call, &request.topics, &ids)).await;
+    let code = |id: Result<TopicId, Code>, index| match (&committed, id) {
+        (Err(code @ (Code::TRANSACTIONAL_ID_AUTHORIZATION_FAILED | Code::GROUP_AUTHORIZATION_FAILED)), _) => *code,
+        (_, Err(code)) => code,
+        (Err(code), Ok(_)) => *code,
+        // Producers repeat the request after this code, so the metadata of this broker may lag.
+        (Ok(codes), Ok(id)) => {
+            *codes.get(&TopicPartition::new(id, PartitionId::new(index))).unwrap_or(&Code::UNKNOWN_TOPIC_OR_PARTITION)
+        }
+    };
+    let topics = request.topics.into_iter().zip(ids).map(|(topic, id)| {
+        let partitions = topic.partitions.iter().map(|partition| {
+            let partition_index = partition.partition_index;
+            TxnOffsetCommitResponsePartition { partition_index, error_code: code(id, partition_index) }
+        });
+        TxnOffsetCommitResponseTopic { name: topic.name, partitions: partitions.collect() }
+    });
+    TxnOffsetCommitResponse { throttle_time_ms: 0, topics: topics.collect() }
+}
+
+/// Commits `offsets`. Returns the code for each of their partitions, or one code for the whole request.
+async fn commit(
+    call: &Call,
+    request: &TxnOffsetCommitRequest,
+    offsets: BTreeMap<TopicPartition, NewOffset>,
+) -> Result<HashMap<TopicPartition, Code>, Code> {
+    let id = Resource::TransactionalId(repeated(&request.transactional_id));
+    call.check_early(Operation::Write, id).map_err(|_| denied_code(id))?;
     let mut codes: HashMap<_, _> = offsets.keys().map(|tp| (*tp, Code::NONE)).collect();
     let wanted = OffsetCommit {
         group: request.group_id.to_string(),
@@ -28,45 +60,27 @@ pub(super) async fn txn_offset_commit(call: &Call, request: TxnOffsetCommitReque
     };
     let instance = request.group_instance_id.as_deref().unwrap_or_default();
     let sender = Sender { member: &request.member_id, instance, generation: request.generation_id };
-    let others = match commit_as(&call.node, &call.caller, sender, wanted).await {
-        Ok(refused) => {
-            codes.extend(refused.into_iter().map(|(tp, error)| match error.code {
-                ErrorCode::PermissionDenied => (tp, Code::TOPIC_AUTHORIZATION_FAILED),
-                _ => (tp, call.code(&error)),
-            }));
-            // Producers repeat the request after this code, so the metadata of this broker may lag.
-            Code::UNKNOWN_TOPIC_OR_PARTITION
-        }
-        Err(refusal) => {
-            codes.clear();
-            refusals::code(call, &refusal)
-        }
-    };
-    let topics = request.topics.into_iter().zip(ids).map(|(topic, id)| {
-        let partitions = topic.partitions.iter().map(|partition| {
-            let partition_index = partition.partition_index;
-            let code = id.and_then(|id| codes.get(&TopicPartition::new(id, PartitionId::new(partition_index))));
-            TxnOffsetCommitResponsePartition { partition_index, error_code: code.copied().unwrap_or(others) }
-        });
-        TxnOffsetCommitResponseTopic { name: topic.name, partitions: partitions.collect() }
-    });
-    TxnOffsetCommitResponse { throttle_time_ms: 0, topics: topics.collect() }
+    let refused = commit_as(&call.node, &call.caller, sender, wanted).await;
+    let refused = refused.map_err(|refusal| refusals::code(call, &refusal))?;
+    codes.extend(refused.into_iter().map(|(tp, error)| (tp, call.topic_code(&error))));
+    Ok(codes)
 }
 
-/// Returns the id of each topic; `None` for unknown ones.
-fn topic_ids(call: &Call, topics: &[TxnOffsetCommitRequestTopic]) -> Vec<Option<TopicId>> {
-    topics.iter().map(|topic| call.node.table.with(|table| Some(table.topic_named(&topic.name)?.id))).collect()
+/// Returns the id of each topic, or the code for a topic that is unknown or denied.
+fn topic_ids(call: &Call, topics: &[TxnOffsetCommitRequestTopic]) -> Vec<Result<TopicId, Code>> {
+    let names = topics.iter().map(|topic| TopicName { name: topic.name.clone(), id: Uuid::nil() });
+    names.map(|name| call.permitted_topic(Operation::Read, &name).map_err(|error| call.topic_code(&error))).collect()
 }
 
 /// Extracts the offsets to commit, skipping unknown partitions. If a partition is repeated, its last offset wins.
 fn offsets(
     call: &Call,
     topics: &[TxnOffsetCommitRequestTopic],
-    ids: &[Option<TopicId>],
+    ids: &[Result<TopicId, Code>],
 ) -> BTreeMap<TopicPartition, NewOffset> {
     let mut offsets = BTreeMap::new();
     for (topic, id) in topics.iter().zip(ids) {
-        let Some(id) = *id else { continue };
+        let Ok(id) = *id else { continue };
         for partition in &topic.partitions {
             let tp = TopicPartition::new(id, PartitionId::new(partition.partition_index));
             if call.node.table.with(|table| table.partition(tp).is_some()) {

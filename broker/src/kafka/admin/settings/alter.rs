@@ -12,6 +12,7 @@ use super::changes::{Edit, Meaning, in_topic, set, translate, unset_others};
 use super::resources::Owner;
 use super::topic_keys::with_default_named;
 use super::{broker_keys, ignored_keys};
+use crate::access::Operation;
 use crate::admin::config::{Changes, alter_topic, alter_topic_defaults, of_topic, topic_defaults};
 use crate::kafka::admin::items::Items;
 use crate::kafka::admin::lookup;
@@ -79,7 +80,7 @@ async fn alter(
         }
         changes
     };
-    match Owner::of(call, resource_type, &name)? {
+    match Owner::of(call, Operation::AlterConfigs, resource_type, &name)? {
         Owner::Topic => {
             let topic = lookup::topic(call, &name)?;
             let (own, inherited) = of_topic(node, caller, &topic)?;

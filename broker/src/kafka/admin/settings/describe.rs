@@ -10,6 +10,7 @@ use super::entry::{Entry, Source};
 use super::resources::Owner;
 use super::topic_keys::{default_settings, topic_settings};
 use super::{broker_keys, ignored_keys};
+use crate::access::Operation;
 use crate::admin::config::{of_topic, topic_defaults};
 use crate::kafka::admin::items::ITEMS_MAX;
 use crate::kafka::admin::lookup;
@@ -42,7 +43,7 @@ pub(in crate::kafka::admin) async fn describe(call: &Call, request: DescribeConf
 
 fn settings(call: &Call, resource: &DescribeConfigsResource) -> Result<Vec<Entry>, Refusal> {
     let Call { node, caller, .. } = call;
-    Ok(match Owner::of(call, resource.resource_type, &resource.resource_name)? {
+    Ok(match Owner::of(call, Operation::DescribeConfigs, resource.resource_type, &resource.resource_name)? {
         Owner::Topic => {
             let topic = lookup::topic(call, &resource.resource_name)?;
             let (own, inherited) = of_topic(node, caller, &topic)?;

@@ -5,7 +5,7 @@ use flowstone_kafka::messages::{ConfigResource, ListConfigResourcesRequest, List
 
 use crate::access::{Operation, Resource};
 use crate::kafka::admin::lookup;
-use crate::kafka::admin::refusal::Refusal;
+use crate::kafka::admin::refusal::{Refusal, permitted};
 use crate::kafka::call::Call;
 use crate::names::repeated;
 
@@ -28,7 +28,14 @@ pub(super) enum Owner {
 }
 
 impl Owner {
-    pub(super) fn of(call: &Call, resource_type: i8, name: &str) -> Result<Self, Refusal> {
+    /// Returns the owner that a request names, if the caller may perform `operation` on it.
+    pub(super) fn of(call: &Call, operation: Operation, resource_type: i8, name: &str) -> Result<Self, Refusal> {
+        let resource = match resource_type {
+            TOPIC => Resource::Topic(repeated(name)),
+            GROUP => Resource::Group(repeated(name)),
+            _ => Resource::Cluster,
+        };
+        permitted(call, operation, resource)?;
         let me = call.node.id;
         match resource_type {
             TOPIC => Ok(Self::Topic),

@@ -1,0 +1,114 @@
+//! Kafka's form of an ACL, and the filters with which `DescribeAcls` and `DeleteAcls` select ACLs.
+
+use std::net::IpAddr;
+use std::ops::RangeInclusive;
+
+use flowstone_kafka::messages::{AclCreation, DeleteAclsFilter};
+use flowstone_protocol::pb;
+
+use crate::kafka::admin::refusal::Refusal;
+
+/// In a filter, the value of a numeric field that selects all ACLs.
+const ANY: i8 = 1;
+/// Pattern type of a filter that selects all ACLs which apply to a name, also by wildcard or prefix.
+const MATCH: i8 = 2;
+const LITERAL: i8 = 3;
+const PREFIXED: i8 = 4;
+const DENY: i8 = 2;
+const ALLOW: i8 = 3;
+const CLUSTER: i8 = pb::ResourceType::Cluster as i8;
+/// Kafka's name for the only resource of type cluster.
+const CLUSTER_NAME: &str = "kafka-cluster";
+/// Name of all resources of a type, and of all hosts.
+const WILDCARD: &str = "*";
+/// Resource types that Kafka knows. The last two, for delegation tokens, do not exist here.
+const RESOURCE_TYPES: RangeInclusive<i8> = ANY..=7;
+/// Operations that Kafka knows. The last three do not exist here.
+const OPERATIONS: RangeInclusive<i8> = ANY..=15;
+
+/// An ACL with the fields and numbers of Kafka's protocol.
+pub(super) type Binding = AclCreation;
+
+/// Converts a stored ACL to Kafka's form.
+pub(super) fn to_binding(acl: &pb::Acl) -> Binding {
+    let is_cluster = acl.resource_type() == pb::ResourceType::Cluster;
+    Binding {
+        resource_type: acl.resource_type() as i8,
+        resource_name: if is_cluster { CLUSTER_NAME } else { &acl.name }.into(),
+        resource_pattern_type: if acl.is_prefix { PREFIXED } else { LITERAL },
+        principal: acl.principal.as_str().into(),
+        host: acl.host.as_str().into(),
+        operation: acl.operation() as i8,
+        permission_type: if acl.denies { DENY } else { ALLOW },
+    }
+}
+
+/// Converts an ACL from Kafka's form. Refuses only what the stored form cannot express.
+pub(super) fn from_binding(binding: &Binding) -> Result<pb::Acl, Refusal> {
+    let problem = match binding {
+        _ if ![LITERAL, PREFIXED].contains(&binding.resource_pattern_type) => {
+            "the pattern type of an ACL must be literal or prefixed"
+        }
+        _ if ![ALLOW, DENY].contains(&binding.permission_type) => "an ACL must either allow or deny",
+        _ if binding.host.is_empty() => "the ACL has no host; give an IP address, or `*` for all",
+        Binding { resource_type: CLUSTER, resource_name, .. } if resource_name != CLUSTER_NAME => {
+            "the name of the cluster in an ACL must be `kafka-cluster`"
+        }
+        _ => {
+            return Ok(pb::Acl {
+                principal: binding.principal.to_string(),
+                host: binding.host.to_string(),
+                operation: binding.operation.into(),
+                resource_type: binding.resource_type.into(),
+                name: if binding.resource_type == CLUSTER { String::new() } else { binding.resource_name.to_string() },
+                is_prefix: binding.resource_pattern_type == PREFIXED,
+                denies: binding.permission_type == DENY,
+            });
+        }
+    };
+    Err(Refusal::invalid_request(problem))
+}
+
+/// A valid filter. A field that is null or `ANY` selects all ACLs.
+pub(super) struct Filter(DeleteAclsFilter);
+
+impl Filter {
+    /// Refuses a filter with a number that Kafka's protocol does not define.
+    pub(super) fn new(mut filter: DeleteAclsFilter) -> Result<Self, Refusal> {
+        let fields = [
+            ("resource type", filter.resource_type_filter, RESOURCE_TYPES),
+            ("pattern type", filter.pattern_type_filter, ANY..=PREFIXED),
+            ("operation", filter.operation, OPERATIONS),
+            ("permission type", filter.permission_type, ANY..=ALLOW),
+        ];
+        if let Some((field, value, _)) = fields.iter().find(|(_, value, known)| !known.contains(value)) {
+            return Err(Refusal::invalid_request(format!("the filter has the unknown {field} {value}")));
+        }
+        // An address can be written in several ways. ACLs are stored with the shortest one.
+        if let Some(address) = filter.host_filter.as_ref().and_then(|host| host.parse::<IpAddr>().ok()) {
+            filter.host_filter = Some(address.to_canonical().to_string().into());
+        }
+        Ok(Self(filter))
+    }
+
+    pub(super) fn selects(&self, acl: &Binding) -> bool {
+        let Self(filter) = self;
+        let fits = |wanted: i8, value: i8| wanted == ANY || wanted == value;
+        fits(filter.resource_type_filter, acl.resource_type)
+            && fits(filter.operation, acl.operation)
+            && fits(filter.permission_type, acl.permission_type)
+            && filter.principal_filter.as_ref().is_none_or(|principal| *principal == acl.principal)
+            && filter.host_filter.as_ref().is_none_or(|host| *host == acl.host)
+            && (filter.pattern_type_filter == MATCH || fits(filter.pattern_type_filter, acl.resource_pattern_type))
+            && filter.resource_name_filter.as_ref().is_none_or(|name| self.selects_name(name, acl))
+    }
+
+    fn selects_name(&self, name: &str, acl: &Binding) -> bool {
+        let pattern: &str = &acl.resource_name;
+        match (self.0.pattern_type_filter, acl.resource_pattern_type) {
+            (MATCH, PREFIXED) => name.starts_with(pattern),
+            (MATCH, _) => pattern == name || pattern == WILDCARD,
+            _ => pattern == name,
+        }
+    }
+}

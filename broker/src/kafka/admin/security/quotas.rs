@@ -1,0 +1,176 @@
+//! `DescribeClientQuotas` and `AlterClientQuotas`.
+//!
+//! Kafka's entities `user` and `ip` are `User:NAME` and `Ip:ADDRESS` here, and its defaults are `User:*` and `Ip:*`.
+
+use std::collections::{BTreeMap, HashSet};
+use std::net::IpAddr;
+use std::time::Duration;
+
+use bytestring::ByteString;
+use flowstone_coordination::access::QuotaKey;
+use flowstone_kafka::messages::{
+    AlterClientQuotasRequest, AlterClientQuotasResponse, AlterClientQuotasResult, DescribeClientQuotasRequest,
+    DescribeClientQuotasResponse, DescribedQuotas, QuotaEntity, QuotaFilter, QuotaOperation, QuotaValue,
+};
+use flowstone_protocol::pb;
+
+use crate::access::{Operation, Resource};
+use crate::admin::security::{alter_quotas, list_quotas};
+use crate::kafka::admin::items::Items;
+use crate::kafka::admin::refusal::{Refusal, error_fields, permitted};
+use crate::kafka::call::Call;
+use crate::names::repeated;
+
+/// Kafka's entity types that can have quotas here, each with the prefix of its stored names.
+const TYPES: [(&str, &str); 2] = [("user", "User:"), (IP, "Ip:")];
+const IP: &str = "ip";
+const CLIENT_ID: &str = "client-id";
+/// Stored name of the default entity. Kafka's name for it is null.
+const DEFAULT: &str = "*";
+
+// Values of a filter's `match_type`.
+const THIS_NAME: i8 = 0;
+const THE_DEFAULT: i8 = 1;
+const ANY_NAME: i8 = 2;
+
+/// Timeout for altering quotas, since the request carries none. It equals the Java client's default.
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The types and names that make up one entity of a request.
+type Entity = Vec<(ByteString, Option<ByteString>)>;
+
+pub(in crate::kafka::admin) async fn describe(
+    call: &Call,
+    request: DescribeClientQuotasRequest,
+) -> DescribeClientQuotasResponse {
+    let result = selected(call, &request).await;
+    let (error_code, error_message) = error_fields(call, &result);
+    DescribeClientQuotasResponse { error_code, error_message, entries: result.ok(), ..Default::default() }
+}
+
+async fn selected(call: &Call, request: &DescribeClientQuotasRequest) -> Result<Vec<DescribedQuotas>, Refusal> {
+    let stored = list_quotas(&call.node, &call.caller, pb::ListQuotasRequest::default()).await?.quotas;
+    check_filters(&request.components)?;
+    let mut by_entity = BTreeMap::<String, Vec<QuotaValue>>::new();
+    for quota in stored {
+        let value = quota.value.unwrap_or_default() as f64;
+        by_entity.entry(quota.entity).or_default().push(QuotaValue { key: quota.key.into(), value });
+    }
+    // Every entity has one part. A strict request selects only entities that have no part without a filter.
+    let is_possible = !request.strict || !request.components.is_empty();
+    let entries = by_entity.into_iter().filter_map(|(stored, values)| {
+        let entity = to_entity(&stored)?;
+        let is_selected = is_possible && request.components.iter().all(|filter| selects(filter, &entity));
+        is_selected.then(|| DescribedQuotas { entity: vec![entity], values })
+    });
+    Ok(entries.collect())
+}
+
+/// Refuses malformed filters. A filter for client ids is valid and selects nothing, because tools list all types.
+fn check_filters(filters: &[QuotaFilter]) -> Result<(), Refusal> {
+    let mut seen = HashSet::new();
+    for QuotaFilter { entity_type, match_type, r#match } in filters {
+        if entity_type != CLIENT_ID {
+            prefix_of(entity_type)?;
+        }
+        if !seen.insert(&**entity_type) {
+            return Err(Refusal::invalid_request(format!("two filters have the type `{entity_type}`; send one")));
+        }
+        if !matches!((*match_type, r#match), (THIS_NAME, Some(_)) | (THE_DEFAULT | ANY_NAME, None)) {
+            return Err(Refusal::invalid_request(
+                "a filter needs match type 0 and a name, or match type 1 or 2 and none",
+            ));
+        }
+    }
+    Ok(())
+}
+
+fn selects(filter: &QuotaFilter, entity: &QuotaEntity) -> bool {
+    let address = |name: &Option<ByteString>| Some(name.as_ref()?.parse::<IpAddr>().ok()?.to_canonical());
+    let is_same_address = || entity.entity_type == IP && address(&filter.r#match) == address(&entity.entity_name);
+    filter.entity_type == entity.entity_type
+        && (filter.match_type == ANY_NAME
+            || filter.r#match == entity.entity_name
+            || (address(&filter.r#match).is_some() && is_same_address()))
+}
+
+/// Converts a stored name, such as `User:billing`, to Kafka's form.
+fn to_entity(stored: &str) -> Option<QuotaEntity> {
+    let (kind, name) = TYPES.iter().find_map(|(kind, prefix)| Some((*kind, stored.strip_prefix(prefix)?)))?;
+    Some(QuotaEntity { entity_type: kind.into(), entity_name: (name != DEFAULT).then(|| name.into()) })
+}
+
+/// Returns the prefix of the stored names of an entity type.
+fn prefix_of(kind: &str) -> Result<&'static str, Refusal> {
+    let known = TYPES.iter().find(|(known, _)| *known == kind).map(|(_, prefix)| *prefix);
+    known.ok_or_else(|| {
+        Refusal::invalid_request(format!("unknown entity type `{}`; use `user` or `ip`", repeated(kind)))
+    })
+}
+
+pub(in crate::kafka::admin) async fn alter(
+    call: &Call,
+    request: AlterClientQuotasRequest,
+) -> AlterClientQuotasResponse {
+    let validate_only = request.validate_only;
+    let items = Items::new(request.entries.into_iter().map(|entry| {
+        let entity: Entity = entry.entity.into_iter().map(|part| (part.entity_type, part.entity_name)).collect();
+        (entity, entry.ops)
+    }));
+    let items = items.provided(permitted(call, Operation::AlterConfigs, Resource::Cluster));
+    let results = items.run(TIMEOUT, |entity, changes| alter_one(call, entity, changes, validate_only)).await;
+    let entries = results.into_iter().map(|(entity, result)| {
+        let (error_code, error_message) = error_fields(call, &result);
+        let parts = entity.into_iter().map(|(entity_type, entity_name)| QuotaEntity { entity_type, entity_name });
+        AlterClientQuotasResult { error_code, error_message, entity: parts.collect() }
+    });
+    AlterClientQuotasResponse { entries: entries.collect(), ..Default::default() }
+}
+
+async fn alter_one(
+    call: &Call,
+    entity: Entity,
+    changes: Vec<QuotaOperation>,
+    validate_only: bool,
+) -> Result<(), Refusal> {
+    let entity = stored_name(&entity)?;
+    let mut keys = HashSet::new();
+    let mut quotas = Vec::new();
+    for change in &changes {
+        let key = QuotaKey::parse(repeated(&change.key))?.as_str();
+        if !keys.insert(key) {
+            return Err(Refusal::invalid_request(format!("`{key}` is changed twice; change it once")));
+        }
+        let value = if change.remove { None } else { Some(limit(key, change.value)?) };
+        quotas.push(pb::Quota { entity: entity.clone(), key: key.to_owned(), value });
+    }
+    if !quotas.is_empty() {
+        alter_quotas(&call.node, &call.caller, pb::AlterQuotasRequest { quotas, validate_only }).await?;
+    }
+    Ok(())
+}
+
+/// Converts an entity from Kafka's form to its stored name.
+fn stored_name(entity: &Entity) -> Result<String, Refusal> {
+    if entity.iter().any(|(kind, _)| kind == CLIENT_ID) {
+        return Err(Refusal::invalid_request(
+            "client ids cannot have quotas, because a client can choose any id; set the quota for a user or an IP address",
+        ));
+    }
+    let [(kind, name)] = entity.as_slice() else {
+        return Err(Refusal::invalid_request("a quota belongs to one user or one IP address; name exactly one"));
+    };
+    if name.as_deref() == Some(DEFAULT) {
+        return Err(Refusal::invalid_request("`*` is not a name; for the default, use `--entity-default`"));
+    }
+    Ok(format!("{}{}", prefix_of(kind)?, name.as_deref().unwrap_or(DEFAULT)))
+}
+
+/// Converts the value of a quota, which Kafka's protocol sends as a floating-point number.
+fn limit(key: &str, value: f64) -> Result<u64, Refusal> {
+    // The fraction of an infinite value is NaN.
+    if value >= 1.0 && value.fract() == 0.0 {
+        return Ok(value as u64);
+    }
+    Err(Refusal::invalid_request(format!("`{key}` is {value}; give a whole number, at least 1")))
+}

@@ -1,0 +1,87 @@
+//! Permission checks that Kafka's protocol needs in addition to those of the broker's core.
+//!
+//! The core checks every operation, but that is not enough here for two reasons:
+//! - Kafka has one error code for each kind of resource, and one request can name several kinds.
+//! - Requests name topics, but the core takes ids. A denied name must get the same error whether it has an id or not.
+
+use flowstone_coordination::metadata::commands::{unknown_topic, unknown_topic_id};
+use flowstone_coordination::metadata::table::METADATA_TOPIC_ID;
+use flowstone_kafka::ErrorCode as Code;
+use flowstone_protocol::{Error, ErrorCode, TopicId};
+
+use super::call::Call;
+use super::topic_names::TopicName;
+use crate::access::{Operation, Resource};
+use crate::names::repeated;
+
+/// Returns Kafka's code for a denied operation on `resource`.
+pub(super) const fn denied_code(resource: Resource<'_>) -> Code {
+    match resource {
+        Resource::Topic(_) => Code::TOPIC_AUTHORIZATION_FAILED,
+        Resource::Group(_) => Code::GROUP_AUTHORIZATION_FAILED,
+        Resource::TransactionalId(_) => Code::TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
+        Resource::Cluster => Code::CLUSTER_AUTHORIZATION_FAILED,
+    }
+}
+
+impl Call {
+    /// Checks the caller's ACLs, and writes a denial to the audit log. The rules for internal topics are left to the
+    /// core.
+    pub(super) fn check(&self, operation: Operation, resource: Resource<'_>) -> Result<(), Error> {
+        match self.caller.check(operation, resource) {
+            Err(error) if error.code == ErrorCode::InternalTopic => Ok(()),
+            checked => checked,
+        }
+    }
+
+    /// Like [`Self::check`], for a permission that the core checks again. A denial is written to the audit log only if
+    /// it is enforced, so that an observed one is not counted twice.
+    pub(super) fn check_early(&self, operation: Operation, resource: Resource<'_>) -> Result<(), Error> {
+        if self.caller.may(operation, resource) { Ok(()) } else { self.check(operation, resource) }
+    }
+
+    /// Returns whether the caller may know that the topic exists.
+    pub(super) fn may_describe(&self, topic: &str) -> bool {
+        self.caller.may(Operation::Describe, Resource::Topic(topic))
+    }
+
+    /// Returns the id of a topic on which the core is going to perform `operation`.
+    ///
+    /// # Errors
+    /// - `PERMISSION_DENIED` if the operation is denied, whether a topic of this name exists or not;
+    /// - `UNKNOWN_TOPIC` if this broker does not know the topic. Also for the metadata log, and for the id of a denied
+    ///   topic that the caller may not describe.
+    pub(super) fn permitted_topic(&self, operation: Operation, topic: &TopicName) -> Result<TopicId, Error> {
+        let table = &self.node.table;
+        if topic.id.is_nil() {
+            let name = repeated(&topic.name);
+            let known = table.with(|table| table.topic_named(&topic.name).map(|topic| topic.id));
+            let Some(id) = known.filter(|id| *id != METADATA_TOPIC_ID) else {
+                return self.check(operation, Resource::Topic(name)).and_then(|()| Err(unknown_topic(name)));
+            };
+            return self.check_early(operation, Resource::Topic(name)).map(|()| id);
+        }
+        let id = TopicId::from_bytes(topic.id.into_bytes());
+        let known = table.with(|table| table.topic(id).filter(|_| id != METADATA_TOPIC_ID).cloned());
+        let topic = known.ok_or_else(|| unknown_topic_id(id))?;
+        match self.check_early(operation, Resource::Topic(&topic.name)) {
+            Err(_) if !self.may_describe(&topic.name) => Err(unknown_topic_id(id)),
+            checked => checked.map(|()| id),
+        }
+    }
+
+    /// Like [`Self::code`], for the error of a topic or partition in a request that also names a group or a
+    /// transactional id.
+    pub(super) fn topic_code(&self, error: &Error) -> Code {
+        if error.code == ErrorCode::PermissionDenied { Code::TOPIC_AUTHORIZATION_FAILED } else { self.code(error) }
+    }
+
+    /// Runs `work`, which may wait for a long time. Fails with `UNAUTHENTICATED` as soon as the caller's login ends.
+    pub(super) async fn unless_revoked<T>(&self, work: impl Future<Output = T>) -> Result<T, Error> {
+        tokio::select! {
+            biased;
+            done = work => Ok(done),
+            error = self.caller.revoked() => Err(Error::new(ErrorCode::Unauthenticated, error.message)),
+        }
+    }
+}

@@ -1,0 +1,142 @@
+//! Carries the messages of a SASL login in Kafka's protocol.
+//!
+//! ```text
+//!   SaslHandshake 1 (mechanism)   SaslAuthenticate (message)   SaslAuthenticate (message) ...
+//!   SaslHandshake 0 (mechanism)   length, message              length, message ...
+//! ```
+//!
+//! A client may log in again on the same connection, as the same user. Clients do so before their token expires
+//! (KIP-368). Every failure closes the connection, after a response if the protocol has one for it.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use flowstone_kafka::messages::{
+    SaslAuthenticateRequest, SaslAuthenticateResponse, SaslHandshakeRequest, SaslHandshakeResponse,
+};
+use flowstone_kafka::{ApiKey, ErrorCode as Code, Frame, RequestBody, RequestHeader, encode_response, parse_request};
+use flowstone_protocol::{Error, ErrorCode};
+
+use super::closed::Closed;
+use crate::access::{Access, Caller, Login, Origin, Step};
+
+/// Longest lifetime of a login that a client is told: one year. Java's client converts it to nanoseconds, which would
+/// overflow for a token that never expires.
+const LIFETIME_MS_MAX: i64 = 365 * 24 * 60 * 60 * 1_000;
+
+/// A login that has passed its handshake.
+pub(super) struct Sasl {
+    login: Login,
+    /// Whether the messages come without a request around them, as after version 0 of `SaslHandshake`.
+    is_raw: bool,
+    /// The user of an earlier login on this connection.
+    previous_user: Option<String>,
+}
+
+/// The broker's reaction to one frame of a login.
+pub(super) struct Turn {
+    /// What to send to the client, before `outcome` takes effect.
+    pub(super) reply: Reply,
+    pub(super) outcome: Outcome,
+}
+
+/// Bytes for the client during a login.
+pub(super) enum Reply {
+    /// The response to a request with this API and version.
+    Response(ApiKey, i16, Frame),
+    /// A SASL message with its length in front.
+    Raw(Bytes),
+}
+
+/// State of a login after one frame.
+pub(super) enum Outcome {
+    Continues(Box<Sasl>),
+    LoggedIn(Caller),
+    Failed(String),
+}
+
+impl Sasl {
+    /// Handles a SASL request that arrives outside a login. Only `SaslHandshake` begins one.
+    pub(super) fn begin(
+        access: &Arc<Access>,
+        origin: Origin,
+        previous_user: Option<String>,
+        header: &RequestHeader,
+        body: RequestBody,
+    ) -> Result<Turn, Closed> {
+        if header.api != ApiKey::SaslHandshake {
+            let why = "`SaslAuthenticate` arrived outside a login; send `SaslHandshake` first".to_owned();
+            return refused(header, Code::ILLEGAL_SASL_STATE, why);
+        }
+        let request: SaslHandshakeRequest = body.decode()?;
+        let mechanisms = access.mechanisms(&origin).into_iter().map(Into::into).collect();
+        let (error_code, outcome) = match Login::new(access, origin, &request.mechanism) {
+            Ok(login) => {
+                (Code::NONE, Outcome::Continues(Box::new(Self { login, is_raw: header.version == 0, previous_user })))
+            }
+            Err(error) => (Code::UNSUPPORTED_SASL_MECHANISM, Outcome::Failed(error.message)),
+        };
+        Ok(Turn { reply: response(header, &SaslHandshakeResponse { error_code, mechanisms })?, outcome })
+    }
+
+    /// Handles the client's next frame.
+    pub(super) async fn next(mut self: Box<Self>, frame: Bytes) -> Result<Turn, Closed> {
+        if self.is_raw {
+            let Step { reply, caller } = self.step(&frame).await.map_err(|error| Closed::LoginFailed(error.message))?;
+            let length = u32::try_from(reply.len()).unwrap_or(u32::MAX).to_be_bytes();
+            let reply = Reply::Raw([&length[..], &reply].concat().into());
+            return Ok(Turn { reply, outcome: self.outcome(caller) });
+        }
+        let (header, body) = parse_request(frame)?;
+        if header.api != ApiKey::SaslAuthenticate {
+            return Err(Closed::LoginFailed(format!("the client sent {} in place of SaslAuthenticate", header.api)));
+        }
+        let request: SaslAuthenticateRequest = body.decode()?;
+        let Step { reply, caller } = match self.step(&request.auth_bytes).await {
+            Ok(step) => step,
+            Err(error) if error.code == ErrorCode::Unauthenticated => {
+                return refused(&header, Code::SASL_AUTHENTICATION_FAILED, error.message);
+            }
+            // Clients give up after any error code in this response, but try again after a closed connection.
+            Err(error) => return Err(Closed::LoginFailed(error.message)),
+        };
+        // 0 means that the login does not expire.
+        let lifetime = caller.as_ref().and_then(Caller::expires_in).map_or(0, |left| left.as_millis().max(1));
+        let answer = SaslAuthenticateResponse {
+            auth_bytes: reply.into(),
+            session_lifetime_ms: i64::try_from(lifetime).unwrap_or(i64::MAX).min(LIFETIME_MS_MAX),
+            ..SaslAuthenticateResponse::default()
+        };
+        Ok(Turn { reply: response(&header, &answer)?, outcome: self.outcome(caller) })
+    }
+
+    async fn step(&mut self, message: &[u8]) -> Result<Step, Error> {
+        let step = self.login.step(message).await?;
+        match (&self.previous_user, &step.caller) {
+            (Some(previous), Some(caller)) if previous != caller.principal() => {
+                let why = format!(
+                    "this connection belongs to {previous}; open a new one to log in as {}",
+                    caller.principal()
+                );
+                Err(Error::new(ErrorCode::Unauthenticated, why))
+            }
+            _ => Ok(step),
+        }
+    }
+
+    fn outcome(self: Box<Self>, caller: Option<Caller>) -> Outcome {
+        caller.map_or(Outcome::Continues(self), Outcome::LoggedIn)
+    }
+}
+
+fn response(header: &RequestHeader, response: &impl flowstone_kafka::Response) -> Result<Reply, Closed> {
+    let frame = encode_response(header.version, header.correlation_id, response)?;
+    Ok(Reply::Response(header.api, header.version, frame))
+}
+
+/// Answers a `SaslAuthenticate` request with an error, and fails the login.
+fn refused(header: &RequestHeader, error_code: Code, why: String) -> Result<Turn, Closed> {
+    let answer =
+        SaslAuthenticateResponse { error_code, error_message: Some(why.as_str().into()), ..Default::default() };
+    Ok(Turn { reply: response(header, &answer)?, outcome: Outcome::Failed(why) })
+}

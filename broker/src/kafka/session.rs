@@ -1,0 +1,95 @@
+//! Who the client of a connection is, and whether it may send requests.
+
+use std::sync::Arc;
+
+use flowstone_kafka::ApiKey;
+use flowstone_protocol::Error;
+use futures::FutureExt;
+use futures::future::BoxFuture;
+
+use super::closed::Closed;
+use crate::access::{Access, Caller};
+use crate::net::connections::ConnectionCalls;
+
+/// The login of one connection.
+pub(super) struct Session {
+    /// The user of the last SASL login. Before that, the user of the client's certificate, or the anonymous one.
+    caller: Caller,
+    calls: ConnectionCalls,
+    has_sasl_login: bool,
+    /// Completes when the caller's login ends. Set by a SASL login, or by the first request that needs permissions.
+    revoked: Option<BoxFuture<'static, Error>>,
+    /// Why the login has ended. No request starts once this is set.
+    ended: Option<Error>,
+}
+
+impl Session {
+    /// Identifies the client of a connection whose first bytes have arrived.
+    pub(super) fn new(access: &Arc<Access>, calls: ConnectionCalls) -> Result<Self, Closed> {
+        if calls.refusal().is_some() {
+            return Err(Closed::NeedsTls);
+        }
+        let caller = access.caller(&calls.origin()).map_err(|error| Closed::LoginFailed(error.message))?;
+        Ok(Self { caller, calls, has_sasl_login: false, revoked: None, ended: None })
+    }
+
+    pub(super) const fn caller(&self) -> &Caller {
+        &self.caller
+    }
+
+    /// Returns the user of the last SASL login. A new login must have the same user.
+    pub(super) fn sasl_user(&self) -> Option<String> {
+        self.has_sasl_login.then(|| self.caller.principal().to_owned())
+    }
+
+    /// Returns whether the client has to log in before its first request that needs permissions.
+    pub(super) fn needs_login(&self) -> bool {
+        self.revoked.is_none() && self.caller.must_log_in().is_err()
+    }
+
+    /// Replaces the caller after a SASL login. Fails if the user's quotas allow no further connection.
+    pub(super) fn logged_in(&mut self, caller: Caller) -> Result<(), Closed> {
+        (self.caller, self.has_sasl_login) = (caller, true);
+        self.accept_caller()
+    }
+
+    /// Counts the connection against the caller's quotas, and starts to watch for the end of its login.
+    fn accept_caller(&mut self) -> Result<(), Closed> {
+        let caller = self.caller.clone();
+        let counted = self.calls.hold_quota(caller.principal(), || caller.admit_connection());
+        counted.map_err(|error| Closed::OverQuota(error.message))?;
+        if caller.is_authenticated() {
+            self.calls.mark_authenticated();
+        }
+        self.revoked = Some(async move { caller.revoked().await }.boxed());
+        Ok(())
+    }
+
+    /// Returns whether a request of `api` may start; `false` if the login has just ended. Fails if the client never logged
+    /// in although it has to, or if its quotas allow no further connection.
+    pub(super) fn admit(&mut self, api: ApiKey) -> Result<bool, Closed> {
+        if self.revoked.is_none() {
+            self.caller.must_log_in().map_err(|_| Closed::NeedsLogin(api))?;
+            self.accept_caller()?;
+        }
+        self.ended = self.caller.still_valid().err();
+        Ok(self.ended.is_none())
+    }
+
+    /// Waits until the login ends. Completes only once for each login. It is safe to cancel.
+    pub(super) async fn ends(&mut self) {
+        match &mut self.revoked {
+            Some(revoked) if self.ended.is_none() => self.ended = Some(revoked.as_mut().await),
+            _ => std::future::pending().await,
+        }
+    }
+
+    pub(super) const fn has_ended(&self) -> bool {
+        self.ended.is_some()
+    }
+
+    /// Fails if the login has ended.
+    pub(super) fn check_not_ended(&self) -> Result<(), Closed> {
+        self.ended.as_ref().map_or(Ok(()), |error| Err(Closed::Revoked(error.message.clone())))
+    }
+}

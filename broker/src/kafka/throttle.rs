@@ -1,0 +1,48 @@
+//! Applies quotas as Kafka does (KIP-219).
+//!
+//! A request that exceeds a quota is answered without delay, and its response says how long the client has to pause.
+//! The connection starts no further request during that time, so a client gains nothing by ignoring the pause.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use crate::access::{Caller, Usage};
+
+/// The time until which a client has to pause because of its quotas. The default is no pause.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Throttle(Option<Instant>);
+
+impl Throttle {
+    /// Charges `amount` bytes or requests to the caller's quotas, and returns the resulting pause.
+    pub(super) fn charge(caller: &Caller, usage: Usage, amount: usize) -> Self {
+        Self::lasting(caller.throttle(usage, amount))
+    }
+
+    /// Returns a pause that begins now, from a response's `throttle_time_ms`.
+    pub(super) fn from_ms(ms: i32) -> Self {
+        Self::lasting(Duration::from_millis(u64::try_from(ms).unwrap_or_default()))
+    }
+
+    fn lasting(pause: Duration) -> Self {
+        Self((!pause.is_zero()).then(|| Instant::now() + pause))
+    }
+
+    /// Returns the rest of the pause as a value for `throttle_time_ms`, rounded up.
+    pub(super) fn ms(self) -> i32 {
+        let left = self.0.map_or(Duration::ZERO, |until| until.saturating_duration_since(Instant::now()));
+        i32::try_from(left.as_micros().div_ceil(1_000)).unwrap_or(i32::MAX)
+    }
+
+    /// Returns whether there is a pause, also one that has passed.
+    pub(super) const fn is_set(self) -> bool {
+        self.0.is_some()
+    }
+
+    /// Waits until the pause is over.
+    pub(super) async fn passed(self) {
+        if let Some(until) = self.0 {
+            tokio::time::sleep_until(until).await;
+        }
+    }
+}
