@@ -12,7 +12,7 @@ use flowstone_protocol::{
 };
 use tokio::sync::watch;
 
-use crate::access::{Caller, Operation, Resource};
+use crate::access::{Caller, CallerWatch, Operation, Resource};
 use crate::names::repeated;
 use crate::node::Node;
 
@@ -79,8 +79,7 @@ impl ClusterView {
         include_internal: bool,
     ) -> impl Iterator<Item = &'a Arc<Topic>> {
         let is_listed = move |topic: &&Arc<Topic>| {
-            (include_internal || !topic.internal)
-                && caller.check(Operation::Describe, Resource::Topic(&topic.name)).is_ok()
+            (include_internal || !topic.internal) && caller.may(Operation::Describe, Resource::Topic(&topic.name))
         };
         self.topics.iter().filter(is_listed)
     }
@@ -142,6 +141,7 @@ impl ClusterView {
 pub(crate) struct Watcher {
     node: Arc<Node>,
     caller: Caller,
+    permissions: CallerWatch,
     changes: watch::Receiver<Offset>,
     replicas: watch::Receiver<u64>,
     include_internal: bool,
@@ -168,6 +168,7 @@ pub(crate) struct Update {
 impl Watcher {
     pub(crate) fn new(node: Arc<Node>, caller: Caller, include_internal: bool) -> Self {
         Self {
+            permissions: caller.watch(),
             changes: node.table.changes(),
             replicas: node.replicas.changes(),
             node,
@@ -180,7 +181,7 @@ impl Watcher {
         }
     }
 
-    /// Waits for the next update. Returns `None` if the broker has shut down.
+    /// Waits for the next update. Returns `None` if the broker has shut down, or the caller's login has ended.
     pub(crate) async fn next(&mut self) -> Option<Update> {
         loop {
             if self.told.is_some() {
@@ -195,6 +196,7 @@ impl Watcher {
             tokio::select! {
                 changed = self.changes.changed() => changed.ok()?,
                 changed = self.replicas.changed() => changed.ok()?,
+                changed = self.permissions.changed() => changed.ok()?,
             }
         }
     }

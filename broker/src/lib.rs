@@ -51,6 +51,7 @@ mod records;
 mod routing;
 mod running;
 mod start;
+mod tls;
 mod transactions;
 
 pub use config::{Config, ConfigError, Explained, Origin};

@@ -9,6 +9,7 @@ use flowstone_coordination::metadata::table::MetadataTable;
 use flowstone_protocol::{BrokerId, ClusterId, Error, ErrorCode};
 use tokio::sync::{Semaphore, watch};
 
+use crate::access::Access;
 use crate::clock::ExpiryClock;
 use crate::cluster::controller_client::ControllerClient;
 use crate::config::Config;
@@ -30,6 +31,8 @@ pub(crate) struct Node {
     pub(crate) table: Published<MetadataTable>,
     /// Client for the cluster's controller, and this broker's replica of the metadata log.
     pub(crate) control: Arc<ControllerClient>,
+    /// Authenticates clients, and holds the access rules that this broker applies.
+    pub(crate) access: Arc<Access>,
     pub(crate) replicas: LocalReplicas,
     /// Consumer groups that this broker coordinates.
     pub(crate) groups: GroupCoordinators,

@@ -71,7 +71,7 @@ pub(crate) async fn drain(
     caller: &Caller,
     request: pb::DrainBrokerRequest,
 ) -> Result<pb::DrainBrokerResponse, Error> {
-    caller.check(Operation::Alter, Resource::Cluster)?;
+    caller.check_change(Operation::Alter, Resource::Cluster, &request)?;
     node.control.run(node, caller, calls::DrainBroker(request)).await
 }
 
@@ -99,7 +99,7 @@ pub(crate) async fn decommission(
     caller: &Caller,
     request: pb::DecommissionBrokerRequest,
 ) -> Result<pb::DecommissionBrokerResponse, Error> {
-    caller.check(Operation::Alter, Resource::Cluster)?;
+    caller.check_change(Operation::Alter, Resource::Cluster, &request)?;
     node.control.run(node, caller, calls::DecommissionBroker(request)).await
 }
 
@@ -125,7 +125,7 @@ pub(crate) async fn replace(
     caller: &Caller,
     request: pb::ReplaceBrokerRequest,
 ) -> Result<pb::ReplaceBrokerResponse, Error> {
-    caller.check(Operation::Alter, Resource::Cluster)?;
+    caller.check_change(Operation::Alter, Resource::Cluster, &request)?;
     node.control.run(node, caller, calls::ReplaceBroker(request)).await
 }
 

@@ -2,13 +2,14 @@
 
 use std::sync::Arc;
 
-use flowstone_coordination::config::cluster::{ClusterConfig, TOPIC};
+use flowstone_coordination::config::cluster::{ClusterConfig, SECURITY_ACCESS, TOPIC};
 use flowstone_coordination::config::topic::TopicOverrides;
 use flowstone_coordination::metadata::commands::{AlterClusterConfig, MetadataCommand, MetadataReply};
 use flowstone_coordination::metadata::table::Topic;
 use flowstone_protocol::{Error, pb};
 
 use super::odd_answer;
+use super::spread::spread_rules;
 use super::topics::entries;
 use crate::access::{Caller, Operation, Resource};
 use crate::cluster::broker_calls::{self as calls, Runs};
@@ -28,23 +29,35 @@ pub(crate) async fn alter(
     caller: &Caller,
     request: pb::AlterClusterConfigRequest,
 ) -> Result<pb::AlterClusterConfigResponse, Error> {
-    caller.check(Operation::AlterConfigs, Resource::Cluster)?;
+    let mut keys = request.set.iter().map(|entry| &entry.key).chain(&request.unset);
+    let changes_access = keys.any(|key| key == SECURITY_ACCESS);
+    if changes_access {
+        caller.check(Operation::AlterConfigs, Resource::Cluster)?;
+        caller.record_change(Operation::AlterConfigs, Resource::Cluster, format!("{request:?}"));
+    } else {
+        caller.check_change(Operation::AlterConfigs, Resource::Cluster, &request)?;
+    }
     let response = node.control.run(node, caller, calls::AlterClusterConfig(request)).await?;
-    // Waits briefly, so that the client's next call to this broker sees the change.
-    node.control.caught_up_soon().await;
+    if changes_access {
+        spread_rules(node).await;
+    } else {
+        // Waits briefly, so that the client's next call to this broker sees the change.
+        node.control.caught_up_soon().await;
+    }
     Ok(response)
 }
 
 impl Runs<calls::AlterClusterConfig> for Node {
     async fn run(
         &self,
-        _caller: &Caller,
+        caller: &Caller,
         calls::AlterClusterConfig(request): calls::AlterClusterConfig,
     ) -> Result<pb::AlterClusterConfigResponse, Error> {
         let command = AlterClusterConfig {
             set: entries(request.set),
             unset: request.unset,
             validate_only: request.validate_only,
+            authority: caller.authority(),
         };
         let MetadataReply::ClusterConfig(config) =
             self.control.command(MetadataCommand::AlterClusterConfig(command)).await?
@@ -90,7 +103,7 @@ pub(crate) async fn alter_topic(
     if set.is_empty() && unset.is_empty() {
         return Ok(());
     }
-    caller.check(Operation::AlterConfigs, Resource::Topic(&topic.name))?;
+    caller.check_change(Operation::AlterConfigs, Resource::Topic(&topic.name), &(&set, &unset))?;
     let set = set.into_iter().map(|(key, value)| pb::ConfigEntry { key, value }).collect();
     let request = pb::AlterTopicRequest { name: topic.name.clone(), set, unset, partitions: 0, validate_only };
     node.control.run(node, caller, calls::AlterTopic(request)).await?;

@@ -39,9 +39,9 @@ pub(crate) enum Layout {
 /// Creates a topic, and returns the controller's description of it. Unlike [`super::topics::create`], accepts names
 /// like `__word` unless they are reserved: tools for Kafka use such names.
 pub(crate) async fn create_topic(node: &Node, caller: &Caller, topic: NewTopic) -> Result<pb::TopicDescription, Error> {
+    well_named(&topic.name)?;
+    caller.check_change(Operation::Create, Resource::Topic(&topic.name), &topic)?;
     let NewTopic { name, layout, configs, validate_only } = topic;
-    well_named(&name)?;
-    caller.check(Operation::Create, Resource::Topic(&name))?;
     // The controller recognizes a repeated call by this id.
     let topic_id = fresh_id().to_bytes().to_vec().into();
     match layout {
@@ -91,7 +91,7 @@ pub(crate) async fn add_partitions(
     request: AddTopicPartitionsRequest,
 ) -> Result<pb::TopicDescription, Error> {
     well_named(&request.name)?;
-    caller.check(Operation::Alter, Resource::Topic(&request.name))?;
+    caller.check_change(Operation::Alter, Resource::Topic(&request.name), &request)?;
     node.control.run(node, caller, calls::AddTopicPartitions(request)).await
 }
 

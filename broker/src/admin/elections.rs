@@ -43,7 +43,7 @@ pub(crate) async fn elect(
     topic: &Topic,
     partition: i32,
 ) -> Result<Elected, Error> {
-    caller.check(Operation::Alter, Resource::Cluster)?;
+    caller.check_change(Operation::Alter, Resource::Cluster, &(election, &topic.name, partition))?;
     let (tp, entry) = partition_of(topic, partition)?;
     if !is_needed(node, election, tp, &entry) {
         return Ok(Elected::NotNeeded);

@@ -1,4 +1,4 @@
-//! Calls of operators: manage topics, settings and brokers, and the placement of partitions.
+//! Calls of operators: manage topics, settings, users and brokers, and the placement of partitions.
 //!
 //! Clients may send these calls to any broker. If the controller must decide, the call is one of
 //! [`crate::cluster::broker_calls`]. The broker that receives the request checks it and forwards it. The implementation
@@ -17,6 +17,8 @@ mod moves;
 pub(crate) mod partitions;
 pub(crate) mod reassignments;
 pub(crate) mod replica_sizes;
+pub(crate) mod security;
+mod spread;
 pub(crate) mod topics;
 
 use flowstone_protocol::{Error, ErrorCode};

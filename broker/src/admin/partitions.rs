@@ -47,7 +47,7 @@ pub(crate) async fn move_partition(
     caller: &Caller,
     request: pb::MovePartitionRequest,
 ) -> Result<pb::MovePartitionResponse, Error> {
-    caller.check(Operation::Alter, Resource::Cluster)?;
+    caller.check_change(Operation::Alter, Resource::Cluster, &request)?;
     node.control.run(node, caller, calls::MovePartition(request)).await
 }
 
@@ -83,7 +83,7 @@ pub(crate) async fn cancel_move(
     caller: &Caller,
     request: pb::CancelMoveRequest,
 ) -> Result<pb::CancelMoveResponse, Error> {
-    caller.check(Operation::Alter, Resource::Cluster)?;
+    caller.check_change(Operation::Alter, Resource::Cluster, &request)?;
     node.control.run(node, caller, calls::CancelMove(request)).await
 }
 
@@ -202,7 +202,7 @@ pub(crate) async fn transfer_leader(
     caller: &Caller,
     request: pb::TransferLeaderRequest,
 ) -> Result<pb::TransferLeaderResponse, Error> {
-    caller.check(Operation::Alter, Resource::Cluster)?;
+    caller.check_change(Operation::Alter, Resource::Cluster, &request)?;
     let topic = named(node, &request.topic).await?;
     let in_partition =
         |error: Error| error.with_topic(topic.name.as_str()).with_partition(PartitionId::new(request.partition));
@@ -284,7 +284,7 @@ pub(crate) async fn rebalance(
     caller: &Caller,
     request: pb::RebalanceRequest,
 ) -> Result<pb::RebalanceResponse, Error> {
-    caller.check(Operation::Alter, Resource::Cluster)?;
+    caller.check_change(Operation::Alter, Resource::Cluster, &request)?;
     node.control.run(node, caller, calls::Rebalance(request)).await
 }
 
@@ -353,7 +353,7 @@ pub(crate) async fn recover_partition(
     caller: &Caller,
     request: pb::RecoverPartitionRequest,
 ) -> Result<pb::RecoverPartitionResponse, Error> {
-    caller.check(Operation::Alter, Resource::Cluster)?;
+    caller.check_change(Operation::Alter, Resource::Cluster, &request)?;
     if request.topic != METADATA_TOPIC {
         return node.control.run(node, caller, calls::RecoverPartition(request)).await;
     }

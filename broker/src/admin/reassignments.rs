@@ -44,7 +44,7 @@ pub(crate) async fn reassign(
     partition: i32,
     Reassignment { brokers, may_resize }: Reassignment,
 ) -> Result<(), NotReassigned> {
-    caller.check(Operation::Alter, Resource::Cluster)?;
+    caller.check_change(Operation::Alter, Resource::Cluster, &("Reassign", &topic.name, partition, &brokers))?;
     let (_, entry) = partition_of(topic, partition)?;
     if entry.is_changing() {
         let is_same = entry.replicas().iter().map(|place| place.broker.get()).eq(brokers);

@@ -16,7 +16,7 @@ use tokio::sync::oneshot;
 use super::describe::{describe, described, named, well_named};
 use super::odd_answer;
 use crate::access::{Caller, Operation, Resource};
-use crate::cluster::broker_calls::{self as calls, Runs, send};
+use crate::cluster::broker_calls::{self as calls, Runs, send_for};
 use crate::cluster::controller_client::FORWARD_MAX;
 use crate::cluster::report::Reports;
 use crate::node::{Node, shutting_down};
@@ -35,7 +35,7 @@ pub(crate) async fn create(
     mut request: pb::CreateTopicRequest,
 ) -> Result<pb::CreateTopicResponse, Error> {
     well_named(&request.name)?;
-    caller.check(Operation::Create, Resource::Topic(&request.name))?;
+    caller.check_change(Operation::Create, Resource::Topic(&request.name), &request)?;
     if looks_internal(&request.name) {
         let message = format!(
             "`{0}`: names like `__word` are reserved for the cluster's own topics; choose another name",
@@ -55,7 +55,7 @@ pub(crate) async fn create(
         ));
     }
     let response = node.control.run(node, caller, calls::CreateTopic(request)).await?;
-    let topic = followed(node, response.topic, validate_only).await;
+    let topic = followed(node, response.topic, validate_only).await.map(|topic| visible(caller, topic));
     Ok(pb::CreateTopicResponse { topic })
 }
 
@@ -106,14 +106,17 @@ pub(crate) async fn alter(
 ) -> Result<pb::AlterTopicResponse, Error> {
     well_named(&request.name)?;
     if request.partitions != 0 {
-        caller.check(Operation::Alter, Resource::Topic(&request.name))?;
+        caller.check_change(Operation::Alter, Resource::Topic(&request.name), &request)?;
     }
     if !request.set.is_empty() || !request.unset.is_empty() {
-        caller.check(Operation::AlterConfigs, Resource::Topic(&request.name))?;
+        caller.check_change(Operation::AlterConfigs, Resource::Topic(&request.name), &request)?;
+    }
+    if request.partitions == 0 && request.set.is_empty() && request.unset.is_empty() {
+        caller.check(Operation::Describe, Resource::Topic(&request.name))?;
     }
     let validate_only = request.validate_only;
     let response = node.control.run(node, caller, calls::AlterTopic(request)).await?;
-    let topic = followed(node, response.topic, validate_only).await;
+    let topic = followed(node, response.topic, validate_only).await.map(|topic| visible(caller, topic));
     Ok(pb::AlterTopicResponse { topic })
 }
 
@@ -201,7 +204,7 @@ pub(crate) async fn delete(
     request: pb::DeleteTopicRequest,
 ) -> Result<pb::DeleteTopicResponse, Error> {
     well_named(&request.name)?;
-    caller.check(Operation::Delete, Resource::Topic(&request.name))?;
+    caller.check_change(Operation::Delete, Resource::Topic(&request.name), &request)?;
     let response = node.control.run(node, caller, calls::DeleteTopic(request)).await?;
     // Waits briefly, so that the client's next call to this broker no longer finds the topic.
     node.control.caught_up_soon().await;
@@ -229,7 +232,7 @@ pub(crate) async fn delete_by_id(node: &Node, caller: &Caller, id: TopicId) -> R
         node.control.caught_up_soon().await;
     }
     let name = name().ok_or_else(|| unknown_topic_id(id))?;
-    caller.check(Operation::Delete, Resource::Topic(&name))?;
+    caller.check_change(Operation::Delete, Resource::Topic(&name), &id)?;
     let request = DeleteTopicByIdRequest { topic_id: id.to_bytes().to_vec().into() };
     node.control.run(node, caller, calls::DeleteTopicById(request)).await?;
     node.control.caught_up_soon().await;
@@ -253,7 +256,15 @@ pub(crate) async fn describe_named(
 ) -> Result<pb::DescribeTopicResponse, Error> {
     caller.check(Operation::Describe, Resource::Topic(&request.name))?;
     let topic = named(node, &request.name).await?;
-    Ok(pb::DescribeTopicResponse { topic: Some(describe(node, &topic).await) })
+    Ok(pb::DescribeTopicResponse { topic: Some(visible(caller, describe(node, &topic).await)) })
+}
+
+/// Removes the settings from a topic's description if the caller may not read them.
+fn visible(caller: &Caller, mut topic: pb::TopicDescription) -> pb::TopicDescription {
+    if !caller.may(Operation::DescribeConfigs, Resource::Topic(&topic.name)) {
+        topic.configs.clear();
+    }
+    topic
 }
 
 pub(crate) async fn trim(
@@ -262,7 +273,7 @@ pub(crate) async fn trim(
     request: pb::TrimPartitionRequest,
 ) -> Result<pb::TrimPartitionResponse, Error> {
     well_named(&request.topic)?;
-    caller.check(Operation::Delete, Resource::Topic(&request.topic))?;
+    caller.check_change(Operation::Delete, Resource::Topic(&request.topic), &request)?;
     let topic = named(node, &request.topic).await?;
     let tp = TopicPartition { topic: topic.id, partition: PartitionId::new(request.partition) };
     let mut to = node.leader(tp).by.filter(|leader| *leader != node.id);
@@ -270,7 +281,7 @@ pub(crate) async fn trim(
     for _ in 0..HOPS_MAX {
         let trimmed = match to {
             None => node.run(caller, call.clone()).await,
-            Some(leader) => send(&node.control.peers, leader, &call, FORWARD_MAX).await,
+            Some(leader) => send_for(caller, &node.control.peers, leader, &call, FORWARD_MAX).await,
         };
         match trimmed {
             Err(Error { code: ErrorCode::NotLeader, leader_hint: Some((leader, _)), .. }) => {
@@ -329,7 +340,7 @@ pub(crate) async fn list(
     request: pb::ListTopicsRequest,
 ) -> Result<pb::ListTopicsResponse, Error> {
     let topics = node.table.with(|table: &MetadataTable| {
-        let may_see = |topic: &&Arc<Topic>| caller.check(Operation::Describe, Resource::Topic(&topic.name)).is_ok();
+        let may_see = |topic: &&Arc<Topic>| caller.may(Operation::Describe, Resource::Topic(&topic.name));
         let wanted = table.topics().filter(|topic| request.include_internal || !topic.internal).filter(may_see);
         wanted
             .map(|topic| pb::TopicSummary {

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use flowstone_protocol::peer::{
-    AddTopicPartitionsRequest, BrokerHeartbeatRequest, BrokerHeartbeatResponse, CreateAssignedTopicRequest,
-    DeleteTopicByIdRequest, ForwardRequest,
+    AddTopicPartitionsRequest, AuditEvents, BrokerHeartbeatRequest, BrokerHeartbeatResponse,
+    CreateAssignedTopicRequest, DeleteTopicByIdRequest, ForwardRequest, TokenKeys,
 };
 use flowstone_protocol::{BrokerId, Error, ErrorCode, Offset, pb};
 use prost::Message;
@@ -44,7 +44,7 @@ pub(crate) trait BrokerCall: Clone + Send + Sync + Sized {
 
 /// Implements the call `C` on the broker that executes it.
 pub(crate) trait Runs<C: BrokerCall> {
-    /// Runs `call`. `caller` is the broker that forwarded the call, or the client if the call was not forwarded.
+    /// Runs `call`. `caller` is the client that sent it, or a broker that calls for itself.
     fn run(&self, caller: &Caller, call: C) -> impl Future<Output = Result<C::Response, Error>> + Send;
 }
 
@@ -188,6 +188,17 @@ forwarded! {
     ListOffsets(pb::ListOffsetsRequest) -> pb::ListOffsetsResponse, Harmless, "ListOffsets";
     /// Like [`ListOffsets`], but waits until the end offset of a partition differs from the one in the request.
     ListOffsetsOnceNew(pb::ListOffsetsRequest) -> pb::ListOffsetsResponse, Harmless, "ListOffsetsOnceNew";
+    AlterPrincipals(pb::AlterPrincipalsRequest) -> (), Harmful, "AlterPrincipals";
+    AlterAcls(pb::AlterAclsRequest) -> (), Harmless, "AlterAcls";
+    AlterQuotas(pb::AlterQuotasRequest) -> (), Harmless, "AlterQuotas";
+    /// Returns when the called broker applies the newest users, ACLs and quotas.
+    ApplyRules(()) -> (), Harmless, "ApplyRules";
+    /// Asks a broker for the denials that it remembers.
+    ListDenials(()) -> pb::ListDenialsResponse, Harmless, "ListDenials";
+    /// Asks a broker for the keys of the tokens that it has issued.
+    FetchTokenKeys(()) -> TokenKeys, Harmless, "FetchTokenKeys";
+    /// Appends events to the topic `__audit`. The called broker must be the topic's leader.
+    AppendAudit(AuditEvents) -> (), Harmful, "AppendAudit";
 }
 
 // Calls that a broker answers before it serves clients.
@@ -218,6 +229,17 @@ pub(crate) async fn send<C: BrokerCall>(
     deadline: Duration,
 ) -> Result<C::Response, Error> {
     pass_on(peers, to, call.to_message(), deadline).await
+}
+
+/// Like [`send`], for the call of a client. Broker `to` checks the client's permissions again.
+pub(crate) async fn send_for<C: BrokerCall>(
+    caller: &Caller,
+    peers: &PeerClient,
+    to: BrokerId,
+    call: &C,
+    deadline: Duration,
+) -> Result<C::Response, Error> {
+    pass_on(peers, to, ForwardRequest { client: caller.to_forwarded(), ..call.to_message() }, deadline).await
 }
 
 /// Forwards a message that this broker received from another one. Unlike [`send`], this does not encode the message

@@ -16,7 +16,7 @@ use futures::future::BoxFuture;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::{mpsc, oneshot};
 
-use super::broker_calls::{Again, BrokerCall, MetadataEnd, MetadataPosition, Runs, send};
+use super::broker_calls::{Again, BrokerCall, MetadataEnd, MetadataPosition, Runs, send, send_for};
 use super::controller_state::{ControllerState, UNREACHABLE_FOR};
 use crate::access::Caller;
 use crate::partitions::open::Replica;
@@ -274,7 +274,7 @@ impl ControllerClient {
                 if to == self.me {
                     return here.run(caller, call.clone()).await;
                 }
-                send(&self.peers, to, call, FORWARD_MAX).await
+                send_for(caller, &self.peers, to, call, FORWARD_MAX).await
             })
         };
         self.at_controller(C::AGAIN, run).await

@@ -9,6 +9,7 @@
 //! | [`cluster_session`] | says whether the controller accepts the heartbeats; if not, clients are not served |
 //! | [`controller_client`], [`broker_calls`] | call the controller and other brokers |
 //! | [`peer_service`], [`report`] | answer calls from other brokers |
+//! | `forwarded_clients`, [`token_keys`] | check forwarded calls of clients; exchange the keys of login tokens |
 //! | [`controller_state`], [`controller_loop`], [`broker_sessions`] | do the work of the controller |
 //! | [`recovery`] | recovers the metadata after its majority is lost |
 
@@ -20,6 +21,7 @@ pub(crate) mod cluster_session;
 pub(crate) mod controller_client;
 pub(crate) mod controller_loop;
 pub(crate) mod controller_state;
+mod forwarded_clients;
 pub(crate) mod heartbeat;
 pub(crate) mod identity_file;
 pub(crate) mod join;
@@ -28,3 +30,4 @@ pub(crate) mod peer_service;
 pub(crate) mod recovery;
 pub(crate) mod registration;
 pub(crate) mod report;
+pub(crate) mod token_keys;

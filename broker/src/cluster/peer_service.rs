@@ -17,7 +17,7 @@ use super::broker_calls::{
 };
 use super::controller_client::ControllerClient;
 use super::joined_cluster::JoinedCluster;
-use super::{broker_sessions, recovery};
+use super::{broker_sessions, forwarded_clients, recovery};
 use crate::access::Caller;
 use crate::node::Node;
 use crate::partitions::calls::transfer;
@@ -181,7 +181,8 @@ impl PeerCalls for PeerService {
             }
             _ => {
                 let node = self.node()?;
-                run_forwarded(&**node, node.id, &Caller::broker(from.broker), request).await?
+                let caller = forwarded_clients::caller(node, from.broker, &request)?;
+                run_forwarded(&**node, node.id, &caller, request).await?
             }
         };
         Ok(ForwardResponse { error: None, response })

@@ -54,7 +54,7 @@ pub(crate) async fn handle_request(
     caller: &Caller,
     request: pb::RecoverPartitionRequest,
 ) -> Result<pb::RecoverPartitionResponse, Error> {
-    caller.check(Operation::Alter, Resource::Cluster)?;
+    caller.check_change(Operation::Alter, Resource::Cluster, &request)?;
     let survivor = BrokerId::new(request.from_broker_id);
     if survivor == control.me {
         return recover(control, request).await;

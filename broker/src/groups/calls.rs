@@ -35,6 +35,7 @@ const GROUP_BYTES_MAX: usize = 249;
 /// - `CONCURRENT_TRANSACTIONS` if an open transaction contains offsets of the group.
 pub(crate) async fn delete(node: &Node, caller: &Caller, name: &str) -> Result<(), Error> {
     let (group, partition) = coordinated(node, caller, Operation::Delete, name)?;
+    caller.check_change(Operation::Delete, Resource::Group(name), &"DeleteGroup")?;
     check_no_classic_members(node, &partition, &group)?;
     // A very large group is deleted by several commands.
     while decided(node, &partition, GroupCommand::Delete { group: Arc::clone(&group) }).await? == GroupReply::More {}

@@ -5,12 +5,8 @@ use std::sync::Arc;
 
 use flowstone_protocol::pb;
 use flowstone_protocol::pb::admin_server::Admin;
-use prost::Message;
-use tonic::{Request, Response, Status};
 
-use super::{caller, counted};
 use crate::admin::{brokers, config, health, partitions, topics};
-use crate::metrics::Api;
 use crate::node::Node;
 
 /// Implements the gRPC service `flowstone.v1.Admin`.
@@ -25,24 +21,27 @@ impl AdminService {
     }
 }
 
-macro_rules! calls {
-    ($($name:ident($request:ident) -> $response:ident = $call:path;)*) => {
+/// Implements a gRPC service whose calls are functions of `crate::admin`. The implementing type needs a field `node`.
+macro_rules! admin_calls {
+    ($service:ident for $type:ident: $($name:ident($request:ident) -> $response:ident = $call:path;)*) => {
         #[tonic::async_trait]
-        impl Admin for AdminService {
+        impl $service for $type {
             $(async fn $name(
                 &self,
-                request: Request<pb::$request>,
-            ) -> Result<Response<pb::$response>, Status> {
-                let caller = caller(request.extensions());
+                request: tonic::Request<pb::$request>,
+            ) -> Result<tonic::Response<pb::$response>, tonic::Status> {
+                let caller = super::caller(request.extensions());
                 let request = request.into_inner();
-                let bytes = request.encoded_len();
-                counted(&self.node, Api::Admin, bytes, $call(&self.node, &caller, request)).await
+                let (api, bytes) = (crate::metrics::Api::Admin, prost::Message::encoded_len(&request));
+                super::counted(&self.node, api, bytes, $call(&self.node, &caller, request)).await
             })*
         }
     };
 }
+pub(super) use admin_calls;
 
-calls! {
+admin_calls! {
+    Admin for AdminService:
     create_topic(CreateTopicRequest) -> CreateTopicResponse = topics::create;
     list_topics(ListTopicsRequest) -> ListTopicsResponse = topics::list;
     describe_topic(DescribeTopicRequest) -> DescribeTopicResponse = topics::describe_named;

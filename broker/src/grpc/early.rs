@@ -9,7 +9,7 @@ use flowstone_protocol::{Error, ErrorCode, pb};
 use tonic::{Request, Response, Status};
 
 use super::caller;
-use crate::access::Caller;
+use crate::access::{Access, Caller};
 use crate::cluster::joined_cluster::JoinedCluster;
 use crate::cluster::recovery;
 use crate::readiness::Readiness;
@@ -22,11 +22,12 @@ pub(crate) const RECOVER_PATH: &str = "/flowstone.v1.Admin/RecoverPartition";
 pub(crate) struct EarlyAdmin {
     joined: Arc<JoinedCluster>,
     readiness: Readiness,
+    access: Arc<Access>,
 }
 
 impl EarlyAdmin {
-    pub(crate) fn new(joined: Arc<JoinedCluster>, readiness: Readiness) -> Self {
-        Self { joined, readiness }
+    pub(crate) fn new(joined: Arc<JoinedCluster>, readiness: Readiness, access: Arc<Access>) -> Self {
+        Self { joined, readiness, access }
     }
 
     async fn recover(
@@ -37,7 +38,10 @@ impl EarlyAdmin {
         if request.topic != METADATA_TOPIC {
             return Err(starting(&self.readiness));
         }
-        recovery::handle_request(&self.joined.control()?, caller, request).await
+        let control = self.joined.control()?;
+        // Without a majority, the rules in this broker's own replica are the newest that it can get.
+        self.access.refresh(&control.table);
+        recovery::handle_request(&control, caller, request).await
     }
 }
 

@@ -33,11 +33,12 @@ use parking_lot::Mutex;
 use prost::Message;
 use tonic::{Status, Streaming};
 
+use super::stream_guard::StreamGuard;
 use super::{parse_tp, unreadable};
-use crate::access::{Caller, Operation};
+use crate::access::{Caller, Operation, Usage};
 use crate::metrics::Api;
 use crate::net::receiving::CallReservations;
-use crate::node::{Node, shutting_down};
+use crate::node::Node;
 use crate::records::read::{PartitionReader, ReadFrom};
 use crate::routing::find;
 
@@ -60,7 +61,7 @@ pub(crate) struct FetchSession {
     requests: Streaming<pb::FetchRequest>,
     /// Buffer space reserved for the received request. It is released after the request was handled.
     held: CallReservations,
-    drain: Pin<Box<dyn Future<Output = ()> + Send>>,
+    guard: StreamGuard,
     /// Partitions that the client reads, by the client's fetch id. `positions` and `failed` together have at most
     /// `limits.fetch_partitions` entries.
     positions: HashMap<u32, Position>,
@@ -109,6 +110,7 @@ pub(crate) struct Fetched {
     pub(crate) log_start: i64,
     pub(crate) aborted: Vec<pb::AbortedTransaction>,
     pub(crate) error: Option<pb::ErrorDetail>,
+    pub(crate) throttled_ms: u32,
 }
 
 /// A response that was not sent yet.
@@ -163,13 +165,13 @@ impl FetchSession {
         requests: Streaming<pb::FetchRequest>,
         held: CallReservations,
     ) -> Self {
-        let drain = node.drained();
+        let guard = StreamGuard::new(&node, &caller);
         Self {
             node,
             caller,
             requests,
             held,
-            drain,
+            guard,
             positions: HashMap::new(),
             readers: HashMap::new(),
             failed: HashMap::new(),
@@ -304,6 +306,22 @@ impl FetchSession {
         Some(old)
     }
 
+    /// Stops reading the partitions that the caller may no longer read, and drops their unsent batches.
+    fn check_permissions(&mut self) {
+        let denied = self.positions.iter().filter_map(|(fetch_id, position)| {
+            let found = find(&self.node, &self.caller, Operation::Read, position.reader.tp());
+            let error = found
+                .err()
+                .filter(|error| matches!(error.code, ErrorCode::PermissionDenied | ErrorCode::InternalTopic))?;
+            Some((*fetch_id, position.session, error))
+        });
+        for (fetch_id, session, error) in denied.collect::<Vec<_>>() {
+            // The new generation makes the queued responses stale.
+            let generation = self.next_generation();
+            self.fail(fetch_id, session, generation, 0, error);
+        }
+    }
+
     /// Queues a partition for its next read.
     fn wait(&mut self, fetch_id: u32, generation: Generation) {
         if self.waiting.len() > 2 * self.positions.len() + STALE_MAX {
@@ -332,6 +350,7 @@ impl FetchSession {
             log_start: -1,
             aborted: Vec::new(),
             error: Some(error.to_detail()),
+            throttled_ms: 0,
         };
         let error = Ready { generation, fetched };
         if in_line > 0 {
@@ -393,6 +412,7 @@ impl FetchSession {
                         })
                         .collect(),
                     error: None,
+                    throttled_ms: 0,
                 };
                 self.ready.push_back(Ready { generation, fetched });
             }
@@ -475,8 +495,12 @@ impl Stream for FetchSession {
         }
         // Registers before reading any state, so that a result that arrives in between wakes the task again.
         session.arrivals.session.register(cx.waker());
-        if !matches!(session.ending, Some(Err(_))) && session.drain.as_mut().poll(cx).is_ready() {
-            session.ending = Some(Err(shutting_down()));
+        if !matches!(session.ending, Some(Err(_))) {
+            match session.guard.poll_rules_changed(cx) {
+                Ok(true) => session.check_permissions(),
+                Ok(false) => {}
+                Err(error) => session.ending = Some(Err(error)),
+            }
         }
         session.take_requests(cx);
         session.take_arrivals();
@@ -486,7 +510,12 @@ impl Stream for FetchSession {
             session.ended = true;
             return Poll::Ready(Some(Err(error.to_status())));
         }
-        if let Some(response) = session.next_response() {
+        if session.guard.is_throttled(cx) {
+            return Poll::Pending;
+        }
+        if let Some(mut response) = session.next_response() {
+            session.guard.charge(Usage::BytesOut, response.bytes);
+            response.throttled_ms = session.guard.take_throttled_ms();
             // The response has freed space.
             session.start_reads();
             return Poll::Ready(Some(Ok(response)));

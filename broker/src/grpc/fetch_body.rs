@@ -96,8 +96,18 @@ impl HttpBody for FetchBody {
 /// Encodes a response. Returns its first frame, and appends the frames with the batches to `frames`, unless the batches
 /// are small enough for the first frame.
 fn encode(fetched: Fetched, frames: &mut VecDeque<Bytes>) -> Bytes {
-    let Fetched { fetch_id, session, chunks, bytes, high_watermark, last_stable_offset, log_start, aborted, error } =
-        fetched;
+    let Fetched {
+        fetch_id,
+        session,
+        chunks,
+        bytes,
+        high_watermark,
+        last_stable_offset,
+        log_start,
+        aborted,
+        error,
+        throttled_ms,
+    } = fetched;
     let fields = pb::FetchResponse {
         fetch_id,
         session,
@@ -107,6 +117,7 @@ fn encode(fetched: Fetched, frames: &mut VecDeque<Bytes>) -> Bytes {
         error,
         last_stable_offset,
         aborted,
+        throttled_ms,
     };
     let mut key = BytesMut::with_capacity(16);
     if bytes > 0 {
@@ -150,6 +161,7 @@ mod tests {
             log_start: i64::MAX,
             aborted: vec![pb::AbortedTransaction { producer_id: 7, first_offset: 3 }; 2],
             error: error.clone(),
+            throttled_ms: 9,
         };
         let mut frames = VecDeque::new();
         let mut wire = encode(fetched, &mut frames).to_vec();
@@ -164,6 +176,7 @@ mod tests {
             high_watermark: -1,
             log_start: i64::MAX,
             error,
+            throttled_ms: 9,
             last_stable_offset: 5,
             aborted: vec![pb::AbortedTransaction { producer_id: 7, first_offset: 3 }; 2],
         };

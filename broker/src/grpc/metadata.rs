@@ -100,15 +100,22 @@ impl Stream for MetadataWatch {
 
 /// Returns a stream whose first update contains all topics and brokers. Later updates contain the changes.
 pub(super) fn watch(node: Arc<Node>, caller: Caller, include_internal: bool) -> MetadataWatch {
-    let drained = node.drained().shared();
+    let (drained, watched) = (node.drained(), caller.clone());
+    let ended = async move {
+        tokio::select! {
+            () = drained => shutting_down(),
+            error = watched.revoked() => error,
+        }
+    };
+    let ended = ended.boxed().shared();
     let watcher = Watcher::new(Arc::clone(&node), caller, include_internal);
     let updates = stream::unfold((node, watcher), |(node, mut watcher)| async move {
         let update = update_message(&node, &watcher.next().await?);
         Some((Ok(update), (node, watcher)))
     });
-    let end = stream::once(drained.clone().map(|()| Err(shutting_down().to_status())));
-    // `take_until` ends the updates when the broker shuts down, even while the watcher waits. The error then follows.
-    MetadataWatch(Box::pin(updates.take_until(drained).chain(end)))
+    let end = stream::once(ended.clone().map(|error| Err(error.to_status())));
+    // `take_until` ends the updates even while the watcher waits. The error then follows.
+    MetadataWatch(Box::pin(updates.take_until(ended).chain(end)))
 }
 
 fn update_message(node: &Node, update: &Update) -> pb::MetadataUpdate {

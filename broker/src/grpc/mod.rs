@@ -1,6 +1,8 @@
 //! The gRPC services. Each group of calls has its own file; this file passes calls on to them.
 
 mod admin;
+mod auth;
+mod callers;
 mod coordinators;
 mod early;
 mod fetch;
@@ -9,7 +11,9 @@ mod groups;
 mod metadata;
 mod offsets;
 mod produce;
+mod security;
 pub(crate) mod server;
+mod stream_guard;
 mod transactions;
 
 use std::convert::Infallible;
@@ -29,7 +33,6 @@ use tonic::{Code, Request, Response, Status, Streaming};
 
 use crate::access::Caller;
 use crate::metrics::Api;
-use crate::net::connections::ConnectionCalls;
 use crate::net::receiving::CallReservations;
 use crate::node::Node;
 use crate::producer_ids::fresh_producer;
@@ -148,8 +151,8 @@ impl Service<http::Request<Body>> for LogCalls {
 }
 
 /// Returns the client that sent a request, given the request's extensions.
-pub(crate) fn caller(extensions: &http::Extensions) -> Caller {
-    Caller::anonymous(extensions.get::<ConnectionCalls>().map(ConnectionCalls::peer))
+fn caller(extensions: &http::Extensions) -> Caller {
+    extensions.get::<Caller>().cloned().expect("the server authenticates every call before it is routed")
 }
 
 /// Awaits the result of a call, and counts the call, its size and its latency in the metrics.

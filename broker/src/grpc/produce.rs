@@ -14,7 +14,6 @@
 //! If a client disconnects, no acknowledged batch is lost. Batches that a shard has already received are still written;
 //! only their answers are dropped.
 
-use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -27,11 +26,12 @@ use futures::task::AtomicWaker;
 use parking_lot::Mutex;
 use tonic::{Status, Streaming};
 
+use super::stream_guard::StreamGuard;
 use super::{parse_tp, unreadable};
-use crate::access::Caller;
+use crate::access::{Caller, Usage};
 use crate::metrics::Api;
 use crate::net::receiving::CallReservations;
-use crate::node::{Node, shutting_down};
+use crate::node::Node;
 use crate::records::write::{Write, Writer};
 
 /// HTTP path of the call `Produce`.
@@ -50,7 +50,7 @@ pub(crate) struct ProduceSession {
     holds_last: bool,
     writer: Writer<Sender>,
     answers: Arc<Answers>,
-    drain: Pin<Box<dyn Future<Output = ()> + Send>>,
+    guard: StreamGuard,
     /// Set when the session reads no more requests. The stream ends with this result after all requests have been
     /// answered.
     ending: Option<Result<(), Error>>,
@@ -92,7 +92,7 @@ impl ProduceSession {
         held: CallReservations,
     ) -> Self {
         Self {
-            drain: node.drained(),
+            guard: StreamGuard::new(&node, &caller),
             writer: Writer::new(Arc::clone(&node), caller, answer),
             node,
             requests,
@@ -105,8 +105,11 @@ impl ProduceSession {
 
     /// Reads requests and passes their batches to the writer. Returns when no request is left or a batch has to wait.
     fn drive(&mut self, cx: &mut Context<'_>) {
-        if self.ending.is_none() && self.drain.as_mut().poll(cx).is_ready() {
-            self.ending = Some(Err(shutting_down()));
+        // The writer checks the permissions of each batch, so changed rules need no handling here.
+        if self.ending.is_none()
+            && let Err(error) = self.guard.poll_rules_changed(cx)
+        {
+            self.ending = Some(Err(error));
         }
         let mut turns = 0;
         loop {
@@ -117,7 +120,7 @@ impl ProduceSession {
             if std::mem::take(&mut self.holds_last) {
                 self.held.release();
             }
-            if self.ending.is_some() || self.writer.is_full() {
+            if self.ending.is_some() || self.writer.is_full() || self.guard.is_throttled(cx) {
                 return;
             }
             if turns == MESSAGES_PER_TURN {
@@ -141,6 +144,8 @@ impl ProduceSession {
 
     fn take(&mut self, request: pb::ProduceRequest) {
         self.node.metrics.received(Api::Produce, request.batch.len());
+        self.guard.charge(Usage::BytesIn, request.batch.len());
+        self.guard.charge(Usage::Requests, 1);
         let acks = match request.acks() {
             pb::Acks::None => Acks::None,
             pb::Acks::Leader => Acks::Leader,
@@ -174,7 +179,10 @@ impl Stream for ProduceSession {
         let mut state = session.answers.state.lock();
         if !state.ready.is_empty() {
             let results = std::mem::take(&mut state.ready);
-            return Poll::Ready(Some(Ok(pb::ProduceResponse { results })));
+            return Poll::Ready(Some(Ok(pb::ProduceResponse {
+                results,
+                throttled_ms: session.guard.take_throttled_ms(),
+            })));
         }
         let idle = state.in_flight == 0;
         drop(state);

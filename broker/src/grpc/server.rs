@@ -1,16 +1,19 @@
 //! The gRPC server for clients, with its limits for HTTP/2 and for the sizes of messages.
 
+use std::convert::Infallible;
+use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
 
-use flowstone_protocol::FILE_DESCRIPTOR_SET;
 use flowstone_protocol::pb::admin_server::AdminServer;
+use flowstone_protocol::pb::auth_server::AuthServer;
 use flowstone_protocol::pb::coordinators_server::CoordinatorsServer;
 use flowstone_protocol::pb::groups_server::GroupsServer;
 use flowstone_protocol::pb::log_server::LogServer;
+use flowstone_protocol::pb::security_server::SecurityServer;
 use flowstone_protocol::pb::transactions_server::TransactionsServer;
-use tokio::net::TcpListener;
+use flowstone_protocol::{Error, FILE_DESCRIPTOR_SET};
 use tokio::sync::watch;
 use tonic::body::Body;
 use tonic::codegen::Service;
@@ -19,6 +22,10 @@ use tonic::transport::Server;
 use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
 
+use super::auth::{self, AuthService};
+use super::callers::{authenticate, check_transport};
+use super::security::SecurityService;
+use crate::access::Access;
 use crate::cluster::cluster_session::ClusterSession;
 use crate::cluster::joined_cluster::JoinedCluster;
 use crate::config::{Config, LimitsConfig};
@@ -29,6 +36,7 @@ use crate::grpc::{
 use crate::net::buffer_space::BufferSpace;
 use crate::net::connections::{Connections, Incoming};
 use crate::net::guarded_calls::{CALL_ERRORS_MAX, GuardedCalls, HTTP2};
+use crate::net::listener::Listener;
 use crate::net::receiving::Receiving;
 use crate::node::Node;
 use crate::peer::wrong_port::{OnlyOn, Port};
@@ -39,13 +47,15 @@ const FRAME_BYTES: u32 = 256 << 10;
 /// Maximum size of a response of any call except `Fetch`. The metadata of very many partitions comes close to it.
 const RESPONSE_BYTES_MAX: usize = 64 << 20;
 /// Names of the services whose health `grpc.health.v1` reports. The empty name stands for the whole server.
-const SERVICES: [&str; 6] = [
+const SERVICES: [&str; 8] = [
     "",
     "flowstone.v1.Log",
     "flowstone.v1.Admin",
     "flowstone.v1.Coordinators",
     "flowstone.v1.Transactions",
     "flowstone.v1.Groups",
+    "flowstone.v1.Auth",
+    "flowstone.v1.Security",
 ];
 
 /// Keeps client calls from the gRPC services until the broker has joined its cluster. Earlier calls get a retriable
@@ -58,11 +68,12 @@ pub(crate) struct Gate {
     early: OnceLock<AdminServer<EarlyAdmin>>,
     session: Arc<ClusterSession>,
     readiness: Readiness,
+    access: Arc<Access>,
 }
 
 impl Gate {
-    pub(crate) fn new(readiness: Readiness, session: Arc<ClusterSession>) -> Arc<Self> {
-        Arc::new(Self { routes: OnceLock::new(), early: OnceLock::new(), session, readiness })
+    pub(crate) fn new(readiness: Readiness, session: Arc<ClusterSession>, access: Arc<Access>) -> Arc<Self> {
+        Arc::new(Self { routes: OnceLock::new(), early: OnceLock::new(), session, readiness, access })
     }
 
     /// Starts passing client calls to the gRPC services. Calling it again has no effect.
@@ -72,12 +83,29 @@ impl Gate {
 
     /// Starts accepting requests to recover the metadata log, while all other client calls are still refused.
     pub(crate) fn serve_recovery(&self, joined: &Arc<JoinedCluster>) {
-        let early = EarlyAdmin::new(Arc::clone(joined), self.readiness.clone());
+        let early = EarlyAdmin::new(Arc::clone(joined), self.readiness.clone(), Arc::clone(&self.access));
         self.early.get_or_init(|| AdminServer::new(early));
     }
 
-    fn closed(&self) -> tonic::Status {
-        starting(&self.readiness).to_status()
+    /// Authenticates a call, and passes it to its service.
+    ///
+    /// # Errors
+    /// The broker has not joined its cluster or has lost its session; or the caller may not send calls.
+    async fn pass(&self, request: http::Request<Body>) -> Result<http::Response<Body>, Error> {
+        let (mut call, body) = request.into_parts();
+        let connection = check_transport(&call)?;
+        if let Some(error) = self.session.refusal() {
+            return Err(error);
+        }
+        let mut routes = match (self.routes.get(), self.early.get()) {
+            (Some(routes), _) => routes.clone(),
+            (None, Some(early)) if call.uri.path() == RECOVER_PATH => Routes::new(early.clone()),
+            (None, _) => return Err(starting(&self.readiness)),
+        };
+        authenticate(&self.access, &connection, &mut call).await?;
+        let Ok(()) = poll_fn(|cx| Service::<http::Request<Body>>::poll_ready(&mut routes, cx)).await;
+        let Ok(response) = routes.call(http::Request::from_parts(call, body)).await;
+        Ok(response)
     }
 }
 
@@ -86,7 +114,7 @@ impl Gate {
 pub(crate) async fn serve(
     gate: Arc<Gate>,
     config: Config,
-    listener: TcpListener,
+    listener: impl Into<Listener>,
     connections: Arc<Connections>,
     space: BufferSpace,
     mut drain: watch::Receiver<bool>,
@@ -94,7 +122,7 @@ pub(crate) async fn serve(
 ) -> Result<(), tonic::transport::Error> {
     let (limits, windows) = (&config.limits, config.windows());
     let receiving = Receiving::new(space, limits.message_timeout);
-    let clients = OnlyOn::new(Port::Client, "", GatedCalls { gate, routes: None });
+    let clients = OnlyOn::new(Port::Client, "", GatedCalls { gate });
     let routes = GuardedCalls { inner: clients, receiving };
     let incoming = Incoming::new(listener, connections, HTTP2, cut);
     Server::builder()
@@ -132,6 +160,10 @@ fn routes(node: &Arc<Node>, limits: &LimitsConfig) -> Routes {
         GroupsServer::new(GroupsService::new(Arc::clone(node))).max_decoding_message_size(limits.admin_request_bytes);
     let transactions = TransactionsServer::new(TransactionsService::new(Arc::clone(node)))
         .max_decoding_message_size(limits.admin_request_bytes);
+    let auth =
+        AuthServer::new(AuthService { node: Arc::clone(node) }).max_decoding_message_size(auth::MESSAGE_BYTES_MAX);
+    let security = SecurityServer::new(SecurityService { node: Arc::clone(node) })
+        .max_decoding_message_size(limits.admin_request_bytes);
     let (health, health_service) = tonic_health::server::health_reporter();
     tokio::spawn(tell_health(health, node.drain.clone(), node.stops.clone()));
     let mut routes = Routes::new(log)
@@ -139,6 +171,8 @@ fn routes(node: &Arc<Node>, limits: &LimitsConfig) -> Routes {
         .add_service(coordinators)
         .add_service(transactions)
         .add_service(groups)
+        .add_service(auth)
+        .add_service(security)
         .add_service(health_service.max_decoding_message_size(limits.admin_request_bytes));
     let reflection = tonic_reflection::server::Builder::configure()
         .register_encoded_file_descriptor_set(FILE_DESCRIPTOR_SET)
@@ -184,40 +218,24 @@ async fn tell_health(mut health: HealthReporter, mut drain: watch::Receiver<bool
     }
 }
 
-/// Service for one client connection. Refuses calls while the broker has not joined its cluster or has lost its
-/// session.
+/// Service for one client connection. Passes each call through the [`Gate`].
 #[derive(Clone, Debug)]
 struct GatedCalls {
     gate: Arc<Gate>,
-    routes: Option<Routes>,
 }
 
 impl Service<http::Request<Body>> for GatedCalls {
     type Response = http::Response<Body>;
-    type Error = std::convert::Infallible;
+    type Error = Infallible;
     type Future = Pin<Box<dyn Future<Output = Result<Self::Response, Self::Error>> + Send>>;
 
-    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
-        if self.routes.is_none() {
-            self.routes = self.gate.routes.get().cloned();
-        }
-        match &mut self.routes {
-            Some(routes) => Service::<http::Request<Body>>::poll_ready(routes, cx),
-            None => Poll::Ready(Ok(())),
-        }
+    fn poll_ready(&mut self, _cx: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
+        Poll::Ready(Ok(()))
     }
 
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
-        if let Some(error) = self.gate.session.refusal() {
-            return Box::pin(std::future::ready(Ok(error.to_status().into_http())));
-        }
-        match &mut self.routes {
-            Some(routes) => Box::pin(routes.call(request)),
-            None => match self.gate.early.get() {
-                Some(early) if request.uri().path() == RECOVER_PATH => Box::pin(early.clone().call(request)),
-                _ => Box::pin(std::future::ready(Ok(self.gate.closed().into_http()))),
-            },
-        }
+        let gate = Arc::clone(&self.gate);
+        Box::pin(async move { Ok(gate.pass(request).await.unwrap_or_else(|error| error.to_status().into_http())) })
     }
 }
 
@@ -226,7 +244,7 @@ mod tests {
     use std::time::Duration;
 
     use tonic_health::pb::HealthCheckRequest;
-    use tonic_health::pb::health_check_response::ServingStatus as ReportedLoss;
+    use tonic_health::pb::health_check_response::ServingStatus as Reported;
     use tonic_health::pb::health_client::HealthClient;
 
     use super::*;
@@ -237,9 +255,7 @@ mod tests {
         let (mut client, drain) = (HealthClient::new(service), watch::Sender::new(false));
         let stops = watch::Sender::new(false);
         tokio::spawn(tell_health(health, drain.subscribe(), stops.subscribe()));
-        for (drains, wanted) in
-            [(false, ReportedLoss::Serving), (true, ReportedLoss::NotServing), (false, ReportedLoss::Serving)]
-        {
+        for (drains, wanted) in [(false, Reported::Serving), (true, Reported::NotServing), (false, Reported::Serving)] {
             drain.send_replace(drains);
             for name in SERVICES {
                 let request = HealthCheckRequest { service: name.to_owned() };
@@ -263,15 +279,15 @@ mod tests {
         tokio::spawn(tell_health(health, drain.subscribe(), stops.subscribe()));
         let watching = async {
             let mut watch = client.watch(HealthCheckRequest::default()).await.expect("a stream").into_inner();
-            while watch.message().await.expect("a status").expect("a status").status() != ReportedLoss::Serving {}
+            while watch.message().await.expect("a status").expect("a status").status() != Reported::Serving {}
             stops.send_replace(true);
-            let mut last = ReportedLoss::Serving;
+            let mut last = Reported::Serving;
             while let Some(told) = watch.message().await.expect("no error") {
                 last = told.status();
             }
             last
         };
         let last = tokio::time::timeout(Duration::from_secs(120), watching).await.expect("the stream ends");
-        assert_eq!(last, ReportedLoss::NotServing);
+        assert_eq!(last, Reported::NotServing);
     }
 }

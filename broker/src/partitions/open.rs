@@ -22,7 +22,7 @@ pub(crate) struct OpenPartition {
     pub(crate) tp: TopicPartition,
     /// Name of the topic.
     pub(crate) topic: Arc<str>,
-    /// Whether the topic is internal, that is, used by the cluster itself.
+    /// Whether the cluster itself needs the topic in order to work.
     pub(crate) internal: bool,
     /// Id of this replica.
     pub(crate) replica_id: ReplicaId,

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use flowstone_coordination::config::topic::{TopicConfig, TopicOverrides};
 use flowstone_coordination::coordinator::Published;
+use flowstone_coordination::internal_topics::AUDIT_TOPIC;
 use flowstone_coordination::metadata::change::PartitionEntry;
 use flowstone_coordination::metadata::table::{METADATA_PARTITION, METADATA_TOPIC_ID, MetadataTable, Topic};
 use flowstone_coordination::metadata::wanted_replica::{Peers, WantedReplica};
@@ -444,6 +445,8 @@ impl Reconciler {
     ) {
         let WantedReplica { tp, replica: replica_id, peers, start } = wanted.clone();
         self.replicas.set(tp, LocalReplica::Opening);
+        // The cluster works without its audit log. So that topic gets no reserved disk space, and cannot fail `/readyz`.
+        let is_vital = topic.internal && topic.name != AUDIT_TOPIC;
         let spec = ReplicaSpec {
             tp,
             replica: replica_id,
@@ -451,7 +454,7 @@ impl Reconciler {
             log: log_config(&config),
             flush: flush_mode(config.flush),
             retention: retention(&config),
-            internal: topic.internal,
+            internal: is_vital,
             control_format: topic.control_format,
             max_message_bytes: config.max_message_bytes,
             peers: Arc::clone(&peers),
@@ -474,9 +477,8 @@ impl Reconciler {
             let opened = open_handle(&shards, spec, machine).await;
             let slot = match opened {
                 Ok(replica) => {
-                    let partition =
-                        OpenPartition::new((tp, replica_id), &topic.name, topic.internal, replica, peers, config)
-                            .viewed(view);
+                    let partition = OpenPartition::new((tp, replica_id), &topic.name, is_vital, replica, peers, config)
+                        .viewed(view);
                     // The shard retries to open a failed replica. Until then, the replica reports its error.
                     if let Err(error) = settled(&partition.replica, partition.has_peers()).await {
                         tracing::error!(%tp, %error, "cannot open a replica");

@@ -32,16 +32,18 @@ use tokio::sync::{Semaphore, mpsc, watch};
 pub use self::error::StartError;
 use self::joining::Joining;
 pub use self::listeners::Listeners;
-use self::listeners::{advertised, kafka_advertised, warn_of_open_listeners};
+use self::listeners::{advertised, bind_local, kafka_advertised, warn_of_open_listeners};
 use self::resources::{open_data_dir, raise_open_files, start_shards};
+use crate::access::{Access, Oidc, audit};
 use crate::clock::ExpiryClock;
 use crate::cluster::bootstrap::ThisBroker;
 use crate::cluster::cluster_session::ClusterSession;
 use crate::cluster::identity_file::{ClusterIdentity, IdentityFile};
 use crate::cluster::joined_cluster::JoinedCluster;
 use crate::cluster::peer_service::PeerService;
+use crate::cluster::token_keys::PeerKeys;
 use crate::cluster::{addresses, heartbeat};
-use crate::config::Config;
+use crate::config::{Config, ConfigError};
 use crate::disk_space::DiskSpace;
 use crate::groups::led::GroupCoordinators;
 use crate::grpc::server::{self, Gate};
@@ -49,8 +51,10 @@ use crate::kafka::listener::Server;
 use crate::kafka::metrics::KafkaMetrics;
 use crate::metrics::Metrics;
 use crate::metrics::collector::BrokerCollector;
+use crate::net::admission::Admission;
 use crate::net::buffer_space::BufferSpace;
 use crate::net::connections::Connections;
+use crate::net::listener::Listener;
 use crate::node::Node;
 use crate::partitions::membership::MembershipDriver;
 use crate::partitions::membership_exchange::MembershipExchange;
@@ -69,6 +73,15 @@ use crate::{admin_http, groups, kafka, transactions};
 pub struct Broker;
 
 impl Broker {
+    /// Checks a configuration and the files that it names, without starting a broker.
+    ///
+    /// # Errors
+    /// The first mistake that would stop the start.
+    pub fn check(config: &Config) -> Result<(), ConfigError> {
+        config.check()?;
+        Oidc::new(&config.oidc).map(drop).map_err(ConfigError::Conflict)
+    }
+
     /// Starts a broker on the current tokio runtime. Returns when the broker is ready: it has found or created its
     /// cluster, its metadata is up to date, its replicas are open, and it serves clients. Creating a cluster waits
     /// until all seeds answer, without a time limit. Dropping the future cancels the start.
@@ -113,10 +126,17 @@ async fn start(config: Config, listeners: Listeners, feature_level: i32) -> Resu
     let mut life = BrokerTasks::new(readiness.clone());
     let metrics = Arc::new(Metrics::new());
     raise_open_files(config.limits.open_files);
-    warn_of_open_listeners(&listeners);
+    warn_of_open_listeners(&config, &listeners);
+    let oidc = Oidc::new(&config.oidc).map_err(ConfigError::Conflict)?;
+    life.background.extend(oidc.clone().map(|oidc| tokio::spawn(oidc.refresh_forever())));
+    let access = Access::new(config.node.id, config.tls.is_on(), oidc);
+    access.audit.register(&metrics);
+    let admission = Admission::new(&config, &access)?;
+    life.keep_certificates(admission.certificates(), &metrics);
     let Listeners { client, peer, admin, kafka, client_addr, peer_addr, admin_addr, kafka_addrs } = listeners;
-    let (limits, stop) = (config.limits.clone(), life.stop_admin.subscribe());
-    let admin = admin_http::serve(admin, limits, readiness.clone(), Arc::clone(&metrics), stop);
+    let stop = life.stop_admin.subscribe();
+    let admin =
+        admin_http::serve(admin, config.clone(), admission.clone(), readiness.clone(), Arc::clone(&metrics), stop);
     life.admin = Some(life.serve("admin", admin));
 
     let peer_address = advertised(&config.advertise.peer, &config.listen.peer, peer_addr);
@@ -124,17 +144,21 @@ async fn start(config: Config, listeners: Listeners, feature_level: i32) -> Resu
     let has_others = config.has_other_seeds(&peer_address);
     let data_dir = open_data_dir(Arc::clone(&disk), config.node.data_dir.clone(), !has_others).await?;
     let session = ClusterSession::new(readiness.clone());
-    let gate = Gate::new(readiness.clone(), Arc::clone(&session));
-    let connections = Connections::new(config.limits.clone(), Arc::clone(&metrics));
-    let (drains, cuts) = (life.drain.subscribe(), life.cut.subscribe());
+    let gate = Gate::new(readiness.clone(), Arc::clone(&session), Arc::clone(&access));
     if let Some(contradiction) = config.contradicting_windows() {
         tracing::warn!("{contradiction}");
     }
     // All clients share one budget, whichever protocol they speak.
     let space = BufferSpace::new(config.limits.receiving_bytes);
-    let serving =
-        server::serve(Arc::clone(&gate), Config::clone(&config), client, connections, space.clone(), drains, cuts);
-    life.serving.push(life.serve("client", serving));
+    let local = bind_local(&config)?;
+    let local_socket = local.as_ref().map(|local| local.path().to_owned());
+    let clients = ("client", Listener::from(client), Connections::for_clients(&config, &metrics, &admission));
+    let local = local.map(|local| ("local", Listener::from(local), Connections::for_local(&config, &metrics)));
+    for (name, listener, connections) in std::iter::once(clients).chain(local) {
+        let (gate, drains, cuts) = (Arc::clone(&gate), life.drain.subscribe(), life.cut.subscribe());
+        let serving = server::serve(gate, config.clone(), listener, connections, space.clone(), drains, cuts);
+        life.serving.push(life.serve(name, serving));
+    }
 
     let me = ThisBroker {
         broker: config.node.id,
@@ -157,7 +181,8 @@ async fn start(config: Config, listeners: Listeners, feature_level: i32) -> Resu
     let peer_service = PeerService::new(&joined);
     let identity =
         PeerIdentity { broker: me.broker, directory: me.directory, incarnation: me.incarnation, cluster: me.cluster };
-    let network = PeerNetwork::start(PeerConfig::new(&config.limits), identity, book, Handle::current());
+    let peer_config = PeerConfig::new(&config.limits).with_tls(&config, admission.certificates());
+    let network = PeerNetwork::start(peer_config, identity, book, Handle::current());
     life.network = Some(Arc::clone(&network));
     joined.attach(&network);
     serve_peers(&mut life, &network, peer, &peer_service, client_address.clone());
@@ -183,6 +208,7 @@ async fn start(config: Config, listeners: Listeners, feature_level: i32) -> Resu
         joining.enter(&shards, &data_dir, &mut identity, recover, &mut recoveries).await?;
     life.background.push(controller);
     let table = metadata.table.clone();
+    life.background.push(tokio::spawn(access.follow(table.clone(), PeerKeys::new(&control))));
     for difference in table.with(|table| table.config().differences(&config.topic)) {
         tracing::warn!("{difference}");
     }
@@ -271,6 +297,7 @@ async fn start(config: Config, listeners: Listeners, feature_level: i32) -> Resu
         cluster,
         table: table.clone(),
         control,
+        access,
         replicas: replicas.clone(),
         groups,
         transactions: Transactions::default(),
@@ -285,9 +312,10 @@ async fn start(config: Config, listeners: Listeners, feature_level: i32) -> Resu
     });
     life.background.push(tokio::spawn(groups::driver::run(Arc::clone(&node))));
     life.background.push(tokio::spawn(transactions::driver::run(Arc::clone(&node))));
+    life.background.push(tokio::spawn(audit::writer::run(Arc::clone(&node))));
     peer_service.serve_all(&node);
     gate.open(&node);
-    serve_kafka(&mut life, &node, kafka, &space);
+    serve_kafka(&mut life, &node, kafka, &space, &admission);
     readiness.release("replicas");
     tracing::debug!(%client_addr, %admin_addr, %cluster, took = ?started.elapsed(), "the broker is ready");
     Ok(RunningBroker {
@@ -295,6 +323,7 @@ async fn start(config: Config, listeners: Listeners, feature_level: i32) -> Resu
         peer_addr,
         admin_addr,
         kafka_addrs,
+        local_socket,
         broker_id,
         cluster_id: cluster,
         life,
@@ -305,12 +334,18 @@ async fn start(config: Config, listeners: Listeners, feature_level: i32) -> Resu
 
 /// Starts serving Kafka clients. Connections wait until the cluster's feature level supports the data that Kafka
 /// clients write.
-fn serve_kafka(life: &mut BrokerTasks, node: &Arc<Node>, listeners: Vec<(Arc<str>, TcpListener)>, space: &BufferSpace) {
+fn serve_kafka(
+    life: &mut BrokerTasks,
+    node: &Arc<Node>,
+    listeners: Vec<(Arc<str>, TcpListener)>,
+    space: &BufferSpace,
+    admission: &Admission,
+) {
     if listeners.is_empty() {
         return;
     }
     let metrics = Arc::new(KafkaMetrics::new(&node.metrics));
-    let connections = Connections::for_kafka(node.config.limits.clone(), &node.config.kafka, Arc::clone(&node.metrics));
+    let connections = Connections::for_kafka(&node.config, &node.metrics, admission);
     for (name, listener) in listeners {
         let (node, space, metrics) = (Arc::clone(node), space.clone(), Arc::clone(&metrics));
         let server = Arc::new(Server { node, name, space, metrics, warned: Default::default() });

@@ -144,7 +144,7 @@ pub(crate) async fn end(
 /// - `NOT_COORDINATOR` if this broker does not coordinate the id.
 pub(crate) async fn abort(node: &Node, caller: &Caller, id: &str) -> Result<(), Error> {
     check_id(id)?;
-    caller.check(Operation::Alter, Resource::Cluster)?;
+    caller.check_change(Operation::Alter, Resource::Cluster, &("AbortTransaction", id))?;
     match decided(node, id, TransactionCommand::Abort { id: id.to_owned(), fresh: fresh_producer() }).await? {
         TransactionReply::Done => Ok(()),
         _ => Err(odd_answer()),
@@ -196,7 +196,7 @@ pub(crate) async fn list(node: &Node, caller: &Caller, filter: &Filter) -> Vec<L
                 is_old
                     && (filter.producers.is_empty() || filter.producers.contains(&it.producer))
                     && filter.stages.as_ref().is_none_or(|stages| stages.contains(&it.stage))
-                    && caller.check(Operation::Describe, Resource::TransactionalId(id)).is_ok()
+                    && caller.may(Operation::Describe, Resource::TransactionalId(id))
             });
             transactions.extend(wanted.map(|(id, it)| listed(id, it, clocks)));
         });

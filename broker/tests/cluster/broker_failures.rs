@@ -394,7 +394,7 @@ fn copy(from: &std::path::Path, to: &std::path::Path) {
         let to = to.join(entry.file_name());
         if entry.file_type().expect("known").is_dir() {
             copy(&entry.path(), &to);
-        } else {
+        } else if entry.file_type().expect("known").is_file() {
             std::fs::copy(entry.path(), to).expect("copied");
         }
     }

@@ -3,6 +3,7 @@
 
 mod added_replicas;
 mod address_changes;
+mod audit;
 mod bootstrap;
 mod broker_failures;
 mod controller;
@@ -11,6 +12,10 @@ mod lag;
 mod metadata_recovery;
 mod operations;
 mod producer_expiry;
+#[path = "../it/secured.rs"]
+mod secured;
+mod security;
+mod tls;
 mod topic_defaults;
 mod transactions;
 mod transactor;

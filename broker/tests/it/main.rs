@@ -2,6 +2,7 @@
 //! gRPC code.
 
 mod admin_port;
+mod audit;
 mod bad_input;
 mod compaction;
 mod damage;
@@ -12,12 +13,19 @@ mod http2;
 mod idempotence;
 mod limits;
 mod log_end;
+mod logins;
 mod metadata_log;
+mod oidc;
+mod permissions;
+mod quotas;
+mod readable_patterns;
 mod records;
 mod reference;
+mod secured;
 mod stalled;
 mod start_stop;
 mod timestamps;
+mod tls;
 mod topics;
 mod wire;
 mod world;

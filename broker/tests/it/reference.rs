@@ -77,6 +77,8 @@ async fn metrics_and_their_documentation_agree() {
     assert!(documented.remove("flowstone_group_lag"), "{documented:?}");
     // The tests of Kafka's protocol check these.
     documented.retain(|name| !name.starts_with("flowstone_kafka_"));
+    // This metric exists only with TLS. The tests of TLS check it.
+    assert!(documented.remove("flowstone_tls_certificate_expiry_days"), "{documented:?}");
     let series = metrics.lines().filter(|line| !line.starts_with('#'));
     let names = series.map(|line| line.split(['{', ' ']).next().unwrap_or_default());
     // A histogram is written under three names.

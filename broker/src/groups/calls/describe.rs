@@ -11,6 +11,7 @@ use flowstone_coordination::internal_topics::InternalTopic;
 use flowstone_protocol::{Error, Timestamp};
 
 use super::members::led_groups;
+use super::offsets::may_describe;
 use super::{caught_up, coordinated, read};
 use crate::access::{Caller, Operation, Resource};
 use crate::coordinator_routing::elected_here;
@@ -125,7 +126,7 @@ pub(crate) fn list(node: &Node, caller: &Caller) -> BTreeMap<Arc<str>, ListedGro
             }
         });
     }
-    groups.retain(|name, _| caller.check(Operation::Describe, Resource::Group(name)).is_ok());
+    groups.retain(|name, _| caller.may(Operation::Describe, Resource::Group(name)));
     groups
 }
 
@@ -136,7 +137,10 @@ pub(crate) fn list(node: &Node, caller: &Caller) -> BTreeMap<Arc<str>, ListedGro
 pub(crate) async fn describe(node: &Node, caller: &Caller, name: &str) -> Result<(Group, GroupActivity), Error> {
     let (name, partition) = coordinated(node, caller, Operation::Describe, name)?;
     caught_up(node, &partition).await?;
-    let stored = read(&partition, |table| table.group(&name).cloned())?;
+    let mut stored = read(&partition, |table| table.group(&name).cloned())?;
+    if let Some(group) = &mut stored {
+        group.offsets.retain(|tp, _| may_describe(node, caller, *tp));
+    }
     let is_classic = stored.as_ref().is_some_and(|stored| stored.classic.is_some());
     let current = node.groups.get(partition.tp).map_or(Ok(None), |led| {
         led.classic.with(&name, |machine| {

@@ -6,21 +6,24 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use flowstone_coordination::access;
 use flowstone_coordination::groups::assignment::Assignor;
 use flowstone_coordination::groups::commands::{
     Commit, GroupCommand, GroupReply, Join, NewOffset, Report, Subscription, fenced_instance, is_classic,
     unknown_member,
 };
+use flowstone_coordination::groups::identity::Identity;
 use flowstone_coordination::groups::pattern::compile;
 use flowstone_coordination::internal_topics::InternalTopic;
 use flowstone_coordination::partition_machine::{PartitionCommand, PartitionReply};
+use flowstone_protocol::peer::ForwardedClient;
 use flowstone_protocol::{Error, ErrorCode, Offset, TopicName, TopicPartition};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 
 use super::offsets::{Checked, Refused, checked, with_topics};
 use super::{coordinated, decided, odd_answer, well_named};
-use crate::access::{Caller, Operation};
+use crate::access::{Caller, Operation, Resource};
 use crate::coordinator_routing::submit_owned;
 use crate::groups::led::LedGroups;
 use crate::groups::sessions::MemberSession;
@@ -98,6 +101,7 @@ pub(super) async fn join_with(
 ) -> Result<Joined, Error> {
     let join = checked_join(node, caller, join)?;
     let (_, partition) = coordinated(node, caller, Operation::Read, &join.group)?;
+    check_subscription(caller, &join.subscription)?;
     let led = led_groups(node, partition.tp)?;
     if led.has_classic_members(&join.group) {
         return Err(is_classic(&join.group));
@@ -114,12 +118,22 @@ pub(super) async fn join_with(
     Ok(Joined { member: Membership { led, group, id, session }, epoch, session_timeout_ms, heartbeat_interval })
 }
 
+/// Checks that the caller may see the topics that a subscription names. Its assignment would reveal their partitions.
+fn check_subscription(caller: &Caller, subscription: &Subscription) -> Result<(), Error> {
+    subscription.topics.iter().try_for_each(|topic| caller.check(Operation::Describe, Resource::Topic(topic)))
+}
+
 /// Returns the interval at which a member with this session timeout has to send heartbeats.
 pub(super) fn heartbeat_interval(node: &Node, session_timeout: Duration) -> Duration {
     node.config.group.heartbeat_interval.min(session_timeout / HEARTBEATS_PER_SESSION)
 }
 
 impl Membership {
+    /// Checks that the caller may still be a member of the group.
+    pub(crate) fn check_permission(&self, caller: &Caller) -> Result<(), Error> {
+        caller.check(Operation::Read, Resource::Group(&self.group))
+    }
+
     /// Records that the member has sent a message, so that it counts as alive.
     pub(crate) fn note_message(&self) {
         self.led.note_message(&self.group, &self.id);
@@ -138,11 +152,13 @@ impl Membership {
     pub(crate) async fn heartbeat(
         &self,
         node: &Node,
+        caller: &Caller,
         epoch: i32,
         owned: Option<Vec<TopicPartition>>,
         subscription: Option<Subscription>,
     ) -> Result<i32, Error> {
         let subscription = subscription.map(checked_subscription).transpose()?;
+        subscription.iter().try_for_each(|subscription| check_subscription(caller, subscription))?;
         if owned.is_some() || subscription.is_some() {
             let report = Report {
                 group: Arc::clone(&self.group),
@@ -258,6 +274,15 @@ fn sorted(mut partitions: Vec<TopicPartition>) -> Vec<TopicPartition> {
     partitions
 }
 
+/// Returns the caller's identity for its member record. `None` for an anonymous client of an ordinary listener, and
+/// while the cluster's feature level cannot store an identity.
+fn stored_identity(node: &Node, caller: &Caller) -> Option<Arc<Identity>> {
+    let ForwardedClient { principals, is_exposed, is_local, .. } = caller.to_forwarded()?;
+    let identity = Identity { principals, is_exposed, is_local };
+    let level = node.table.with(|table| table.founding().map_or(0, |founding| founding.feature_level));
+    (level >= access::FEATURE_LEVEL && identity != Identity::anonymous()).then(|| Arc::new(identity))
+}
+
 fn checked_subscription(asked: Subscription) -> Result<Subscription, Error> {
     let Subscription { mut topics, pattern } = asked;
     if let Some(name) = topics.iter().find(|name| TopicName::new(name.as_str()).is_err()) {
@@ -329,6 +354,7 @@ fn checked_join(node: &Node, caller: &Caller, join: Join) -> Result<Join, Error>
     Ok(Join {
         group,
         host: caller.address().map(|address| address.ip().to_string()).unwrap_or_default(),
+        identity: stored_identity(node, caller),
         subscription: checked_subscription(join.subscription)?,
         session_timeout_ms: ms(session_timeout),
         rebalance_timeout_ms: ms(rebalance_timeout),

@@ -7,6 +7,7 @@ use flowstone_coordination::groups::classic::{Refusal, Sender};
 use flowstone_coordination::groups::commands::{Commit, GroupCommand, GroupReply, NewOffset, stale, unknown_member};
 use flowstone_coordination::groups::state::{CommittedOffset, Group};
 use flowstone_coordination::internal_topics::InternalTopic;
+use flowstone_coordination::metadata::table::Topic;
 use flowstone_coordination::partition_machine::{MachineView, PartitionCommand, PartitionReply};
 use flowstone_coordination::transactions::commands::{Addition, AdditionKind};
 use flowstone_protocol::{Error, ErrorCode, ProducerId, TopicPartition};
@@ -269,11 +270,26 @@ pub(crate) async fn fetch(node: &Node, caller: &Caller, wanted: OffsetFetch) -> 
             found = stable?;
         }
     }
-    let fetched = found.into_iter().map(|(tp, offset, holder)| match holder {
-        Some(producer) => (tp, Err(unstable(tp, producer))),
-        None => (tp, Ok(offset)),
+    if wanted.partitions.is_none() {
+        found.retain(|(tp, ..)| may_describe(node, caller, *tp));
+    }
+    let fetched = found.into_iter().map(|(tp, offset, holder)| {
+        let allowed = check_topic(node, caller, Operation::Describe, tp);
+        (tp, allowed.and_then(|()| holder.map_or(Ok(offset), |producer| Err(unstable(tp, producer)))))
     });
     Ok(fetched.collect())
+}
+
+/// Returns whether the caller may see the offsets of `tp`. Offsets of deleted topics are visible, but have no name.
+pub(super) fn may_describe(node: &Node, caller: &Caller, tp: TopicPartition) -> bool {
+    let may = |topic: &Arc<Topic>| caller.may(Operation::Describe, Resource::Topic(&topic.name));
+    node.table.with(|table| table.topic(tp.topic).is_none_or(may))
+}
+
+/// Checks the caller's permission for the topic of `tp`. A deleted topic needs none.
+fn check_topic(node: &Node, caller: &Caller, operation: Operation, tp: TopicPartition) -> Result<(), Error> {
+    let topic = node.table.with(|table| table.topic(tp.topic).cloned());
+    topic.map_or(Ok(()), |topic| caller.check(operation, Resource::Topic(&topic.name)))
 }
 
 fn unstable(tp: TopicPartition, producer: ProducerId) -> Error {
@@ -309,11 +325,15 @@ pub(crate) struct OffsetReset {
 /// # Errors
 /// `GROUP_NOT_EMPTY` if the group has members; `NOT_COORDINATOR` if another broker coordinates the group.
 pub(crate) async fn reset(node: &Node, caller: &Caller, wanted: OffsetReset) -> Result<Refused, Error> {
-    let OffsetReset { group, set, removed, dry_run } = wanted;
-    let (group, partition) = coordinated(node, caller, Operation::Read, &group)?;
+    let (group, partition) = coordinated(node, caller, Operation::Read, &wanted.group)?;
+    caller.check_change(Operation::Read, Resource::Group(&group), &wanted)?;
+    let OffsetReset { set, mut removed, dry_run, .. } = wanted;
     let Checked { offsets, mut refused } = checked(node, caller, set).await;
     let set = offsets.into_iter().map(|(tp, offset)| (tp, Some(offset)));
-    // The partitions in `removed` are not checked, because offsets of deleted topics may be removed, too.
+    // The partitions in `removed` need not exist, because offsets of deleted topics may be removed, too.
+    removed.retain(|tp| {
+        check_topic(node, caller, Operation::Read, *tp).map_err(|error| refused.push((*tp, error))).is_ok()
+    });
     let offsets = set.chain(removed.into_iter().map(|tp| (tp, None))).collect();
     check_no_classic_members(node, &partition, &group)?;
     let command = GroupCommand::Reset { group, offsets, dry_run };

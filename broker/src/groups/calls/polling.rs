@@ -94,7 +94,7 @@ pub(crate) async fn heartbeat(
         let has_released = known.revoking.iter().any(|tp| !polled.may_read(*tp));
         has_released.then(|| known.held().filter(|tp| polled.may_read(*tp)).collect())
     });
-    member.heartbeat(node, known.epoch, kept, subscription).await?;
+    member.heartbeat(node, caller, known.epoch, kept, subscription).await?;
     // A member with an old epoch may have missed the last response.
     told(&member, heartbeat_interval(node, known.session_timeout()), wants_all || epoch < known.epoch)
 }

@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use flowstone_coordination::groups::commands::{Join, Subscription};
 use flowstone_protocol::pb::session_request::Request as Asked;
-use flowstone_protocol::pb::session_response::Response as ReportedLoss;
+use flowstone_protocol::pb::session_response::Response as Told;
 use flowstone_protocol::{Error, ErrorCode, Offset, pb};
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
@@ -119,14 +119,14 @@ async fn run(
     };
     let mut session =
         Session { node, caller, member, answers, told: None, seen: None, commits: FuturesUnordered::new() };
-    let end = match session.tell(ReportedLoss::Joined(joined)).await {
+    let end = match session.tell(Told::Joined(joined)).await {
         Ok(()) => session.serve(&mut requests, held).await,
         Err(end) => end,
     };
     session.member.disconnect();
     if let End::Over(error) = end {
         node.metrics.refused(Api::Groups, &error);
-        let told = pb::SessionResponse { response: Some(ReportedLoss::Ended(error.to_detail())) };
+        let told = pb::SessionResponse { response: Some(Told::Ended(error.to_detail())) };
         // If the client does not read, it gets no error, only the end of the stream.
         drop(answers.try_send(Ok(told)));
     }
@@ -137,6 +137,7 @@ impl Session<'_> {
     async fn serve(&mut self, requests: &mut Streaming<pb::SessionRequest>, held: &CallReservations) -> End {
         let mut drain = self.node.drain.clone();
         let mut topics = self.node.table.changes();
+        let mut permissions = self.caller.watch();
         let mut asked = true;
         loop {
             // Marks the changes as seen before the state is read. A change during the read then wakes the session
@@ -152,8 +153,13 @@ impl Session<'_> {
                 Ok(()) = topics.changed(), if !is_whole => {}
                 () = self.answers.closed() => return End::Gone,
                 () = drained(&mut drain) => return End::Over(shutting_down()),
+                changed = permissions.changed() => {
+                    if let Err(error) = changed.and_then(|()| self.member.check_permission(self.caller)) {
+                        return self.answer_commits().await.err().unwrap_or(End::Over(error));
+                    }
+                }
                 Some(committed) = self.commits.next(), if !self.commits.is_empty() => {
-                    if let Err(end) = self.tell(ReportedLoss::Committed(committed)).await {
+                    if let Err(end) = self.tell(Told::Committed(committed)).await {
                         return end;
                     }
                 }
@@ -178,7 +184,7 @@ impl Session<'_> {
     }
 
     /// Sends a message to the member. Returns the reason if the session ends before the message is sent.
-    async fn tell(&mut self, told: ReportedLoss) -> Result<(), End> {
+    async fn tell(&mut self, told: Told) -> Result<(), End> {
         let told = pb::SessionResponse { response: Some(told) };
         let bytes = told.encoded_len();
         let mut drain = self.node.drain.clone();
@@ -218,7 +224,7 @@ impl Session<'_> {
                 || told.pending != assignment.pending
         });
         if is_news {
-            self.tell(ReportedLoss::Assignment(assignment.clone())).await?;
+            self.tell(Told::Assignment(assignment.clone())).await?;
             self.told = Some(assignment);
         }
         if found.is_whole {
@@ -237,10 +243,7 @@ impl Session<'_> {
                 Ok(())
             }
             Some(Asked::Leave(leave)) => {
-                // Waits until the member's earlier commits are finished and answered.
-                while let Some(committed) = self.commits.next().await {
-                    self.tell(ReportedLoss::Committed(committed)).await?;
-                }
+                self.answer_commits().await?;
                 self.member.leave(self.node, leave.keep_place).await.map_err(End::Over)?;
                 Err(End::Gone)
             }
@@ -255,12 +258,20 @@ impl Session<'_> {
         }
     }
 
+    /// Waits until the member's commits in progress are finished and answered.
+    async fn answer_commits(&mut self) -> Result<(), End> {
+        while let Some(committed) = self.commits.next().await {
+            self.tell(Told::Committed(committed)).await?;
+        }
+        Ok(())
+    }
+
     async fn take_heartbeat(&mut self, heartbeat: pb::MemberHeartbeat) -> Result<(), End> {
         let owned = heartbeat.owned_set.then(|| parse_partitions(&heartbeat.owned)).transpose().map_err(End::Over)?;
         let subscription = heartbeat.subscription.map(parse_subscription);
-        let taken = self.member.heartbeat(self.node, heartbeat.member_epoch, owned, subscription).await;
+        let taken = self.member.heartbeat(self.node, self.caller, heartbeat.member_epoch, owned, subscription).await;
         let member_epoch = taken.map_err(End::Over)?;
-        self.tell(ReportedLoss::Heartbeat(pb::HeartbeatTaken { member_epoch })).await
+        self.tell(Told::Heartbeat(pb::HeartbeatTaken { member_epoch })).await
     }
 
     async fn take_commit(&mut self, commit: pb::SessionCommit) {
@@ -308,6 +319,7 @@ fn parse_join(asked: pb::JoinGroup) -> Result<Join, Error> {
         instance: asked.instance_id,
         client_id: asked.client_id,
         host: String::new(),
+        identity: None,
         rack: asked.rack,
         subscription: Subscription { topics: asked.topics, pattern: asked.topic_pattern },
         assignor: asked.assignor,

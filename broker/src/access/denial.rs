@@ -1,0 +1,101 @@
+//! The errors of denied requests. Each says what was denied, and how to allow it.
+
+use flowstone_coordination::access::{Acl, Operation, Resource};
+use flowstone_protocol::{Error, ErrorCode};
+
+use super::identity::Identity;
+use crate::names::repeated;
+
+const LOG_IN: &str = "log in with `--user`, a client certificate or a token";
+
+/// Returns the error for an anonymous client on a listener that needs a login.
+pub(super) fn login_needed() -> Error {
+    Error::new(ErrorCode::PermissionDenied, format!("this cluster serves only clients that have logged in; {LOG_IN}"))
+}
+
+/// Returns the error for a denied operation. `denying` is the ACL that denies it; `None` if no ACL allows it.
+pub(super) fn denied(
+    identity: &Identity,
+    operation: Operation,
+    resource: Resource<'_>,
+    denying: Option<&Acl>,
+) -> Error {
+    let principal = identity.principal();
+    let (shown, flag) = match resource {
+        Resource::Topic(name) => named("topic", "--topic", name),
+        Resource::Group(name) => named("group", "--group", name),
+        Resource::TransactionalId(name) => named("transactional id", "--transactional-id", name),
+        Resource::Cluster => ("the cluster".to_owned(), "--cluster".to_owned()),
+    };
+    let (verb, word) = words(operation);
+    let remedy = match denying {
+        Some(acl) => format!("an ACL denies it ({acl}); `flowstone acl delete` removes an ACL"),
+        None if identity.is_anonymous() => LOG_IN.to_owned(),
+        None if !is_literal(resource.to_pb().1) => "ask an administrator for an ACL".to_owned(),
+        None => {
+            let user = principal.strip_prefix("User:").filter(|name| is_shell_word(name) && !name.contains(':'));
+            format!("run `flowstone acl allow {} {word} {flag}`", quoted(user.unwrap_or(principal)))
+        }
+    };
+    let error = Error::new(ErrorCode::PermissionDenied, format!("{principal} may not {verb} {shown}; {remedy}"));
+    match resource {
+        Resource::Topic(name) => error.with_topic(repeated(name)),
+        _ => error,
+    }
+}
+
+/// Returns a named resource as a sentence shows it, and as the flag of `flowstone acl`.
+fn named(kind: &str, flag: &str, name: &str) -> (String, String) {
+    let name = repeated(name).to_string();
+    let separator = if name.starts_with('-') { '=' } else { ' ' };
+    (format!("{kind} `{name}`"), format!("{flag}{separator}{}", quoted(&name)))
+}
+
+/// Returns an operation as the verb of a sentence, and as the argument of `flowstone acl`.
+fn words(operation: Operation) -> (&'static str, &'static str) {
+    match operation {
+        Operation::Read => ("read", "read"),
+        Operation::Write => ("write", "write"),
+        Operation::Create => ("create", "create"),
+        Operation::Delete => ("delete", "delete"),
+        Operation::Alter => ("alter", "alter"),
+        Operation::Describe => ("describe", "describe"),
+        Operation::AlterConfigs => ("change the settings of", "alter-configs"),
+        Operation::DescribeConfigs => ("read the settings of", "describe-configs"),
+    }
+}
+
+/// Returns whether `flowstone acl` would take `name` for exactly this name. A final `*` would allow many names instead.
+fn is_literal(name: &str) -> bool {
+    !name.ends_with('*') && !name.contains(char::is_control) && repeated(name) == name
+}
+
+fn is_shell_word(text: &str) -> bool {
+    let is_plain = |letter: char| letter.is_ascii_alphanumeric() || "._-@:/".contains(letter);
+    !text.is_empty() && !text.starts_with('-') && text.chars().all(is_plain)
+}
+
+/// Quotes a name for a shell. Clients choose the names, and administrators paste the command.
+fn quoted(text: &str) -> String {
+    if is_shell_word(text) { text.to_owned() } else { format!("'{}'", text.replace('\'', r"'\''")) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::access::identity::Proof;
+
+    #[test]
+    fn denial_names_a_command_that_a_shell_reads_as_text() {
+        let message = |user, operation, resource| {
+            denied(&Identity::user(user, &[], Proof::Certificate).expect("a name"), operation, resource, None).message
+        };
+        assert_eq!(
+            message("billing", Operation::Write, Resource::Topic("orders")),
+            "User:billing may not write topic `orders`; run `flowstone acl allow billing write --topic orders`"
+        );
+        assert!(!message("billing", Operation::Read, Resource::Group("*")).contains("acl allow"));
+        let message = message("CN=a b", Operation::Read, Resource::Group("x'; $(y)"));
+        assert!(message.ends_with(r"`flowstone acl allow 'User:CN=a b' read --group 'x'\''; $(y)'`"), "{message}");
+    }
+}

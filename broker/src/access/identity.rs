@@ -1,0 +1,119 @@
+//! Who a client has proved to be, and how long this proof is valid.
+
+use std::time::Duration;
+
+use flowstone_coordination::access::{ANONYMOUS, AccessRules};
+use flowstone_protocol::{Error, ErrorCode};
+
+use crate::clock::now;
+
+/// Principal of all users of the local socket.
+const LOCAL: &str = "Socket:local";
+/// Maximum length of a user's name in a certificate or a JWT, in bytes.
+const NAME_BYTES_MAX: usize = 1024;
+
+/// The principals of a client, and the proof that it gave for them.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Identity {
+    /// The user, then its groups. Never empty.
+    pub(super) principals: Vec<String>,
+    pub(super) proof: Proof,
+}
+
+/// How a client has proved its identity.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Proof {
+    /// The client has not logged in.
+    None,
+    LocalSocket,
+    Certificate,
+    /// SCRAM or PLAIN. The proof ends when the user's `credential_version` in the metadata changes.
+    Password {
+        credential_version: u64,
+    },
+    /// A JWT, which expires at `expires_ms`, in milliseconds since 1970.
+    Oidc {
+        expires_ms: i64,
+    },
+    /// Another broker has verified the client's identity and forwarded its call.
+    Forwarded,
+}
+
+impl Identity {
+    pub(super) fn anonymous() -> Self {
+        Self { principals: vec![ANONYMOUS.to_owned()], proof: Proof::None }
+    }
+
+    pub(super) fn local() -> Self {
+        Self { principals: vec![LOCAL.to_owned()], proof: Proof::LocalSocket }
+    }
+
+    /// Creates the identity of the user `name`. Neither `name` nor `groups` has a prefix such as `User:`.
+    ///
+    /// # Errors
+    /// `UNAUTHENTICATED` if the name is malformed, or has a special meaning in ACLs.
+    pub(super) fn user(name: &str, groups: &[String], proof: Proof) -> Result<Self, Error> {
+        let user = format!("User:{name}");
+        let is_malformed = name.is_empty() || name.len() > NAME_BYTES_MAX || name.contains(char::is_control);
+        if is_malformed || name == "*" || user == ANONYMOUS {
+            return Err(unauthenticated(format!(
+                "the user's name is empty, longer than {NAME_BYTES_MAX} bytes, `*` or `ANONYMOUS`, or has a control \
+                 character; use another name"
+            )));
+        }
+        let groups = groups.iter().map(|group| format!("Group:{group}"));
+        Ok(Self { principals: std::iter::once(user).chain(groups).collect(), proof })
+    }
+
+    /// Returns the client's user, such as `User:billing`.
+    pub(super) fn principal(&self) -> &str {
+        &self.principals[0]
+    }
+
+    pub(super) fn is_anonymous(&self) -> bool {
+        self.principal() == ANONYMOUS
+    }
+
+    /// Returns the name of the login method, for `whoami` and the audit log.
+    pub(super) fn method(&self) -> &'static str {
+        match self.proof {
+            Proof::None => "none",
+            Proof::LocalSocket => "local socket",
+            Proof::Certificate => "certificate",
+            Proof::Password { .. } => "password",
+            Proof::Oidc { .. } => "OIDC",
+            Proof::Forwarded => "forwarded",
+        }
+    }
+
+    /// Returns the time until the client's JWT expires. `None` for all other proofs.
+    pub(super) fn expires_in(&self) -> Option<Duration> {
+        let Proof::Oidc { expires_ms } = self.proof else { return None };
+        Some(Duration::from_millis(u64::try_from(expires_ms.saturating_sub(now().get())).unwrap_or(0)))
+    }
+
+    /// Checks that the proof still holds.
+    ///
+    /// # Errors
+    /// `UNAUTHENTICATED` if the user is disabled, its password has changed, or its JWT has expired.
+    pub(super) fn check_valid(&self, rules: &AccessRules) -> Result<(), Error> {
+        let user = self.principal();
+        let stored = rules.principal(user);
+        if stored.is_some_and(|stored| stored.disabled) {
+            return Err(unauthenticated(format!("{user} is disabled; ask an administrator to enable it")));
+        }
+        if let Proof::Password { credential_version } = self.proof
+            && stored.is_none_or(|stored| stored.credential_version != credential_version)
+        {
+            return Err(unauthenticated(format!("{user} has a new password or was deleted; log in again")));
+        }
+        if self.expires_in() == Some(Duration::ZERO) {
+            return Err(unauthenticated(format!("the JWT of {user} has expired; log in with a new one")));
+        }
+        Ok(())
+    }
+}
+
+pub(super) fn unauthenticated(message: impl Into<String>) -> Error {
+    Error::new(ErrorCode::Unauthenticated, message.into())
+}

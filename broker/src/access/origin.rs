@@ -1,0 +1,33 @@
+//! What a listener knows about a client before the client logs in.
+
+use std::net::{IpAddr, SocketAddr};
+
+/// The connection on which a request arrived.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Origin {
+    /// Address of the client; `None` on the local socket.
+    pub(crate) address: Option<SocketAddr>,
+    pub(crate) channel: Channel,
+    /// User name in the client's verified certificate, without `User:`; `None` if the client showed no certificate.
+    pub(crate) certificate_user: Option<String>,
+    /// Whether other machines can reach the listener and `security.insecure` is not set. Such a listener enforces
+    /// permissions, whatever `security.access` says.
+    pub(crate) is_exposed: bool,
+}
+
+/// How a client is connected to the broker.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Channel {
+    /// TCP without encryption.
+    Plain,
+    Tls,
+    /// The Unix socket of `listen.local`. Its users are administrators, because they can read the disk anyway.
+    Local,
+}
+
+impl Origin {
+    /// Returns the client's IP address. An IPv4 client of an IPv6 listener gets its IPv4 address.
+    pub(crate) fn ip(&self) -> Option<IpAddr> {
+        self.address.map(|address| address.ip().to_canonical())
+    }
+}

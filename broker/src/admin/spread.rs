@@ -1,0 +1,42 @@
+//! Makes a change of the access rules effective on all brokers before its caller gets the answer.
+//!
+//! A script can therefore use a new permission at once, and a revoked one is gone when the command returns. A broker
+//! that does not answer applies the change as soon as it receives the metadata.
+
+use std::time::Duration;
+
+use flowstone_protocol::{BrokerId, Error};
+use futures::future::join_all;
+
+use crate::access::Caller;
+use crate::cluster::broker_calls::{ApplyRules, Runs, send};
+use crate::node::Node;
+
+/// Maximum wait for one broker.
+pub(super) const ANSWER_MAX: Duration = Duration::from_secs(3);
+
+/// Waits until every broker that is alive applies the committed access rules, but at most [`ANSWER_MAX`].
+pub(super) async fn spread_rules(node: &Node) {
+    let others = other_brokers(node).into_iter().filter(|(_, is_alive)| *is_alive);
+    let others = join_all(others.map(|(broker, _)| send(&node.control.peers, broker, &ApplyRules(()), ANSWER_MAX)));
+    drop(tokio::join!(others, tokio::time::timeout(ANSWER_MAX, apply_rules(node))));
+}
+
+/// Returns the id of each other broker, and whether the controller receives its heartbeats.
+pub(super) fn other_brokers(node: &Node) -> Vec<(BrokerId, bool)> {
+    node.table.with(|table| {
+        table.brokers().filter(|broker| broker.id != node.id).map(|broker| (broker.id, !broker.fenced)).collect()
+    })
+}
+
+async fn apply_rules(node: &Node) -> Result<(), Error> {
+    node.control.caught_up().await?;
+    node.access.refresh(&node.table);
+    Ok(())
+}
+
+impl Runs<ApplyRules> for Node {
+    async fn run(&self, _caller: &Caller, _call: ApplyRules) -> Result<(), Error> {
+        apply_rules(self).await
+    }
+}

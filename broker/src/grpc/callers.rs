@@ -1,0 +1,63 @@
+//! Authenticates each gRPC call before it is routed.
+//!
+//! The token comes with every call, not once per connection: channels reconnect silently, and an HTTP/2 proxy may put
+//! several users on one connection.
+
+use flowstone_protocol::{Error, ErrorCode};
+use http::header::AUTHORIZATION;
+use http::request::Parts;
+
+use crate::access::{Access, Caller, Usage};
+use crate::net::connections::ConnectionCalls;
+
+/// Paths of the calls that need no login. Every other path needs one, also the path of a future call.
+const PUBLIC: [&str; 4] = [
+    "/flowstone.v1.Auth/Login",
+    "/grpc.health.v1.Health/Check",
+    "/grpc.health.v1.Health/Watch",
+    "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo",
+];
+
+/// Returns the connection of a call.
+///
+/// # Errors
+/// `UNSUPPORTED` if the connection is plain although the listener requires TLS.
+pub(super) fn check_transport(call: &Parts) -> Result<ConnectionCalls, Error> {
+    let connection = call.extensions.get::<ConnectionCalls>().cloned();
+    let connection =
+        connection.ok_or_else(|| Error::new(ErrorCode::Internal, "the call has no connection; report this bug"))?;
+    connection.refusal().map_or(Ok(connection), Err)
+}
+
+/// Finds out who sends a call, and stores the [`Caller`] in the call's extensions. Waits if the caller has used up its
+/// quota of requests.
+///
+/// # Errors
+/// The call's credentials are missing or invalid, or its user has too many connections.
+pub(super) async fn authenticate(access: &Access, connection: &ConnectionCalls, call: &mut Parts) -> Result<(), Error> {
+    if PUBLIC.contains(&call.uri.path()) {
+        return Ok(());
+    }
+    let origin = connection.origin();
+    let caller = match bearer_token(call) {
+        Some(token) if access.expects_tokens(&origin) => access.with_token(&origin, token).await?,
+        _ => access.caller(&origin)?,
+    };
+    caller.must_log_in()?;
+    if caller.is_authenticated() {
+        connection.hold_quota(caller.principal(), || caller.admit_connection())?;
+        connection.mark_authenticated();
+    }
+    let wait = caller.throttle(Usage::Requests, 1);
+    if !wait.is_zero() {
+        tokio::time::sleep(wait).await;
+    }
+    call.extensions.insert::<Caller>(caller);
+    Ok(())
+}
+
+/// Returns the token in the header `authorization: Bearer TOKEN`.
+fn bearer_token(call: &Parts) -> Option<&str> {
+    let (scheme, token) = call.headers.get(AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
+    scheme.eq_ignore_ascii_case("bearer").then_some(token.trim())
+}

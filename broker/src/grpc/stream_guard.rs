@@ -1,0 +1,76 @@
+//! Ends or pauses a produce or fetch stream: when the broker stops, the client's login ends, or a quota is used up.
+
+use std::pin::Pin;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use flowstone_protocol::Error;
+use futures::stream::{self, BoxStream};
+use futures::{FutureExt, StreamExt};
+use tokio::time::{Sleep, sleep};
+
+use crate::access::{Caller, Usage};
+use crate::node::{Node, shutting_down};
+
+/// Watches the reasons for which a client's stream has to end, pause or check its permissions again.
+pub(super) struct StreamGuard {
+    caller: Caller,
+    /// Yields `Ok` after each change of the access rules, and an error when the client's stream has to end.
+    events: BoxStream<'static, Result<(), Error>>,
+    /// Timer of the current pause for a quota.
+    pause: Option<Pin<Box<Sleep>>>,
+    /// Total length of the pauses that the client has not been told about.
+    unreported: Duration,
+}
+
+impl StreamGuard {
+    pub(super) fn new(node: &Node, caller: &Caller) -> Self {
+        let events = stream::unfold((node.drained(), caller.watch()), |(mut drained, mut watch)| async move {
+            let event = tokio::select! {
+                biased;
+                () = &mut drained => Err(shutting_down()),
+                changed = watch.changed() => changed,
+            };
+            Some((event, (drained, watch)))
+        });
+        Self { caller: caller.clone(), events: events.boxed(), pause: None, unreported: Duration::ZERO }
+    }
+
+    /// Returns whether the access rules have changed since the last call. The task is woken at the next change.
+    ///
+    /// # Errors
+    /// The reason for which the stream has to end. Do not call this again after an error.
+    pub(super) fn poll_rules_changed(&mut self, cx: &mut Context<'_>) -> Result<bool, Error> {
+        let mut has_changed = false;
+        while let Poll::Ready(Some(event)) = self.events.poll_next_unpin(cx) {
+            event?;
+            has_changed = true;
+        }
+        Ok(has_changed)
+    }
+
+    /// Charges bytes or requests to the client's quotas. Begins a pause if a quota is used up.
+    pub(super) fn charge(&mut self, usage: Usage, amount: usize) {
+        let wait = self.caller.throttle(usage, amount);
+        if wait.is_zero() {
+            return;
+        }
+        let now = tokio::time::Instant::now();
+        let left = self.pause.as_ref().map_or(Duration::ZERO, |pause| pause.deadline().saturating_duration_since(now));
+        if wait > left {
+            self.unreported += wait - left;
+            self.pause = Some(Box::pin(sleep(wait)));
+        }
+    }
+
+    /// Returns whether a quota pauses the stream. The task is woken when the pause ends.
+    pub(super) fn is_throttled(&mut self, cx: &mut Context<'_>) -> bool {
+        self.pause.take_if(|pause| pause.poll_unpin(cx).is_ready());
+        self.pause.is_some()
+    }
+
+    /// Returns the length of the pauses that have begun since the last call, in milliseconds.
+    pub(super) fn take_throttled_ms(&mut self) -> u32 {
+        u32::try_from(std::mem::take(&mut self.unreported).as_millis()).unwrap_or(u32::MAX)
+    }
+}

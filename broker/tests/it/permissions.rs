@@ -1,0 +1,362 @@
+//! Sends every gRPC call as every kind of principal. A call of the API that has no case here fails the test.
+
+use std::collections::BTreeSet;
+
+use bytes::{Buf, BufMut, Bytes};
+use flowstone_protocol::pb::AclOperation::{self, *};
+use flowstone_protocol::pb::ResourceType::{self, Cluster, Group, Topic, TransactionalId};
+use flowstone_protocol::{
+    Compression, Error, ErrorCode, FILE_DESCRIPTOR_SET, ProducerEpoch, ProducerId, RecordBatchBuilder, Sequence, pb,
+};
+use futures::{StreamExt, stream};
+use prost::Message;
+use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
+use tonic::transport::Channel;
+use tonic::{Request, Status};
+
+use crate::oidc::{ISSUER, SigningKey};
+use crate::secured::*;
+use crate::world::{batch, build, now, soon, until};
+
+type Permission = (AclOperation, ResourceType);
+
+const OPERATIONS: [AclOperation; 8] = [Read, Write, Create, Delete, Alter, Describe, AlterConfigs, DescribeConfigs];
+/// The name of the test's topic, group and transactional id.
+const NAME: &str = "guarded";
+
+/// One call with a request, and the permissions that this request needs.
+struct Case {
+    path: &'static str,
+    request: Bytes,
+    needs: Vec<Permission>,
+    /// Text that the answer lacks if a permission is missing. `None` if the call then fails instead.
+    hides: Option<&'static str>,
+}
+
+fn case(path: &'static str, request: impl Message, needs: &[Permission]) -> Case {
+    Case { path, request: request.encode_to_vec().into(), needs: needs.to_vec(), hides: None }
+}
+
+fn filtered(path: &'static str, request: impl Message, needs: &[Permission]) -> Case {
+    Case { hides: Some(NAME), ..case(path, request, needs) }
+}
+
+/// Creates a protobuf message from some of its fields.
+macro_rules! message {
+    ($type:ident $(, $field:ident: $value:expr)*) => {{
+        #[allow(unused_mut)] // Some messages have no fields.
+        let mut message = pb::$type::default();
+        $(message.$field = $value.into();)*
+        message
+    }};
+}
+
+/// Returns the calls that read and write records, offsets and transactions. `id` is the id of the test's topic.
+fn data_cases(id: &Bytes) -> Vec<Case> {
+    let produce = message!(ProduceRequest, topic_id: id.clone(), batch: batch(&["x"]));
+    let builder = RecordBatchBuilder::new(Compression::None).transactional();
+    let builder = builder.producer(ProducerId::new(1), ProducerEpoch::new(0), Sequence::new(0));
+    let transactional = build(builder, &["x"], now());
+    let in_transaction = message!(ProduceRequest, topic_id: id.clone(), batch: transactional, transactional_id: NAME);
+    let position = message!(FetchPartition, topic_id: id.clone(), last_epoch: -1);
+    let query = message!(OffsetQuery, topic_id: id.clone(), at: pb::offset_query::At::Timestamp(0));
+    let offsets = vec![message!(CommitOffset, topic_id: id.clone(), leader_epoch: -1)];
+    let removal = vec![message!(CommitOffset, topic_id: id.clone(), offset: -1)];
+    let partitions = vec![message!(TopicPartitions, topic_id: id.clone(), partitions: [0])];
+    let transaction = message!(TransactionRef, transactional_id: NAME, producer_id: 1);
+    let join = message!(JoinGroup, group: "joined", member_id: "m", topics: [NAME.to_owned()]);
+    let find = |kind: pb::CoordinatorKind| message!(FindCoordinatorsRequest, kind: kind, keys: [NAME.to_owned()]);
+    let reading = [(Read, Group), (Read, Topic)];
+    vec![
+        case("Log/Produce", produce, &[(Write, Topic)]),
+        case("Log/Produce", in_transaction, &[(Write, Topic), (Write, TransactionalId)]),
+        case("Log/Fetch", message!(FetchRequest, set: [position], credit_bytes: 1u64), &[(Read, Topic)]),
+        case("Log/Metadata", message!(MetadataRequest, topics: [NAME.to_owned()]), &[(Describe, Topic)]),
+        case("Log/Metadata", message!(MetadataRequest, topics: ["missing".to_owned()]), &[(Describe, Topic)]),
+        filtered("Log/Metadata", (), &[(Describe, Topic)]),
+        filtered("Log/WatchMetadata", (), &[(Describe, Topic)]),
+        case("Log/ListOffsets", message!(ListOffsetsRequest, queries: [query]), &[(Describe, Topic)]),
+        case("Log/InitProducer", (), &[]),
+        case("Coordinators/FindCoordinators", find(pb::CoordinatorKind::Group), &[(Describe, Group)]),
+        case("Coordinators/FindCoordinators", find(pb::CoordinatorKind::Transaction), &[(Describe, TransactionalId)]),
+        case(
+            "Groups/Session",
+            message!(SessionRequest, request: pb::session_request::Request::Join(join)),
+            &[(Read, Group), (Describe, Topic)],
+        ),
+        case("Groups/CommitOffsets", message!(CommitOffsetsRequest, group: NAME, offsets: offsets.clone()), &reading),
+        case(
+            "Groups/CommitOffsets",
+            message!(CommitOffsetsRequest, group: NAME, transaction: transaction.clone()),
+            &[(Read, Group), (Write, TransactionalId)],
+        ),
+        case(
+            "Groups/FetchOffsets",
+            message!(FetchOffsetsRequest, group: NAME, partitions: partitions),
+            &[(Describe, Group), (Describe, Topic)],
+        ),
+        filtered(
+            "Groups/FetchOffsets",
+            message!(FetchOffsetsRequest, group: NAME),
+            &[(Describe, Group), (Describe, Topic)],
+        ),
+        filtered("Groups/ListGroups", (), &[(Describe, Group)]),
+        case("Groups/DescribeGroup", message!(DescribeGroupRequest, group: NAME), &[(Describe, Group)]),
+        case("Groups/DeleteGroup", message!(DeleteGroupRequest, group: "missing"), &[(Delete, Group)]),
+        case(
+            "Groups/ResetOffsets",
+            message!(ResetOffsetsRequest, group: NAME, offsets: offsets, dry_run: true),
+            &reading,
+        ),
+        case(
+            "Groups/ResetOffsets",
+            message!(ResetOffsetsRequest, group: NAME, offsets: removal, dry_run: true),
+            &reading,
+        ),
+        case(
+            "Transactions/InitTransactions",
+            message!(InitTransactionsRequest, transactional_id: NAME, timeout_ms: 60_000),
+            &[(Write, TransactionalId)],
+        ),
+        case(
+            "Transactions/EndTransaction",
+            message!(EndTransactionRequest, transaction: transaction),
+            &[(Write, TransactionalId)],
+        ),
+        filtered("Transactions/ListTransactions", (), &[(Describe, TransactionalId)]),
+        case(
+            "Transactions/DescribeTransaction",
+            message!(DescribeTransactionRequest, transactional_id: NAME),
+            &[(Describe, TransactionalId)],
+        ),
+        case(
+            "Transactions/AbortTransaction",
+            message!(AbortTransactionRequest, transactional_id: NAME),
+            &[(Alter, Cluster)],
+        ),
+    ]
+}
+
+/// Returns the calls of operators. Their requests change nothing, even where they are allowed.
+fn admin_cases() -> Vec<Case> {
+    let set = vec![message!(ConfigEntry, key: "retention.ms", value: "1d")];
+    let described = || message!(DescribeTopicRequest, name: NAME);
+    let mut cases = vec![
+        case("Auth/WhoAmI", (), &[]),
+        case("Admin/CreateTopic", message!(CreateTopicRequest, name: "new", validate_only: true), &[(Create, Topic)]),
+        filtered("Admin/ListTopics", (), &[(Describe, Topic)]),
+        case("Admin/DescribeTopic", described(), &[(Describe, Topic)]),
+        Case {
+            hides: Some("retention.ms"),
+            ..case("Admin/DescribeTopic", described(), &[(Describe, Topic), (DescribeConfigs, Topic)])
+        },
+        case("Admin/AlterTopic", message!(AlterTopicRequest, name: NAME), &[(Describe, Topic)]),
+        case(
+            "Admin/AlterTopic",
+            message!(AlterTopicRequest, name: NAME, partitions: 2, validate_only: true),
+            &[(Alter, Topic)],
+        ),
+        case(
+            "Admin/AlterTopic",
+            message!(AlterTopicRequest, name: NAME, set: set, validate_only: true),
+            &[(AlterConfigs, Topic)],
+        ),
+        case("Admin/DeleteTopic", message!(DeleteTopicRequest, name: "missing"), &[(Delete, Topic)]),
+        case("Admin/TrimPartition", message!(TrimPartitionRequest, topic: NAME), &[(Delete, Topic)]),
+    ];
+    let on_cluster: [(AclOperation, &[&'static str]); 4] = [
+        (
+            Describe,
+            &[
+                "Admin/DescribeCluster",
+                "Admin/ClusterHealth",
+                "Admin/ListMoves",
+                "Security/ListPrincipals",
+                "Security/ListAcls",
+                "Security/TestAccess",
+                "Security/ListDenials",
+            ],
+        ),
+        (DescribeConfigs, &["Admin/DescribeClusterConfig", "Security/ListQuotas"]),
+        (AlterConfigs, &["Admin/AlterClusterConfig", "Security/AlterQuotas"]),
+        (
+            Alter,
+            &[
+                "Admin/DrainBroker",
+                "Admin/DecommissionBroker",
+                "Admin/ReplaceBroker",
+                "Admin/MovePartition",
+                "Admin/CancelMove",
+                "Admin/TransferLeader",
+                "Admin/Rebalance",
+                "Admin/RecoverPartition",
+                "Security/AlterPrincipals",
+                "Security/AlterAcls",
+            ],
+        ),
+    ];
+    for (operation, paths) in on_cluster {
+        cases.extend(paths.iter().map(|path| case(path, (), &[(operation, Cluster)])));
+    }
+    cases
+}
+
+/// Returns every permission that neither is nor implies `missing`.
+fn all_but(missing: Permission) -> Vec<Permission> {
+    let implies = |(operation, resource): Permission| match missing {
+        (Describe, of) if of == resource => matches!(operation, Describe | Read | Write | Delete | Alter),
+        (DescribeConfigs, of) if of == resource => matches!(operation, DescribeConfigs | AlterConfigs),
+        (Create, Topic) => operation == Create,
+        _ => (operation, resource) == missing,
+    };
+    let all = [Topic, Group, TransactionalId, Cluster].into_iter().flat_map(|of| OPERATIONS.map(|it| (it, of)));
+    all.filter(|permission| !implies(*permission)).collect()
+}
+
+#[derive(Debug, PartialEq, Eq)]
+enum Outcome {
+    Allowed,
+    Denied,
+    Unauthenticated,
+}
+
+/// Sends the request of `case`, and tells by the first answer whether it was allowed.
+async fn call(channel: &Channel, token: Option<&str>, case: &Case) -> Outcome {
+    let requests = stream::iter([case.request.clone()]);
+    // A session would end before its first answer if the client closed its half of the stream.
+    let requests = requests.chain(stream::pending().take(usize::from(case.path == "Groups/Session")));
+    let request = match token {
+        Some(token) => with_token(token, requests),
+        None => Request::new(requests),
+    };
+    let mut client = tonic::client::Grpc::new(channel.clone());
+    client.ready().await.expect("a connection");
+    let path = format!("/flowstone.v1.{}", case.path).parse().expect("a path");
+    let answer = soon(case.path, async { client.streaming(request, path, Raw).await?.into_inner().message().await });
+    let text = match answer.await {
+        Ok(answer) => String::from_utf8_lossy(&answer.expect("an answer")).into_owned(),
+        Err(status) => match Error::from_status(&status).expect("an error detail") {
+            Error { code: ErrorCode::PermissionDenied, .. } => return Outcome::Denied,
+            Error { code: ErrorCode::Unauthenticated, .. } => return Outcome::Unauthenticated,
+            _ => String::new(),
+        },
+    };
+    // Errors of single partitions and keys are inside the answer.
+    let is_denied = text.contains(" may not ") || case.hides.is_some_and(|hidden| !text.contains(hidden));
+    if is_denied { Outcome::Denied } else { Outcome::Allowed }
+}
+
+/// Creates a user with exactly these permissions, and connects with its certificate.
+async fn user_with(secured: &Secured, name: String, permissions: &[Permission]) -> Channel {
+    let acls = permissions.iter().map(|(operation, resource)| allow(&name, *operation, *resource, "*"));
+    secured.add_acls(acls.collect()).await;
+    secured.channel(Some(&name)).await
+}
+
+#[test]
+fn every_call_of_the_api_has_a_case() {
+    let files = prost_types::FileDescriptorSet::decode(FILE_DESCRIPTOR_SET).expect("descriptors").file;
+    let services = files.iter().flat_map(|file| &file.service);
+    let paths = services.flat_map(|of| of.method.iter().map(|method| format!("{}/{}", of.name(), method.name())));
+    let cases = data_cases(&Bytes::new()).into_iter().chain(admin_cases()).map(|case| case.path);
+    // `Login` needs no permission; `logins.rs` tests it.
+    let tested: BTreeSet<String> = cases.chain(["Auth/Login"]).map(str::to_owned).collect();
+    assert_eq!(paths.collect::<BTreeSet<_>>(), tested);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_call_needs_exactly_its_permissions() {
+    let (key, jwks) = (SigningKey::new("only"), tempfile::NamedTempFile::new().expect("a file"));
+    std::fs::write(&jwks, key.jwks()).expect("written");
+    let secured = Secured::start(&[
+        ("cluster.internal_partitions", "1"),
+        ("oidc.issuer", ISSUER),
+        ("oidc.audience", "flowstone"),
+        ("oidc.jwks", jwks.path().to_str().expect("UTF-8")),
+        ("oidc.principal", "name"),
+    ])
+    .await;
+    let id = secured.create_topic(NAME).await;
+    let cases: Vec<Case> = data_cases(&id).into_iter().chain(admin_cases()).collect();
+    // The first calls create the record, the group and the transactional id that the lists have to show.
+    until("coordinators with a group and a transactional id", async || {
+        let mut is_ready = true;
+        for case in data_cases(&id) {
+            is_ready &= call(&secured.local, None, &case).await == Outcome::Allowed;
+        }
+        is_ready.then_some(())
+    })
+    .await;
+
+    secured.create_user("root", &["admin"]).await;
+    secured.create_user("disabled", &["admin"]).await;
+    secured.create_user("renewed", &["admin"]).await;
+    let login = async |user| secured.login(user, PASSWORD).await.expect("a token");
+    let (root, disabled, outdated) = (login("root").await, login("disabled").await, login("renewed").await);
+    secured.disable("disabled").await;
+    secured.create_user("renewed", &[]).await;
+    secured.create_user("billing", &["admin"]).await;
+    let jwt = |seconds_left: i64| key.token_with("exp", (now() / 1000 + seconds_left).into());
+    let (fresh, expired) = (jwt(3600), jwt(-3600));
+    let anonymous = secured.channel(None).await;
+    let (powerless, barred) = (secured.channel(Some("powerless")).await, secured.channel(Some("disabled")).await);
+
+    for (number, case) in cases.iter().enumerate() {
+        let expect = async |who: &str, channel: &Channel, token: Option<&str>, expected: Outcome| {
+            assert_eq!(call(channel, token, case).await, expected, "case {number}, {}: {who}", case.path);
+        };
+        expect("anonymous", &anonymous, None, Outcome::Denied).await;
+        expect("admin", &anonymous, Some(&root), Outcome::Allowed).await;
+        expect("token of a disabled user", &anonymous, Some(&disabled), Outcome::Unauthenticated).await;
+        expect("certificate of a disabled user", &barred, None, Outcome::Unauthenticated).await;
+        expect("token of an old password", &anonymous, Some(&outdated), Outcome::Unauthenticated).await;
+        expect("JWT of an admin", &anonymous, Some(&fresh), Outcome::Allowed).await;
+        expect("expired JWT", &anonymous, Some(&expired), Outcome::Unauthenticated).await;
+        let unaided = if case.needs.is_empty() { Outcome::Allowed } else { Outcome::Denied };
+        expect("no permission", &powerless, None, unaided).await;
+        let exact = user_with(&secured, format!("exact-{number}"), &case.needs).await;
+        expect("exactly the needed permissions", &exact, None, Outcome::Allowed).await;
+        for (index, missing) in case.needs.iter().enumerate() {
+            let others = user_with(&secured, format!("others-{number}-{index}"), &all_but(*missing)).await;
+            expect(&format!("all permissions but {missing:?}"), &others, None, Outcome::Denied).await;
+        }
+    }
+    secured.stop().await;
+}
+
+/// Sends and receives gRPC messages as bytes.
+struct Raw;
+
+impl Codec for Raw {
+    type Encode = Bytes;
+    type Decode = Bytes;
+    type Encoder = Raw;
+    type Decoder = Raw;
+
+    fn encoder(&mut self) -> Raw {
+        Raw
+    }
+
+    fn decoder(&mut self) -> Raw {
+        Raw
+    }
+}
+
+impl Encoder for Raw {
+    type Item = Bytes;
+    type Error = Status;
+
+    fn encode(&mut self, item: Bytes, buffer: &mut EncodeBuf<'_>) -> Result<(), Status> {
+        buffer.put(item);
+        Ok(())
+    }
+}
+
+impl Decoder for Raw {
+    type Item = Bytes;
+    type Error = Status;
+
+    fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<Bytes>, Status> {
+        Ok(Some(buffer.copy_to_bytes(buffer.remaining())))
+    }
+}

@@ -1,0 +1,237 @@
+//! A broker for tests that requires TLS and enforces permissions, and gRPC clients for it.
+
+// Several test programs include this file, and each uses a part of it.
+#![allow(dead_code)]
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use flowstone_broker::{Broker, Config, RunningBroker};
+use flowstone_protocol::pb::admin_client::AdminClient;
+use flowstone_protocol::pb::auth_client::AuthClient;
+use flowstone_protocol::pb::security_client::SecurityClient;
+use flowstone_protocol::{Error, pb};
+use flowstone_security::authority::{Authority, Validity};
+use flowstone_security::rustls::ClientConfig;
+use flowstone_security::scram::{self, ClientLogin, Hash, Keys};
+use flowstone_security::{Secret, tls};
+use hyper_util::rt::TokioIo;
+use tempfile::TempDir;
+use tokio::net::{TcpStream, UnixStream};
+use tokio::sync::mpsc;
+use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::transport::{Channel, Endpoint};
+
+/// Password of every user that [`Secured::create_user`] creates.
+pub(crate) const PASSWORD: &str = "correct horse";
+
+/// A running broker with TLS, client certificates and `security.access=enforce`. It has no users at first.
+pub(crate) struct Secured {
+    pub(crate) broker: RunningBroker,
+    pub(crate) authority: Authority,
+    /// Connection to the local socket, whose user is an administrator.
+    pub(crate) local: Channel,
+    pub(crate) dir: TempDir,
+}
+
+impl Secured {
+    /// Starts the broker. `sets` are further configuration keys.
+    pub(crate) async fn start(sets: &[(&str, &str)]) -> Secured {
+        let dir = tempfile::tempdir().expect("a temporary folder");
+        let authority = Authority::create("Test CA", Validity::days(2)).expect("a CA");
+        let issued = authority.broker(&["127.0.0.1", "localhost"], Validity::days(2)).expect("a certificate");
+        let mut config = Config::dev(dir.path().join("data"), 0);
+        for (key, text) in [
+            ("tls.certificate", issued.certificate.as_str()),
+            ("tls.key", issued.key.expose()),
+            ("tls.ca", authority.certificate()),
+            ("tls.client_ca", authority.certificate()),
+        ] {
+            let path = dir.path().join(key);
+            std::fs::write(&path, text).expect("written");
+            config.set_key(key, path.to_str().expect("UTF-8")).expect("a valid key");
+        }
+        for (key, value) in sets {
+            config.set_key(key, value).expect("a valid key");
+        }
+        let broker = Broker::start(config).await.expect("the broker starts");
+        let local = local_channel(broker.local_socket.clone().expect("a local socket")).await;
+        let secured = Secured { broker, authority, local, dir };
+        secured.set_access("enforce").await;
+        secured
+    }
+
+    pub(crate) async fn stop(self) {
+        drop(self.local);
+        self.broker.shutdown(Duration::from_secs(1)).await;
+    }
+
+    /// Returns a client of the service `Security` that may do everything.
+    pub(crate) fn security(&self) -> SecurityClient<Channel> {
+        SecurityClient::new(self.local.clone())
+    }
+
+    pub(crate) async fn set_access(&self, mode: &str) {
+        let set = vec![pb::ConfigEntry { key: "security.access".into(), value: mode.into() }];
+        let request = pb::AlterClusterConfigRequest { set, ..Default::default() };
+        AdminClient::new(self.local.clone()).alter_cluster_config(request).await.expect("the mode is set");
+    }
+
+    /// Creates a topic with one partition, and returns its id.
+    pub(crate) async fn create_topic(&self, name: &str) -> bytes::Bytes {
+        let request = pb::CreateTopicRequest { name: name.into(), partitions: 1, ..Default::default() };
+        let response = AdminClient::new(self.local.clone()).create_topic(request).await.expect("created");
+        response.into_inner().topic.expect("described").topic_id
+    }
+
+    /// Creates a user with [`PASSWORD`], or gives an existing user new keys for it.
+    pub(crate) async fn create_user(&self, name: &str, roles: &[&str]) {
+        self.change(user_with_password(name, roles)).await;
+    }
+
+    pub(crate) async fn disable(&self, name: &str) {
+        self.change(pb::PrincipalChange { disabled: Some(true), ..change_of(name) }).await;
+    }
+
+    pub(crate) async fn change(&self, change: pb::PrincipalChange) {
+        let request = pb::AlterPrincipalsRequest { changes: vec![change] };
+        self.security().alter_principals(request).await.expect("the user is changed");
+    }
+
+    pub(crate) async fn add_acls(&self, add: Vec<pb::Acl>) {
+        self.security().alter_acls(pb::AlterAclsRequest { add, remove: Vec::new() }).await.expect("added");
+    }
+
+    pub(crate) async fn remove_acls(&self, remove: Vec<pb::Acl>) {
+        self.security().alter_acls(pb::AlterAclsRequest { add: Vec::new(), remove }).await.expect("removed");
+    }
+
+    /// Returns the TLS configuration of a client that trusts the broker. With `user`, it has a certificate of that name.
+    pub(crate) fn client_config(&self, user: Option<&str>, alpn: &[&[u8]]) -> Arc<ClientConfig> {
+        let identity = user.map(|user| {
+            let issued = self.authority.client(user, Validity::days(2)).expect("a certificate");
+            tls::Identity::from_pem(issued.certificate.as_bytes(), issued.key.expose().as_bytes()).expect("a pair")
+        });
+        let roots = tls::Roots::from_pem(self.authority.certificate().as_bytes()).expect("a CA");
+        tls::client_config(&roots, identity.as_ref(), alpn)
+    }
+
+    /// Connects to the gRPC listener with TLS. With `user`, the client shows a certificate of that name.
+    pub(crate) async fn channel(&self, user: Option<&str>) -> Channel {
+        let (config, address) = (self.client_config(user, &[tls::ALPN_H2]), self.broker.client_addr);
+        let connector = Connector(move || connect_tls(Arc::clone(&config), address));
+        Endpoint::from_static("http://localhost").connect_with_connector(connector).await.expect("connected")
+    }
+
+    /// Logs in with SCRAM-SHA-256, and returns the token.
+    pub(crate) async fn login(&self, user: &str, password: &str) -> Result<String, Error> {
+        login(self.channel(None).await, user, password).await
+    }
+}
+
+/// Logs in on `channel` with SCRAM-SHA-256, and returns the token.
+pub(crate) async fn login(channel: Channel, user: &str, password: &str) -> Result<String, Error> {
+    let (login, first) = ClientLogin::start(Hash::Sha256, user, &Secret::new(password), &scram::nonce());
+    let mut exchange = LoginCall::begin(channel).await;
+    let challenge = exchange.send("SCRAM-SHA-256", first).await?;
+    let (proof, last) = login.prove(&challenge.data).expect("a valid challenge");
+    let response = exchange.send("", last).await?;
+    proof.finish(&response.data).expect("the broker knows the password");
+    Ok(response.token)
+}
+
+/// An open call of `Auth.Login`.
+pub(crate) struct LoginCall {
+    requests: mpsc::Sender<pb::LoginRequest>,
+    responses: tonic::Streaming<pb::LoginResponse>,
+}
+
+impl LoginCall {
+    pub(crate) async fn begin(channel: Channel) -> LoginCall {
+        let (requests, receiver) = mpsc::channel(2);
+        let responses = AuthClient::new(channel).login(ReceiverStream::new(receiver)).await.expect("a stream");
+        LoginCall { requests, responses: responses.into_inner() }
+    }
+
+    /// Sends a SASL message, and returns the broker's answer.
+    pub(crate) async fn send(&mut self, mechanism: &str, data: impl Into<Vec<u8>>) -> Result<pb::LoginResponse, Error> {
+        let request = pb::LoginRequest { mechanism: mechanism.into(), data: data.into().into() };
+        self.requests.send(request).await.expect("the stream is open");
+        let response = self.responses.message().await;
+        Ok(response.map_err(|status| Error::from_status(&status).expect("an error detail"))?.expect("an answer"))
+    }
+}
+
+/// Returns the change that gives a user new keys for [`PASSWORD`], and grants it roles.
+pub(crate) fn user_with_password(name: &str, roles: &[&str]) -> pb::PrincipalChange {
+    let set_keys = [(Hash::Sha256, pb::ScramHash::Sha256), (Hash::Sha512, pb::ScramHash::Sha512)].map(|(hash, id)| {
+        let Keys { salt, iterations, stored_key, server_key, .. } = Keys::generate(hash, &Secret::new(PASSWORD));
+        let (salt, stored_key, server_key) = (salt.into(), stored_key.into(), server_key.into());
+        pb::ScramKey { hash: id.into(), salt, iterations, stored_key, server_key }
+    });
+    let grant_roles = roles.iter().map(ToString::to_string).collect();
+    pb::PrincipalChange { set_keys: set_keys.into(), grant_roles, ..change_of(name) }
+}
+
+/// Returns a change of the user `name` that changes nothing yet.
+pub(crate) fn change_of(name: &str) -> pb::PrincipalChange {
+    pb::PrincipalChange { principal: format!("User:{name}"), ..Default::default() }
+}
+
+/// Returns the ACL that allows `user` one operation on one resource.
+pub(crate) fn allow(user: &str, operation: pb::AclOperation, resource: pb::ResourceType, name: &str) -> pb::Acl {
+    pb::Acl {
+        principal: format!("User:{user}"),
+        operation: operation.into(),
+        resource_type: resource.into(),
+        name: name.into(),
+        ..Default::default()
+    }
+}
+
+/// Returns a gRPC request that carries a bearer token.
+pub(crate) fn with_token<T>(token: &str, message: T) -> tonic::Request<T> {
+    let mut request = tonic::Request::new(message);
+    request.metadata_mut().insert("authorization", format!("Bearer {token}").parse().expect("ASCII"));
+    request
+}
+
+pub(crate) async fn connect_tls(
+    config: Arc<ClientConfig>,
+    address: std::net::SocketAddr,
+) -> std::io::Result<TlsStream<TcpStream>> {
+    let socket = TcpStream::connect(address).await?;
+    socket.set_nodelay(true)?;
+    TlsConnector::from(config).connect(tls::server_name("127.0.0.1").expect("a name"), socket).await
+}
+
+/// Connects to a broker's local socket.
+pub(crate) async fn local_channel(path: PathBuf) -> Channel {
+    let connector = Connector(move || UnixStream::connect(path.clone()));
+    Endpoint::from_static("http://localhost").connect_with_connector(connector).await.expect("connected")
+}
+
+/// Lets tonic open its connections with a function.
+struct Connector<F>(F);
+
+impl<F, C, S> tonic::codegen::Service<http::Uri> for Connector<F>
+where
+    F: FnMut() -> C,
+    C: Future<Output = std::io::Result<S>> + Send + 'static,
+{
+    type Response = TokioIo<S>;
+    type Error = std::io::Error;
+    type Future = futures::future::BoxFuture<'static, std::io::Result<TokioIo<S>>>;
+
+    fn poll_ready(&mut self, _cx: &mut std::task::Context<'_>) -> std::task::Poll<std::io::Result<()>> {
+        std::task::Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, _uri: http::Uri) -> Self::Future {
+        let connecting = (self.0)();
+        Box::pin(async move { connecting.await.map(TokioIo::new) })
+    }
+}
