@@ -198,6 +198,14 @@ groups:
           summary: "{{ $labels.instance }} refuses client connections"
           description: limits.connections or limits.connections_per_address is reached.
           command: ss -tn sport = :7070
+      - alert: FlowstoneCertificateExpires
+        expr: flowstone_tls_certificate_expiry_days < 14
+        for: 1h
+        labels: { severity: warning }
+        annotations:
+          summary: "The certificate of {{ $labels.instance }} expires within two weeks"
+          description: Replace the files of tls.certificate and tls.key. The broker reads them again without a restart.
+          command: flowstone cert show FILE
       - alert: FlowstoneOpenFiles
         expr: flowstone_process_open_files > 0.8 * flowstone_process_open_files_max or rate(flowstone_accept_errors_total[5m]) > 0
         for: 2m
