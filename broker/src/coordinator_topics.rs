@@ -1,10 +1,10 @@
-//! Creates the internal topics of the group and transaction coordinators when they are first needed.
+//! Creates the internal topics of the coordinators and of the audit log when they are first needed.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use flowstone_coordination::internal_topics::InternalTopic;
+use flowstone_coordination::internal_topics::{AUDIT_TOPIC, InternalTopic};
 use flowstone_coordination::metadata::commands::{MetadataCommand, MetadataReply};
 use flowstone_protocol::{Error, ErrorCode, TopicId, pb};
 
@@ -27,16 +27,22 @@ pub(crate) async fn ensured(node: &Arc<Node>, kind: InternalTopic) -> Result<Kno
     if let Some(known) = known(node, kind) {
         return Ok(known);
     }
-    let request = pb::CreateTopicRequest { name: kind.name().to_owned(), ..Default::default() };
-    let made = node.control.run(&**node, &Caller::broker(node.id), EnsureInternalTopic(request)).await?;
-    let id = made.topic.as_ref().and_then(|topic| TopicId::from_slice(&topic.topic_id)).ok_or_else(odd_answer)?;
-    let partitions = made.topic.map_or(0, |topic| topic.partitions.len());
-    // If the topic is not available here in time, the client is told to try again. The topic exists nevertheless.
-    drop(tokio::time::timeout(FIRST_USE_MAX, reached(node, id, partitions)).await);
+    create_internal(node, kind.name()).await?;
     known(node, kind).ok_or_else(|| {
         let what = "the internal topic was just created and is not known to this broker yet; try again";
         Error::new(ErrorCode::LeaderNotReady, what).with_topic(kind.name())
     })
+}
+
+/// Asks the controller to create an internal topic, and waits for a while until the topic is available on this broker.
+pub(crate) async fn create_internal(node: &Node, name: &str) -> Result<(), Error> {
+    let request = pb::CreateTopicRequest { name: name.to_owned(), ..Default::default() };
+    let made = node.control.run(node, &Caller::broker(node.id), EnsureInternalTopic(request)).await?;
+    let id = made.topic.as_ref().and_then(|topic| TopicId::from_slice(&topic.topic_id)).ok_or_else(odd_answer)?;
+    let partitions = made.topic.map_or(0, |topic| topic.partitions.len());
+    // If the topic is not available here in time, the caller has to try again. The topic exists nevertheless.
+    drop(tokio::time::timeout(FIRST_USE_MAX, reached(node, id, partitions)).await);
+    Ok(())
 }
 
 /// One flag per internal topic, set while a background task on this broker is creating that topic.
@@ -86,11 +92,16 @@ impl Runs<EnsureInternalTopic> for Node {
         _caller: &Caller,
         EnsureInternalTopic(request): EnsureInternalTopic,
     ) -> Result<pb::CreateTopicResponse, Error> {
-        let topic = InternalTopic::named(&request.name).ok_or_else(|| {
-            let what = "there is no internal topic with this name; run the same version of Flowstone on all brokers";
-            Error::new(ErrorCode::Unsupported, what)
-        })?;
-        let command = MetadataCommand::EnsureInternalTopic { topic, topic_id: fresh_id(), seed: rand::random() };
+        let (topic_id, seed) = (fresh_id(), rand::random());
+        let command = match InternalTopic::named(&request.name) {
+            Some(topic) => MetadataCommand::EnsureInternalTopic { topic, topic_id, seed },
+            None if request.name == AUDIT_TOPIC => MetadataCommand::EnsureAuditTopic { topic_id, seed },
+            None => {
+                let what =
+                    "there is no internal topic with this name; run the same version of Flowstone on all brokers";
+                return Err(Error::new(ErrorCode::Unsupported, what));
+            }
+        };
         let MetadataReply::Topic(topic) = self.control.command(command).await? else { return Err(odd_answer()) };
         Ok(pb::CreateTopicResponse { topic: Some(described(self, &topic, &Reports::default())) })
     }

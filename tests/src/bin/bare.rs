@@ -339,7 +339,7 @@ fn write_appends(file: &File, file_bytes: u64, flush: bool, inbox: &mpsc::Receiv
             error: None,
         };
         // An error means that the client no longer waits for an answer.
-        let _ = append.answer.send(Ok(pb::ProduceResponse { results: vec![result] }));
+        let _ = append.answer.send(Ok(pb::ProduceResponse { results: vec![result], throttled_ms: 0 }));
         at += bytes;
         offset = offset.next();
     }
