@@ -1,8 +1,10 @@
 //! Flags that all commands share, and parsers of values that several commands accept.
 
+use crate::credentials::Credentials;
 use crate::failure::{Failure, Outcome};
-use crate::moment;
+use crate::login::Prepared;
 use crate::output::Format;
+use crate::{moment, shell};
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Args};
 use std::fmt;
@@ -15,10 +17,13 @@ pub(crate) const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), " (", env!("
 /// Broker address to use if none is set on the command line, in the environment or in a profile.
 pub(crate) const DEFAULT_SERVER: &str = "127.0.0.1:7070";
 
+/// Beginning of an address that is the path of a broker's local socket.
+pub(crate) const SOCKET_PREFIX: &str = "unix:";
+
 /// Flags of every command.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct Common {
-    /// Addresses of the cluster's brokers; one that answers is enough
+    /// Addresses of the cluster's brokers; one that answers is enough. Or unix:PATH, a broker's local socket
     #[arg(
         long,
         global = true,
@@ -30,7 +35,7 @@ pub(crate) struct Common {
     )]
     pub(crate) server: String,
 
-    /// Take the addresses from this profile; `flowstone profile list` shows them
+    /// Take the addresses and the login from this profile; `flowstone profile list` shows them
     #[arg(long, global = true, value_name = "NAME", env = "FLOWSTONE_PROFILE", help_heading = "Common options")]
     pub(crate) profile: Option<String>,
 
@@ -50,6 +55,14 @@ pub(crate) struct Common {
         help_heading = "Common options"
     )]
     pub(crate) output: Format,
+
+    /// The settings for TLS and login that are on the command line.
+    #[command(flatten)]
+    pub(crate) typed: Credentials,
+
+    /// TLS and login of the command's clients, from flags, variables and profile.
+    #[arg(skip)]
+    pub(crate) login: Prepared,
 
     /// Origin (command line, environment or default) of each flag that a profile can also set.
     #[arg(skip)]
@@ -131,7 +144,25 @@ impl Common {
     #[cfg(test)]
     pub(crate) fn new(server: &str, timeout: Duration, output: Format) -> Self {
         let (given, origin) = (Given::default(), Origin::Default);
-        Common { server: server.to_owned(), profile: None, timeout, output, given, origin }
+        let (typed, login) = (Credentials::default(), Prepared::default());
+        Common { server: server.to_owned(), profile: None, timeout, output, typed, login, given, origin }
+    }
+
+    /// Returns whether the command connects to a broker's local socket, which needs neither TLS nor a login.
+    pub(crate) fn is_local(&self) -> bool {
+        self.server.starts_with(SOCKET_PREFIX)
+    }
+
+    /// Returns the flags on the command line that chose the cluster and the login, each after a space. A printed
+    /// command that ends with them reaches the same cluster.
+    pub(crate) fn typed_flags(&self) -> String {
+        let server = (self.given.server == FlagSource::Flag).then(|| ("server", Some(self.server.clone())));
+        let profile = (self.given.profile == FlagSource::Flag).then(|| ("profile", self.profile.clone()));
+        let written = |(flag, value): (&str, Option<String>)| match value {
+            Some(value) => format!(" {}", shell::flag(flag, &value)),
+            None => format!(" --{flag}"),
+        };
+        server.into_iter().chain(profile).chain(self.typed.flags()).map(written).collect()
     }
 
     /// Returns the addresses of `--server`. Checks the form of each address, so that a mistake is reported as a usage
@@ -139,14 +170,28 @@ impl Common {
     pub(crate) fn servers(&self) -> Outcome<Vec<String>> {
         // An environment variable with an empty value counts as not set.
         let server = if self.server.is_empty() { DEFAULT_SERVER } else { &self.server };
-        let checked = server.split(',').map(|server| check_server(server.trim()));
-        checked.collect::<Result<_, _>>().map_err(|problem| Failure::usage(format!("{} {problem}", self.origin)))
+        check_servers(server).map_err(|problem| Failure::usage(format!("{} {problem}", self.origin)))
+    }
+}
+
+/// Splits the value of `--server` into addresses, and checks the form of each.
+pub(crate) fn check_servers(servers: &str) -> Result<Vec<String>, String> {
+    match servers.strip_prefix(SOCKET_PREFIX) {
+        Some("") => Err("has no path after `unix:`; write unix:PATH, as in unix:/var/lib/flowstone/admin.sock".into()),
+        Some(_) => Ok(vec![servers.to_owned()]),
+        None => servers.split(',').map(|server| check_server(server.trim())).collect(),
     }
 }
 
 /// Checks that an address has the form `HOST:PORT`, with an IPv6 address in brackets.
-pub(crate) fn check_server(server: &str) -> Result<String, String> {
+fn check_server(server: &str) -> Result<String, String> {
     let problem = |what: &str| Err(format!("`{server}` {what}; write HOST:PORT, as in localhost:7070 or [::1]:7070"));
+    if server.starts_with(SOCKET_PREFIX) {
+        return Err(format!("`{server}` is a socket, which must be the only address"));
+    }
+    if server.starts_with('/') {
+        return Err(format!("`{server}` is a path; write unix:{server} for a broker's local socket"));
+    }
     if server.contains("://") {
         return problem("is a URL");
     }
@@ -205,6 +250,7 @@ mod tests {
             ("host:", "no valid port"),
             ("", "has no port"),
             ("http://host:7070", "URL"),
+            ("/data/admin.sock", "write unix:/data/admin.sock"),
         ] {
             let error = check_server(server).expect_err(server);
             assert!(error.contains(part), "{server}: {error}");

@@ -3,15 +3,16 @@
 use crate::args::{Common, VERSION};
 use crate::failure::{Exit, Failure, Outcome, chain};
 use crate::output::{self, Shown};
-use crate::probe;
 pub(crate) use crate::signals::StopSignals;
 use crate::stdio::say;
+use crate::{probe, signals};
 use clap::Args;
 use flowstone_broker::telemetry::{self, LogLevel};
 use flowstone_broker::{Broker, Config, RunningBroker, StartError};
 use serde::Serialize;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+use tokio::signal::unix::Signal;
 
 /// Time that a stopping broker has to finish its requests and flush. It is just under the 10 s after which a service
 /// manager may kill the process.
@@ -31,6 +32,7 @@ Examples:
   flowstone broker --config broker.toml --check-health     # for a container's health check
   flowstone config explain --config broker.toml            # every key, its value, and where that came from
 
+SIGHUP reloads the certificates at once; without it, changed files are loaded within 10 seconds.
 To try Flowstone out, `flowstone dev` needs no file.")]
 pub(crate) struct BrokerArgs {
     /// The configuration file, in TOML
@@ -75,13 +77,17 @@ impl Shown for Checked {
 
 pub(crate) async fn run(args: BrokerArgs, common: &Common) -> Outcome {
     if args.check_health {
-        return check_health(&load(Some(&args.config), &args.set)?, common).await;
+        // A broker keeps its certificate if the files become invalid. So the check does not read them.
+        let without_tls = ["tls.certificate=", "tls.key=", "tls.ca=", "tls.client_ca=", "security.insecure=true"];
+        let set = [&args.set[..], &without_tls.map(str::to_owned)].concat();
+        return check_health(&load(Some(&args.config), &set)?, common).await;
     }
     if let Some(parent) = args.end_with_parent {
         end_with_parent(parent)?;
     }
     // Install the handlers before the first file is written, so that an early signal also stops the broker in order.
     let mut signals = StopSignals::of_daemon()?;
+    let reloads = signals::reloads()?;
     let config = load(Some(&args.config), &args.set)?;
     let level = init_log(&config)?;
     // A signal also stops a broker that is still waiting for the other brokers of its cluster.
@@ -102,7 +108,7 @@ pub(crate) async fn run(args: BrokerArgs, common: &Common) -> Outcome {
         pid = std::process::id(),
         "ready"
     );
-    serve(broker, level, signals).await
+    serve(broker, level, signals, Some(reloads)).await
 }
 
 /// Checks whether the broker that runs with this configuration is ready.
@@ -152,10 +158,25 @@ pub(crate) fn start_failure(error: StartError) -> Failure {
 }
 
 /// Runs the broker until a signal arrives, then stops it gracefully. A second signal stops it at once. `level` is the
-/// handle through which the cluster configuration changes the log level at runtime.
-pub(crate) async fn serve(mut broker: RunningBroker, level: LogLevel, mut signals: StopSignals) -> Outcome {
+/// handle through which the cluster configuration changes the log level at runtime. Each signal of `reloads`
+/// makes the broker reload its certificates.
+pub(crate) async fn serve(
+    mut broker: RunningBroker,
+    level: LogLevel,
+    mut signals: StopSignals,
+    reloads: Option<Signal>,
+) -> Outcome {
     broker.follow_log_level(level);
+    let reloading = async {
+        if let Some(mut reloads) = reloads {
+            while reloads.recv().await.is_some() {
+                broker.reload_certificates().await;
+            }
+        }
+        std::future::pending().await
+    };
     tokio::select! {
+        () = reloading => {}
         ended = broker.wait() => return Err(Failure::failed(format!("the broker stopped: {ended}"))),
         () = signals.next() => {}
     }

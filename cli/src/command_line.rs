@@ -2,9 +2,10 @@
 //! file.
 
 use crate::args::{Common, Given, VERSION};
+use crate::failure::{Failure, Outcome};
 use crate::{
-    bench, broker, broker_admin, cluster, completion, config, consume, debug, dev, doctor, group, partition, produce,
-    profile, tips, topic, txn, verify,
+    acl, bench, broker, broker_admin, cert, cluster, completion, config, consume, debug, dev, doctor, group, partition,
+    produce, profile, quota, role, tips, topic, txn, user, verify, whoami,
 };
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use std::ffi::OsString;
@@ -54,6 +55,17 @@ pub(crate) enum Command {
     BrokerAdmin(broker_admin::BrokerAdminCommand),
     #[command(subcommand, alias = "partitions")]
     Partition(partition::PartitionCommand),
+    #[command(subcommand, alias = "users")]
+    User(user::UserCommand),
+    #[command(subcommand, alias = "roles")]
+    Role(role::RoleCommand),
+    #[command(subcommand, alias = "acls")]
+    Acl(acl::AclCommand),
+    #[command(subcommand, alias = "quotas")]
+    Quota(quota::QuotaCommand),
+    #[command(subcommand, alias = "certs")]
+    Cert(cert::CertCommand),
+    Whoami(whoami::WhoamiArgs),
     Doctor(doctor::DoctorArgs),
     #[command(subcommand, alias = "profiles")]
     Profile(profile::ProfileCommand),
@@ -71,11 +83,26 @@ impl Command {
             self,
             Command::Dev(_)
                 | Command::Broker(_)
+                | Command::Cert(_)
                 | Command::Profile(_)
                 | Command::Config(_)
                 | Command::Debug(debug::DebugCommand::Segment { .. })
                 | Command::Completion(_)
         )
+    }
+
+    /// Refuses flags for TLS and login where they have no effect. Otherwise `dev --tls` would seem to protect a broker.
+    pub(crate) fn check_login_flags(&self, common: &Common) -> Outcome {
+        let instead = match self {
+            Command::Dev(_) => "`flowstone dev --secure` sets up TLS and a login",
+            Command::Broker(_) => "a broker's certificates are in the section `[tls]` of its configuration",
+            Command::Cert(_) => "--dir names the folder with ca.crt and ca.key",
+            _ => return Ok(()),
+        };
+        match common.typed.flags().first() {
+            Some((flag, _)) => Err(Failure::usage(format!("--{flag} is for commands that ask a cluster; {instead}"))),
+            None => Ok(()),
+        }
     }
 }
 
@@ -120,7 +147,8 @@ mod tests {
     #[test]
     fn commands_have_examples_in_help() {
         let model = model();
-        for name in ["topic", "txn", "doctor", "profile", "config", "debug", "completion"] {
+        let security = ["user", "role", "acl", "quota", "cert", "whoami"];
+        for name in ["topic", "txn", "doctor", "profile", "config", "debug", "completion"].into_iter().chain(security) {
             let command = model.find_subcommand(name).expect("a command");
             assert_eq!(without_examples(command, name), [""; 0]);
         }

@@ -20,7 +20,7 @@ Examples:
   source <(flowstone completion zsh)      in ~/.zshrc, below `compinit`
   flowstone completion fish | source      in ~/.config/fish/config.fish
 
-It completes the names of topics, groups, transactional ids and profiles too.";
+It completes the names of topics, groups, transactional ids, users and profiles too.";
 
 /// Print a script with which a shell completes commands, flags and names
 #[derive(Args, Debug)]
@@ -57,7 +57,7 @@ pub(crate) fn answer_shell(model: fn() -> Command) {
     CompleteEnv::with_factory(model).var(VARIABLE).complete();
 }
 
-/// Enables tab completion for every argument that takes a topic, group, transactional id or profile.
+/// Enables tab completion for every argument that takes a topic, group, transactional id, user or profile.
 pub(crate) fn with_names(command: Command) -> Command {
     let group = command.get_name().to_owned();
     command.mut_subcommands(|subcommand| {
@@ -69,10 +69,11 @@ pub(crate) fn with_names(command: Command) -> Command {
 
 fn completed(group: &str, command: &str, arg: Arg) -> Arg {
     let kind = match (group, command, arg.get_id().as_str()) {
-        ("topic" | "group", "create", _) => return arg,
+        ("topic" | "group" | "user", "create", _) => return arg,
         (_, _, "topic" | "topics") | ("topic", _, "name" | "names") => Kind::Topic,
         (_, _, "group" | "groups") => Kind::Group,
-        ("txn", _, "id") | (_, _, "transactional_id") => Kind::TransactionalId,
+        ("txn", _, "id") | (_, _, "transactional_id" | "transactional_ids") => Kind::TransactionalId,
+        (_, _, "principal" | "principals" | "entity") => Kind::User,
         (_, _, "profile" | "profile_name") => Kind::Profile,
         _ => return arg,
     };
@@ -98,6 +99,9 @@ mod tests {
             (&["group", "seek"], "topics"),
             (&["partition", "move"], "topic"),
             (&["txn", "abort"], "id"),
+            (&["user", "passwd"], "principal"),
+            (&["acl", "allow"], "topics"),
+            (&["quota", "set"], "entity"),
             (&["profile", "use"], "profile_name"),
         ] {
             let command = path.iter().fold(&model, |at, word| at.find_subcommand(word).expect("a command"));

@@ -2,10 +2,11 @@
 
 use crate::args::Common;
 use crate::broker::load;
-use crate::failure::Outcome;
+use crate::failure::{Failure, Outcome, chain};
 use crate::output::{self, Format, List, Row};
 use crate::stdio::say;
 use clap::{Args, Subcommand};
+use flowstone_broker::Broker;
 use flowstone_broker::config::NEW_KEYS;
 use serde::Serialize;
 use std::path::PathBuf;
@@ -70,6 +71,9 @@ impl Row for Explained {
 pub(crate) fn run(command: &ConfigCommand, common: &Common) -> Outcome {
     let (ConfigCommand::Check(source) | ConfigCommand::Explain(source)) = command;
     let config = load(source.config.as_deref().or(source.file.as_deref()), &source.set)?;
+    if matches!(command, ConfigCommand::Check(_)) {
+        Broker::check(&config).map_err(|error| Failure::usage(chain(&error)))?;
+    }
     let explained: Vec<_> = config
         .explain()
         .into_iter()

@@ -6,6 +6,10 @@ use crate::waiting;
 use flowstone_client::{Client, ClientBuilder};
 use std::time::Duration;
 
+/// Hint after a failed connection to a local socket.
+const SOCKET_HINT: &str = "the socket is admin.sock in the broker's data directory, unless `listen.local` names another \
+                           path; only the broker's user and root may use it";
+
 /// Connects to the cluster within the timeout that the flags set.
 pub(crate) async fn connect(common: &Common) -> Outcome<Client> {
     builder(common)?.connect().await.map_err(|error| {
@@ -14,7 +18,8 @@ pub(crate) async fn connect(common: &Common) -> Outcome<Client> {
         }
         let told = chain(&error);
         let stop = if told.ends_with('?') { "" } else { ";" };
-        let mut message = format!("{told}{stop} {}", elsewhere(&common.origin));
+        let hint = if common.is_local() { SOCKET_HINT.to_owned() } else { elsewhere(&common.origin) };
+        let mut message = format!("{told}{stop} {hint}");
         if told.contains(":9092") {
             message.push_str("; 9092 is the usual port for Kafka clients, this command needs `listen.client` (7070)");
         }
@@ -47,18 +52,19 @@ pub(crate) fn connect_lazy(common: &Common) -> Outcome<Client> {
 /// # Errors
 /// Fails if no broker answers within `timeout`, or the address does not exist.
 pub(crate) async fn quiet(common: &Common, timeout: Duration) -> flowstone_client::Result<Client> {
-    plain(common.server.clone(), timeout).connect().await
+    plain(common, common.server.clone(), timeout).connect().await
 }
 
 /// Creates a client that prints nothing to stderr and connects on first use.
 pub(crate) fn quiet_lazy(common: &Common, timeout: Duration) -> Outcome<Client> {
-    Ok(plain(common.servers()?.join(","), timeout).connect_lazy()?)
+    Ok(plain(common, common.servers()?.join(","), timeout).connect_lazy()?)
 }
 
 fn builder(common: &Common) -> Outcome<ClientBuilder> {
-    Ok(plain(common.servers()?.join(","), common.timeout).on_wait(waiting::tell))
+    Ok(plain(common, common.servers()?.join(","), common.timeout).on_wait(waiting::tell))
 }
 
-fn plain(servers: String, timeout: Duration) -> ClientBuilder {
-    Client::builder(servers).client_id("flowstone-cli").connect_timeout(timeout).request_timeout(timeout)
+fn plain(common: &Common, servers: String, timeout: Duration) -> ClientBuilder {
+    let builder = Client::builder(servers).client_id("flowstone-cli").connect_timeout(timeout).request_timeout(timeout);
+    common.login.apply(builder)
 }

@@ -3,18 +3,20 @@
 mod cluster;
 mod greeting;
 mod kafka_port;
+mod secure;
 
 use crate::args::Common;
 use crate::broker::{init_log, serve, start_failure};
-use crate::failure::{Failure, Outcome};
+use crate::failure::{Failure, Outcome, chain};
 use crate::signals::StopSignals;
 use crate::stdio::waiting_for;
 use clap::Args;
-use flowstone_broker::config::KafkaAddress;
+use flowstone_broker::config::{KafkaAddress, LocalSocket};
 use flowstone_broker::{Broker, Config, StartError};
 use greeting::{Address, Greeting};
+use secure::Secure;
 use std::net::{AddrParseError, IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 /// Port for clients if none is given.
@@ -30,6 +32,7 @@ Examples:
   flowstone dev                          One broker, whose data are removed at the end
   flowstone dev --data-dir ./data        The same, and its data stay
   flowstone dev -n 3                     A cluster of three
+  flowstone dev --secure                 With TLS, a login and permissions, and a profile to connect
   flowstone dev --listen 0.0.0.0         Reachable from outside of a container, as with docker run -p 7070:7070";
 
 /// Run a broker or a small cluster for development, without any setup; Ctrl-C stops it
@@ -40,6 +43,10 @@ pub(crate) struct DevArgs {
     #[arg(short = 'n', long = "brokers", value_name = "N", default_value_t = 1,
           value_parser = clap::value_parser!(u16).range(1..=99))]
     brokers: u16,
+
+    /// Require TLS and a login, and enforce permissions. Creates certificates, the user admin and a profile
+    #[arg(long)]
+    secure: bool,
 
     /// Folder for the data. Without it they are in a temporary folder, which is removed at the end
     #[arg(long, value_name = "DIR", env = "FLOWSTONE_DEV_DATA_DIR")]
@@ -56,8 +63,8 @@ pub(crate) struct DevArgs {
     #[arg(long, value_name = "PORT")]
     kafka_port: Option<u16>,
 
-    /// Address on which clients connect; 0.0.0.0 is every network interface. Everyone who can reach it can read, write
-    /// and delete everything: there is no login yet
+    /// Address on which clients connect; 0.0.0.0 is every network interface. Without --secure, everyone who can reach it
+    /// can read, write and delete everything
     #[arg(long, value_name = "ADDRESS", env = "FLOWSTONE_DEV_LISTEN", default_value_t = Ipv4Addr::LOCALHOST.into(),
           value_parser = listen)]
     listen: IpAddr,
@@ -78,6 +85,24 @@ impl DevArgs {
             .as_deref()
             .filter(|host| !host.is_empty())
             .or((!self.listen.is_loopback()).then_some("localhost"))
+    }
+
+    /// Creates the certificates and the password for `--secure`. Returns `None` without that flag.
+    fn prepare_security(&self, data_dir: &Path) -> Outcome<Option<Secure>> {
+        if !self.secure && secure::has_used(data_dir) {
+            return Err(Failure::failed(format!(
+                "{} holds the data of a cluster that needs a login; add --secure, or choose another --data-dir",
+                data_dir.display()
+            )));
+        }
+        let mut hosts = ["localhost", "127.0.0.1", "::1"].map(str::to_owned).to_vec();
+        let listen = (!self.listen.is_unspecified()).then(|| self.listen.to_string());
+        for host in self.advertised().map(str::to_owned).into_iter().chain(listen) {
+            if !hosts.contains(&host) {
+                hosts.push(host);
+            }
+        }
+        self.secure.then(|| Secure::prepare(data_dir, &hosts)).transpose()
     }
 
     /// Returns the `HOST:PORT` to which clients connect.
@@ -161,7 +186,14 @@ pub(crate) async fn run(args: DevArgs, common: &Common) -> Outcome {
         config.advertise.client = args.address(port);
         config.kafka.advertise = for_kafka(args.address(kafka_port));
     }
-    config.security.insecure = !args.listen.is_loopback();
+    let secure = args.prepare_security(&data_dir)?;
+    config.security.insecure = !args.listen.is_loopback() && secure.is_none();
+    if let Some(secure) = &secure {
+        config.local_socket = LocalSocket::At(secure.socket(1, &data_dir));
+        for (key, value) in secure.tls_section() {
+            config.set_key(&format!("tls.{key}"), &value).map_err(|error| Failure::usage(chain(&error)))?;
+        }
+    }
     let advertised = config.advertise.client.clone();
     config.log.level = args.log.clone();
     let level = init_log(&config)?;
@@ -174,7 +206,7 @@ pub(crate) async fn run(args: DevArgs, common: &Common) -> Outcome {
         error => start_failure(error),
     })?;
     let listens = broker.client_addr.to_string();
-    greeting.say(&[Address {
+    let addresses = [Address {
         id: 1,
         process: std::process::id(),
         client: if advertised.is_empty() { listens.clone() } else { advertised },
@@ -182,8 +214,10 @@ pub(crate) async fn run(args: DevArgs, common: &Common) -> Outcome {
         kafka: args.address(broker.kafka_addrs[0].port()),
         peer: None,
         admin: broker.admin_addr.to_string(),
-    }]);
-    serve(broker, level, signals).await
+        socket: broker.local_socket.as_ref().map(|socket| socket.display().to_string()),
+    }];
+    let _access = greeting.set_up_and_say(&addresses, secure.as_ref()).await?;
+    serve(broker, level, signals, None).await
 }
 
 fn free_port(address: IpAddr) -> Outcome<u16> {
@@ -230,6 +264,7 @@ mod tests {
         assert!(listen("localhost").is_err());
         let args = DevArgs {
             brokers: 1,
+            secure: false,
             data_dir: None,
             port: None,
             kafka_port: None,

@@ -1,5 +1,6 @@
 //! `flowstone doctor`: sends requests to every broker from a client's machine, and prints what is wrong and what to do.
 
+mod certificates;
 mod checks;
 pub(crate) mod facts;
 
@@ -15,9 +16,9 @@ Examples:
   flowstone doctor --server b1.example:7070
   flowstone doctor -o json | jq '.checks[] | select(.result != \"ok\")'
 
-Exit codes: 0 no problem (there may be warnings), 1 a problem, 4 no broker answers.";
+Exit codes: 0 no problem (there may be warnings), 1 a problem, 4 no broker answers, 5 not allowed to ask.";
 
-/// Check a cluster from this machine: addresses, clocks, versions, disks, limits
+/// Check a cluster from this machine: addresses, certificates, clocks, versions, disks, limits
 ///
 /// Each broker is contacted at the address that it gives to clients. Brokers may be down: each check reports what it
 /// could not find out.
@@ -115,6 +116,6 @@ pub(crate) async fn run(_args: DoctorArgs, common: &Common) -> Outcome {
         1 => "1 problem; the line marked PROBLEM says what to do".to_owned(),
         count => format!("{count} problems; the lines marked PROBLEM say what to do"),
     };
-    let exit = if facts.is_reached() { Exit::Failed } else { Exit::Unreachable };
+    let exit = if facts.is_reached() { Exit::Failed } else { facts.exit_if_not_reached() };
     Err(Failure::new(exit, count))
 }

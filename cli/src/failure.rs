@@ -16,7 +16,7 @@ pub(crate) enum Exit {
     NotFound = 3,
     /// No broker answered within the time of `--timeout`.
     Unreachable = 4,
-    /// The cluster refused the request, because this user is not allowed to make it.
+    /// The cluster refused the login, or this user is not allowed to make the request.
     Denied = 5,
 }
 
@@ -92,7 +92,7 @@ pub(crate) fn exit_of(error: &flowstone_client::Error) -> Exit {
         | ErrorCode::UnknownPartition
         | ErrorCode::UnknownGroup
         | ErrorCode::UnknownTransaction => Exit::NotFound,
-        ErrorCode::PermissionDenied | ErrorCode::InternalTopic => Exit::Denied,
+        ErrorCode::PermissionDenied | ErrorCode::Unauthenticated | ErrorCode::InternalTopic => Exit::Denied,
         ErrorCode::InvalidTopicName
         | ErrorCode::InvalidPartitions
         | ErrorCode::InvalidReplicationFactor

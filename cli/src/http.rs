@@ -1,8 +1,10 @@
-//! Minimal HTTP client for a broker's admin listener. It sends one GET request without TLS.
+//! Minimal HTTP client for a broker's admin listener. It sends one GET request.
 
+use crate::login::Prepared;
+use crate::tls;
 use std::io;
 use std::time::Duration;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -11,26 +13,52 @@ pub(crate) struct Answer {
     pub(crate) body: String,
 }
 
-/// Sends a GET request for `path` to `address` (`HOST:PORT`).
+/// Sends a GET request for `path` to the admin listener at `address`. `broker` is the broker's address for clients, for
+/// whose host the certificate must be valid. Without TLS, the login is sent only if both addresses are on loopback.
 ///
 /// # Errors
 /// Fails if the connection fails, no valid HTTP answer arrives within `timeout`, or the answer is longer than
 /// `bytes_max`.
-pub(crate) async fn get(address: &str, path: &str, timeout: Duration, bytes_max: u64) -> io::Result<Answer> {
+pub(crate) async fn get(
+    (address, path): (&str, &str),
+    (broker, login): (&str, &Prepared),
+    timeout: Duration,
+    bytes_max: u64,
+) -> io::Result<Answer> {
     let asked = async {
-        let mut stream = TcpStream::connect(address).await?;
-        // With HTTP/1.0 the body is never chunked, and it ends when the connection does.
-        let request = format!("GET {path} HTTP/1.0\r\nHost: {address}\r\n\r\n");
-        stream.write_all(request.as_bytes()).await?;
-        let mut answer = Vec::new();
-        stream.take(bytes_max + 1).read_to_end(&mut answer).await?;
-        if answer.len() as u64 > bytes_max {
-            return Err(io::Error::other(format!("the answer is longer than {bytes_max} bytes")));
+        let stream = TcpStream::connect(address).await?;
+        let uses_tls = login.credentials.uses_tls();
+        let mut authorization = login.http_authorization().await;
+        if authorization.is_some() && !uses_tls {
+            let is_local = tokio::net::lookup_host(broker).await?.all(|broker| broker.ip().is_loopback());
+            authorization =
+                authorization.filter(|_| is_local && stream.peer_addr().is_ok_and(|to| to.ip().is_loopback()));
         }
-        parse(&String::from_utf8_lossy(&answer))
-            .ok_or_else(|| io::Error::other("what listens there does not speak HTTP"))
+        let authorization = authorization.map(|value| format!("Authorization: {value}\r\n")).unwrap_or_default();
+        // With HTTP/1.0 the body is never chunked, and it ends when the connection does.
+        let request = format!("GET {path} HTTP/1.0\r\nHost: {address}\r\n{authorization}\r\n");
+        if uses_tls {
+            exchange(tls::start(stream, broker, &login.credentials).await?, &request, bytes_max).await
+        } else {
+            exchange(stream, &request, bytes_max).await
+        }
     };
     tokio::time::timeout(timeout, asked).await.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?
+}
+
+async fn exchange(
+    mut stream: impl AsyncRead + AsyncWrite + Unpin,
+    request: &str,
+    bytes_max: u64,
+) -> io::Result<Answer> {
+    stream.write_all(request.as_bytes()).await?;
+    stream.flush().await?;
+    let mut answer = Vec::new();
+    stream.take(bytes_max + 1).read_to_end(&mut answer).await?;
+    if answer.len() as u64 > bytes_max {
+        return Err(io::Error::other(format!("the answer is longer than {bytes_max} bytes")));
+    }
+    parse(&String::from_utf8_lossy(&answer)).ok_or_else(|| io::Error::other("what listens there does not speak HTTP"))
 }
 
 fn parse(answer: &str) -> Option<Answer> {

@@ -6,16 +6,19 @@
 
 #![forbid(unsafe_code)]
 
+mod acl;
 mod args;
 mod bench;
 mod broker;
 mod broker_admin;
+mod cert;
 mod cluster;
 mod command_line;
 mod completion;
 mod config;
 mod connect;
 mod consume;
+mod credentials;
 mod debug;
 mod dev;
 mod doctor;
@@ -24,28 +27,38 @@ mod failure;
 mod group;
 mod http;
 mod lines;
+mod login;
 mod long_wait;
 mod moment;
 mod moves;
+mod new_file;
 mod output;
 mod partition;
+mod password;
 mod position;
+mod principal;
 mod probe;
 mod produce;
 mod profile;
 mod progress;
+mod quota;
 mod record_json;
 mod record_view;
+mod role;
+mod shell;
 mod signals;
 mod stdio;
 mod template;
 mod text;
 mod tips;
+mod tls;
 mod topic;
 mod topics;
 mod txn;
+mod user;
 mod verify;
 mod waiting;
+mod whoami;
 
 use command_line::{Cli, Command};
 use debug::DebugCommand;
@@ -71,6 +84,7 @@ fn main() -> ExitCode {
 
 fn run(cli: Cli) -> Outcome {
     let Cli { common, command } = cli;
+    command.check_login_flags(&common)?;
     let common = if command.asks_cluster() { profile::settle(common)? } else { common };
     match command {
         Command::Config(command) => config::run(&command, &common),
@@ -87,6 +101,12 @@ fn run(cli: Cli) -> Outcome {
         Command::Partition(command) => ask(partition::run(command, &common)),
         Command::Group(command) => ask(group::run(command, &common)),
         Command::Txn(command) => ask(txn::run(command, &common)),
+        Command::User(command) => ask(user::run(command, &common)),
+        Command::Role(command) => ask(role::run(command, &common)),
+        Command::Acl(command) => ask(acl::run(command, &common)),
+        Command::Quota(command) => ask(quota::run(command, &common)),
+        Command::Whoami(args) => ask(whoami::run(args, &common)),
+        Command::Cert(command) => cert::run(command, &common),
         Command::Produce(args) => ask(produce::run(args, &common)),
         Command::Consume(args) => ask(consume::run(args, &common)),
         Command::Verify(args) => ask(verify::run(&args, &common)),

@@ -189,6 +189,11 @@ pub(crate) fn numbers(ids: &[i32]) -> String {
     if ids.is_empty() { "-".to_owned() } else { ids.iter().map(i32::to_string).collect::<Vec<_>>().join(",") }
 }
 
+/// Joins names with commas. Returns `-` if the list is empty.
+pub(crate) fn words(names: &[String]) -> String {
+    if names.is_empty() { "-".to_owned() } else { names.join(",") }
+}
+
 /// Formats the id of a broker. Returns `none` if there is no id.
 pub(crate) fn or_none(id: Option<i32>) -> String {
     id.map_or_else(|| "none".to_owned(), |id| id.to_string())

@@ -1,16 +1,19 @@
-//! `flowstone profile`: stores the addresses of clusters under names, so that users need not type the addresses.
+//! `flowstone profile`: stores the addresses of clusters and the logins under names, so that users need not type them.
 
 mod choice;
+mod of_dev;
 mod store;
 
-use crate::args::{Common, FlagSource, check_server};
+use crate::args::{Common, FlagSource, SOCKET_PREFIX, check_servers};
 use crate::failure::{Exit, Failure, Outcome};
 use crate::moment;
 use crate::output::{self, Done, List, Row, Shown};
 use crate::stdio::say;
 pub(crate) use choice::{settle, settle_quietly};
 use clap::{Args, Subcommand};
+pub(crate) use of_dev::DevProfile;
 use serde::Serialize;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 use store::{Profile, Profiles};
 
@@ -18,7 +21,10 @@ const CREATE_EXAMPLES: &str = "\
 Examples:
   flowstone profile create prod --server b1.example:7070,b2.example:7070
   flowstone profile create far --server far.example:7070 --timeout 1m --use
-  flowstone profile create prod --server b3.example:7070 --replace";
+  flowstone profile create prod --server b3.example:7070 --replace
+  flowstone profile create ann --server b1.example:7070 --ca ca.crt --user ann --password-file ann.password
+
+A profile stores the paths of files, never a password. Without --password-file, commands ask for it.";
 
 const EXAMPLES: &str = "\
 Examples:
@@ -35,7 +41,7 @@ The file is flowstone/profiles.toml in $XDG_CONFIG_HOME, or in ~/.config.";
 #[derive(Debug, Subcommand)]
 #[command(after_help = EXAMPLES)]
 pub(crate) enum ProfileCommand {
-    /// Store the addresses of --server under a name
+    /// Store the addresses of --server, and the flags for TLS and login, under a name
     Create(CreateArgs),
     /// Use the cluster of this profile in all commands
     #[command(after_help = "Example:\n  flowstone profile use prod")]
@@ -107,6 +113,13 @@ struct Listed {
     current: bool,
     server: Option<String>,
     timeout_ms: Option<u64>,
+    tls: bool,
+    ca: Option<PathBuf>,
+    user: Option<String>,
+    password_file: Option<PathBuf>,
+    cert: Option<PathBuf>,
+    key: Option<PathBuf>,
+    token_file: Option<PathBuf>,
     other_keys: Vec<String>,
 }
 
@@ -117,6 +130,13 @@ impl Listed {
             current: profiles.current() == Some(name),
             server: profile.server,
             timeout_ms: profile.timeout.map(|timeout| u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX)),
+            tls: profile.credentials.uses_tls(),
+            ca: profile.credentials.ca,
+            user: profile.credentials.user,
+            password_file: profile.credentials.password_file,
+            cert: profile.credentials.cert,
+            key: profile.credentials.key,
+            token_file: profile.credentials.token_file,
             other_keys: profile.other_keys,
         }
     }
@@ -127,12 +147,14 @@ impl Listed {
 }
 
 impl Row for Listed {
-    const HEADINGS: &'static [&'static str] = &["NAME", "IN-USE", "SERVER", "TIMEOUT"];
+    const HEADINGS: &'static [&'static str] = &["NAME", "IN-USE", "SERVER", "TIMEOUT", "TLS", "USER"];
     const NARROW: usize = 4;
 
     fn cells(&self) -> Vec<String> {
         let server = self.server.clone().unwrap_or_else(|| "-".to_owned());
-        vec![self.name.clone(), if self.current { "*" } else { "-" }.to_owned(), server, self.timeout()]
+        let tls = if self.tls { "yes" } else { "no" }.to_owned();
+        let user = self.user.clone().unwrap_or_else(|| "-".to_owned());
+        vec![self.name.clone(), if self.current { "*" } else { "-" }.to_owned(), server, self.timeout(), tls, user]
     }
 
     fn name(&self) -> String {
@@ -148,6 +170,17 @@ impl Shown for Listed {
             ("server", self.server.clone().unwrap_or_else(|| "-".to_owned())),
             ("timeout", self.timeout()),
         ];
+        pairs.extend(self.tls.then(|| ("TLS", "yes".to_owned())));
+        pairs.extend(self.user.clone().map(|user| ("user", user)));
+        for (name, path) in [
+            ("CA", &self.ca),
+            ("password file", &self.password_file),
+            ("certificate", &self.cert),
+            ("key", &self.key),
+            ("token file", &self.token_file),
+        ] {
+            pairs.extend(path.as_ref().map(|path| (name, path.display().to_string())));
+        }
         if !self.other_keys.is_empty() {
             pairs.push(("other keys", self.other_keys.join(", ")));
         }
@@ -214,10 +247,19 @@ fn create(mut profiles: Profiles, args: &CreateArgs, common: &Common) -> Outcome
             "a new profile needs the cluster's address, as in `flowstone profile create {name} --server HOST:PORT`"
         )));
     }
-    for address in server.unwrap_or_default().split(',').filter(|_| server.is_some()) {
-        check_server(address.trim()).map_err(|problem| Failure::usage(format!("--server {problem}")))?;
+    server.map(check_servers).transpose().map_err(|problem| Failure::usage(format!("--server {problem}")))?;
+    let socket = server.and_then(|server| server.strip_prefix(SOCKET_PREFIX));
+    let socket = socket.map(|path| store::absolute(Path::new(path))).transpose()?;
+    let socket = socket.map(|path| format!("{SOCKET_PREFIX}{path}"));
+    profiles.set(name, socket.as_deref().or(server), timeout);
+    let credentials = common.typed.clone().or(profiles.get(name)?.credentials);
+    if common.typed.cert.is_some() && credentials.key.is_none() {
+        return Err(Failure::usage("a client certificate needs its private key; add --key FILE"));
     }
-    profiles.set(name, server, timeout);
+    profiles.set_credentials(name, &credentials, false)?;
+    for path in common.typed.paths().into_iter().filter_map(|(_, path)| path).filter(|path| !path.exists()) {
+        say(format_args!("warning: {} does not exist", path.display()));
+    }
     if args.in_use {
         profiles.set_current(name);
     }

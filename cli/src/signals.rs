@@ -1,4 +1,4 @@
-//! Receives the signals that stop a command.
+//! Receives the signals that stop a command, and the one that makes a broker reload its certificates.
 
 use crate::failure::{Failure, Outcome};
 use std::time::Duration;
@@ -61,6 +61,11 @@ impl StopSignals {
         }
         self.next().await;
     }
+}
+
+/// Starts listening for SIGHUP, by which a service manager asks a broker to reload its certificates.
+pub(crate) fn reloads() -> Outcome<Signal> {
+    listen(SignalKind::hangup())
 }
 
 fn listen(kind: SignalKind) -> Outcome<Signal> {

@@ -55,7 +55,7 @@ const TIPS: &[Tip] = &[
         &["info", "metadata", "server-info", "-L"],
         "`flowstone cluster info` shows the brokers, `flowstone partition list` where partitions are",
     ),
-    Tip("", &["context", "ctx", "login"], "`flowstone profile` keeps the addresses of clusters under names"),
+    Tip("", &["context", "ctx", "login"], "`flowstone profile` keeps addresses of clusters and logins under names"),
     Tip(
         "",
         &["configs", "kafka-configs"],
@@ -72,6 +72,30 @@ const TIPS: &[Tip] = &[
     Tip("", &["-P"], "`flowstone produce TOPIC` writes records"),
     Tip("", &["-b", "-s", "-X"], "--server HOST:PORT names the brokers"),
     Tip("", &["--zookeeper"], "--server HOST:PORT names the brokers; there is no ZooKeeper"),
+    Tip(
+        "",
+        &["--password", "--pass", "--sasl-password"],
+        "there is no such flag, because every user of this machine can see a command line; use --password-file FILE or \
+         FLOWSTONE_PASSWORD, or type the password when the command asks",
+    ),
+    Tip("", &["--token"], "--token-file FILE, because every user of this machine can see a command line"),
+    Tip("", &["--username", "-u"], "--user NAME"),
+    Tip("", &["--cacert", "--ca-file", "--ca-cert", "--tls-ca"], "--ca FILE"),
+    Tip("", &["--command-config"], "--ca, --user and --password-file set TLS and the login; a profile stores them"),
+    Tip(
+        "user",
+        &["--password", "--new-password", "-p"],
+        "there is no such flag, because every user of this machine can see a command line; use --new-password-file FILE \
+         or --prompt, or have a password generated",
+    ),
+    Tip("user", &["alter", "update", "password"], "`flowstone user passwd NAME`; `flowstone role grant` gives roles"),
+    Tip("role", &["create", "add"], "`flowstone role grant ROLE NAME`; a role need not be created first"),
+    Tip(
+        "acl",
+        &["create", "add", "grant", "--add", "--allow-principal", "--operation", "--producer", "--consumer"],
+        "write principal and operations without flags, as in `flowstone acl allow billing produce --topic orders`",
+    ),
+    Tip("acl", &["--resource-pattern-type", "--prefix"], "a `*` at the end makes a prefix, as in --topic 'orders-*'"),
     Tip("topic", &["--list"], "`flowstone topic list`"),
     Tip("topic", &["--create"], "`flowstone topic create NAME`"),
     Tip("topic", &["--describe"], "`flowstone topic describe NAME`"),
@@ -230,6 +254,8 @@ mod tests {
             ("flowstone consume -t orders", "without a flag"),
             ("flowstone group seek g --to-earliest", "--to start"),
             ("flowstone metadata", "flowstone cluster info"),
+            ("flowstone topic list --password=x", "can see a command line; use --password-file"),
+            ("flowstone user create ann --password x", "--new-password-file"),
             ("flowstone -L", "flowstone cluster info"),
             ("flowstone topic list -b localhost:9092", "--server HOST:PORT"),
         ] {

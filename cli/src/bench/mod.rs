@@ -191,7 +191,7 @@ impl Topic {
         Topic {
             name: topic.name.clone(),
             partitions: i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX),
-            flush: flush.map_or_else(|| "quorum".to_owned(), |config| config.value.clone()),
+            flush: flush.map_or_else(|| "unknown".to_owned(), |config| config.value.clone()),
         }
     }
 }

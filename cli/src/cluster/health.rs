@@ -267,6 +267,7 @@ async fn wait(admin: &Admin, patience: Duration, format: Format) -> Outcome {
                 return verdict(&health).map_err(|failure| failure.context(format!("after {patience:?}")));
             }
             Ok(Ok(health)) => waiting.show(&format!("a healthy cluster: {}", reason(&health))),
+            Ok(Err(error)) if exit_of(&error) == Exit::Denied => return Err(error.into()),
             Ok(Err(error)) if is_over => {
                 return Err(Failure::new(exit_of(&error), format!("after {patience:?}: {}", chain(&error))));
             }
@@ -301,6 +302,7 @@ async fn watch(admin: &Admin, format: Format) -> Outcome {
                 }
                 last = Some(health);
             }
+            Err(error) if exit_of(&error) == Exit::Denied => return Err(error.into()),
             // Print the error and continue: the user may be watching because the cluster does not answer.
             Err(error) => say(format_args!("{error}")),
         }

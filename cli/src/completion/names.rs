@@ -3,7 +3,7 @@
 
 use crate::args::{Common, Given};
 use crate::connect;
-use crate::profile;
+use crate::{principal, profile};
 use clap::{Args, FromArgMatches};
 use clap_complete::CompletionCandidate;
 use std::ffi::{OsStr, OsString};
@@ -19,6 +19,7 @@ pub(super) enum Kind {
     Topic,
     Group,
     TransactionalId,
+    User,
     Profile,
 }
 
@@ -36,18 +37,23 @@ fn is_plain(name: &str) -> bool {
     !name.starts_with('-') && name.chars().all(|letter| letter.is_ascii_alphanumeric() || "._-/".contains(letter))
 }
 
-/// Fetches the cluster's topic names, group names or transactional ids. Returns `None` on an error or a timeout.
+/// Fetches the cluster's topics, groups, transactional ids or users. Returns `None` on an error or a timeout.
 fn asked(kind: Kind) -> Option<Vec<String>> {
     let common = profile::settle_quietly(common(std::env::args_os())?)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().ok()?;
     let names = runtime.block_on(async {
         let asking = async {
-            let admin = connect::quiet(&common, ANSWER_MAX).await?.admin();
+            let client = connect::quiet(&common, ANSWER_MAX).await?;
+            let admin = client.admin();
             Ok::<Vec<String>, flowstone_client::Error>(match kind {
                 Kind::Topic => admin.list_topics().await?.into_iter().map(|topic| topic.name).collect(),
                 Kind::Group => admin.list_groups().await?.into_iter().map(|group| group.group).collect(),
                 Kind::TransactionalId => {
                     admin.list_transactions(None).await?.into_iter().map(|it| it.transactional_id).collect()
+                }
+                Kind::User => {
+                    let principals = client.security().list_principals().await?;
+                    principals.iter().map(|it| principal::bare(&it.principal).to_owned()).collect()
                 }
                 Kind::Profile => Vec::new(),
             })
@@ -59,14 +65,15 @@ fn asked(kind: Kind) -> Option<Vec<String>> {
     names
 }
 
-/// Extracts `--server` and `--profile` from the unfinished command line that is being completed. In `arguments`, that
-/// line follows `--`.
+/// Extracts the flags that choose the cluster and the login from the unfinished command line that is being completed.
+/// In `arguments`, that line follows `--`.
 fn common(arguments: impl Iterator<Item = OsString>) -> Option<Common> {
     let words: Vec<OsString> = arguments.skip_while(|word| word != "--").skip(2).collect();
     let mut line: Vec<OsString> = vec!["flowstone".into()];
     for (at, word) in words.iter().enumerate() {
         let Some(text) = word.to_str() else { continue };
-        for flag in ["--server", "--profile"] {
+        line.extend((text == "--tls").then(|| word.clone()));
+        for flag in ["--server", "--profile", "--ca", "--user", "--password-file", "--cert", "--key", "--token-file"] {
             if text == flag {
                 line.extend([word.clone(), words.get(at + 1)?.clone()]);
             } else if text.strip_prefix(flag).is_some_and(|rest| rest.starts_with('=')) {

@@ -39,7 +39,7 @@ Examples:
   flowstone debug bundle - | ssh host 'cat > report.tar.gz'
 
 It holds names of topics, groups and clients, and addresses.
-It never holds records, their keys, or passwords.";
+It never holds records, their keys, passwords, private keys or the metadata log.";
 
 /// Collect what a bug report needs in one file
 #[derive(Args, Debug)]
@@ -146,6 +146,7 @@ pub(crate) async fn run(args: BundleArgs, common: &Common) -> Outcome {
         contents.leave_out("everything about the cluster", "no broker answers");
     }
     contents.leave_out("records and their keys", "they are never collected");
+    contents.leave_out("passwords, private keys, users, ACLs and the metadata log", "they are never collected");
     contents.leave_out("metadata that programs commit with offsets", "it may hold anything");
     contents.leave_out("the brokers' logs", "only their machines have them: `journalctl -u flowstone`");
     let about = about(&contents);
@@ -174,8 +175,9 @@ pub(crate) async fn run(args: BundleArgs, common: &Common) -> Outcome {
     if facts.is_reached() {
         return Ok(());
     }
-    let message = "no broker answers: the file contains only local information and the connection errors";
-    Err(Failure::new(Exit::Unreachable, message))
+    let exit = facts.exit_if_not_reached();
+    let why = if exit == Exit::Denied { "access was refused" } else { "no broker answers" };
+    Err(Failure::new(exit, format!("{why}: the file contains only local information and the connection errors")))
 }
 
 /// Creates a temporary file, readable only by its owner, that is renamed to `path` once the archive is complete. An

@@ -1,13 +1,14 @@
 //! `flowstone dev -n N`: starts each broker as a separate process. The brokers end when this process ends, even if it
 //! is killed.
 
-use super::greeting::{Address, Greeting, shell_quoted};
+use super::greeting::{Address, Greeting};
+use super::secure::Secure;
 use super::{DevArgs, PORT, PORTS_APART, kafka_port};
 use crate::broker::SHUTDOWN_DEADLINE;
 use crate::failure::{Failure, Outcome};
-use crate::probe;
 use crate::signals::StopSignals;
 use crate::stdio::{remark, say};
+use crate::{probe, shell};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
@@ -37,6 +38,8 @@ struct Planned {
     kafka: String,
     config: PathBuf,
     data_dir: PathBuf,
+    /// Path of the broker's local socket. A broker has none if this path is too long.
+    socket: PathBuf,
     /// Whether the broker's data directory has data of an earlier run.
     has_data: bool,
 }
@@ -80,6 +83,7 @@ impl Process {
             kafka: self.planned.kafka.clone(),
             peer: Some(self.planned.peer()),
             admin: self.planned.admin(),
+            socket: self.planned.socket.exists().then(|| self.planned.socket.display().to_string()),
         }
     }
 
@@ -115,9 +119,13 @@ pub(super) async fn run(
 ) -> Outcome {
     let planned = plan(args, port, data_dir)?;
     let seeds: Vec<String> = planned.iter().map(|broker| format!("{:?}", broker.peer())).collect();
+    let secure = args.prepare_security(data_dir)?;
     let mut processes = Processes(Vec::new());
-    for planned in planned {
-        write_config(&planned, &seeds.join(", "), &args.log)?;
+    for mut planned in planned {
+        if let Some(secure) = &secure {
+            planned.socket = secure.socket(planned.id, &planned.data_dir);
+        }
+        write_config(&planned, &seeds.join(", "), &args.log, secure.as_ref())?;
         let child = start(&planned)?;
         processes.0.push(Process { planned, child, ended: None });
     }
@@ -126,7 +134,11 @@ pub(super) async fn run(
         () = signals.next() => return stop(processes, signals).await,
     }
     let running = processes.0.iter().filter(|process| process.ended.is_none());
-    greeting.say(&running.map(Process::address).collect::<Vec<_>>());
+    let addresses: Vec<Address> = running.map(Process::address).collect();
+    let _access = tokio::select! {
+        access = greeting.set_up_and_say(&addresses, secure.as_ref()) => access?,
+        () = signals.next() => return stop(processes, signals).await,
+    };
     loop {
         tokio::select! {
             () = signals.next() => return stop(processes, signals).await,
@@ -205,17 +217,23 @@ fn plan(args: &DevArgs, first_port: u16, data_dir: &Path) -> Outcome<Vec<Planned
             kafka: args.address(ports[usize::from(KAFKA)]),
             config: data_dir.join(format!("broker-{id}.toml")),
             has_data: own_dir.exists(),
+            socket: own_dir.join("admin.sock"),
             data_dir: own_dir,
         });
     }
     Ok(planned)
 }
 
-fn write_config(planned: &Planned, seeds: &str, log: &str) -> Outcome {
+fn write_config(planned: &Planned, seeds: &str, log: &str, secure: Option<&Secure>) -> Outcome {
     let data_dir = planned.data_dir.to_string_lossy();
+    let mut security = String::new();
+    if let Some(secure) = secure {
+        security = format!("local = {}\n[tls]\n", toml_string(&planned.socket.to_string_lossy()));
+        security.extend(secure.tls_section().map(|(key, value)| format!("{key} = {}\n", toml_string(&value))));
+    }
     let text = format!(
         "# Written by `flowstone dev -n`.\n[node]\nid = {}\ndata_dir = {}\n[listen]\nclient = {:?}\npeer = {:?}\n\
-         admin = {:?}\nkafka = {:?}\n[advertise]\nclient = {}\nkafka = {}\n[kafka]\nauto_create_topics = true\n\
+         admin = {:?}\nkafka = {:?}\n{security}[advertise]\nclient = {}\nkafka = {}\n[kafka]\nauto_create_topics = true\n\
          [cluster]\nseeds = [{seeds}]\n[security]\ninsecure = {}\n[group]\ninitial_delay = \"0\"\n[log]\nlevel = {}\n",
         planned.id,
         toml_string(&data_dir),
@@ -225,7 +243,7 @@ fn write_config(planned: &Planned, seeds: &str, log: &str) -> Outcome {
         SocketAddr::new(planned.listens.ip(), planned.ports[usize::from(KAFKA)]).to_string(),
         toml_string(&planned.client),
         toml_string(&planned.kafka),
-        !planned.listens.ip().is_loopback(),
+        !planned.listens.ip().is_loopback() && secure.is_none(),
         toml_string(log),
     );
     std::fs::write(&planned.config, text)
@@ -315,8 +333,8 @@ fn ended(process: &Process) -> String {
 }
 
 fn restart_command(planned: &Planned) -> String {
-    let binary = shell_quoted(&binary().to_string_lossy());
-    format!("`{binary} broker --config {}`", shell_quoted(&planned.config.to_string_lossy()))
+    let binary = shell::quoted(&binary().to_string_lossy());
+    format!("`{binary} broker --config {}`", shell::quoted(&planned.config.to_string_lossy()))
 }
 
 /// Sends SIGTERM to all brokers and waits until they have ended. A second signal, or the deadline, kills the remaining

@@ -1,7 +1,10 @@
 //! What `flowstone dev` prints once its brokers are ready: their addresses, and commands that the user can try.
 
+use super::secure::{Access, Secure};
 use crate::args::VERSION;
+use crate::failure::{Failure, Outcome};
 use crate::output::{self, Format, Shown};
+use crate::shell;
 use serde::Serialize;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
@@ -24,6 +27,8 @@ pub(super) struct Address {
     pub(super) peer: Option<String>,
     /// Address of the broker's admin HTTP listener.
     pub(super) admin: String,
+    /// Path of the broker's local socket, if it has one.
+    pub(super) socket: Option<String>,
 }
 
 /// The part of the greeting that is known before the brokers are ready.
@@ -46,6 +51,8 @@ struct Ready<'a> {
     brokers: &'a [Address],
     data_dir: String,
     temporary: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    security: Option<&'a Access>,
     #[serde(skip)]
     took_ms: u128,
 }
@@ -59,26 +66,52 @@ impl Greeting {
         self.is_temporary
     }
 
-    /// Prints the greeting. Ignores errors, so that a closed stdout does not stop the brokers.
-    pub(super) fn say(&self, brokers: &[Address]) {
-        let servers: Vec<&str> = brokers.iter().map(|broker| broker.client.as_str()).collect();
+    /// Creates the administrator of a secure cluster, then prints the greeting. Ignores errors of printing, so that a
+    /// closed stdout does not stop the brokers. The cluster's profile exists until the result is dropped.
+    pub(super) async fn set_up_and_say(&self, brokers: &[Address], secure: Option<&Secure>) -> Outcome<Option<Access>> {
+        let server = brokers.iter().map(|broker| broker.client.as_str()).collect::<Vec<_>>().join(",");
+        let kafka = brokers.iter().map(|broker| broker.kafka.as_str()).collect::<Vec<_>>().join(",");
+        let access = match (secure, brokers.iter().find_map(|broker| broker.socket.as_deref())) {
+            (Some(secure), Some(socket)) => Some(secure.set_up(Path::new(socket), &server, &kafka).await?),
+            (Some(_), None) => {
+                return Err(Failure::failed("cannot create the user admin: no broker has a local socket"));
+            }
+            (None, _) => None,
+        };
         let ready = Ready {
-            server: servers.join(","),
-            kafka: brokers.iter().map(|broker| broker.kafka.as_str()).collect::<Vec<_>>().join(","),
+            server,
+            kafka,
+            security: access.as_ref(),
             brokers,
             data_dir: self.data_dir.display().to_string(),
             temporary: self.is_temporary,
             took_ms: self.began.elapsed().as_millis(),
         };
         let _ = output::print(self.format, &ready);
+        Ok(access)
     }
 }
 
 impl Shown for Ready<'_> {
     fn table(&self, _wide: bool) -> String {
         let binary = std::env::current_exe().unwrap_or_else(|_| PathBuf::from("flowstone"));
-        let binary = shell_quoted(&binary.to_string_lossy());
-        let server = if self.server == DEFAULT_SERVER { String::new() } else { format!(" --server {}", self.server) };
+        let binary = shell::quoted(&binary.to_string_lossy());
+        let mut server =
+            if self.server == DEFAULT_SERVER { String::new() } else { format!(" --server {}", self.server) };
+        let (mut scheme, mut kcat, mut login) = ("http", format!("-b {}", self.kafka), String::new());
+        if let Some(Access { ca, user, password_file, kafka_properties, profile, .. }) = self.security {
+            (scheme, kcat) = ("https", format!("-F {}", shell::quoted(kafka_properties)));
+            login = format!("\n  CA          {ca}\n  user        {user}, with the password in {password_file}");
+            server = match profile {
+                Some(profile) => format!(" --profile {profile}"),
+                None => format!(
+                    " --server {} --ca {} --user {user} --password-file {}",
+                    self.server,
+                    shell::quoted(ca),
+                    shell::quoted(password_file)
+                ),
+            };
+        }
         let kept = if self.temporary { "removed at the end" } else { "kept" };
         let (count, mut table, last) = match self.brokers {
             [_] => (String::new(), String::new(), "Ctrl-C stops it."),
@@ -92,11 +125,11 @@ impl Shown for Ready<'_> {
         for broker in self.brokers {
             if let Some(peer) = &broker.peer {
                 table.push_str(&format!(
-                    "  broker {:<4} process {:<8} clients {:<16} peers {:<16} admin HTTP http://{}\n",
+                    "  broker {:<4} process {:<8} clients {:<16} peers {:<16} admin HTTP {scheme}://{}\n",
                     broker.id, broker.process, broker.client, peer, broker.admin
                 ));
             } else {
-                listening.push_str(&format!("\n  admin HTTP  http://{}", broker.admin));
+                listening.push_str(&format!("\n  admin HTTP  {scheme}://{}", broker.admin));
             }
             if broker.listens != broker.client {
                 listening.push_str(&format!("\n  listens on  {}", broker.listens));
@@ -106,13 +139,13 @@ impl Shown for Ready<'_> {
             "flowstone {VERSION} is ready after {took} ms{count}\n{table}\
              \n  clients     {clients}\
              \n  Kafka       {kafka}{listening}\
-             \n  data        {data} ({kept})\n\
+             \n  data        {data} ({kept}){login}\n\
              \nTry, in another terminal:\n\
              \n  {binary} topic create greetings{server}\
              \n  {binary} produce greetings /etc/hosts{server}\
              \n  {binary} consume greetings -e{server}\n\
              \nOr with a Kafka client:\n\
-             \n  kcat -b {kafka} -C -t greetings -e\n\
+             \n  kcat {kcat} -C -t greetings -e\n\
              \n{last}\n",
             took = self.took_ms,
             clients = self.server,
@@ -123,26 +156,5 @@ impl Shown for Ready<'_> {
 
     fn name(&self) -> String {
         self.server.clone()
-    }
-}
-
-/// Quotes a text so that a shell reads it literally.
-pub(super) fn shell_quoted(text: &str) -> String {
-    let plain = |c: char| c.is_ascii_alphanumeric() || "/._-+:@%".contains(c);
-    if !text.is_empty() && text.chars().all(plain) {
-        text.to_owned()
-    } else {
-        format!("'{}'", text.replace('\'', "'\\''"))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn special_characters_are_quoted_for_shell() {
-        assert_eq!(shell_quoted("/a/b-c_1.0"), "/a/b-c_1.0");
-        assert_eq!(shell_quoted("/a b/it's"), "'/a b/it'\\''s'");
     }
 }

@@ -1,6 +1,6 @@
 //! The checks of `flowstone doctor`: pure functions of the collected facts, one for each subject.
 
-use super::facts::{Broker, BrokerInfo, Facts, HANGING, Locality, Probe, ProbeFailure};
+use super::facts::{Broker, BrokerInfo, Facts, HANGING, Locality, METRICS_REFUSED, Probe, ProbeFailure};
 use super::{Finding, Verdict};
 use crate::{moment, output};
 use std::collections::BTreeMap;
@@ -16,6 +16,8 @@ const FILES_MAX: f64 = 0.8;
 /// least [`LONG`]. It may have crashed.
 const RECENT_START_MS: i64 = 5 * 60 * 1_000;
 const LONG: i64 = 60 * 60 * 1_000;
+/// A certificate that expires within this many milliseconds is reported.
+const CERTIFICATE_LEFT_MIN: i64 = 30 * 24 * 60 * 60 * 1_000;
 /// Maximum number of names that one finding lists.
 const NAMED_MAX: usize = 5;
 
@@ -23,6 +25,7 @@ const NAMED_MAX: usize = 5;
 pub(super) fn all(facts: &Facts) -> Vec<Finding> {
     let mut findings = Findings(Vec::new());
     servers(facts, &mut findings);
+    certificates(facts, &mut findings);
     if !facts.is_reached() {
         return findings.0;
     }
@@ -98,7 +101,7 @@ fn servers(facts: &Facts, findings: &mut Findings) {
                     ProbeFailure::Unreachable(_) => format!("start the broker, or name another one; {from}"),
                     ProbeFailure::Hangs => HANGS.to_owned(),
                     // The broker's answer already says what to do.
-                    ProbeFailure::Refused(_) => String::new(),
+                    ProbeFailure::Refused(_) | ProbeFailure::Denied(_) => String::new(),
                 };
                 let what = unanswered(address, silence);
                 let result = if facts.is_reached() { Verdict::Warning } else { Verdict::Problem };
@@ -116,6 +119,26 @@ fn servers(facts: &Facts, findings: &mut Findings) {
     );
 }
 
+/// Checks whether a certificate has expired or expires soon. Adds no finding if TLS is not used.
+fn certificates(facts: &Facts, findings: &mut Findings) {
+    const CHECK: &str = "certificates";
+    for expiry in facts.certificates.iter().filter(|expiry| expiry.left_ms < CERTIFICATE_LEFT_MIN) {
+        let (what, span) = (&expiry.what, moment::span(expiry.left_ms.saturating_abs()));
+        let remedy = match expiry.broker {
+            Some(_) => "replace the files of `tls.certificate` and `tls.key`; the broker loads them without a restart",
+            None => "replace it",
+        };
+        if expiry.left_ms < 0 {
+            findings.problem(CHECK, expiry.broker, format!("{what} expired {span} ago"), remedy);
+        } else {
+            findings.warning(CHECK, expiry.broker, format!("{what} expires in {span}"), remedy);
+        }
+    }
+    if let Some(first) = facts.certificates.iter().min_by_key(|expiry| expiry.left_ms) {
+        findings.ok_unless_found(CHECK, format!("{} expires first, in {}", first.what, moment::span(first.left_ms)));
+    }
+}
+
 /// Advice for an address whose port is not a broker's port for clients.
 const CLIENT_PORT: &str = "name the port of `listen.client`, 7070 unless set";
 /// Advice for a broker that accepts connections but does not answer.
@@ -130,6 +153,7 @@ fn unanswered(address: &str, silence: &ProbeFailure) -> String {
         ProbeFailure::NoBroker(_) => format!("{address} is not a broker's client port"),
         ProbeFailure::Hangs => format!("{address} accepts connections but does not answer"),
         ProbeFailure::Refused(reason) => format!("{address} answers: {reason}"),
+        ProbeFailure::Denied(reason) => format!("{address}: {reason}"),
     }
 }
 
@@ -168,6 +192,15 @@ fn addresses(facts: &Facts, findings: &mut Findings) {
             Ok(told) => {
                 problem(format!("broker {id} should be at {address}, where broker {} answers", told.id), &advertise);
             }
+            Err(silence @ (ProbeFailure::Refused(_) | ProbeFailure::Denied(_))) if facts.is_local() => {
+                let what = format!("broker {id}: {}", unanswered(address, silence));
+                findings.unknown(
+                    CHECK,
+                    Some(*id),
+                    what,
+                    "the socket leads to one broker; add --ca and a login for the others",
+                );
+            }
             Err(silence @ ProbeFailure::NoName(_)) => problem(
                 format!("broker {id} at {}", unanswered(address, silence)),
                 &format!("make the name resolvable here (DNS, /etc/hosts), or {advertise}"),
@@ -175,7 +208,7 @@ fn addresses(facts: &Facts, findings: &mut Findings) {
             Err(silence) => {
                 let remedy = match (silence, facts.is_heard(*id)) {
                     // The broker's answer already says what to do.
-                    (ProbeFailure::Refused(_), _) => String::new(),
+                    (ProbeFailure::Refused(_) | ProbeFailure::Denied(_), _) => String::new(),
                     (ProbeFailure::Hangs, _) => HANGS.to_owned(),
                     (ProbeFailure::NoBroker(_), _) => advertise,
                     (_, Some(true)) => {
@@ -304,7 +337,11 @@ fn readiness(facts: &Facts, findings: &mut Findings) {
 /// Records that `check` has no result for the brokers in `unknown`, because their admin listeners did not respond.
 fn not_asked(check: &'static str, unknown: &[String], findings: &mut Findings) {
     if !unknown.is_empty() {
-        let remedy = "run this on the broker's machine, or open `listen.admin` to this one";
+        let remedy = if unknown.iter().all(|reason| reason.ends_with(METRICS_REFUSED)) {
+            "use TLS (--ca) and a login that may describe the cluster"
+        } else {
+            "run this on the broker's machine, or open `listen.admin` to this one"
+        };
         findings.unknown(check, None, named(unknown), remedy);
     }
 }
@@ -477,6 +514,7 @@ fn transactions(facts: &Facts, findings: &mut Findings) {
 
 #[cfg(test)]
 mod tests {
+    use super::super::certificates::Expiry;
     use super::super::facts::{ControllerView, Health};
     use super::*;
     use crate::http::Answer;
@@ -528,7 +566,21 @@ mod tests {
                 ..Health::default()
             }),
             hanging: Ok(Vec::new()),
+            certificates: Vec::new(),
         }
+    }
+
+    #[test]
+    fn certificate_is_reported_from_30_days_before_its_end() {
+        let with = |days: i64| {
+            let what = "the certificate of broker 2".to_owned();
+            move |facts: &mut Facts| {
+                facts.certificates.push(Expiry { what, broker: Some(2), left_ms: days * 86_400_000 })
+            }
+        };
+        assert_eq!(found(with(31)), []);
+        check(with(29), Verdict::Warning, "certificates", &["broker 2 expires in 29d", "`tls.certificate`"]);
+        check(with(-1), Verdict::Problem, "certificates", &["expired 1d"]);
     }
 
     /// Applies `change` to the facts of a healthy cluster, runs all checks, and returns the findings that are not `ok`.

@@ -1,10 +1,12 @@
 //! Collects the facts about a cluster for `flowstone doctor`, even if half of the cluster is dead. Sends separate
 //! requests to every broker at the same time.
 
-use crate::args::Common;
+use super::certificates::{self, Expiry};
+use crate::args::{Common, SOCKET_PREFIX};
 use crate::connect;
-use crate::failure::{Outcome, chain};
+use crate::failure::{Exit, Outcome, chain, exit_of};
 use crate::http::{self, Answer};
+use crate::login::Prepared;
 use crate::{moment, waiting};
 use flowstone_client::{Admin, BrokerAnswer, BrokerState};
 use futures::future::join_all;
@@ -18,6 +20,8 @@ const ANSWER_MAX: Duration = Duration::from_secs(5);
 /// Maximum length of an answer from an admin listener. The metrics of the largest brokers have 100 000 series of a few
 /// hundred bytes each.
 const ADMIN_ANSWER_BYTES_MAX: u64 = 64 << 20;
+/// Why a broker's metrics are missing if its admin listener refuses the request.
+pub(super) const METRICS_REFUSED: &str = "its admin HTTP refuses /metrics";
 /// A transaction that stays open for this long is reported as hanging, because it blocks `read_committed` consumers.
 pub(super) const HANGING: Duration = Duration::from_secs(15 * 60);
 
@@ -35,6 +39,8 @@ pub(crate) struct Facts {
     /// Transactional ids whose transaction has been open for longer than [`HANGING`], or the error if listing them
     /// failed.
     pub(crate) hanging: Result<Vec<String>, String>,
+    /// The certificates of the brokers and of this client, as far as they are known. Empty without TLS.
+    pub(crate) certificates: Vec<Expiry>,
 }
 
 /// What the controller knows about the cluster.
@@ -107,6 +113,8 @@ pub(crate) enum ProbeFailure {
     Hangs,
     /// A broker answered with an error, which says why it does not serve requests.
     Refused(String),
+    /// The login failed, the user may not describe the cluster, or the broker's certificate is not trusted.
+    Denied(String),
 }
 
 /// A broker of the cluster, with the results of probing its client and admin listeners.
@@ -134,6 +142,17 @@ impl Facts {
     /// Returns whether a broker responded at any of the bootstrap addresses.
     pub(crate) fn is_reached(&self) -> bool {
         self.servers.iter().any(|server| server.told.is_ok())
+    }
+
+    /// Returns the exit code for the case that no broker has described itself.
+    pub(crate) fn exit_if_not_reached(&self) -> Exit {
+        let is_denied = self.servers.iter().any(|server| matches!(server.told, Err(ProbeFailure::Denied(_))));
+        if is_denied { Exit::Denied } else { Exit::Unreachable }
+    }
+
+    /// Returns whether the cluster was reached through a broker's local socket.
+    pub(crate) fn is_local(&self) -> bool {
+        self.servers.iter().any(|server| server.address.starts_with(SOCKET_PREFIX))
     }
 
     /// Returns the id of the cluster that is checked: the cluster of the first address that answered.
@@ -182,8 +201,7 @@ pub(crate) async fn gather(common: &Common) -> Outcome<Facts> {
             return (servers, Vec::new(), Err(nobody()), Err(nobody()));
         }
         let brokers = known(&servers).into_iter().map(|(id, (address, version))| {
-            let known = servers.iter().find(|server| server.address == address).cloned();
-            probe_broker(&admin, id, address, version, known, timeout)
+            probe_broker((&admin, &common.login), id, address, version, &servers, timeout)
         });
         let health = async { admin.cluster_health().await.map(Health::from).map_err(|error| chain(&error)) };
         let hanging = async {
@@ -194,7 +212,14 @@ pub(crate) async fn gather(common: &Common) -> Outcome<Facts> {
         (servers, brokers, health, hanging)
     };
     let (servers, brokers, health, hanging) = waiting::during("waiting for the brokers' answers", asking).await;
-    Ok(Facts { origin: common.origin.to_string(), servers, brokers, health, hanging })
+    let credentials = &common.login.credentials;
+    let presented = brokers.iter().filter(|broker| broker.asked.told.is_ok()).map(|broker| {
+        let days = broker.metric("flowstone_tls_certificate_expiry_days");
+        certificates::of_broker((broker.id, &broker.asked.address), days, credentials, timeout)
+    });
+    let certificates =
+        join_all(presented).await.into_iter().flatten().chain(certificates::of_files(credentials)).collect();
+    Ok(Facts { origin: common.origin.to_string(), servers, brokers, health, hanging, certificates })
 }
 
 /// Returns the address and version of each broker id, merged from the metadata that `servers` returned. If two servers
@@ -211,6 +236,14 @@ fn known(servers: &[Probe]) -> BTreeMap<i32, (String, String)> {
 }
 
 async fn ask(admin: &Admin, address: String, timeout: Duration) -> Probe {
+    if address.starts_with(SOCKET_PREFIX) {
+        let told = match admin.ask_broker(&address).await {
+            Ok(answer) => Ok(BrokerInfo::new(answer, "localhost:0")),
+            Err(error) if error.is_unreachable() => Err(ProbeFailure::Unreachable(chain(&error))),
+            Err(error) => Err(refusal(&error)),
+        };
+        return Probe { address, place: Locality::Loopback, told };
+    }
     let place = match resolve(&address, timeout).await {
         Ok(resolved) => place(resolved.iter().map(SocketAddr::ip)),
         Err(reason) => return Probe { address, place: Locality::Elsewhere, told: Err(ProbeFailure::NoName(reason)) },
@@ -218,7 +251,7 @@ async fn ask(admin: &Admin, address: String, timeout: Duration) -> Probe {
     let began = Instant::now();
     let told = match admin.ask_broker(&address).await {
         Ok(answer) => Ok(BrokerInfo::new(answer, &address)),
-        Err(error) if !error.is_unreachable() => Err(ProbeFailure::Refused(chain(&error))),
+        Err(error) if !error.is_unreachable() => Err(refusal(&error)),
         Err(error) => {
             let is_late = began.elapsed() >= timeout;
             match tokio::time::timeout(timeout, TcpStream::connect(&address)).await {
@@ -229,6 +262,14 @@ async fn ask(admin: &Admin, address: String, timeout: Duration) -> Probe {
         }
     };
     Probe { address, place, told }
+}
+
+fn refusal(error: &flowstone_client::Error) -> ProbeFailure {
+    if exit_of(error) == Exit::Denied {
+        ProbeFailure::Denied(chain(error))
+    } else {
+        ProbeFailure::Refused(chain(error))
+    }
 }
 
 async fn resolve(address: &str, timeout: Duration) -> Result<Vec<SocketAddr>, String> {
@@ -248,19 +289,29 @@ fn place(addresses: impl Iterator<Item = IpAddr>) -> Locality {
     }
 }
 
-/// Probes a broker's client and admin listeners. `known` is an earlier result for the client address, which is reused.
+/// Probes a broker's client and admin listeners. `servers` are earlier results, which are reused.
 async fn probe_broker(
-    admin: &Admin,
+    (admin, login): (&Admin, &Prepared),
     id: i32,
     address: String,
     version: String,
-    known: Option<Probe>,
+    servers: &[Probe],
     timeout: Duration,
 ) -> Broker {
-    let asked = match known {
-        Some(asked) => asked,
+    let mut asked = match servers.iter().find(|server| server.address == address) {
+        Some(asked) => asked.clone(),
         None => ask(admin, address, timeout).await,
     };
+    // A command that uses a broker's socket may have no login for the network. The refusal shows that the address leads
+    // to a broker, and the socket has told the rest.
+    let is_its_socket = |server: &&Probe| {
+        server.address.starts_with(SOCKET_PREFIX) && server.told.as_ref().is_ok_and(|told| told.id == id)
+    };
+    if let (Err(ProbeFailure::Refused(_) | ProbeFailure::Denied(_)), Some(socket)) =
+        (&asked.told, servers.iter().find(is_its_socket))
+    {
+        asked.told = socket.told.clone();
+    }
     let at = match &asked.told {
         Ok(told) if told.id != id => Err(format!("broker {} answers at its address", told.id)),
         Ok(told) => told.admin_address.clone().ok_or_else(|| "it does not report its admin HTTP address".to_owned()),
@@ -268,12 +319,13 @@ async fn probe_broker(
     };
     let get = async |path: &str| {
         let at = at.clone()?;
-        let answer = http::get(&at, path, timeout, ADMIN_ANSWER_BYTES_MAX).await;
+        let answer = http::get((&at, path), (&asked.address, login), timeout, ADMIN_ANSWER_BYTES_MAX).await;
         answer.map_err(|error| format!("its admin HTTP at {at} does not answer from here: {error}"))
     };
     let (ready, metrics) = tokio::join!(get("/readyz"), get("/metrics"));
     let metrics = metrics.and_then(|answer| match answer.status {
         200 => Ok(answer.body),
+        400 | 401 | 403 => Err(METRICS_REFUSED.to_owned()),
         status => Err(format!("its admin HTTP answers /metrics with {status}")),
     });
     Broker { id, version, asked, ready, metrics }

@@ -1,28 +1,59 @@
-//! Chooses the cluster that a command connects to. The order of precedence is flag, environment, profile, default.
+//! Chooses the cluster that a command connects to, and the login. The order of precedence is flag, environment,
+//! profile, default.
 
 use super::store::Profiles;
 use crate::args::{Common, FlagSource, Origin};
-use crate::failure::Outcome;
+use crate::credentials::Credentials;
+use crate::failure::{Failure, Outcome};
+use crate::login::{Asking, Prepared};
 
-/// Resolves the broker addresses and the timeout from flags, environment and profile, and returns the updated `common`.
+/// Resolves the broker addresses, the timeout and the login from flags, environment and profile, and returns the
+/// updated `common`. Asks for a password on the terminal if necessary.
 ///
 /// # Errors
-/// Fails if a profile was named that does not exist, or if the profiles file is needed but invalid.
+/// Fails if a profile was named that does not exist, if the profiles file is needed but invalid, or if the login is
+/// incomplete.
 pub(crate) fn settle(common: Common) -> Outcome<Common> {
-    settle_with(
-        common,
-        |is_asked_for| if is_asked_for { Profiles::open().map(Some) } else { Profiles::open_if_readable() },
-    )
+    let open = |is_asked_for| if is_asked_for { Profiles::open().map(Some) } else { Profiles::open_if_readable() };
+    with_login(settle_with(common, open)?, Asking::Allowed)
 }
 
-/// Resolves the cluster's addresses and the timeout from flags, environment and profile, without printing to stderr.
+/// Does the same as [`settle`], without printing to stderr and without asking for a password.
 pub(crate) fn settle_quietly(common: Common) -> Option<Common> {
-    settle_with(common, |_| Profiles::open().map(Some)).ok()
+    with_login(settle_with(common, |_| Profiles::open().map(Some)).ok()?, Asking::Never).ok()
 }
 
-/// Resolves the broker addresses and the timeout. The callback `open` loads the profiles file, and is passed `true` if
-/// the user explicitly selected a profile.
-fn settle_with(mut common: Common, open: impl FnOnce(bool) -> Outcome<Option<Profiles>>) -> Outcome<Common> {
+/// Combines the flags for TLS and login with the variables and with `stored`, the settings of the profile.
+fn with_login((mut common, stored): (Common, Credentials), asking: Asking) -> Outcome<Common> {
+    let (typed, variables) = (common.typed.clone(), Credentials::of_variables(|name| std::env::var_os(name))?);
+    let credentials = match common.given.profile {
+        FlagSource::Flag => typed.or(stored).or(variables),
+        FlagSource::Variable | FlagSource::Unset => typed.or(variables).or(stored),
+    };
+    if common.typed.password_file.is_some() && credentials.user.is_none() {
+        return Err(Failure::usage("--password-file needs --user NAME"));
+    }
+    if common.typed.key.is_some() && credentials.cert.is_none() {
+        return Err(Failure::usage(
+            "--key is the private key of a client certificate and needs --cert FILE; `produce -k` gives records keys",
+        ));
+    }
+    common.login = if common.is_local() {
+        // A socket needs neither TLS nor a login. Only `doctor` and `debug bundle` then also use the network.
+        Prepared::new(credentials, Asking::Never).unwrap_or_default()
+    } else {
+        Prepared::new(credentials, asking)?
+    };
+    Ok(common)
+}
+
+/// Resolves the broker addresses and the timeout, and also returns the profile's settings for TLS and login. The
+/// callback `open` loads the profiles file, and is passed `true` if the user explicitly selected a profile.
+fn settle_with(
+    mut common: Common,
+    open: impl FnOnce(bool) -> Outcome<Option<Profiles>>,
+) -> Outcome<(Common, Credentials)> {
+    let without_profile = |common| Ok((common, Credentials::default()));
     // A profile with an empty name counts as not set.
     let named = common.profile.clone().filter(|name| !name.is_empty());
     let server = if common.server.is_empty() { FlagSource::Unset } else { common.given.server };
@@ -36,10 +67,10 @@ fn settle_with(mut common: Common, open: impl FnOnce(bool) -> Outcome<Option<Pro
     // The settings of a profile are for the profile's own cluster. They apply to a different cluster only if
     // `--profile` is on the command line.
     if has_server && !is_flag {
-        return Ok(common);
+        return without_profile(common);
     }
-    let Some(profiles) = open(named.is_some())? else { return Ok(common) };
-    let Some(name) = named.or_else(|| profiles.current().map(str::to_owned)) else { return Ok(common) };
+    let Some(profiles) = open(named.is_some())? else { return without_profile(common) };
+    let Some(name) = named.or_else(|| profiles.current().map(str::to_owned)) else { return without_profile(common) };
     let profile = profiles.get(&name)?;
     if let (Some(timeout), FlagSource::Unset) = (profile.timeout, common.given.timeout) {
         common.timeout = timeout;
@@ -48,7 +79,7 @@ fn settle_with(mut common: Common, open: impl FnOnce(bool) -> Outcome<Option<Pro
         common.server = server;
         common.origin = Origin::Profile { name, file: profiles.path };
     }
-    Ok(common)
+    Ok((common, profile.credentials))
 }
 
 #[cfg(test)]
@@ -66,7 +97,7 @@ mod tests {
         common.profile = (profile.1 != FlagSource::Unset).then(|| profile.0.to_owned());
         common.given = Given { server: server.1, profile: profile.1, timeout: FlagSource::Unset };
         let open = |_| Profiles::parse("/p".into(), file.as_bytes().to_vec()).map(Some);
-        let common = settle_with(common, open).expect("settled");
+        let (common, _) = settle_with(common, open).expect("settled");
         (common.server, common.timeout.as_secs(), common.origin)
     }
 
@@ -96,6 +127,6 @@ mod tests {
         let mut common = Common::new("f:1", Duration::from_secs(10), Format::Table);
         common.given.server = FlagSource::Flag;
         let settled = settle_with(common, |_| panic!("the file is read"));
-        assert_eq!(settled.expect("settled").origin, Origin::Flag);
+        assert_eq!(settled.expect("settled").0.origin, Origin::Flag);
     }
 }

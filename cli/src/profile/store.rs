@@ -2,6 +2,7 @@
 //! later versions may add keys.
 
 use super::span_text;
+use crate::credentials::Credentials;
 use crate::failure::{Exit, Failure, Outcome};
 use crate::moment;
 use crate::stdio::say;
@@ -15,13 +16,19 @@ use toml_edit::{DocumentMut, Item, Table, TableLike, value};
 
 const CURRENT: &str = "current";
 const PROFILES: &str = "profiles";
+/// Key that marks a profile of `flowstone dev --secure`, which that command may replace and delete.
+const OF_DEV: &str = "created_by_dev";
 
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Profile {
     /// Value for `--server`, if the profile sets it.
     pub(super) server: Option<String>,
     /// Value for `--timeout`, if the profile sets it.
     pub(super) timeout: Option<Duration>,
+    /// Settings for TLS and login. They never contain a password.
+    pub(super) credentials: Credentials,
+    /// Whether `flowstone dev --secure` created the profile.
+    pub(super) is_of_dev: bool,
     /// Keys in the profile that this version of `flowstone` does not recognize.
     pub(super) other_keys: Vec<String>,
 }
@@ -139,7 +146,19 @@ impl Profiles {
         let mut profile = Profile::default();
         for (key, item) in table.iter() {
             let text = || item.as_str().ok_or_else(|| format!("`profiles.{name}.{key}` is not text in quotes"));
+            // A relative path in a file that was edited by hand starts at the file's folder.
+            let path = || text().map(|text| Some(self.path.parent().unwrap_or(Path::new("/")).join(text)));
+            let switch = || item.as_bool().ok_or_else(|| format!("`profiles.{name}.{key}` is not true or false"));
+            let credentials = &mut profile.credentials;
             match key {
+                "ca" => credentials.ca = path()?,
+                "tls" => credentials.tls = switch()?,
+                "user" => credentials.user = Some(text()?.to_owned()),
+                "password_file" => credentials.password_file = path()?,
+                "cert" => credentials.cert = path()?,
+                "key" => credentials.key = path()?,
+                "token_file" => credentials.token_file = path()?,
+                OF_DEV => profile.is_of_dev = switch()?,
                 "server" => profile.server = Some(text()?.to_owned()),
                 "timeout" => {
                     let span = moment::parse_span(text()?);
@@ -173,6 +192,34 @@ impl Profiles {
         }
     }
 
+    /// Replaces the settings for TLS and login of a profile that exists, and notes whether the profile belongs to
+    /// `flowstone dev --secure`. Stores paths as absolute ones, and never stores a password.
+    ///
+    /// # Errors
+    /// Fails if a path cannot be made absolute, or is not UTF-8.
+    pub(super) fn set_credentials(&mut self, name: &str, credentials: &Credentials, is_of_dev: bool) -> Outcome {
+        let profile = self.document.get_mut(PROFILES).and_then(|profiles| profiles.get_mut(name));
+        let Some(profile) = profile.and_then(Item::as_table_like_mut) else { return Ok(()) };
+        let mut texts = vec![("user".to_owned(), credentials.user.clone())];
+        for (flag, path) in credentials.paths() {
+            texts.push((flag.replace('-', "_"), path.map(absolute).transpose()?));
+        }
+        for (key, text) in texts {
+            match text {
+                Some(text) => put(profile, &key, &text),
+                None => drop(profile.remove(&key)),
+            }
+        }
+        for (key, is_on) in [("tls", credentials.tls), (OF_DEV, is_of_dev)] {
+            if !is_on {
+                profile.remove(key);
+            } else if profile.get(key).and_then(Item::as_bool) != Some(true) {
+                profile.insert(key, value(true));
+            }
+        }
+        Ok(())
+    }
+
     pub(super) fn set_current(&mut self, name: &str) {
         put(self.document.as_table_mut(), CURRENT, name);
     }
@@ -186,8 +233,7 @@ impl Profiles {
         }
     }
 
-    /// Writes the profiles file atomically. The file is readable only by its owner, because future versions may store
-    /// credentials in it.
+    /// Writes the profiles file atomically. The file is readable only by its owner.
     ///
     /// # Errors
     /// Fails if the file cannot be written.
@@ -206,6 +252,13 @@ impl Profiles {
         };
         written().map_err(|error| Failure::failed(format!("cannot write {}: {error}", self.path.display())))
     }
+}
+
+/// Returns a path as absolute text, so that a profile works in every folder.
+pub(super) fn absolute(path: &Path) -> Outcome<String> {
+    let refused = |why: String| Failure::usage(format!("cannot store the path {}: {why}", path.display()));
+    let absolute = std::path::absolute(path).map_err(|error| refused(error.to_string()))?;
+    absolute.into_os_string().into_string().map_err(|_| refused("it is not UTF-8".to_owned()))
 }
 
 /// Sets `key` to `text` in a TOML table, preserving the surrounding comments.

@@ -13,7 +13,21 @@ use std::sync::Mutex;
 /// Language tags of the Markdown code blocks that are treated as shell commands.
 const SHELLS: [&str; 2] = ["", "sh"];
 /// Command groups that the documentation may mention without the leading `flowstone`, as in `topic trim`.
-const GROUPS: [&str; 8] = ["broker-admin", "cluster", "debug", "group", "partition", "profile", "topic", "txn"];
+const GROUPS: [&str; 13] = [
+    "acl",
+    "broker-admin",
+    "cert",
+    "cluster",
+    "debug",
+    "group",
+    "partition",
+    "profile",
+    "quota",
+    "role",
+    "topic",
+    "txn",
+    "user",
+];
 /// Commands that the documentation may mention with flags but without the leading `flowstone`, as in `consume -e`.
 const SINGLE: [&str; 4] = ["consume", "dev", "produce", "verify"];
 /// Name of a nonexistent profile. Selecting it makes a command exit after parsing its arguments, before it contacts a
@@ -35,8 +49,9 @@ fn own_commands() -> BTreeMap<Vec<String>, BTreeSet<String>> {
     let mut found = BTreeMap::<Vec<String>, BTreeSet<String>>::new();
     let mut add = |page: &str, words: &[String], is_whole: bool| {
         let mut arguments: Vec<String> = words.iter().filter_map(|word| filled_in(word)).collect();
-        // These commands would start a broker, or create a profile that other commands then use.
-        let acts = arguments.first().is_some_and(|command| ["broker", "dev", "profile"].contains(&command.as_str()));
+        // These commands would start a broker, or create a profile or files that other commands then use.
+        let acts =
+            arguments.first().is_some_and(|command| ["broker", "cert", "dev", "profile"].contains(&command.as_str()));
         if !is_whole || acts {
             // With `--help`, the parser does not complain about missing arguments, which the page may have left out.
             arguments.push("--help".to_owned());

@@ -11,7 +11,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 /// Unpacks a `.tar.gz` into a map from file path to content. Paths omit the top-level directory.
-fn unpacked(archive: impl Read) -> BTreeMap<String, String> {
+pub(crate) fn unpacked(archive: impl Read) -> BTreeMap<String, String> {
     let mut archive = tar::Archive::new(GzDecoder::new(archive));
     let files = archive.entries().expect("an archive").map(|entry| {
         let mut entry = entry.expect("an entry");

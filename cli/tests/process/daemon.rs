@@ -18,6 +18,8 @@ pub(crate) struct Daemon {
     child: Child,
     /// `HOST:PORT` of the broker's client listener.
     pub(crate) server: String,
+    /// `HOST:PORT` of the broker's admin listener.
+    pub(crate) admin: String,
     /// Time from the start of the process until the broker logged `ready`.
     pub(crate) ready_after: Duration,
     messages: JoinHandle<String>,
@@ -112,8 +114,8 @@ impl Setup {
         let (said, saying) = mpsc::channel::<String>();
         let messages = std::thread::spawn(move || follow(stderr, &said));
         while let Ok(line) = saying.recv_timeout(HANG.saturating_sub(began.elapsed())) {
-            if let Some(server) = ready_at(&line) {
-                return Daemon { child, server, ready_after: began.elapsed(), messages };
+            if let Some([server, admin]) = ready_at(&line) {
+                return Daemon { child, server, admin, ready_after: began.elapsed(), messages };
             }
             hear(&line);
         }
@@ -135,10 +137,11 @@ pub(crate) fn port_for_later() -> TcpListener {
     TcpListener::bind("127.0.0.2:0").or_else(|_| TcpListener::bind("127.0.0.1:0")).expect("a port")
 }
 
-/// Extracts the client listener's address from the broker's `ready` log line. Returns `None` for any other line.
-fn ready_at(line: &str) -> Option<String> {
+/// Extracts the client and admin addresses from the broker's `ready` log line. Returns `None` for any other line.
+fn ready_at(line: &str) -> Option<[String; 2]> {
     let message: serde_json::Value = serde_json::from_str(line).ok()?;
-    (message["message"] == "ready").then(|| message["client"].as_str().expect("an address").to_owned())
+    (message["message"] == "ready")
+        .then(|| ["client", "admin"].map(|key| message[key].as_str().expect("an address").to_owned()))
 }
 
 /// Reads a broker's stderr to the end and returns it. Forwards each line to `said` as it arrives.

@@ -25,6 +25,7 @@ mod profiles;
 mod resources;
 mod round_trip;
 mod running;
+mod security;
 mod terminal;
 mod topics;
 mod verify;

@@ -168,7 +168,7 @@ fn systemd_unit_runs_broker_and_does_not_retry_invalid_configuration() {
     let settings: BTreeMap<&str, &str> =
         unit.lines().filter(|line| !line.starts_with('#')).filter_map(|line| line.split_once('=')).collect();
     let commands: Vec<&&str> = settings.keys().filter(|key| key.starts_with("Exec")).collect();
-    assert_eq!(commands, [&"ExecStart"], "its exit code alone may keep systemd from trying again");
+    assert_eq!(commands, [&"ExecReload", &"ExecStart"], "its exit code alone may keep systemd from trying again");
     let start: Vec<&str> = settings["ExecStart"].split(' ').collect();
     let [program, command, "--config", config] = start[..] else { panic!("{start:?}") };
     let installed = unit.split("[Unit]").next().expect("what is said before it");

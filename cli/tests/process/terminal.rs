@@ -1,15 +1,18 @@
 //! Tests what commands draw on a terminal, and when.
 
 use crate::daemon::Daemon;
+use crate::dev_cluster::until;
 use crate::running::FLOWSTONE;
 use rustix::fs::{Mode, OFlags, open};
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
+use rustix::termios::{LocalModes, tcgetattr};
 use std::fs::File;
-use std::io::Read;
+use std::io::{Read, Write};
 use std::process::Command;
 
-/// Runs a shell script on a new terminal, and returns everything that was drawn there.
-fn on_a_terminal(script: &str, arguments: &[&str]) -> String {
+/// Runs a shell script on a new terminal, and returns everything that was drawn there. Types `password` as soon as the
+/// terminal hides what is typed.
+pub(crate) fn on_a_terminal(script: &str, arguments: &[&str], password: Option<&str>) -> String {
     let terminal = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY).expect("a terminal");
     grantpt(&terminal).and_then(|()| unlockpt(&terminal)).expect("a terminal");
     let name = ptsname(&terminal, Vec::new()).expect("its name").into_string().expect("text");
@@ -23,6 +26,10 @@ fn on_a_terminal(script: &str, arguments: &[&str]) -> String {
     };
     let mut drawn = Vec::new();
     let mut screen = File::from(terminal);
+    if let Some(password) = password {
+        until("a prompt", || !tcgetattr(&screen).expect("a terminal").local_modes.contains(LocalModes::ECHO));
+        screen.write_all(password.as_bytes()).expect("typed");
+    }
     let mut block = [0; 4096];
     // Reading fails once all processes have closed the terminal.
     while let Ok(count @ 1..) = screen.read(&mut block) {
@@ -42,10 +49,10 @@ fn progress_is_drawn_only_in_foreground() {
     let file = folder.path().join("lines");
     std::fs::write(&file, "line\n".repeat(200_000)).expect("written");
     let arguments = [FLOWSTONE, file.to_str().expect("text"), &broker.server];
-    let foreground = on_a_terminal("\"$0\" produce t \"$1\" --server \"$2\"", &arguments);
+    let foreground = on_a_terminal("\"$0\" produce t \"$1\" --server \"$2\"", &arguments, None);
     assert!(foreground.contains("records acknowledged") && foreground.contains("produced 200000"), "{foreground}");
     // With job control, a background job has a separate process group, and the shell is in the foreground of the
     // terminal.
-    let background = on_a_terminal("set -m; \"$0\" produce t \"$1\" --server \"$2\" & wait", &arguments);
+    let background = on_a_terminal("set -m; \"$0\" produce t \"$1\" --server \"$2\" & wait", &arguments, None);
     assert!(!background.contains("records acknowledged") && background.contains("produced 200000"), "{background}");
 }

@@ -143,7 +143,8 @@ fn copy(from: &Path, to: &Path) {
         let name = to.join(path.file_name().expect("a name"));
         if path.is_dir() {
             copy(&path, &name);
-        } else {
+        } else if path.is_file() {
+            // The broker's socket cannot be copied.
             std::fs::copy(&path, &name).expect("copied");
         }
     }
