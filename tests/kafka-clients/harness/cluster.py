@@ -73,10 +73,14 @@ class Broker:
 
 
 class Cluster:
-    """`bootstrap` has the addresses for Kafka clients, `servers` those for the `flowstone` command."""
+    """`bootstrap` has the addresses for Kafka clients, `servers` those for the `flowstone` command.
 
-    def __init__(self, context, size, settings, relayed):
+    `options` are added to every `flowstone` command.
+    """
+
+    def __init__(self, context, size, settings, relayed, options=()):
         self._context = context
+        self.options = list(options)
         self.brokers = [Broker(context, id, relayed) for id in range(1, size + 1)]
         self.bootstrap = ",".join(broker.relay.address if relayed else broker.kafka for broker in self.brokers)
         self.servers = ",".join(broker.client for broker in self.brokers)
@@ -93,7 +97,7 @@ class Cluster:
 
     def command(self, *arguments):
         """Returns a `flowstone` command line for this cluster."""
-        return [FLOWSTONE, *arguments, "--server", self.servers, "--timeout", f"{TIMEOUT // 2}s"]
+        return [FLOWSTONE, *arguments, *self.options, "--server", self.servers, "--timeout", f"{TIMEOUT // 2}s"]
 
     def cli(self, *arguments, input=""):
         """Runs a `flowstone` command that must succeed, and returns its stdout."""

@@ -9,6 +9,7 @@ from .clients import KAFKA, LOGGING
 from .outcome import expect_in
 
 CLASSES = {
+    "acls": "org.apache.kafka.tools.AclCommand",
     "configs": "kafka.admin.ConfigCommand",
     "console-consumer": "org.apache.kafka.tools.consumer.ConsoleConsumer",
     "console-producer": "org.apache.kafka.tools.ConsoleProducer",
@@ -42,20 +43,20 @@ def scripts():
 
 
 class Tools:
-    """Runs the tools against a new cluster. A command such as `topics --list` is split as a shell does."""
+    """Runs the tools against `cluster`, or a new one. A command such as `topics --list` is split as a shell does."""
 
-    def __init__(self, context, size=1, settings=None):
+    def __init__(self, context, size=1, settings=None, cluster=None):
         self._context = context
         self._scripts = scripts()
-        self.cluster = context.cluster(size, settings)
+        self.cluster = cluster or context.cluster(size, settings)
 
-    def start(self, command):
+    def start(self, command, env=None):
         name, *arguments = shlex.split(command)
         script = self._scripts / f"kafka-{name}.sh"
-        return self._context.start([script, "--bootstrap-server", self.cluster.bootstrap, *arguments])
+        return self._context.start([script, "--bootstrap-server", self.cluster.bootstrap, *arguments], env=env)
 
-    def run(self, command, input=""):
-        process = self.start(command)
+    def run(self, command, input="", env=None):
+        process = self.start(command, env)
         process.send(input)
         return process.finish()
 
