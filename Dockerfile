@@ -1,14 +1,9 @@
 # Flowstone in a small image: the program, its configuration, a user of its own.
 #
 #   docker build -t flowstone .
-#   docker run -p 7070:7070 -p 9092:9092 flowstone dev    # for trying out: clients on this machine reach localhost
+#   docker run -p 127.0.0.1:7070:7070 -p 127.0.0.1:9092:9092 flowstone dev    # for trying out, without a login
 #
-# A broker that keeps its data:
-#
-#   docker run -p 7070:7070 -e FLOWSTONE_LISTEN__CLIENT=0.0.0.0:7070 -e FLOWSTONE_ADVERTISE__CLIENT=localhost:7070 \
-#     -e FLOWSTONE_SECURITY__INSECURE=true -v flowstone:/var/lib/flowstone flowstone
-#
-# docker-compose.yml runs three of them as a cluster.
+# docs/install.md shows a broker that keeps its data, with TLS and logins. docker-compose.yml runs three as a cluster.
 
 FROM rust:1.95-slim-trixie AS build
 WORKDIR /src

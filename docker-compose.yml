@@ -5,8 +5,10 @@
 # Kafka clients connect to localhost:9092 from the host, and to flowstone-1:19092 from other containers.
 #
 # What configures a broker is its environment, FLOWSTONE_SECTION__KEY. Clients are told the addresses under which the
-# host reaches the brokers; for clients in containers, let FLOWSTONE_ADVERTISE__CLIENT name the service instead. There is
-# no TLS and no login yet: nothing is published beyond this machine.
+# host reaches the brokers; for clients in containers, let FLOWSTONE_ADVERTISE__CLIENT name the service instead.
+#
+# These brokers have no TLS and no logins (`security.insecure`), so their ports are published to this machine alone. Before
+# you publish them further, follow "Turning security on in a running cluster" in docs/security.md.
 
 x-broker: &broker
   image: flowstone
