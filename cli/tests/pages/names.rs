@@ -9,6 +9,8 @@ use std::collections::BTreeSet;
 const NO_CODES: [&str; 2] = ["DATA_DIR", "RWF_NOWAIT"];
 /// Kafka settings in the documentation that could be mistaken for Flowstone configuration keys.
 const KAFKA_KEYS: [&str; 2] = ["group.protocol", "transaction.version"];
+/// Keys of the cluster's configuration that a broker's configuration does not have.
+const CLUSTER_KEYS: [&str; 1] = ["security.access"];
 /// Crate names in the documentation that could be mistaken for metric names.
 const CRATES: [&str; 2] = ["flowstone_broker", "flowstone_client"];
 
@@ -17,9 +19,9 @@ pub(crate) fn settings() -> BTreeSet<String> {
     Config::dev("data", 0).explain().into_iter().map(|row| row.key).collect()
 }
 
-/// Returns whether `key` is a configuration key of a broker or of a topic.
+/// Returns whether `key` is a configuration key of a broker, of a topic or of the cluster.
 pub(crate) fn is_setting(settings: &BTreeSet<String>, key: &str) -> bool {
-    settings.contains(key) || settings.contains(&format!("topic.{key}"))
+    CLUSTER_KEYS.contains(&key) || settings.contains(key) || settings.contains(&format!("topic.{key}"))
 }
 
 /// Returns a page's inline code spans, except for the Kafka names in the first table column of `docs/from-kafka.md`.
