@@ -24,22 +24,22 @@ use tonic::transport::Channel;
 
 use crate::secured::{Secured, allow, with_token};
 
-const ISSUER: &str = "https://id.example.com";
+pub(crate) const ISSUER: &str = "https://id.example.com";
 
 /// A P-256 key of the identity provider.
-struct SigningKey {
+pub(crate) struct SigningKey {
     id: &'static str,
     key: EncodingKey,
 }
 
 impl SigningKey {
-    fn new(id: &'static str) -> Self {
+    pub(crate) fn new(id: &'static str) -> Self {
         let ca = Authority::create("Source of a key", Validity::days(1)).expect("a key");
         let encoded: String = ca.key().expose().lines().filter(|line| !line.starts_with('-')).collect();
         Self { id, key: EncodingKey::from_ec_der(&STANDARD.decode(encoded).expect("base64")) }
     }
 
-    fn jwks(&self) -> String {
+    pub(crate) fn jwks(&self) -> String {
         let mut public = Jwk::from_encoding_key(&self.key, Algorithm::ES256).expect("a public key");
         public.common.key_id = Some(self.id.to_owned());
         json!({"keys": [public]}).to_string()
@@ -59,7 +59,7 @@ impl SigningKey {
     }
 
     /// Returns a token in which one claim has another value.
-    fn token_with(&self, name: &str, value: Value) -> String {
+    pub(crate) fn token_with(&self, name: &str, value: Value) -> String {
         let mut claims = claims();
         claims[name] = value;
         self.sign(&self.header(), &claims)
