@@ -1,14 +1,23 @@
-//! Server addresses as users write them: `HOST:PORT`, several separated by commas, IPv6 hosts in brackets.
+//! Server addresses as users write them: `HOST:PORT`, several separated by commas, IPv6 hosts in brackets; or
+//! `unix:PATH`.
 
 use std::fmt;
+use std::net::IpAddr;
 
 use crate::error::{Error, ErrorCode, Result};
 
-/// Address of a server as `HOST:PORT`. IPv6 hosts keep their brackets.
+/// Address of a server.
 #[derive(Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub(crate) struct ServerAddress(String);
+pub(crate) struct ServerAddress {
+    /// `HOST:PORT` or `unix:PATH`. IPv6 hosts keep their brackets.
+    text: String,
+    is_socket: bool,
+}
+
+const SOCKET_PREFIX: &str = "unix:";
 
 impl ServerAddress {
+    /// Parses `HOST:PORT`. Addresses that brokers send are parsed with this, so they never name a local socket.
     pub(crate) fn parse(text: &str) -> Result<Self> {
         let refuse = |why: &str| {
             Err(Error::new(
@@ -45,15 +54,27 @@ impl ServerAddress {
         match port.parse::<u16>() {
             Ok(0) | Err(_) => refuse("the port must be a number from 1 to 65535"),
             Ok(_) if !port.bytes().all(|digit| digit.is_ascii_digit()) => refuse("the port must contain only digits"),
-            Ok(_) => Ok(Self(text.to_owned())),
+            Ok(_) => Ok(Self { text: text.to_owned(), is_socket: false }),
         }
     }
 
-    /// Parses a comma-separated list of addresses and drops duplicates. An empty list is an error.
+    /// Parses an address that the program gave: `HOST:PORT` or `unix:PATH`.
+    pub(crate) fn parse_given(text: &str) -> Result<Self> {
+        match text.strip_prefix(SOCKET_PREFIX) {
+            // `unix:7070` is a host with a port. So is `unix:`, whose error shows what is missing.
+            Some(path) if !path.bytes().all(|byte| byte.is_ascii_digit()) => {
+                Ok(Self { text: text.to_owned(), is_socket: true })
+            }
+            _ => Self::parse(text),
+        }
+    }
+
+    /// Parses a comma-separated list of addresses and drops duplicates. An empty list is an error. So is a socket
+    /// among other addresses.
     pub(crate) fn parse_list(text: &str) -> Result<Vec<Self>> {
         let mut list = Vec::new();
         for part in text.split(',').map(str::trim).filter(|part| !part.is_empty()) {
-            let address = Self::parse(part)?;
+            let address = Self::parse_given(part)?;
             if !list.contains(&address) {
                 list.push(address);
             }
@@ -64,23 +85,44 @@ impl ServerAddress {
                 "no server address was given; write HOST:PORT, such as 127.0.0.1:7070",
             ));
         }
+        if list.len() > 1 && list.iter().any(|address| address.is_socket) {
+            let message = format!("{text:?} names a local socket among other servers; write `unix:PATH` alone");
+            return Err(Error::new(ErrorCode::InvalidRequest, message));
+        }
         Ok(list)
     }
 
+    /// Returns the path of a local socket; `None` for `HOST:PORT`.
+    pub(crate) fn socket_path(&self) -> Option<&str> {
+        self.text.strip_prefix(SOCKET_PREFIX).filter(|_| self.is_socket)
+    }
+
+    /// Returns the host of `HOST:PORT`, without brackets.
+    pub(crate) fn host(&self) -> &str {
+        self.text.rsplit_once(':').map_or("", |(host, _)| host.trim_matches(['[', ']']))
+    }
+
+    /// Returns whether the host is `localhost` or a loopback address. Other names are not looked up: the answer could
+    /// differ from the one that the connection gets.
+    pub(crate) fn is_loopback(&self) -> bool {
+        let host = self.host();
+        host.eq_ignore_ascii_case("localhost") || host.parse().is_ok_and(|ip: IpAddr| ip.to_canonical().is_loopback())
+    }
+
     pub(crate) fn uri(&self) -> String {
-        format!("http://{}", self.0)
+        if self.is_socket { "http://localhost".to_owned() } else { format!("http://{}", self.text) }
     }
 }
 
 impl fmt::Display for ServerAddress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
+        f.write_str(&self.text)
     }
 }
 
 impl fmt::Debug for ServerAddress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
+        f.write_str(&self.text)
     }
 }
 
@@ -95,6 +137,24 @@ mod tests {
         }
         let list = ServerAddress::parse_list("a:1, b:2 ,a:1,").unwrap();
         assert_eq!(list.iter().map(ToString::to_string).collect::<Vec<_>>(), ["a:1", "b:2"]);
+    }
+
+    #[test]
+    fn socket_is_accepted_only_alone_and_only_from_the_program() {
+        assert_eq!(
+            ServerAddress::parse_list("unix:/a b/admin.sock").unwrap()[0].socket_path(),
+            Some("/a b/admin.sock")
+        );
+        assert_eq!(ServerAddress::parse_list("unix:7070").unwrap()[0].socket_path(), None);
+        assert!(ServerAddress::parse_list("h:1,unix:admin.sock").unwrap_err().message().contains("alone"));
+        assert!(ServerAddress::parse("unix:admin.sock").is_err());
+    }
+
+    #[test]
+    fn only_localhost_and_loopback_addresses_are_loopback() {
+        let is_loopback = |text| ServerAddress::parse(text).unwrap().is_loopback();
+        assert!(["localhost:1", "127.0.0.2:1", "[::1]:1", "[::ffff:127.0.0.1]:1"].into_iter().all(is_loopback));
+        assert!(!["localhost.example:1", "127.0.0.1.example:1", "192.0.2.1:1", "[::]:1"].into_iter().any(is_loopback));
     }
 
     #[test]

@@ -6,12 +6,15 @@ use std::time::Duration;
 use crate::address::ServerAddress;
 use crate::admin::Admin;
 use crate::cluster::Cluster;
-use crate::connection::ConnectionSettings;
+use crate::connection::{Access, ConnectionSettings};
 use crate::consumer::ConsumerBuilder;
 use crate::error::{Error, ErrorCode, Result};
 use crate::group::GroupBuilder;
+use crate::login::Login;
 use crate::producer::ProducerBuilder;
 use crate::retry::FOREVER;
+use crate::security::Security;
+use crate::tls::Tls;
 use crate::waiting::{OnWait, Wait, Waits};
 
 /// A connection to a cluster. Cheap to clone. The network connections close when the last clone and everything made
@@ -43,12 +46,18 @@ pub struct ClientBuilder {
     message_bytes_max: usize,
     wait_for_broker: Option<bool>,
     on_wait: Option<OnWait>,
+    tls: Option<Tls>,
+    login: Option<Login>,
 }
 
 impl Client {
     /// Returns a builder for a client that first connects to these servers. Each is `HOST:PORT`, with IPv6 hosts in
     /// brackets. Separate several servers with commas. One reachable server is enough: the client gets the other
     /// brokers' addresses from it.
+    ///
+    /// `unix:PATH` names a broker's local socket, whose users are administrators without TLS or a login. The broker
+    /// forwards calls about topics, the cluster and [`Security`]. Records, offsets, groups and transactions work only
+    /// if that broker is their leader or coordinator. Otherwise they fail with `UNSUPPORTED`.
     pub fn builder(servers: impl Into<String>) -> ClientBuilder {
         ClientBuilder {
             servers: servers.into(),
@@ -59,6 +68,8 @@ impl Client {
             message_bytes_max: 128 << 20,
             wait_for_broker: None,
             on_wait: None,
+            tls: None,
+            login: None,
         }
     }
 
@@ -74,6 +85,11 @@ impl Client {
     /// other resources.
     pub fn admin(&self) -> Admin {
         Admin::new(self.cluster.clone())
+    }
+
+    /// Returns the API for users, roles, ACLs and quotas.
+    pub fn security(&self) -> Security {
+        Security::new(self.cluster.clone())
     }
 
     /// Returns a builder for a producer.
@@ -109,6 +125,28 @@ impl ClientBuilder {
     /// Sets a name for this program, which the brokers show in their logs and metrics. It must be printable ASCII.
     pub fn client_id(mut self, client_id: impl Into<String>) -> Self {
         self.client_id = client_id.into();
+        self
+    }
+
+    /// Encrypts all connections, and verifies that each broker's certificate is valid for its host.
+    ///
+    /// ```no_run
+    /// # async fn run() -> flowstone_client::Result<()> {
+    /// use flowstone_client::{Client, Login, Secret, Tls};
+    /// let login = Login::password("billing", Secret::file("/run/secrets/billing"));
+    /// let client = Client::builder("b1.example.com:7070").tls(Tls::ca("ca.crt")).login(login).connect().await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn tls(mut self, tls: Tls) -> Self {
+        self.tls = Some(tls);
+        self
+    }
+
+    /// Sets the client's user. The client logs in at each broker that it uses, and again when a login expires or the
+    /// broker restarts. Without [`tls`](Self::tls), it logs in only at `localhost` and loopback addresses.
+    pub fn login(mut self, login: Login) -> Self {
+        self.login = Some(login);
         self
     }
 
@@ -170,7 +208,9 @@ impl ClientBuilder {
     /// Connects and fetches the cluster's metadata.
     ///
     /// # Errors
-    /// - `INVALID_REQUEST` for an address that is not `HOST:PORT`, or an invalid setting.
+    /// - `INVALID_REQUEST` for an address that is not `HOST:PORT`, an invalid setting, or a missing or unusable file.
+    /// - `UNAUTHENTICATED` if the login or a certificate is refused; `PERMISSION_DENIED` if a login is required.
+    /// - `UNSUPPORTED` if only one of client and broker uses TLS.
     /// - `TIMED_OUT` if no server answers within the request timeout, or at once if every server refuses the connection
     ///   and [`wait_for_broker`](Self::wait_for_broker) is not set. [`Error::is_unreachable`] is true for both.
     /// - The server's own error if it rejects the request.
@@ -206,6 +246,7 @@ impl ClientBuilder {
             connect_timeout: self.connect_timeout,
             keep_alive_timeout: self.keep_alive_timeout,
             message_bytes_max: self.message_bytes_max,
+            access: Access::new(&bootstrap, self.tls, self.login, self.connect_timeout)?,
         };
         let waits = Waits::new(self.on_wait);
         let waits_for_broker = self.wait_for_broker.unwrap_or(true);

@@ -10,7 +10,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
 use crate::address::ServerAddress;
-use crate::connection::{ConnectionSettings, ControlConnections, CoordinatorConnection};
+use crate::connection::{BrokerChannel, ConnectionSettings, ControlConnections, CoordinatorConnection};
 use crate::error::{Error, ErrorCode, Result};
 use crate::locked;
 use crate::metadata::{Snapshot, TopicInfo};
@@ -64,6 +64,8 @@ const DOUBT_ANSWER_MAX: Duration = Duration::from_millis(500);
 const REFRESH_BROKERS_MAX: usize = 3;
 /// Maximum number of topics in one metadata refresh request. This is below the brokers' default limit.
 const REFRESH_TOPICS_MAX: usize = 500;
+/// Pause of the metadata watch after a refused login. Brokers record each failed login, and delay the next ones.
+const REFUSED_WATCH_PAUSE: Duration = Duration::from_secs(5);
 
 impl Cluster {
     /// Creates an empty metadata cache and spawns the tasks that watch the cluster to keep it up to date.
@@ -246,8 +248,11 @@ impl Cluster {
     }
 
     /// Returns the broker addresses in the order to try them: `first`, the brokers in the metadata, then the bootstrap
-    /// servers. Apart from `first`, brokers that failed recently come last.
+    /// servers. Apart from `first`, brokers that failed recently come last. A local socket is the only candidate.
     fn candidates(&self, first: Option<&ServerAddress>) -> Vec<ServerAddress> {
+        if self.settings().access.is_local() {
+            return self.bootstrap.clone();
+        }
         let snapshot = self.snapshot();
         let mut known: Vec<_> = snapshot.brokers.iter().map(|(id, broker)| (*id, broker.address.clone())).collect();
         known.sort();
@@ -321,12 +326,12 @@ impl Cluster {
                     return Err(error);
                 }
                 answer.failed(WaitFor::Broker { address: address.to_string() }, &error);
-                is_refused &= is_refusal(&error);
-                *retried = true;
+                is_refused &= error.is_refusal();
+                *retried |= error.may_have_taken_effect();
                 asked.push(address);
                 // Each broker is asked once per round, so two brokers that name each other do not cause a loop.
                 let hint = error.leader_hint().and_then(|(_, hint)| ServerAddress::parse(hint).ok());
-                if let Some(hint) = hint {
+                if let Some(hint) = hint.filter(|_| !self.settings().access.is_local()) {
                     if !asked.contains(&hint) {
                         waiting.retain(|address| *address != hint);
                         waiting.push_front(hint.clone());
@@ -351,15 +356,30 @@ impl Cluster {
         }
     }
 
+    /// Checks that the client can reach the broker at `address` for a call that no other broker can answer.
+    ///
+    /// # Errors
+    /// `UNSUPPORTED` if the client uses the local socket of another broker.
+    pub(crate) async fn check_reachable(&self, address: &ServerAddress) -> Result<()> {
+        if !self.settings().access.is_local() {
+            return Ok(());
+        }
+        match tokio::time::timeout(self.request_timeout, self.connections.channel(address)?.check_socket()).await {
+            Ok(Err(error)) if error.is_final() => Err(error),
+            // The call itself retries other failures.
+            _ => Ok(()),
+        }
+    }
+
     pub(crate) async fn call_log<T, F: Future<Output = Answered<T>>>(
         &self,
         first: Option<&ServerAddress>,
-        attempt: impl Fn(pb::log_client::LogClient<tonic::transport::Channel>) -> F,
+        attempt: impl Fn(pb::log_client::LogClient<BrokerChannel>) -> F,
     ) -> Result<T> {
         self.call(first, |address| Ok(attempt(self.connections.log(address)?)), &mut false).await
     }
 
-    /// Sends a group, transaction or coordinator-lookup request to one broker after another, starting with `first`,
+    /// Sends a request about groups, transactions or security to one broker after another, starting with `first`,
     /// until it succeeds, fails with a non-retriable error or times out.
     pub(crate) async fn call_coordinating<T, F: Future<Output = Answered<T>>>(
         &self,
@@ -377,7 +397,7 @@ impl Cluster {
     /// Calls the admin service, on the controller first. Other brokers forward the request to the controller.
     pub(crate) async fn call_admin<T, F: Future<Output = Answered<T>>>(
         &self,
-        attempt: impl Fn(pb::admin_client::AdminClient<tonic::transport::Channel>) -> F,
+        attempt: impl Fn(pb::admin_client::AdminClient<BrokerChannel>) -> F,
     ) -> Result<T> {
         self.call_admin_at(self.controller().as_ref(), attempt, &mut false).await
     }
@@ -386,7 +406,7 @@ impl Cluster {
     /// have been carried out.
     pub(crate) async fn call_admin_once<T, F: Future<Output = Answered<T>>>(
         &self,
-        attempt: impl Fn(pb::admin_client::AdminClient<tonic::transport::Channel>) -> F,
+        attempt: impl Fn(pb::admin_client::AdminClient<BrokerChannel>) -> F,
         retried: &mut bool,
     ) -> Result<T> {
         self.call_admin_at(self.controller().as_ref(), attempt, retried).await
@@ -395,7 +415,7 @@ impl Cluster {
     pub(crate) async fn call_admin_at<T, F: Future<Output = Answered<T>>>(
         &self,
         first: Option<&ServerAddress>,
-        attempt: impl Fn(pb::admin_client::AdminClient<tonic::transport::Channel>) -> F,
+        attempt: impl Fn(pb::admin_client::AdminClient<BrokerChannel>) -> F,
         retried: &mut bool,
     ) -> Result<T> {
         self.call(first, |address| Ok(attempt(self.connections.admin(address)?)), retried).await
@@ -406,24 +426,6 @@ impl Cluster {
         let snapshot = self.snapshot();
         snapshot.address(snapshot.controller?).cloned()
     }
-}
-
-/// Returns whether `error` means that a connection could not be opened: it was refused, or the host is unknown or
-/// unreachable. Returns false for timeouts and for errors on an established connection.
-fn is_refusal(error: &Error) -> bool {
-    let mut source = std::error::Error::source(error);
-    while let Some(error) = source {
-        if let Some(error) = error.downcast_ref::<std::io::Error>() {
-            use std::io::ErrorKind::{AddrNotAvailable, ConnectionRefused, HostUnreachable, NetworkUnreachable};
-            return matches!(error.kind(), ConnectionRefused | HostUnreachable | NetworkUnreachable | AddrNotAvailable);
-        }
-        // The connector's error type is private: a name that does not resolve has this text.
-        if error.to_string() == "dns error" {
-            return true;
-        }
-        source = error.source();
-    }
-    false
 }
 
 /// Receiver of metadata changes.
@@ -467,8 +469,10 @@ async fn watch_metadata(cluster: Weak<Cluster>, stale_topics: Arc<StaleTopics>, 
         // Whatever the reason of the failure, the next attempt uses another broker first.
         strong.connections.failed(&address);
         tracing::debug!(%address, %failure, "metadata watch ended");
+        let is_login_refused = failure.is_final() && failure.code() == ErrorCode::Unauthenticated;
+        let wait = if is_login_refused { REFUSED_WATCH_PAUSE } else { backoff.failed() };
         strong.watched.send_if_modified(|watched| {
-            match is_refusal(&failure) {
+            match failure.is_refusal() {
                 true => watched.refused.insert(address),
                 false => watched.refused.remove(&address),
             };
@@ -478,7 +482,7 @@ async fn watch_metadata(cluster: Weak<Cluster>, stale_topics: Arc<StaleTopics>, 
         });
         drop(strong);
         tokio::select! {
-            () = tokio::time::sleep(backoff.failed()) => {}
+            () = tokio::time::sleep(wait) => {}
             () = ended(&mut alive) => return,
         }
     }
@@ -493,7 +497,7 @@ async fn ended(alive: &mut watch::Receiver<Watched>) {
 async fn follow(
     cluster: &Weak<Cluster>,
     address: &ServerAddress,
-    mut client: pb::log_client::LogClient<tonic::transport::Channel>,
+    mut client: pb::log_client::LogClient<BrokerChannel>,
     heard: &mut bool,
 ) -> Error {
     let mut stream = match client.watch_metadata(pb::WatchMetadataRequest { include_internal: true }).await {

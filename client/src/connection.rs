@@ -4,19 +4,35 @@
 //! producer and consumer has separate connections for its streams. A consumer that stops reading fills the flow-control
 //! window of its connection. On a shared connection this would delay a producer's acknowledgements.
 
+mod access;
+mod channel;
+mod connector;
+mod handshake;
+mod replay;
+mod socket;
+
 use std::collections::HashMap;
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use flowstone_protocol::pb::admin_client::AdminClient;
+use flowstone_protocol::pb::auth_client::AuthClient;
 use flowstone_protocol::pb::coordinators_client::CoordinatorsClient;
 use flowstone_protocol::pb::groups_client::GroupsClient;
 use flowstone_protocol::pb::log_client::LogClient;
+use flowstone_protocol::pb::security_client::SecurityClient;
 use flowstone_protocol::pb::transactions_client::TransactionsClient;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Endpoint;
 
 use crate::address::ServerAddress;
-use crate::error::{Error, ErrorCode, Result, innermost};
+use crate::error::{Error, ErrorCode, Result};
+
+pub(crate) use access::Access;
+pub(crate) use channel::BrokerChannel;
+
+use channel::Admission;
+use connector::Connector;
+use socket::LocalSocket;
 
 /// HTTP/2 receive window per stream. It far exceeds the bandwidth-delay product of a local network, so fetches are
 /// limited by the consumer's prefetch setting rather than by HTTP/2.
@@ -54,6 +70,7 @@ pub(crate) struct ConnectionSettings {
     pub(crate) keep_alive_timeout: Duration,
     /// Largest message that the client accepts from a broker, in bytes.
     pub(crate) message_bytes_max: usize,
+    pub(crate) access: Access,
 }
 
 impl ConnectionSettings {
@@ -65,7 +82,6 @@ impl ConnectionSettings {
         Ok(Endpoint::from_shared(address.uri())
             .and_then(|endpoint| endpoint.user_agent(self.user_agent.clone()))
             .map_err(invalid)?
-            .connect_timeout(self.connect_timeout)
             .tcp_nodelay(true)
             .initial_stream_window_size(WINDOW_BYTES)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
@@ -75,21 +91,61 @@ impl ConnectionSettings {
             .keep_alive_while_idle(true))
     }
 
-    /// Opens a new connection and waits until it is established.
-    pub(crate) async fn connect(&self, address: &ServerAddress) -> Result<Channel> {
-        self.endpoint(address)?.connect().await.map_err(|error| refused(address, error))
+    /// Returns the connector for `address` and what its calls need. The connector is `None` for plain TCP.
+    ///
+    /// # Errors
+    /// As [`Access::check_private`].
+    fn route(&self, address: &ServerAddress) -> Result<(Option<Connector>, Admission)> {
+        let Access { socket, tls, credentials } = &self.access;
+        if let Some(socket) = socket {
+            let connector = Connector::new(socket.clone(), |socket| async move { socket.open().await });
+            return Ok((Some(connector), Admission::Socket(socket.clone())));
+        }
+        self.access.check_private(address)?;
+        let connector = tls.clone().map(|tls| {
+            Connector::new(Arc::new((tls, address.clone())), |target| async move { target.0.open(&target.1).await })
+        });
+        Ok((connector, credentials.clone().map_or(Admission::Direct, Admission::Token)))
     }
 
-    pub(crate) fn log_client(&self, channel: Channel) -> LogClient<Channel> {
+    /// Opens a new connection and waits until it is established.
+    pub(crate) async fn connect(&self, address: &ServerAddress) -> Result<BrokerChannel> {
+        let (endpoint, (connector, admission)) = (self.endpoint(address)?, self.route(address)?);
+        let connected = match connector {
+            Some(connector) => endpoint.connect_with_connector(connector).await,
+            None => endpoint.connect_timeout(self.connect_timeout).connect().await,
+        };
+        let channel = connected
+            .map_err(|error| Error::find_in(&error).cloned().unwrap_or_else(|| Error::cannot_reach(address, error)))?;
+        Ok(BrokerChannel { channel, address: Arc::new(address.clone()), admission })
+    }
+
+    /// Returns a channel for small calls, which connects at its first use.
+    fn connect_lazy(&self, address: &ServerAddress) -> Result<BrokerChannel> {
+        let endpoint = self
+            .endpoint(address)?
+            .keep_alive_timeout(CONTROL_PONG_MAX.min(self.keep_alive_timeout))
+            .http2_keep_alive_interval(CONTROL_PING_AFTER.min(self.keep_alive_timeout));
+        let (connector, admission) = self.route(address)?;
+        let channel = match connector {
+            Some(connector) => endpoint.connect_with_connector_lazy(connector),
+            None => endpoint.connect_timeout(self.connect_timeout).connect_lazy(),
+        };
+        Ok(BrokerChannel { channel, address: Arc::new(address.clone()), admission })
+    }
+
+    /// Returns settings whose connections lead to `address` itself, even if the client uses a local socket.
+    pub(crate) fn direct_to(&self, address: &ServerAddress) -> Self {
+        let mut direct = self.clone();
+        direct.access.socket = LocalSocket::at(address);
+        direct
+    }
+
+    pub(crate) fn log_client(&self, channel: BrokerChannel) -> LogClient<BrokerChannel> {
         // The limit on sent messages is the batch size. The broker checks it, so that the program gets the broker's own
         // error.
         LogClient::new(channel).max_decoding_message_size(self.message_bytes_max).max_encoding_message_size(usize::MAX)
     }
-}
-
-fn refused(address: &ServerAddress, error: tonic::transport::Error) -> Error {
-    let reason = innermost(&error);
-    Error::unreachable(format!("cannot reach the broker at {address}: {reason}; is it running?")).caused_by(error)
 }
 
 /// Shared connections for metadata, offset and admin requests, one per address. Each is opened at first use, and again
@@ -98,7 +154,7 @@ fn refused(address: &ServerAddress, error: tonic::transport::Error) -> Error {
 pub(crate) struct ControlConnections {
     settings: ConnectionSettings,
     // The lock is held only to access the map, never across an await.
-    channels: Mutex<HashMap<ServerAddress, Channel>>,
+    channels: Mutex<HashMap<ServerAddress, BrokerChannel>>,
     /// Time of the last failure of each broker that did not answer. The lock is held only to access the map, never
     /// across an await.
     troubles: Mutex<HashMap<ServerAddress, Instant>>,
@@ -131,24 +187,21 @@ impl ControlConnections {
         &self.settings
     }
 
-    fn channel(&self, address: &ServerAddress) -> Result<Channel> {
+    pub(crate) fn channel(&self, address: &ServerAddress) -> Result<BrokerChannel> {
         let mut channels = crate::locked(&self.channels);
         if let Some(channel) = channels.get(address) {
             return Ok(channel.clone());
         }
-        let pong_max = CONTROL_PONG_MAX.min(self.settings.keep_alive_timeout);
-        let endpoint = self.settings.endpoint(address)?.keep_alive_timeout(pong_max);
-        let channel =
-            endpoint.http2_keep_alive_interval(CONTROL_PING_AFTER.min(self.settings.keep_alive_timeout)).connect_lazy();
+        let channel = self.settings.connect_lazy(address)?;
         channels.insert(address.clone(), channel.clone());
         Ok(channel)
     }
 
-    pub(crate) fn log(&self, address: &ServerAddress) -> Result<LogClient<Channel>> {
+    pub(crate) fn log(&self, address: &ServerAddress) -> Result<LogClient<BrokerChannel>> {
         Ok(self.settings.log_client(self.channel(address)?))
     }
 
-    pub(crate) fn admin(&self, address: &ServerAddress) -> Result<AdminClient<Channel>> {
+    pub(crate) fn admin(&self, address: &ServerAddress) -> Result<AdminClient<BrokerChannel>> {
         Ok(AdminClient::new(self.channel(address)?).max_decoding_message_size(self.settings.message_bytes_max))
     }
 
@@ -160,23 +213,31 @@ impl ControlConnections {
     }
 }
 
-/// The shared connection to one broker, for requests about consumer groups and transactions.
+/// The shared connection to one broker, for requests about consumer groups, transactions and security.
 #[derive(Debug)]
 pub(crate) struct CoordinatorConnection {
-    channel: Channel,
+    channel: BrokerChannel,
     message_bytes_max: usize,
 }
 
 impl CoordinatorConnection {
-    pub(crate) fn coordinators(self) -> CoordinatorsClient<Channel> {
+    pub(crate) fn coordinators(self) -> CoordinatorsClient<BrokerChannel> {
         CoordinatorsClient::new(self.channel).max_decoding_message_size(self.message_bytes_max)
     }
 
-    pub(crate) fn groups(self) -> GroupsClient<Channel> {
+    pub(crate) fn groups(self) -> GroupsClient<BrokerChannel> {
         GroupsClient::new(self.channel).max_decoding_message_size(self.message_bytes_max)
     }
 
-    pub(crate) fn transactions(self) -> TransactionsClient<Channel> {
+    pub(crate) fn auth(self) -> AuthClient<BrokerChannel> {
+        AuthClient::new(self.channel)
+    }
+
+    pub(crate) fn security(self) -> SecurityClient<BrokerChannel> {
+        SecurityClient::new(self.channel).max_decoding_message_size(self.message_bytes_max)
+    }
+
+    pub(crate) fn transactions(self) -> TransactionsClient<BrokerChannel> {
         TransactionsClient::new(self.channel).max_decoding_message_size(self.message_bytes_max)
     }
 }

@@ -9,6 +9,7 @@ mod fetcher;
 mod obstacles;
 mod partition;
 mod settings;
+mod vanished;
 
 use std::collections::{HashMap, VecDeque};
 use std::pin::Pin;
@@ -28,6 +29,7 @@ use crate::error::{Error, ErrorCode, Result};
 use crate::metadata::TopicInfo;
 use crate::offsets::{LogPosition, OffsetSpec, list_offsets, list_offsets_for};
 use crate::retry::BackoffPolicy;
+use crate::security::QuotaKind;
 use crate::waiting::Waiting;
 
 pub use crate::offsets::Position;
@@ -38,6 +40,7 @@ use batch::{Aborted, WantedOffsets};
 use fetcher::{BrokerStream, FetchEvent};
 use obstacles::TransactionCheck;
 use partition::{Fetching, LEADERLESS_WAIT, Partition};
+use vanished::VanishedTopics;
 
 type Lookup = (usize, u32, Result<i64>);
 
@@ -88,6 +91,7 @@ pub struct Consumer {
     /// Notifies the application when a partition stays unreadable for long, and gives the reason.
     waiting: Waiting,
     transaction_look: TransactionCheck,
+    vanished: VanishedTopics,
 }
 
 impl std::fmt::Debug for Consumer {
@@ -233,6 +237,7 @@ impl Consumer {
             lookups: FuturesUnordered::new(),
             wake_at: None,
             transaction_look: TransactionCheck::default(),
+            vanished: VanishedTopics::default(),
             dirty: true,
         }
     }
@@ -417,6 +422,7 @@ impl Consumer {
                 self.changed = next_change(changes);
                 self.metadata_changed();
             }
+            self.poll_vanished(context);
             while let Poll::Ready(Some((index, session, found))) = Pin::new(&mut self.lookups).poll_next(context) {
                 self.looked_up(index, session, found);
             }
@@ -438,7 +444,7 @@ impl Consumer {
                 if self.dirty {
                     continue;
                 }
-                let ended = !self.of_group && self.partitions.iter().all(ended);
+                let ended = !self.of_group && self.vanished.is_empty() && self.partitions.iter().all(ended);
                 return if ended { Poll::Ready(None) } else { Poll::Pending };
             };
             match event {
@@ -451,17 +457,19 @@ impl Consumer {
                         let partition = &mut self.partitions[index];
                         let source = partition.source(&snapshot, &self.settings.rack, Instant::now());
                         let set = partition.state == Fetching::Set(broker);
-                        if set || partition.state == Fetching::Unset && source == Some(broker) {
+                        let is_wanted = partition.state == Fetching::Unset && source == Some(broker);
+                        let is_refused = is_wanted && !partition.paused && error.is_final();
+                        if set || is_wanted {
                             partition.avoid(broker);
                             self.settings.cluster.mark_stale(&partition.topic);
                         }
-                        if !set {
+                        if !set && !is_refused {
                             continue;
                         }
                         partition.session = partition.session.wrapping_add(1);
                         partition.state = Fetching::Unset;
                         let is_too_large = error.code() == ErrorCode::MessageTooLarge;
-                        if !error.is_retriable() && error.is_of_broker() || is_too_large {
+                        if !error.is_retriable() && error.is_of_broker() || is_too_large || error.is_final() {
                             // The same error would end the next stream too.
                             self.stop(index, error.clone());
                         }
@@ -470,6 +478,9 @@ impl Consumer {
                 }
                 FetchEvent::Response(response) => {
                     self.streams[at].taken(response.batches.len());
+                    if let Some(address) = self.streams[at].address().filter(|_| response.throttled_ms > 0) {
+                        self.settings.cluster.waits().throttled(address, QuotaKind::BytesOut, response.throttled_ms);
+                    }
                     if let Some(fetched) = self.handle_response(response) {
                         return Poll::Ready(Some(Ok(fetched)));
                     }
@@ -566,16 +577,7 @@ impl Consumer {
             let source = partition.source(&snapshot, &self.settings.rack, Instant::now());
             match partition.state {
                 Fetching::Done | Fetching::Stopped | Fetching::Gone => {}
-                // A partition of a consumer group waits as if it had no leader, until the group removes it or the topic
-                // is known again.
-                _ if !known && self.of_group => {
-                    self.unset(index);
-                    self.partitions[index].state = Fetching::Unset;
-                }
-                _ if !known => {
-                    let error = Error::new(ErrorCode::UnknownTopic, "the topic was deleted");
-                    self.stop(index, error);
-                }
+                _ if !known => self.vanished(index),
                 Fetching::Set(broker) if source.is_some_and(|source| source != broker) => self.unset(index),
                 // The new metadata may contain what the partition waits for.
                 Fetching::Waiting(_) if partition.failures == 0 => self.partitions[index].state = Fetching::Unset,

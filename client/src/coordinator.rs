@@ -108,7 +108,7 @@ impl Coordinator {
                             }
                         };
                     self.failed(&address, &error);
-                    *retried |= error.is_retriable();
+                    *retried |= error.may_have_taken_effect();
                     error
                 }
                 Err(error) => error,
@@ -168,14 +168,19 @@ pub(crate) async fn ask_all_coordinators<
     let mut answers = Vec::new();
     let mut waiting = cluster.waits().begin();
     loop {
-        let topic = match cluster.topic(name).await {
-            Ok(topic) => topic,
+        let leaders = match cluster.topic(name).await {
+            Ok(topic) => topic.leaders.clone(),
             // The internal topic does not exist: no key was ever coordinated.
             Err(error) if error.is_not_found() => return Ok(answers),
+            // The client may not see which brokers are coordinators, so it asks all brokers.
+            Err(error) if error.code() == ErrorCode::PermissionDenied => {
+                cluster.reached().await?;
+                cluster.snapshot().brokers.keys().copied().map(Some).collect()
+            }
             Err(error) => return Err(error),
         };
         let mut failed = None;
-        for (partition, leader) in topic.leaders.iter().enumerate() {
+        for (partition, leader) in leaders.iter().enumerate() {
             let Some(broker) = leader else {
                 let error = Error::new(ErrorCode::NoLeader, "the coordinator's partition has no leader yet; try again")
                     .at(name, partition as i32);

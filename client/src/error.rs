@@ -18,23 +18,54 @@ pub struct Error(Arc<Inner>);
 #[derive(Clone)]
 struct Inner {
     detail: flowstone_protocol::Error,
-    unreachable: bool,
+    reach: Reach,
     source: Option<Arc<dyn std::error::Error + Send + Sync>>,
+}
+
+/// What an error says about the way to a broker.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Reach {
+    /// Nothing.
+    Unaffected,
+    /// The broker did not answer, or the connection broke.
+    Unreachable,
+    /// A connection could not be opened, and that was clear without a timeout.
+    Refused,
+    /// This client cannot use the broker at all, for example because its password is wrong.
+    Barred,
 }
 
 /// The result of a call of this crate, whose error is an [`Error`].
 pub type Result<T> = std::result::Result<T, Error>;
 
 impl Error {
+    /// Creates an error that the client has found. `UNAUTHENTICATED` is [final](Self::is_final) here: only a broker can
+    /// ask for a new login.
     pub(crate) fn new(code: ErrorCode, message: impl Into<String>) -> Self {
-        Self::from(flowstone_protocol::Error::new(code.to_protocol(), message))
+        let error = Self::from(flowstone_protocol::Error::new(code.to_protocol(), message));
+        if code == ErrorCode::Unauthenticated { error.into_final() } else { error }
     }
 
     /// Creates the error for a call that no broker answered. It is retriable and has the code `TIMED_OUT`.
     /// [`Error::is_unreachable`] returns true for it.
     pub(crate) fn unreachable(message: impl Into<String>) -> Self {
         let detail = flowstone_protocol::Error::new(flowstone_protocol::ErrorCode::TimedOut, message);
-        Self(Arc::new(Inner { detail, unreachable: true, source: None }))
+        Self(Arc::new(Inner { detail, reach: Reach::Unreachable, source: None }))
+    }
+
+    /// Creates the error for a connection to `server` that could not be opened.
+    pub(crate) fn cannot_reach(
+        server: &dyn fmt::Display,
+        cause: impl std::error::Error + Send + Sync + 'static,
+    ) -> Self {
+        let reason = innermost(&cause);
+        Self::unreachable(format!("cannot reach the broker at {server}: {reason}; is it running?")).caused_by(cause)
+    }
+
+    /// Creates the error for a task of the client that was cancelled or has panicked.
+    pub(crate) fn task_ended(error: tokio::task::JoinError) -> Self {
+        let code = if error.is_panic() { ErrorCode::Internal } else { ErrorCode::ShuttingDown };
+        Self::new(code, format!("a task of the client ended early: {error}"))
     }
 
     pub(crate) fn closed(what: &str) -> Self {
@@ -61,14 +92,24 @@ impl Error {
             Ok(own) => return *own,
             Err(other) => other,
         };
-        let outermost: &(dyn std::error::Error + 'static) = &*other;
-        let own =
-            std::iter::successors(Some(outermost), |&error| error.source()).find_map(|it| it.downcast_ref::<Self>());
+        let own = Self::find_in(&*other);
         let code = own.map_or(ErrorCode::Unspecified, Self::code);
         let mut detail = flowstone_protocol::Error::new(code.to_protocol(), other.to_string());
         detail.kind = own.map_or(ErrorKind::Fatal, Self::kind).to_protocol();
-        let unreachable = own.is_some_and(Self::is_unreachable);
-        Self(Arc::new(Inner { detail, unreachable, source: Some(Arc::from(other)) }))
+        let reach = own.map_or(Reach::Unaffected, |own| own.0.reach);
+        Self(Arc::new(Inner { detail, reach, source: Some(Arc::from(other)) }))
+    }
+
+    /// Returns the first error of this type among `outermost` and its sources.
+    pub(crate) fn find_in<'a>(outermost: &'a (dyn std::error::Error + 'static)) -> Option<&'a Self> {
+        std::iter::successors(Some(outermost), |&error| error.source()).find_map(|it| it.downcast_ref::<Self>())
+    }
+
+    /// Wraps the error in a gRPC status, from which [`Error::from_status`] returns it unchanged.
+    pub(crate) fn into_status(self) -> tonic::Status {
+        let mut status = tonic::Status::unknown(self.message());
+        status.set_source(Arc::new(self));
+        status
     }
 
     pub(crate) fn from_detail(detail: &pb::ErrorDetail) -> Self {
@@ -83,6 +124,9 @@ impl Error {
     /// Converts the gRPC status of a failed call to `server`. Uses the Flowstone error embedded in the status if there
     /// is one, and otherwise gRPC's own code and message.
     pub(crate) fn from_status(server: &dyn fmt::Display, status: tonic::Status) -> Self {
+        if let Some(own) = Self::find_in(&status) {
+            return own.clone();
+        }
         if let Some(error) = flowstone_protocol::Error::from_status(&status) {
             return Self::from(error);
         }
@@ -115,6 +159,21 @@ impl Error {
 
     pub(crate) fn caused_by(self, source: impl std::error::Error + Send + Sync + 'static) -> Self {
         self.edit(|inner| inner.source = Some(Arc::new(source)))
+    }
+
+    /// Appends a remark to the error's text.
+    pub(crate) fn adding(self, remark: &str) -> Self {
+        self.edit(|inner| inner.detail.message = format!("{} ({remark})", inner.detail.message))
+    }
+
+    /// Makes the error fatal and [final](Self::is_final).
+    pub(crate) fn into_final(self) -> Self {
+        self.edit(|inner| (inner.detail.kind, inner.reach) = (ErrorKind::Fatal.to_protocol(), Reach::Barred))
+    }
+
+    /// Marks the error as a [refusal](Self::is_refusal).
+    pub(crate) fn into_refusal(self) -> Self {
+        self.edit(|inner| inner.reach = Reach::Refused)
     }
 
     pub(crate) fn at_topic(self, topic: &str) -> Self {
@@ -170,12 +229,47 @@ impl Error {
 
     /// Returns whether no broker could be reached, or the connection to a broker broke.
     pub fn is_unreachable(&self) -> bool {
-        self.0.unreachable
+        matches!(self.0.reach, Reach::Unreachable | Reach::Refused)
+    }
+
+    /// Returns whether a connection could not be opened: it was refused, its TLS handshake failed, or the host is
+    /// unknown or unreachable. Returns false for timeouts and for errors on an established connection.
+    pub(crate) fn is_refusal(&self) -> bool {
+        if self.0.reach == Reach::Refused {
+            return true;
+        }
+        let mut source = std::error::Error::source(self);
+        while let Some(error) = source {
+            if let Some(error) = error.downcast_ref::<std::io::Error>() {
+                use std::io::ErrorKind::{AddrNotAvailable, ConnectionRefused, HostUnreachable, NetworkUnreachable};
+                return matches!(
+                    error.kind(),
+                    ConnectionRefused | HostUnreachable | NetworkUnreachable | AddrNotAvailable
+                );
+            }
+            // The connector's error type is private: a name that does not resolve has this text.
+            if error.to_string() == "dns error" {
+                return true;
+            }
+            source = error.source();
+        }
+        false
+    }
+
+    /// Returns whether the client's credentials, permissions or settings are the cause. A new stream would end with the
+    /// same error, so the program gets the error at once.
+    pub(crate) fn is_final(&self) -> bool {
+        self.0.reach == Reach::Barred || self.code() == ErrorCode::PermissionDenied && self.is_of_broker()
+    }
+
+    /// Returns whether the failed call is retriable, and may have been carried out nevertheless.
+    pub(crate) fn may_have_taken_effect(&self) -> bool {
+        self.is_retriable() && self.code() != ErrorCode::Unauthenticated
     }
 
     /// Returns whether a broker sent this error. Otherwise it comes from the transport or the client.
     pub(crate) fn is_of_broker(&self) -> bool {
-        !self.0.unreachable && self.0.source.is_none()
+        !self.is_unreachable() && self.0.source.is_none()
     }
 
     /// Returns whether the topic or partition of the call does not exist.
@@ -190,7 +284,7 @@ impl Error {
 }
 
 /// Returns the last error in a chain of sources.
-pub(crate) fn innermost<'a>(error: &'a (dyn std::error::Error + 'static)) -> &'a (dyn std::error::Error + 'static) {
+fn innermost<'a>(error: &'a (dyn std::error::Error + 'static)) -> &'a (dyn std::error::Error + 'static) {
     let mut reason = error;
     while let Some(source) = reason.source() {
         reason = source;
@@ -202,7 +296,7 @@ pub(crate) fn innermost<'a>(error: &'a (dyn std::error::Error + 'static)) -> &'a
 #[doc(hidden)]
 impl From<flowstone_protocol::Error> for Error {
     fn from(detail: flowstone_protocol::Error) -> Self {
-        Self(Arc::new(Inner { detail, unreachable: false, source: None }))
+        Self(Arc::new(Inner { detail, reach: Reach::Unaffected, source: None }))
     }
 }
 

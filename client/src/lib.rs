@@ -46,6 +46,8 @@
 //!   member that lost a partition cannot reset the group's position.
 //! - Records and consumed offsets of a [`Transaction`] are committed together or not at all, even if a process crashes.
 //! - The client retries brokers that are down and follows leaders that move. The program sees only a delay.
+//! - With [`Tls`] and a [`Login`], the client logs in at each broker and renews its logins. The program notices only
+//!   credentials that are refused.
 //! - Every [`Error`] states what the caller may do ([`Error::kind`]), what happened ([`Error::code`]), and a text with
 //!   the remedy.
 //!
@@ -66,6 +68,8 @@
 //!   assignment is a state machine (`group/membership.rs`). State shared with the program is behind one short lock
 //!   (`group/shared.rs`). The task runs the stream (`group/session.rs`).
 //! - A transactional producer (`transaction.rs`) is a producer whose identity changes with every transaction.
+//! - Every call passes through `connection/channel.rs`, which adds the token and repeats a call whose token was
+//!   refused.
 //!
 //! With the feature `testkit`, `testkit::TestBroker` runs a broker inside your tests.
 
@@ -82,13 +86,17 @@ pub mod consumer;
 mod coordinator;
 pub mod error;
 pub mod group;
+mod login;
 mod metadata;
 mod offsets;
 pub mod producer;
 mod record;
 mod retry;
+mod secret;
+pub mod security;
 #[cfg(feature = "testkit")]
 pub mod testkit;
+mod tls;
 pub mod transaction;
 mod waiting;
 mod wire;
@@ -110,8 +118,12 @@ pub use consumer::{
 };
 pub use error::{Error, ErrorCode, ErrorKind, Result};
 pub use group::{Assignor, GroupBuilder, GroupConsumer, GroupEvent, GroupEvents, Revocation};
+pub use login::Login;
 pub use producer::{Ack, Acks, Partitioner, Producer, ProducerBuilder, ProducerStats};
 pub use record::{Payload, Record, RecordMetadata};
+pub use secret::Secret;
+pub use security::Security;
+pub use tls::Tls;
 pub use transaction::{BodyError, Transaction, TransactionalBuilder, TransactionalProducer};
 pub use waiting::{Wait, WaitFor};
 
@@ -119,4 +131,9 @@ pub use waiting::{Wait, WaitFor};
 /// consistent whenever a panic is possible.
 fn locked<T>(mutex: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+}
+
+/// Runs `work` on Tokio's blocking pool, so that reading files and hashing passwords do not delay other tasks.
+async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T> {
+    tokio::task::spawn_blocking(work).await.map_err(Error::task_ended)
 }

@@ -163,6 +163,9 @@ async fn look_up(
         }
         for (leader, numbers) in calls {
             let address = leader.and_then(|leader| cluster.snapshot().address(leader).cloned());
+            if let Some(address) = &address {
+                cluster.check_reachable(address).await?;
+            }
             let mut request = call.clone();
             for &number in &numbers {
                 let (name, partition, at) = queries[number];

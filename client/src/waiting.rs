@@ -12,6 +12,7 @@ use tokio::time::Instant;
 
 use crate::error::{Error, ErrorCode};
 use crate::locked;
+use crate::security::QuotaKind;
 
 /// How long an operation may be blocked before the application is told what it is waiting for.
 const SILENCE_MAX: Duration = Duration::from_secs(1);
@@ -22,6 +23,8 @@ const REPEAT_EVERY: Duration = Duration::from_secs(60);
 /// Maximum number of recent "waiting for" messages remembered to suppress duplicates. At the limit, new messages are
 /// suppressed too.
 const REPORTS_MAX: usize = 256;
+/// Pauses that quotas impose are added up while they follow each other within this time.
+const PAUSES_ADDED_WITHIN: Duration = Duration::from_secs(5);
 
 /// Notice that the client has been blocked for at least one second, and on what. Its [`Display`](fmt::Display) form is
 /// a human-readable sentence without a full stop:
@@ -107,6 +110,14 @@ pub enum WaitFor {
         /// Size of the whole buffer, in bytes.
         buffer_bytes: usize,
     },
+    /// A broker slows down a producer or consumer, because its user or its IP address has reached a quota.
+    #[non_exhaustive]
+    Quota {
+        /// `HOST:PORT` of the broker.
+        address: String,
+        /// The limit on the stream's bytes. A broker does not tell whether that or the limit on requests was reached.
+        kind: QuotaKind,
+    },
 }
 
 impl fmt::Display for WaitFor {
@@ -131,6 +142,10 @@ impl fmt::Display for WaitFor {
             Self::BufferSpace { buffer_bytes } => {
                 write!(f, "free space in the producer's buffer of {buffer_bytes} bytes")
             }
+            Self::Quota { address, kind } => write!(
+                f,
+                "the quota `{kind}` or `requests` at the broker at {address}: `flowstone quota list` shows the limits"
+            ),
         }
     }
 }
@@ -176,6 +191,8 @@ pub(crate) struct Waits {
 #[derive(Debug, Default)]
 struct Noted {
     entries: HashMap<u64, Entry>,
+    /// Pauses that brokers have reported for quotas: their sum, and when the last one was reported.
+    pauses: HashMap<WaitFor, (Duration, Instant)>,
     next_id: u64,
     /// Whether the background task that reports long waits to the application is running.
     is_watched: bool,
@@ -215,13 +232,29 @@ impl Waits {
         Waiting { waits: self.clone(), id: None, since: None }
     }
 
+    /// Records that the broker at `address` has paused a stream for `throttled_ms`, because of a quota. The pauses are
+    /// reported when they add up to a second.
+    pub(crate) fn throttled(self: &Arc<Self>, address: &impl fmt::Display, kind: QuotaKind, throttled_ms: u32) {
+        let (mut noted, now) = (locked(&self.noted), Instant::now());
+        let what = WaitFor::Quota { address: address.to_string(), kind };
+        let (sum, last) = noted.pauses.entry(what).or_insert((Duration::ZERO, now));
+        (*sum, *last) = (*sum + Duration::from_millis(throttled_ms.into()), now);
+        self.start_watching(&mut noted);
+    }
+
+    fn start_watching(self: &Arc<Self>, noted: &mut Noted) {
+        if !std::mem::replace(&mut noted.is_watched, true) {
+            self.runtime.spawn(self.clone().watch());
+        }
+    }
+
     /// Periodically reports operations that have been blocked for at least a second. Returns when none is blocked.
     async fn watch(self: Arc<Self>) {
         loop {
             tokio::time::sleep(LOOK_EVERY).await;
             let due = {
                 let mut noted = locked(&self.noted);
-                if noted.entries.is_empty() {
+                if noted.entries.is_empty() && noted.pauses.is_empty() {
                     noted.is_watched = false;
                     return;
                 }
@@ -249,6 +282,12 @@ impl Noted {
             .filter(|entry| entry.set_aside.is_none_or(|since| lasted(since) < SILENCE_MAX))
             .map(|entry| Wait { what: entry.what.clone(), cause: entry.cause.clone(), elapsed: lasted(entry.since) })
             .collect();
+        self.pauses.retain(|what, (sum, last)| {
+            if *sum >= SILENCE_MAX {
+                due.push(Wait { what: what.clone(), cause: None, elapsed: *sum });
+            }
+            *sum < SILENCE_MAX && lasted(*last) < PAUSES_ADDED_WITHIN
+        });
         due.sort_by_key(|wait| std::cmp::Reverse(wait.elapsed));
         due.retain(|wait| {
             let sentence = wait.to_string();
@@ -286,9 +325,7 @@ impl Waiting {
                 self.id = Some(id);
             }
         }
-        if !std::mem::replace(&mut noted.is_watched, true) {
-            self.waits.runtime.spawn(self.waits.clone().watch());
-        }
+        self.waits.start_watching(&mut noted);
     }
 
     /// Records that the operation is waiting to retry after `error`. It is reported as waiting for `what`, or for a

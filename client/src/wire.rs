@@ -22,9 +22,9 @@ use futures::{Stream, StreamExt};
 use http_body::{Body as _, Frame};
 use prost::Message;
 use tonic::body::Body;
-use tonic::client::GrpcService;
-use tonic::transport::Channel;
 use tonic::{Code, Status};
+
+use crate::connection::BrokerChannel;
 
 /// Size of the prefix of each gRPC message: compression flag and length.
 const PREFIX_BYTES: usize = 5;
@@ -128,7 +128,7 @@ impl<S: Stream<Item = Outgoing> + Unpin> http_body::Body for RequestBody<S> {
 
 /// Starts a gRPC call with a stream of messages in each direction.
 pub(crate) async fn open<S>(
-    mut channel: Channel,
+    channel: BrokerChannel,
     path: &'static str,
     messages: S,
     message_bytes_max: usize,
@@ -136,17 +136,13 @@ pub(crate) async fn open<S>(
 where
     S: Stream<Item = Outgoing> + Send + Unpin + 'static,
 {
-    let unavailable = |error: tonic::transport::Error| Status::from_error(Box::new(error));
-    std::future::poll_fn(|context| GrpcService::<Body>::poll_ready(&mut channel, context))
-        .await
-        .map_err(unavailable)?;
     let request = http::Request::post(path)
         .version(http::Version::HTTP_2)
         .header(http::header::CONTENT_TYPE, "application/grpc")
         .header(http::header::TE, "trailers")
         .body(Body::new(RequestBody { messages: messages.fuse(), payload: None }))
         .map_err(|error| Status::internal(error.to_string()))?;
-    let response = GrpcService::<Body>::call(&mut channel, request).await.map_err(unavailable)?;
+    let response = channel.send(request).await?;
     if response.status() != http::StatusCode::OK {
         return Err(Status::unavailable(format!("the server answered HTTP status {}", response.status())));
     }
@@ -163,7 +159,7 @@ pub(crate) struct Incoming {
     chunks: Chunks,
     message_bytes_max: usize,
     /// Held so that the connection stays open: it closes when its last handle is dropped.
-    _channel: Channel,
+    _channel: BrokerChannel,
 }
 
 impl Incoming {

@@ -7,10 +7,11 @@ mod support;
 
 use std::time::Duration;
 
+use flowstone_client::security::{Acl, Operation, QuotaKind, Resource};
 use flowstone_client::testkit::TestBroker;
 use flowstone_client::{
-    AlterTopic, Client, Compression, Consumer, GroupConsumer, GroupEvent, NewTopic, OffsetSpec, Producer, Record,
-    RecordBatch, StartAt, TransactionalProducer,
+    AlterTopic, Client, Compression, Consumer, GroupConsumer, GroupEvent, Login, NewTopic, OffsetSpec, Producer,
+    Record, RecordBatch, Secret, StartAt, Tls, TransactionalProducer,
 };
 use serde::{Deserialize, Serialize};
 use support::within;
@@ -39,6 +40,23 @@ async fn connecting(servers: &str) -> Result<Client> {
         .connect()
         .await?;
     Ok(client)
+}
+
+async fn logging_in() -> Result<Client> {
+    let client = Client::builder("b1.example.com:7070")
+        .tls(Tls::ca("ca.crt"))
+        .login(Login::password("billing", Secret::file("/run/secrets/billing")))
+        .connect()
+        .await?;
+    Ok(client)
+}
+
+async fn securing(client: &Client) -> Result {
+    let security = client.security();
+    security.create_user("billing", &Secret::file("billing.password")).await?;
+    security.add_acls([Acl::allow("billing", Operation::Write, Resource::topic("orders-")).prefix()]).await?;
+    security.set_quotas("billing", [(QuotaKind::BytesIn, 10_000_000)]).await?;
+    Ok(())
 }
 
 async fn sending(client: &Client, orders: &[Order]) -> Result {
@@ -234,12 +252,13 @@ async fn documented_examples_run_against_a_broker() {
     .await;
 }
 
-/// Examples that need a signal or several brokers, or that never end. They are compiled but not run.
+/// Examples that need a signal, files or several brokers, or that never end. They are compiled but not run.
 #[expect(dead_code, reason = "compiled, never run")]
 async fn not_run(client: Client, group: GroupConsumer, _: TransactionalProducer) -> Result {
     reading(&client).await?;
     events(&group).await?;
     ending(&client).await?;
+    securing(&logging_in().await?).await?;
     operating(&client).await
 }
 

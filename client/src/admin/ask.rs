@@ -29,7 +29,7 @@ pub struct BrokerAnswer {
 
 impl Admin {
     /// Asks the broker at `address` (`HOST:PORT`) to describe the cluster. Uses a new connection, and never falls back
-    /// to another broker.
+    /// to another broker. A client of a local socket uses the network for this call.
     ///
     /// All other calls use any broker that answers. This call shows whether an address leads to the expected broker and
     /// cluster. It also works on a client made by [`connect_lazy`](crate::ClientBuilder::connect_lazy).
@@ -38,10 +38,10 @@ impl Admin {
     /// `INVALID_REQUEST` for an address that is not `HOST:PORT`; an [unreachable](Error::is_unreachable) error if there
     /// is no answer within the client's request timeout; `LEADER_NOT_READY` from a broker that is starting.
     pub async fn ask_broker(&self, address: &str) -> Result<BrokerAnswer> {
-        let address = ServerAddress::parse(address)?;
+        let address = ServerAddress::parse_given(address)?;
         let request_timeout = self.cluster.request_timeout();
         let asked = async {
-            let channel = self.cluster.settings().connect(&address).await?;
+            let channel = self.cluster.settings().direct_to(&address).connect(&address).await?;
             let mut admin = AdminClient::new(channel);
             let began = Instant::now();
             let answer = admin.describe_cluster(pb::DescribeClusterRequest {}).await;

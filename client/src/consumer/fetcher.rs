@@ -67,6 +67,14 @@ impl BrokerStream {
         self.trouble.as_ref()
     }
 
+    /// Returns the address of the broker; `None` if no stream is open.
+    pub(crate) fn address(&self) -> Option<&ServerAddress> {
+        match &self.state {
+            StreamState::Open(open) => Some(&open.address),
+            _ => None,
+        }
+    }
+
     pub(crate) fn is_open(&self) -> bool {
         matches!(self.state, StreamState::Open(_))
     }

@@ -11,9 +11,9 @@ use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, Stream, StreamExt};
 use tokio::sync::mpsc;
-use tonic::transport::Channel;
 
 use crate::address::ServerAddress;
+use crate::connection::BrokerChannel;
 use crate::consumer::{Isolation, StartAt};
 use crate::coordinator::Coordinator;
 use crate::error::{Error, ErrorCode, Result};
@@ -140,7 +140,7 @@ impl Session {
     async fn open(
         &self,
         address: &ServerAddress,
-        mut client: GroupsClient<Channel>,
+        mut client: GroupsClient<BrokerChannel>,
     ) -> Result<(tonic::Streaming<pb::SessionResponse>, mpsc::UnboundedSender<pb::SessionRequest>)> {
         // The shared state limits how many requests it queues while there is a stream; see `MemberState::outgoing`.
         let (outbound, requests) = mpsc::unbounded_channel();

@@ -613,7 +613,23 @@ impl PartitionBatches {
     /// Fails all batches that are older than the delivery timeout.
     pub(crate) fn expire(&mut self, now: Instant) -> Ended {
         let timeout = self.settings.delivery_timeout;
-        let late = |batch: &Batch| now.saturating_duration_since(batch.created) >= timeout;
+        self.give_up(|batch| now.saturating_duration_since(batch.created) >= timeout, Self::timed_out)
+    }
+
+    /// Fails all batches with `error`, because the client is not admitted to the leader. Later records are accepted.
+    pub(crate) fn refuse(&mut self, error: &Error) -> Ended {
+        let refused = |this: &Self, maybe_stored: bool| match maybe_stored {
+            true => {
+                error.clone().adding("the record was sent before and may be stored").at(&this.topic, this.partition)
+            }
+            false => error.clone().at(&this.topic, this.partition),
+        };
+        self.give_up(|_| true, refused)
+    }
+
+    /// Fails the oldest batches while they are `late`. `failure` returns the error, given whether a batch may be
+    /// stored.
+    fn give_up(&mut self, late: impl Fn(&Batch) -> bool, failure: impl Fn(&Self, bool) -> Error) -> Ended {
         let mut ended = Vec::new();
         // Batches are in order of age, so the search stops at the first batch that is not too old.
         while let Some(front) = self.sent.front().filter(|front| late(&front.batch)) {
@@ -621,15 +637,15 @@ impl PartitionBatches {
             self.renew |= self.settings.idempotent;
             let unanswered = front.state != SentState::Unsent || front.maybe_stored;
             self.known |= unanswered;
-            let error = self.timed_out(unanswered);
+            let error = failure(self, unanswered);
             ended.extend(self.end(0, Outcome::Failed(error)));
         }
         while self.ready.front().is_some_and(|front| late(&front.batch)) {
-            let error = self.timed_out(false);
+            let error = failure(self, false);
             ended.extend(self.ready.pop_front().map(|unbuilt| (unbuilt.unsent(), Outcome::Failed(error))));
         }
         if self.open.as_ref().is_some_and(|open| late(&open.batch)) {
-            let error = self.timed_out(false);
+            let error = failure(self, false);
             ended.extend(self.open.take().map(|unbuilt| (unbuilt.unsent(), Outcome::Failed(error))));
         }
         ended
@@ -1017,6 +1033,21 @@ mod tests {
             assert_eq!(bench.outcome(delivery), Some(Err(ErrorCode::TimedOut)));
         }
         assert!(bench.batches.is_idle());
+    }
+
+    #[test]
+    fn refusal_says_which_batches_may_be_stored_and_later_batches_get_a_new_epoch() {
+        let mut bench = Bench::new(settings());
+        bench.add_batches(1);
+        bench.run();
+        bench.batches.connection_lost(None);
+        bench.add(100);
+        let ended = bench.batches.refuse(&Error::new(ErrorCode::Unauthenticated, "told so"));
+        let warned: Vec<_> =
+            ended.iter().map(|(_, outcome)| format!("{outcome:?}").contains("may be stored")).collect();
+        assert_eq!(warned, [true, false]);
+        bench.add_batches(1);
+        assert_eq!(sequences(&bench.run()), [(1, 0)]);
     }
 
     #[test]

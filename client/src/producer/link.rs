@@ -5,6 +5,7 @@ use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use flowstone_protocol::pb;
@@ -59,6 +60,8 @@ struct LinkState {
     /// Id of the last request at the previous check for stalled requests. A request up to this id that is still pending
     /// has been unanswered for a whole check interval.
     looked_at: u64,
+    /// Time until which a quota explains missing answers; `None` if the broker has not throttled this stream.
+    throttled_until: Option<Instant>,
 }
 
 /// A produce request queued for a broker. The number of queued requests is bounded by the in-flight limit per partition
@@ -142,11 +145,21 @@ impl Link {
         locked(&self.state).pending.remove(&request_id)
     }
 
-    /// Returns the partitions with a request that has been unanswered since the previous call of this function.
+    /// Records that a quota has paused the stream for `throttled_ms`. The next pause is probably about as long.
+    pub(super) fn throttled(&self, throttled_ms: u32) {
+        let expected = 2 * Duration::from_millis(throttled_ms.into()) + Duration::from_secs(1);
+        locked(&self.state).throttled_until = Some(Instant::now() + expected);
+    }
+
+    /// Returns the partitions with a request that has been unanswered since the previous call of this function. A
+    /// throttled stream has no such partitions.
     pub(super) fn stalled_partitions(&self) -> Vec<Arc<PartitionQueue>> {
         let mut state = locked(&self.state);
         let before = state.looked_at;
         state.looked_at = state.last_request;
+        if state.throttled_until.is_some_and(|until| Instant::now() < until) {
+            return Vec::new();
+        }
         let mut queues: Vec<Arc<PartitionQueue>> = Vec::new();
         for (_, queue) in state.pending.iter().filter(|(request_id, _)| **request_id <= before) {
             if !queues.iter().any(|known| Arc::ptr_eq(known, queue)) {
@@ -175,6 +188,7 @@ impl Link {
     pub(super) fn down(&self) -> Vec<Arc<PartitionQueue>> {
         let mut state = locked(&self.state);
         state.outbound = None;
+        state.throttled_until = None;
         let mut queues: Vec<Arc<PartitionQueue>> = Vec::new();
         for (_, queue) in state.pending.drain() {
             if !queues.iter().any(|known| Arc::ptr_eq(known, &queue)) {

@@ -28,6 +28,7 @@ use crate::producer::partitioner::{Partitioner, StickyPartition};
 use crate::producer::timers::Timers;
 use crate::record::{Record, unix_millis};
 use crate::retry::{Backoff, BackoffPolicy};
+use crate::security::QuotaKind;
 use crate::waiting::{WaitFor, Waiting};
 use crate::wire;
 
@@ -788,6 +789,11 @@ async fn renew_producer_id(core: Arc<ProducerCore>, queue: Arc<PartitionQueue>) 
                 state.asking_for_id = false;
                 break;
             }
+            Err(error) if error.is_final() => {
+                core.end_batches(&queue, |batches| batches.refuse(&error));
+                locked(&queue.state).asking_for_id = false;
+                break;
+            }
             Err(error) => locked(&queue.state).batches.set_trouble(error),
         }
         tokio::select! {
@@ -861,6 +867,12 @@ async fn run_link(core: Arc<ProducerCore>, link: Arc<Link>) {
                 if !state.batches.is_idle() {
                     core.cluster.mark_stale(&queue.topic);
                 }
+                if error.is_final() && state.link.as_ref().is_some_and(|known| Arc::ptr_eq(known, &link)) {
+                    let ended = state.batches.refuse(&error);
+                    core.note_failures(&ended);
+                    drop(state);
+                    core.finish(ended);
+                }
             }
             tokio::select! {
                 () = tokio::time::sleep(backoff.failed()) => {}
@@ -883,19 +895,33 @@ async fn serve_link(core: &Arc<ProducerCore>, link: &Arc<Link>, answered: &mut b
         Err(error) => return error,
     };
     let (sender, receiver) = mpsc::unbounded_channel();
-    // Batches can follow the call's headers at once, without waiting for the broker to accept the call.
-    link.up(sender);
-    core.dispatch_link(link);
+    let mut sender = Some(sender);
+    let mut start_sending = || {
+        if let Some(sender) = sender.take() {
+            link.up(sender);
+            core.dispatch_link(link);
+        }
+    };
+    // Batches can follow the call's headers at once, unless the broker may refuse the client's credentials. With
+    // `acks=none` the batches of a refused call would be lost without an error.
+    if settings.access.is_plain() {
+        start_sending();
+    }
     let outbound = OutboundStream(receiver);
     let call = wire::open(channel, "/flowstone.v1.Log/Produce", outbound, settings.message_bytes_max).await;
     let mut answers = match call {
         Ok(answers) => answers,
         Err(status) => return Error::from_status(&address, status),
     };
+    start_sending();
     loop {
         match answers.message::<pb::ProduceResponse>().await {
             Some(Ok(response)) => {
                 *answered = true;
+                if response.throttled_ms > 0 {
+                    link.throttled(response.throttled_ms);
+                    core.cluster.waits().throttled(&address, QuotaKind::BytesIn, response.throttled_ms);
+                }
                 core.answered(link, response);
             }
             Some(Err(status)) => return Error::from_status(&address, status),

@@ -635,6 +635,7 @@ impl Log for Service {
                 (verdict, own.discard)
             };
             let told = |answer: Result<i64, Error>| pb::ProduceResponse {
+                throttled_ms: 0,
                 results: vec![pb::ProduceResult {
                     request_id: request.request_id,
                     base_offset: *answer.as_ref().unwrap_or(&-1),
@@ -1002,6 +1003,7 @@ impl Admin for Service {
                 controller_id: state.controller,
                 brokers: metadata.brokers,
                 recoveries: state.recoveries.clone(),
+                broker_id: self.id,
                 ..Default::default()
             })
         })

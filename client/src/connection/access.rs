@@ -1,0 +1,68 @@
+//! How a client reaches its brokers and proves who it is: the local socket, TLS and the login.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::handshake::TlsConnections;
+use super::socket::LocalSocket;
+use crate::address::ServerAddress;
+use crate::error::{Error, ErrorCode, Result};
+use crate::login::{Credentials, Login};
+use crate::tls::Tls;
+
+/// The security settings of one client, with the state that all its connections share.
+#[derive(Clone, Debug)]
+pub(crate) struct Access {
+    /// If this is set, connections lead to the socket, without TLS and without a login.
+    pub(super) socket: Option<Arc<LocalSocket>>,
+    pub(super) tls: Option<Arc<TlsConnections>>,
+    pub(super) credentials: Option<Arc<Credentials>>,
+}
+
+impl Access {
+    /// Checks the settings and reads their files, on the calling thread.
+    ///
+    /// # Errors
+    /// `INVALID_REQUEST` for an unusable file, or as [`Self::check_private`].
+    pub(crate) fn new(
+        bootstrap: &[ServerAddress],
+        tls: Option<Tls>,
+        login: Option<Login>,
+        connect_timeout: Duration,
+    ) -> Result<Self> {
+        let access = Self {
+            socket: bootstrap.iter().find_map(LocalSocket::at),
+            tls: tls.map(|tls| TlsConnections::new(tls, bootstrap, connect_timeout)).transpose()?.map(Arc::new),
+            credentials: login.map(Credentials::new).transpose()?.map(Arc::new),
+        };
+        if !access.is_local() {
+            bootstrap.iter().try_for_each(|address| access.check_private(address))?;
+        }
+        Ok(access)
+    }
+
+    /// Returns whether the client uses a local socket.
+    pub(crate) fn is_local(&self) -> bool {
+        self.socket.is_some()
+    }
+
+    /// Returns whether the client uses plain TCP without a login.
+    pub(crate) fn is_plain(&self) -> bool {
+        self.socket.is_none() && self.tls.is_none() && self.credentials.is_none()
+    }
+
+    /// Checks that the client's credentials cannot be read on their way to `address`.
+    ///
+    /// # Errors
+    /// `INVALID_REQUEST` if the client has a login but no TLS, and `address` is not on loopback.
+    pub(super) fn check_private(&self, address: &ServerAddress) -> Result<()> {
+        if self.credentials.is_none() || self.tls.is_some() || address.is_loopback() {
+            return Ok(());
+        }
+        let message = format!(
+            "a login at {address} needs TLS, because that is not a loopback address; turn on TLS with the file of the \
+             cluster's CA"
+        );
+        Err(Error::new(ErrorCode::InvalidRequest, message).into_final())
+    }
+}

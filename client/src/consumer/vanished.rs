@@ -1,0 +1,67 @@
+//! Finds out why a topic has vanished from the client's metadata: it was deleted, or the client may no longer see it.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use bytes::Bytes;
+use futures::StreamExt;
+use futures::future::BoxFuture;
+use futures::stream::FuturesUnordered;
+
+use super::Consumer;
+use super::partition::Fetching;
+use crate::error::{Error, ErrorCode};
+
+/// The vanished topics about which a consumer is asking the brokers.
+#[derive(Default)]
+pub(super) struct VanishedTopics {
+    /// Indexes of the partitions that wait for an answer, by topic id.
+    waiting: HashMap<Bytes, Vec<usize>>,
+    /// Each future returns a topic id, and the broker's denial if there is one.
+    asking: FuturesUnordered<BoxFuture<'static, (Bytes, Option<Error>)>>,
+}
+
+impl VanishedTopics {
+    pub(super) fn is_empty(&self) -> bool {
+        self.waiting.is_empty()
+    }
+}
+
+impl Consumer {
+    /// Stops fetching the partition at `index`, whose topic has vanished, and asks for the topic by name.
+    pub(super) fn vanished(&mut self, index: usize) {
+        self.unset(index);
+        let partition = &mut self.partitions[index];
+        // A partition of a consumer group waits as if it had no leader, until the group removes it or the topic is
+        // known again.
+        partition.state = if self.of_group { Fetching::Unset } else { Fetching::Stopped };
+        let waiting = self.vanished.waiting.entry(partition.topic_id.clone()).or_insert_with_key(|id| {
+            let (cluster, name, id) = (Arc::clone(&self.settings.cluster), partition.topic.clone(), id.clone());
+            self.vanished
+                .asking
+                .push(Box::pin(async move { (id, cluster.topic(&name).await.err().filter(Error::is_final)) }));
+            Vec::new()
+        });
+        if !waiting.contains(&index) {
+            waiting.push(index);
+        }
+    }
+
+    /// Reports the errors of the partitions whose topic the brokers have answered for.
+    pub(super) fn poll_vanished(&mut self, context: &mut Context<'_>) {
+        while let Poll::Ready(Some((id, denial))) = self.vanished.asking.poll_next_unpin(context) {
+            let deleted = || Error::new(ErrorCode::UnknownTopic, "the topic was deleted");
+            let waiting = self.vanished.waiting.remove(&id).unwrap_or_default();
+            let Some(error) = denial.or_else(|| (!self.of_group).then(deleted)) else { continue };
+            for index in waiting {
+                // A group may have removed the partition meanwhile, or a fetch may have failed first.
+                let partition = &self.partitions[index];
+                let has_ended = matches!(partition.state, Fetching::Gone | Fetching::Stopped);
+                if partition.topic_id == id && !(self.of_group && has_ended) {
+                    self.stop(index, error.clone());
+                }
+            }
+        }
+    }
+}

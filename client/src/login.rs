@@ -1,0 +1,252 @@
+//! The client's user, and the tokens that prove it to the brokers.
+
+mod scram;
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use flowstone_security::scram::Hash;
+use http::HeaderValue;
+use tokio::time::Instant;
+use tonic::transport::Channel;
+
+use crate::address::ServerAddress;
+use crate::error::{Error, ErrorCode, Result};
+use crate::locked;
+use crate::secret::{Secret, SecretText};
+use scram::ScramUser;
+
+/// Age at which the token of a login is replaced. Brokers accept it for twice as long.
+const TOKEN_RENEWED_AFTER: Duration = Duration::from_secs(15 * 60);
+/// Age at which a JWT is read from its file again, so that a new JWT is used before the old one expires.
+const JWT_READ_AFTER: Duration = Duration::from_secs(10);
+/// How long a refused password is not tried again. Brokers delay the logins of a user with many failures.
+const REFUSAL_KEPT: Duration = Duration::from_secs(1);
+/// How long a call waits for another login with a refused password, before it fails with the earlier refusal.
+const RETRY_WAIT_MAX: Duration = Duration::from_secs(2);
+/// Time limit of one login. It exceeds the longest delay that brokers add after failures.
+const LOGIN_MAX: Duration = Duration::from_secs(30);
+
+/// How a client proves who it is; see [`ClientBuilder::login`](crate::ClientBuilder::login). A client with a
+/// [certificate](crate::Tls::with_certificate) needs no login.
+#[derive(Clone, Debug)]
+pub struct Login {
+    /// `None` if the secret is a JWT.
+    user: Option<String>,
+    secret: Secret,
+    hash: Hash,
+}
+
+impl Login {
+    /// Logs in with a password, by SCRAM-SHA-256. The password is never sent, and each broker must prove that it knows
+    /// the user.
+    pub fn password(user: impl Into<String>, password: Secret) -> Self {
+        Self { user: Some(user.into()), secret: password, hash: Hash::Sha256 }
+    }
+
+    /// Sends a JWT of the cluster's OIDC provider with each call.
+    ///
+    /// JWTs expire, so give a [`Secret::file`] that another program keeps up to date. The client reads it again after
+    /// ten seconds, and whenever a broker refuses the JWT.
+    pub fn token(jwt: Secret) -> Self {
+        Self { user: None, secret: jwt, hash: Hash::Sha256 }
+    }
+
+    /// Uses SCRAM-SHA-512 for the password. Only a user that Kafka's tools created with that mechanism alone needs
+    /// this.
+    #[must_use]
+    pub fn scram_sha_512(mut self) -> Self {
+        self.hash = Hash::Sha512;
+        self
+    }
+}
+
+/// The secret of one client, and its current tokens.
+#[derive(Debug)]
+pub(crate) struct Credentials {
+    secret: Secret,
+    /// `None` if the secret is a JWT.
+    user: Option<Arc<ScramUser>>,
+    /// One entry per broker, because a restart of a broker ends its tokens. Locked only briefly.
+    brokers: Mutex<HashMap<ServerAddress, Arc<BrokerLogin>>>,
+}
+
+#[derive(Debug, Default)]
+struct BrokerLogin {
+    /// Locked only briefly.
+    last: Mutex<LastLogin>,
+    /// Held during a login, so that concurrent calls share one.
+    turn: Arc<tokio::sync::Mutex<()>>,
+}
+
+/// Result of the last login at one broker.
+#[derive(Debug, Default)]
+enum LastLogin {
+    #[default]
+    Unknown,
+    Accepted {
+        /// Value of the `authorization` header.
+        token: HeaderValue,
+        renew_at: Instant,
+    },
+    Refused {
+        password: SecretText,
+        error: Error,
+        at: Instant,
+    },
+}
+
+impl Credentials {
+    /// Prepares `login`, and reads its secret on the calling thread.
+    ///
+    /// # Errors
+    /// `INVALID_REQUEST` if the secret cannot be read, or if it or the user's name is empty.
+    pub(crate) fn new(login: Login) -> Result<Self> {
+        let text = login.secret.text_blocking()?;
+        if text.expose().is_empty() || login.user.as_deref() == Some("") {
+            let message = "the login has an empty user name, password or token; fill it in";
+            return Err(Error::new(ErrorCode::InvalidRequest, message));
+        }
+        if login.user.is_none() {
+            bearer(text.expose())?;
+        }
+        let user = login.user.map(|name| Arc::new(ScramUser::new(name, login.hash)));
+        Ok(Self { secret: login.secret, user, brokers: Mutex::default() })
+    }
+
+    pub(crate) fn is_jwt(&self) -> bool {
+        self.user.is_none()
+    }
+
+    /// Returns the `authorization` header for the broker at `address`. Logs in over `channel` if necessary.
+    ///
+    /// # Errors
+    /// A [final](Error::is_final) `UNAUTHENTICATED` if the login is refused.
+    pub(crate) async fn token(&self, address: &ServerAddress, channel: &Channel) -> Result<HeaderValue> {
+        let broker = self.broker(address);
+        if let Some(token) = broker.token() {
+            return Ok(token);
+        }
+        let secret = self.secret.text().await?;
+        let Some(user) = self.user.clone() else {
+            return Ok(broker.accept(bearer(secret.expose())?, JWT_READ_AFTER));
+        };
+        let earlier = broker.refusal(&secret, Duration::MAX);
+        let login = broker.log_in(user, secret, address.clone(), channel.clone());
+        match earlier {
+            Some(refusal) => tokio::time::timeout(RETRY_WAIT_MAX, login).await.unwrap_or(Err(refusal)),
+            None => login.await,
+        }
+    }
+
+    /// Drops a token that the broker at `address` has refused, unless another call has replaced it already.
+    pub(crate) fn forget(&self, address: &ServerAddress, refused: &HeaderValue) {
+        let broker = self.broker(address);
+        let mut last = locked(&broker.last);
+        if matches!(&*last, LastLogin::Accepted { token, .. } if token == refused) {
+            *last = LastLogin::Unknown;
+        }
+    }
+
+    fn broker(&self, address: &ServerAddress) -> Arc<BrokerLogin> {
+        locked(&self.brokers).entry(address.clone()).or_default().clone()
+    }
+}
+
+impl BrokerLogin {
+    /// Returns the token; `None` if there is none, or if it is due for renewal.
+    fn token(&self) -> Option<HeaderValue> {
+        match &*locked(&self.last) {
+            LastLogin::Accepted { token, renew_at } if Instant::now() < *renew_at => Some(token.clone()),
+            _ => None,
+        }
+    }
+
+    fn accept(&self, token: HeaderValue, keep: Duration) -> HeaderValue {
+        *locked(&self.last) = LastLogin::Accepted { token: token.clone(), renew_at: Instant::now() + keep };
+        token
+    }
+
+    /// Returns the error of the last login, if the broker refused this same password less than `within` ago.
+    fn refusal(&self, current: &SecretText, within: Duration) -> Option<Error> {
+        match &*locked(&self.last) {
+            LastLogin::Refused { password, error, at } if password.expose() == current.expose() => {
+                (at.elapsed() < within).then(|| error.clone())
+            }
+            _ => None,
+        }
+    }
+
+    /// Logs in, or returns the result of a login that another call has just made.
+    async fn log_in(
+        self: Arc<Self>,
+        user: Arc<ScramUser>,
+        password: SecretText,
+        address: ServerAddress,
+        channel: Channel,
+    ) -> Result<HeaderValue> {
+        let turn = self.turn.clone().lock_owned().await;
+        if let Some(token) = self.token() {
+            return Ok(token);
+        }
+        if let Some(refusal) = self.refusal(&password, REFUSAL_KEPT) {
+            return Err(refusal);
+        }
+        // The login has its own task. A login that takes longer than one attempt of a call then serves the next
+        // attempt.
+        let login = tokio::spawn(async move {
+            let _turn = turn;
+            let late =
+                || Error::unreachable(format!("the broker at {address} did not finish the login in {LOGIN_MAX:?}"));
+            let login = tokio::time::timeout(LOGIN_MAX, user.log_in(&password, &address, channel)).await;
+            match login.map_err(|_| late())? {
+                Ok(token) => Ok(self.accept(bearer(&token)?, TOKEN_RENEWED_AFTER)),
+                Err(error) if error.is_final() => {
+                    *locked(&self.last) = LastLogin::Refused { password, error: error.clone(), at: Instant::now() };
+                    Err(error)
+                }
+                Err(error) => Err(error),
+            }
+        });
+        login.await.map_err(Error::task_ended)?
+    }
+}
+
+/// Returns the value of the `authorization` header for a token.
+fn bearer(token: &str) -> Result<HeaderValue> {
+    let token = token.trim();
+    let header = HeaderValue::try_from(format!("Bearer {token}")).ok();
+    let mut header = header.filter(|_| token.bytes().all(|byte| byte.is_ascii_graphic())).ok_or_else(|| {
+        let message = "the token contains spaces, line breaks or characters outside ASCII; give only the token itself";
+        Error::new(ErrorCode::InvalidRequest, message).into_final()
+    })?;
+    header.set_sensitive(true);
+    Ok(header)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn token_is_used_until_it_is_due_for_renewal() {
+        let (broker, token) = (BrokerLogin::default(), bearer("abc\n").unwrap());
+        broker.accept(token.clone(), TOKEN_RENEWED_AFTER);
+        assert_eq!(broker.token().unwrap(), "Bearer abc");
+        assert!(!format!("{broker:?}").contains("abc"));
+        broker.accept(token, Duration::ZERO);
+        assert_eq!(broker.token(), None);
+    }
+
+    #[test]
+    fn refusal_applies_only_to_the_same_password_and_for_a_time() {
+        let text = |text: &str| Arc::new(flowstone_security::Secret::new(text));
+        let broker = BrokerLogin::default();
+        let error = Error::new(ErrorCode::Unauthenticated, "wrong");
+        *locked(&broker.last) = LastLogin::Refused { password: text("old"), error, at: Instant::now() };
+        assert!(broker.refusal(&text("old"), Duration::MAX).is_some());
+        assert!(broker.refusal(&text("old"), Duration::ZERO).is_none());
+        assert!(broker.refusal(&text("new"), Duration::MAX).is_none());
+    }
+}

@@ -1,0 +1,164 @@
+//! Administration of users, roles, ACLs and quotas.
+//!
+//! A principal is `User:NAME`, `Role:NAME` or `Group:NAME`. Wherever a call takes a principal, a plain name means
+//! `User:NAME`. `User:*` stands for every client that has logged in, and `User:ANONYMOUS` for every client that has
+//! not.
+//!
+//! ```no_run
+//! # async fn run(client: flowstone_client::Client) -> flowstone_client::Result<()> {
+//! use flowstone_client::Secret;
+//! use flowstone_client::security::{Acl, Operation, Resource};
+//!
+//! let security = client.security();
+//! security.create_user("billing", &Secret::file("billing.password")).await?;
+//! security.add_acls([Acl::allow("billing", Operation::Write, Resource::topic("orders-")).prefix()]).await?;
+//! # Ok(())
+//! # }
+//! ```
+
+mod acls;
+mod decisions;
+mod principals;
+mod quotas;
+
+use std::fmt;
+use std::sync::Arc;
+
+use flowstone_protocol::pb;
+use flowstone_protocol::pb::security_client::SecurityClient;
+use serde::Serialize;
+
+use crate::cluster::Cluster;
+use crate::connection::BrokerChannel;
+use crate::error::{Error, ErrorCode, Result};
+
+pub use acls::{Acl, Operation, Resource};
+pub use decisions::{AccessDecision, AccessTest, Denial, Denials};
+pub use principals::{PrincipalChange, PrincipalDescription};
+pub use quotas::{Quota, QuotaKind};
+
+/// Administers the users, roles, ACLs and quotas of a cluster; made by [`Client::security`](crate::Client::security).
+///
+/// A change returns when all reachable brokers apply it. Every call fails with `PERMISSION_DENIED` if the client lacks
+/// the permission, and with `TIMED_OUT` if no broker answers within the request timeout.
+#[derive(Clone, Debug)]
+pub struct Security {
+    cluster: Arc<Cluster>,
+}
+
+/// What brokers do about permissions: a value of the cluster setting `security.access`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize)]
+#[serde(rename_all = "lowercase")]
+#[non_exhaustive]
+pub enum AccessMode {
+    /// Permissions are not checked.
+    Open,
+    /// Requests without permission are carried out, and recorded as denials.
+    Observe,
+    /// Requests without permission fail.
+    Enforce,
+}
+
+/// The client as a broker sees it; returned by [`Security::who_am_i`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct Identity {
+    /// The client's user, such as `User:billing`.
+    pub principal: String,
+    /// The user's roles and groups, such as `Role:admin`.
+    pub memberships: Vec<String>,
+    /// How the broker identified the client: `none`, `local socket`, `certificate`, `password` or `OIDC`.
+    pub method: String,
+    /// Whether the connection uses TLS.
+    pub is_tls: bool,
+    /// What the broker does about permissions on this connection.
+    pub access: AccessMode,
+}
+
+/// Returns `name` as a principal. A name that begins with `User:`, `Role:`, `Group:` or `Ip:` is returned unchanged.
+/// Any other name becomes `User:NAME`.
+pub fn principal(name: &str) -> String {
+    match name.split_once(':') {
+        Some(("User" | "Role" | "Group" | "Ip", _)) => name.to_owned(),
+        _ => format!("User:{name}"),
+    }
+}
+
+impl Security {
+    pub(crate) fn new(cluster: Arc<Cluster>) -> Self {
+        Self { cluster }
+    }
+
+    /// Returns the user, roles and groups that a broker sees in this client.
+    ///
+    /// # Errors
+    /// `UNAUTHENTICATED` if the broker refuses the client's credentials.
+    pub async fn who_am_i(&self) -> Result<Identity> {
+        let answer = self
+            .cluster
+            .call_coordinating(None, |broker| async move { broker.auth().who_am_i(pb::WhoAmIRequest {}).await })
+            .await?;
+        Ok(Identity {
+            access: AccessMode::from_name(&answer.access),
+            principal: answer.principal,
+            memberships: answer.memberships,
+            method: answer.method,
+            is_tls: answer.is_tls,
+        })
+    }
+
+    /// Sends `request` with the function `send`, to the controller first. Other brokers forward it to the controller.
+    async fn call<R: Clone, T, F: Future<Output = std::result::Result<tonic::Response<T>, tonic::Status>>>(
+        &self,
+        request: R,
+        send: impl Fn(SecurityClient<BrokerChannel>, R) -> F,
+    ) -> Result<T> {
+        let controller = self.cluster.controller();
+        self.cluster.call_coordinating(controller.as_ref(), |broker| send(broker.security(), request.clone())).await
+    }
+}
+
+impl AccessMode {
+    /// Returns the value of `security.access`, such as `enforce`.
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Open => "open",
+            Self::Observe => "observe",
+            Self::Enforce => "enforce",
+        }
+    }
+
+    /// Returns the mode with this name. A mode of a later version counts as `enforce`.
+    fn from_name(name: &str) -> Self {
+        [Self::Open, Self::Observe].into_iter().find(|mode| mode.as_str() == name).unwrap_or(Self::Enforce)
+    }
+}
+
+impl fmt::Display for AccessMode {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(self.as_str())
+    }
+}
+
+/// Returns the error for a value in a broker's answer that this version does not know. Leaving the value out would
+/// hide a rule that is in force.
+fn unknown(what: fmt::Arguments<'_>) -> Error {
+    Error::new(ErrorCode::Unsupported, format!("the broker sent {what}, which this client does not know; upgrade it"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn name_without_known_prefix_is_a_user() {
+        for (name, expected) in [
+            ("billing", "User:billing"),
+            ("User:billing", "User:billing"),
+            ("Role:admin", "Role:admin"),
+            ("spiffe://example/billing", "User:spiffe://example/billing"),
+        ] {
+            assert_eq!(principal(name), expected);
+        }
+    }
+}

@@ -1,0 +1,108 @@
+//! Asks the brokers how they decide about permissions, and which requests they have denied.
+
+use flowstone_protocol::pb;
+use serde::Serialize;
+
+use super::{Acl, Operation, Resource, Security, principal};
+use crate::error::Result;
+
+/// The question for [`Security::test_access`]: may this principal do this?
+#[derive(Clone, Debug)]
+#[must_use = "nothing is asked before test_access()"]
+pub struct AccessTest(pb::TestAccessRequest);
+
+impl AccessTest {
+    /// Asks whether `who` may do `operation` on `resource`.
+    pub fn new(who: impl AsRef<str>, operation: Operation, resource: Resource) -> Self {
+        let (resource_type, name) = resource.into_pb();
+        let principals = vec![principal(who.as_ref())];
+        let operation = operation.to_pb();
+        Self(pb::TestAccessRequest { principals, host: String::new(), operation, resource_type, name })
+    }
+
+    /// Assumes that the user's JWT names this group, written as `NAME` or `Group:NAME`.
+    pub fn group(mut self, group: impl AsRef<str>) -> Self {
+        let group = group.as_ref();
+        self.0.principals.push(format!("Group:{}", group.strip_prefix("Group:").unwrap_or(group)));
+        self
+    }
+
+    /// Assumes that the client has this IP address. By default only ACLs for all hosts apply.
+    pub fn host(mut self, address: impl Into<String>) -> Self {
+        self.0.host = address.into();
+        self
+    }
+}
+
+/// The answer of [`Security::test_access`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct AccessDecision {
+    /// Whether the operation is allowed while permissions are enforced.
+    pub is_allowed: bool,
+    /// The reason, as a sentence.
+    pub reason: String,
+    /// The ACL that decided; `None` if a built-in role or the lack of an ACL did.
+    pub acl: Option<Acl>,
+}
+
+/// The answer of [`Security::list_denials`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct Denials {
+    /// The denials of all brokers that answered.
+    pub denials: Vec<Denial>,
+    /// Ids of the brokers that did not answer. Their denials are missing.
+    pub silent_brokers: Vec<i32>,
+}
+
+/// Requests that were denied, or would have been denied if permissions were enforced.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct Denial {
+    /// The client's user, such as `User:billing`.
+    pub principal: String,
+    /// IP address of the client.
+    pub host: String,
+    /// The operation that the client was not allowed.
+    pub operation: Operation,
+    /// The resource of the requests.
+    pub resource: Resource,
+    /// Number of such requests.
+    pub count: u64,
+    /// Time of the last such request, in milliseconds since 1970.
+    pub last_ms: i64,
+}
+
+impl Security {
+    /// Explains whether a principal would be allowed an operation if permissions were enforced.
+    ///
+    /// # Errors
+    /// `INVALID_REQUEST` for an invalid principal or host.
+    pub async fn test_access(&self, test: AccessTest) -> Result<AccessDecision> {
+        let answer = self.call(test.0, |mut security, request| async move { security.test_access(request).await });
+        let pb::TestAccessResponse { allowed, reason, acl } = answer.await?;
+        Ok(AccessDecision { is_allowed: allowed, reason, acl: acl.map(Acl::from_pb).transpose()? })
+    }
+
+    /// Returns the last 10 000 different denials of each running broker. A broker forgets them when it restarts.
+    ///
+    /// # Errors
+    /// Only errors that every call may return, such as `PERMISSION_DENIED`.
+    pub async fn list_denials(&self) -> Result<Denials> {
+        let request = pb::ListDenialsRequest {};
+        let answer = self.call(request, |mut security, request| async move { security.list_denials(request).await });
+        let pb::ListDenialsResponse { denials, silent_brokers } = answer.await?;
+        let denial = |denial: pb::Denial| {
+            Ok(Denial {
+                principal: denial.principal,
+                host: denial.host,
+                operation: Operation::from_pb(denial.operation)?,
+                resource: Resource::from_pb(denial.resource_type, denial.name)?,
+                count: denial.count,
+                last_ms: denial.last_ms,
+            })
+        };
+        Ok(Denials { denials: denials.into_iter().map(denial).collect::<Result<_>>()?, silent_brokers })
+    }
+}

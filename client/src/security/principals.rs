@@ -1,0 +1,228 @@
+//! Users and groups, with their passwords and roles.
+
+use flowstone_protocol::pb;
+use flowstone_security::scram::{Hash, Keys};
+use serde::Serialize;
+
+use super::{AccessMode, Security, principal};
+use crate::error::{Error, ErrorCode, Result};
+use crate::secret::Secret;
+
+/// The hashes for which a password is stored. Kafka's clients may use either.
+const HASHES: [(Hash, pb::ScramHash); 2] =
+    [(Hash::Sha256, pb::ScramHash::Sha256), (Hash::Sha512, pb::ScramHash::Sha512)];
+
+/// A change of one user or group, for [`Security::alter_principals`]. A group can only have roles.
+#[derive(Clone, Debug)]
+#[must_use = "nothing changes before alter_principals()"]
+pub struct PrincipalChange {
+    change: pb::PrincipalChange,
+    password: Option<Secret>,
+}
+
+impl PrincipalChange {
+    /// Creates a principal. The call fails if the principal exists.
+    pub fn create(name: impl AsRef<str>) -> Self {
+        Self::new(name.as_ref(), pb::Existence::New)
+    }
+
+    /// Changes a principal. The call fails if the principal does not exist.
+    pub fn existing(name: impl AsRef<str>) -> Self {
+        Self::new(name.as_ref(), pb::Existence::Existing)
+    }
+
+    /// Changes a principal, and creates it first if necessary.
+    pub fn create_or_change(name: impl AsRef<str>) -> Self {
+        Self::new(name.as_ref(), pb::Existence::Any)
+    }
+
+    /// Deletes a principal with its password and roles. Its ACLs and quotas stay. The call fails if the principal does
+    /// not exist.
+    pub fn delete(name: impl AsRef<str>) -> Self {
+        let mut deletion = Self::existing(name);
+        deletion.change.delete = true;
+        deletion
+    }
+
+    fn new(name: &str, existence: pb::Existence) -> Self {
+        let change =
+            pb::PrincipalChange { principal: principal(name), existence: existence.into(), ..Default::default() };
+        Self { change, password: None }
+    }
+
+    /// Sets the user's password. The client sends salted hashes of it, never the password itself.
+    pub fn password(mut self, password: Secret) -> Self {
+        self.change.remove_keys.clear();
+        self.password = Some(password);
+        self
+    }
+
+    /// Removes the user's password. The user can still log in with a certificate or a JWT.
+    pub fn remove_password(mut self) -> Self {
+        self.change.remove_keys = HASHES.map(|(_, hash)| hash.into()).into();
+        self.password = None;
+        self
+    }
+
+    /// Grants a role, written as `NAME` or `Role:NAME`.
+    pub fn grant_role(mut self, role: impl AsRef<str>) -> Self {
+        self.change.grant_roles.push(role_name(role.as_ref()));
+        self
+    }
+
+    /// Revokes a role, written as `NAME` or `Role:NAME`.
+    pub fn revoke_role(mut self, role: impl AsRef<str>) -> Self {
+        self.change.revoke_roles.push(role_name(role.as_ref()));
+        self
+    }
+
+    /// Disables or enables the user. A disabled user cannot log in by any method, and its open streams end.
+    pub fn disabled(mut self, is_disabled: bool) -> Self {
+        self.change.disabled = Some(is_disabled);
+        self
+    }
+
+    /// Returns the change as a message. Hashes the password on the blocking pool.
+    async fn into_pb(mut self) -> Result<pb::PrincipalChange> {
+        let Some(password) = self.password else { return Ok(self.change) };
+        let password = password.text().await?;
+        if password.expose().is_empty() {
+            let message = format!("the new password of {} is empty; choose another one", self.change.principal);
+            return Err(Error::new(ErrorCode::InvalidRequest, message));
+        }
+        let key = move |(hash, number): (Hash, pb::ScramHash)| {
+            let keys = Keys::generate(hash, &password);
+            pb::ScramKey {
+                hash: number.into(),
+                salt: keys.salt.clone().into(),
+                iterations: keys.iterations,
+                stored_key: keys.stored_key.clone().into(),
+                server_key: keys.server_key.clone().into(),
+            }
+        };
+        self.change.set_keys = crate::run_blocking(move || HASHES.map(key)).await?.into();
+        Ok(self.change)
+    }
+}
+
+fn role_name(role: &str) -> String {
+    role.strip_prefix("Role:").unwrap_or(role).to_owned()
+}
+
+/// A user or a group that the cluster stores.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct PrincipalDescription {
+    /// `User:NAME` or `Group:NAME`.
+    pub principal: String,
+    /// The SCRAM mechanisms for which the user has a password, such as `SCRAM-SHA-256`. Empty without a password.
+    pub mechanisms: Vec<String>,
+    /// Names of the principal's roles, without `Role:`.
+    pub roles: Vec<String>,
+    /// Whether the user is disabled.
+    pub is_disabled: bool,
+}
+
+impl Security {
+    /// Applies all of these changes or none, and returns the cluster's access mode.
+    ///
+    /// # Errors
+    /// `INVALID_REQUEST` for an invalid name, or if a change requires that a principal exists or does not exist. A
+    /// creation or deletion can fail in this way although it took effect: the client repeats a call whose answer was
+    /// lost. `PERMISSION_DENIED` if a client that is no administrator changes an administrator.
+    pub fn alter_principals(
+        &self,
+        changes: impl IntoIterator<Item = PrincipalChange>,
+    ) -> impl Future<Output = Result<AccessMode>> + Send {
+        self.apply(changes.into_iter().collect())
+    }
+
+    async fn apply(&self, changes: Vec<PrincipalChange>) -> Result<AccessMode> {
+        let mut request = pb::AlterPrincipalsRequest::default();
+        for change in changes {
+            request.changes.push(change.into_pb().await?);
+        }
+        let answer =
+            self.call(request, |mut security, request| async move { security.alter_principals(request).await });
+        Ok(AccessMode::from_name(&answer.await?.access))
+    }
+
+    /// Creates a user with a password, and returns the cluster's access mode.
+    ///
+    /// # Errors
+    /// As [`alter_principals`](Self::alter_principals).
+    pub async fn create_user(&self, name: &str, password: &Secret) -> Result<AccessMode> {
+        self.apply(vec![PrincipalChange::create(name).password(password.clone())]).await
+    }
+
+    /// Replaces the password of a user, and returns the cluster's access mode. The user's clients must log in again.
+    ///
+    /// # Errors
+    /// As [`alter_principals`](Self::alter_principals).
+    pub async fn set_password(&self, name: &str, password: &Secret) -> Result<AccessMode> {
+        self.apply(vec![PrincipalChange::existing(name).password(password.clone())]).await
+    }
+
+    /// Disables a user, and returns the cluster's access mode. To disable a user of certificates or JWTs that the
+    /// cluster does not store, use [`PrincipalChange::create_or_change`].
+    ///
+    /// # Errors
+    /// As [`alter_principals`](Self::alter_principals).
+    pub async fn disable_user(&self, name: &str) -> Result<AccessMode> {
+        self.apply(vec![PrincipalChange::existing(name).disabled(true)]).await
+    }
+
+    /// Enables a disabled user, and returns the cluster's access mode.
+    ///
+    /// # Errors
+    /// As [`alter_principals`](Self::alter_principals).
+    pub async fn enable_user(&self, name: &str) -> Result<AccessMode> {
+        self.apply(vec![PrincipalChange::existing(name).disabled(false)]).await
+    }
+
+    /// Deletes a user, and returns the cluster's access mode. The user's ACLs and quotas stay.
+    ///
+    /// # Errors
+    /// As [`alter_principals`](Self::alter_principals).
+    pub async fn delete_user(&self, name: &str) -> Result<AccessMode> {
+        self.apply(vec![PrincipalChange::delete(name)]).await
+    }
+
+    /// Grants a role to a user or a group, and returns the cluster's access mode. The principal is created if
+    /// necessary, because users of certificates and JWTs need not be stored.
+    ///
+    /// # Errors
+    /// As [`alter_principals`](Self::alter_principals).
+    pub async fn grant_role(&self, role: &str, to: &str) -> Result<AccessMode> {
+        self.apply(vec![PrincipalChange::create_or_change(to).grant_role(role)]).await
+    }
+
+    /// Revokes a role from a user or a group, and returns the cluster's access mode.
+    ///
+    /// # Errors
+    /// As [`alter_principals`](Self::alter_principals).
+    pub async fn revoke_role(&self, role: &str, from: &str) -> Result<AccessMode> {
+        self.apply(vec![PrincipalChange::existing(from).revoke_role(role)]).await
+    }
+
+    /// Returns all users and groups that the cluster stores, sorted by name.
+    ///
+    /// # Errors
+    /// Only errors that every call may return, such as `PERMISSION_DENIED`.
+    pub async fn list_principals(&self) -> Result<Vec<PrincipalDescription>> {
+        let request = pb::ListPrincipalsRequest {};
+        let answer = self.call(request, |mut security, request| async move { security.list_principals(request).await });
+        let describe = |stored: pb::PrincipalDescription| {
+            let hashes = HASHES.iter().filter(|(_, number)| stored.keys.iter().any(|key| key.hash() == *number));
+            PrincipalDescription {
+                mechanisms: hashes.map(|(hash, _)| hash.mechanism().to_owned()).collect(),
+                principal: stored.principal,
+                roles: stored.roles,
+                is_disabled: stored.disabled,
+            }
+        };
+        let mut principals: Vec<_> = answer.await?.principals.into_iter().map(describe).collect();
+        principals.sort_by(|a, b| a.principal.cmp(&b.principal));
+        Ok(principals)
+    }
+}
