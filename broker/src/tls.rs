@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use prometheus_client::metrics::gauge::Gauge;
 
 use crate::clock::now;
-use crate::config::{Config, ConfigError, TlsFiles, TlsMaterial};
+use crate::config::{Config, ConfigError, TlsFiles, TlsMaterial, split_address};
 use crate::metrics::Metrics;
 
 /// Interval at which the files are compared with the loaded ones.
@@ -105,6 +105,13 @@ impl Certificates {
             days_left: Gauge::default(),
         };
         certificates.update_days_left();
+        if let Some(host) = client_hosts(config).find(|host| !certificates.covers(host)) {
+            tracing::warn!(
+                host,
+                "tls.certificate is not valid for a host that is advertised to clients, so they will refuse this \
+                 broker; create a certificate for that host, or correct the section [advertise]"
+            );
+        }
         Ok(Some(Arc::new(certificates)))
     }
 
@@ -172,6 +179,13 @@ impl Certificates {
             return Ok(());
         }
         let new = Loaded::new(&self.config, files)?;
+        let is_lost = |host: &String| old.certificate.is_valid_for(host) && !new.certificate.is_valid_for(host);
+        if let Some(host) = client_hosts(&self.config).find(is_lost) {
+            return Err(ConfigError::Conflict(format!(
+                "the new tls.certificate is not valid for `{host}`, which is advertised to clients; create one with \
+                 `flowstone cert create-broker {host}`"
+            )));
+        }
         let (serial, expires) = (new.certificate.serial.clone(), format_time(new.certificate.not_after_ms));
         self.loaded.store(Arc::new(new));
         tracing::info!(serial, expires, "reloaded the certificates");
@@ -182,4 +196,13 @@ impl Certificates {
         let left_ms = self.loaded.load().certificate.not_after_ms.saturating_sub(now().get());
         self.days_left.set(left_ms as f64 / DAY_MS);
     }
+}
+
+/// Returns the hosts that the broker advertises to gRPC and Kafka clients.
+fn client_hosts(config: &Config) -> impl Iterator<Item = String> {
+    let grpc = if config.advertise.client.is_empty() { &config.listen.client } else { &config.advertise.client };
+    let kafka = config.kafka.listen.iter().map(|listener| {
+        &config.kafka.advertise.iter().find(|advertised| advertised.name == listener.name).unwrap_or(listener).address
+    });
+    std::iter::once(grpc).chain(kafka).filter_map(|address| Some(split_address(address).ok()?.0))
 }

@@ -26,7 +26,7 @@ use crate::clock::now;
 use crate::names::repeated;
 
 /// Answer to every failed password login. It does not reveal whether the user exists.
-const LOGIN_FAILED: &str = "the login failed: the user is unknown or disabled, or the password is wrong";
+const LOGIN_FAILED: &str = "the user is unknown or disabled, or the password is wrong";
 /// Principal in the audit log for a login that names no valid user.
 const UNKNOWN: &str = "unknown";
 

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use flowstone_coordination::access::{AccessRules, Authority, Decision, Mode, Operation, Resource};
+use flowstone_coordination::internal_topics::AUDIT_TOPIC;
 use flowstone_coordination::metadata::commands::internal_topic;
 use flowstone_coordination::metadata::table::METADATA_TOPIC;
 use flowstone_protocol::peer::ForwardedClient;
@@ -132,7 +133,12 @@ impl Caller {
         let Some(denial) = client.denial(&rules, operation, resource) else { return Ok(()) };
         let is_enforced = client.mode(&rules) == Mode::Enforce;
         let principal = client.identity.principal();
-        client.policy.audit.denied(principal, client.origin.ip(), operation, resource, denial.acl(), is_enforced);
+        // Clients look for the coordinators' topics and work without them. Nobody should be told to allow that.
+        let is_internal =
+            matches!(resource, Resource::Topic(name) if TopicName::is_reserved(name) && name != AUDIT_TOPIC);
+        if !(is_internal && operation == Operation::Describe) {
+            client.policy.audit.denied(principal, client.origin.ip(), operation, resource, denial.acl(), is_enforced);
+        }
         if is_enforced { Err(denied(&client.identity, operation, resource, denial.acl())) } else { Ok(()) }
     }
 

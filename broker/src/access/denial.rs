@@ -34,7 +34,16 @@ pub(super) fn denied(
         None if !is_literal(resource.to_pb().1) => "ask an administrator for an ACL".to_owned(),
         None => {
             let user = principal.strip_prefix("User:").filter(|name| is_shell_word(name) && !name.contains(':'));
-            format!("run `flowstone acl allow {} {word} {flag}`", quoted(user.unwrap_or(principal)))
+            // Producers and consumers are denied `describe` first, but need more.
+            let more = match (operation, resource) {
+                (Operation::Describe, Resource::Topic(_)) => ", or `produce` or `consume` in place of `describe`",
+                (Operation::Describe, Resource::Group(_)) => ", or `read` in place of `describe` for a consumer",
+                (Operation::Describe, Resource::TransactionalId(_)) => {
+                    ", or `write` in place of `describe` for a producer"
+                }
+                _ => "",
+            };
+            format!("run `flowstone acl allow {} {word} {flag}`{more}", quoted(user.unwrap_or(principal)))
         }
     };
     let error = Error::new(ErrorCode::PermissionDenied, format!("{principal} may not {verb} {shown}; {remedy}"));

@@ -258,9 +258,10 @@ fn key_of_env(key: &str) -> Option<String> {
 
 /// Reads a configuration file. Returns its keys, as `section.key`, with their values as text.
 fn read_file(path: &Path) -> Result<Vec<(String, String)>, ConfigError> {
-    let text =
-        std::fs::read_to_string(path).map_err(|source| ConfigError::Unreadable { path: path.to_owned(), source })?;
+    let bytes = std::fs::read(path).map_err(|source| ConfigError::Unreadable { path: path.to_owned(), source })?;
     let malformed = |reason: String| ConfigError::Malformed { path: path.to_owned(), reason };
+    let text = String::from_utf8(bytes)
+        .map_err(|_| malformed("its encoding is not UTF-8 but, for example, UTF-16; save it as UTF-8".to_owned()))?;
     let tables = config::File::from_str(&text, FileFormat::Toml)
         .collect()
         .map_err(|error| malformed(without_quote(&error.to_string())))?;

@@ -183,7 +183,8 @@ async fn reload_takes_a_valid_certificate_and_ignores_invalid_ones() {
     let month = Validity::days(30);
     let past = Validity { from_ms: month.from_ms - 1000, until_ms: month.from_ms };
     let [new, expired] = [month, past].map(|time| secured.authority.broker(&["127.0.0.1"], time).expect("issued"));
-    for (certificate, key) in [(&expired, &expired), (&new, &expired)] {
+    let other_host = secured.authority.broker(&["other.example.com"], month).expect("issued");
+    for (certificate, key) in [(&expired, &expired), (&new, &expired), (&other_host, &other_host)] {
         install(certificate, key).await;
         assert_eq!(served().await, first);
     }
