@@ -7,7 +7,7 @@ use crate::args::Common;
 use crate::connect::connect;
 use crate::failure::{Exit, Failure, Outcome};
 use crate::output::{self, List, Row};
-use crate::principal::{self, warn_if_open};
+use crate::principal::{self, note_if_unknown, warn_if_open};
 use crate::stdio::say;
 use clap::{Args, Subcommand};
 use flowstone_client::security::{AccessTest, Acl, Security};
@@ -208,9 +208,14 @@ async fn of_principal(security: &Security, principal: Option<&str>) -> Outcome<V
 }
 
 async fn add(acls: &[Acl], common: &Common) -> Outcome {
-    let access = connect(common).await?.security().add_acls(acls.to_vec()).await?;
+    let security = connect(common).await?.security();
+    let access = security.add_acls(acls.to_vec()).await?;
     for acl in acls {
         say(format_args!("added: {acl}"));
+    }
+    // All ACLs of one command have the same principal.
+    if let Some(acl) = acls.first() {
+        note_if_unknown(&security, &acl.principal).await;
     }
     warn_if_open(access);
     output::print_done(common.output, &Listed::all(acls))

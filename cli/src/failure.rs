@@ -1,6 +1,7 @@
 //! Exit codes and error messages of the commands.
 
 use flowstone_client::ErrorCode;
+use flowstone_security::tls::TlsError;
 use std::fmt;
 use std::io;
 
@@ -81,6 +82,10 @@ impl From<flowstone_client::Error> for Failure {
 pub(crate) fn exit_of(error: &flowstone_client::Error) -> Exit {
     if error.is_unreachable() {
         return Exit::Unreachable;
+    }
+    // The content of the file of `--ca`, `--cert` or `--key` is unusable.
+    if std::error::Error::source(error).is_some_and(|cause| cause.is::<TlsError>()) {
+        return Exit::Usage;
     }
     match error.code() {
         ErrorCode::TimedOut

@@ -370,18 +370,30 @@ fn remark_unread(topics: &BTreeSet<String>) {
     }
 }
 
+/// Prints a note that missing permissions may be why no partition is listed. Prints nothing without a login.
+fn remark_hidden(common: &Common) {
+    let credentials = &common.login.credentials;
+    let has_login = credentials.user.is_some() || credentials.cert.is_some() || credentials.token_file.is_some();
+    if has_login && !common.is_local() {
+        remark(format_args!("note: topics that this user may not describe are left out"));
+    }
+}
+
 pub(crate) async fn run(command: GroupCommand, common: &Common) -> Outcome {
     let client = connect(common).await?;
     let admin = client.admin();
     match command {
         GroupCommand::List => output::print(common.output, &List(admin.list_groups().await?)),
-        GroupCommand::Describe(args) => describe(&admin, &args.group, common.output).await,
+        GroupCommand::Describe(args) => describe(&admin, &args.group, common).await,
         GroupCommand::Lag(LagArgs { group, watch: false }) => {
             let lag = admin.group_lag(&group).await?;
             remark_unread(&lag.iter().filter(|lag| !lag.subscribed).map(|lag| lag.topic.clone()).collect());
+            if lag.is_empty() {
+                remark_hidden(common);
+            }
             output::print(common.output, &behind(lag))
         }
-        GroupCommand::Lag(LagArgs { group, watch: true }) => watch(&admin, &group, common.output).await,
+        GroupCommand::Lag(LagArgs { group, watch: true }) => watch(&admin, &group, common).await,
         GroupCommand::Seek(args) => {
             let topics = topics::resolve(&client, &args.topics).await?;
             seek(&admin, &args, &topics, common.output).await
@@ -390,7 +402,7 @@ pub(crate) async fn run(command: GroupCommand, common: &Common) -> Outcome {
     }
 }
 
-async fn describe(admin: &Admin, group: &str, format: Format) -> Outcome {
+async fn describe(admin: &Admin, group: &str, common: &Common) -> Outcome {
     let described = admin.describe_group(group).await?;
     let mut without = described.clone();
     without.members.clear();
@@ -413,10 +425,14 @@ async fn describe(admin: &Admin, group: &str, format: Format) -> Outcome {
         say(format_args!("the ends of {silent} partitions are not known; `flowstone cluster health` shows why"));
     }
     remark_unread(&unread_topics(&described));
-    output::print(format, &Described::new(described, &lag))
+    if described.offsets.is_empty() {
+        remark_hidden(common);
+    }
+    output::print(common.output, &Described::new(described, &lag))
 }
 
-async fn watch(admin: &Admin, group: &str, format: Format) -> Outcome {
+async fn watch(admin: &Admin, group: &str, common: &Common) -> Outcome {
+    let format = common.output;
     let mut last = None;
     loop {
         let looked = tokio::select! {
@@ -426,6 +442,9 @@ async fn watch(admin: &Admin, group: &str, format: Format) -> Outcome {
         match looked {
             Ok(lag) => {
                 if last.as_ref() != Some(&lag) {
+                    if lag.is_empty() {
+                        remark_hidden(common);
+                    }
                     output::print(format, &behind(lag.clone()))?;
                     if matches!(format, Format::Table | Format::Wide) {
                         output::print_line("")?;

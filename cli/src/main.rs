@@ -47,6 +47,7 @@ mod record_view;
 mod role;
 mod shell;
 mod signals;
+mod spelling;
 mod stdio;
 mod template;
 mod text;

@@ -1,7 +1,7 @@
-//! What the commands for users, roles and ACLs share: the names of principals, and a warning.
+//! What the commands for users, roles, ACLs and quotas share: the names of principals, and warnings.
 
 use crate::stdio::say;
-use flowstone_client::security::{AccessMode, principal};
+use flowstone_client::security::{AccessMode, Security, principal};
 
 /// Parses a principal. A name without `User:`, `Role:` or `Group:` is a user.
 pub(crate) fn parse(text: &str) -> Result<String, String> {
@@ -36,6 +36,20 @@ pub(crate) fn warn_if_open(access: AccessMode) {
         say(format_args!(
             "warning: `security.access` is `open`, so clients on loopback, or of a broker with `security.insecure`, \
              may do everything; `flowstone cluster config set security.access=enforce` checks all clients"
+        ));
+    }
+}
+
+/// Prints a note if `principal` names a user that does not exist. Prints nothing if the users cannot be listed.
+pub(crate) async fn note_if_unknown(security: &Security, principal: &str) {
+    let Some(user) = principal.strip_prefix("User:") else { return };
+    if matches!(user, "*" | "ANONYMOUS") {
+        return;
+    }
+    if security.list_principals().await.is_ok_and(|known| known.iter().all(|known| known.principal != principal)) {
+        say(format_args!(
+            "note: user {user} does not exist; unless it logs in with a certificate or a token, check the name with \
+             `flowstone user list`"
         ));
     }
 }

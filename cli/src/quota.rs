@@ -165,6 +165,7 @@ pub(crate) async fn run(command: QuotaCommand, common: &Common) -> Outcome {
             let values = [args.bytes_in, args.bytes_out, args.requests, args.connections, args.connection_rate];
             let limits = KINDS.into_iter().zip(values).filter_map(|(kind, value)| Some((kind, value?)));
             security.set_quotas(&args.entity, limits).await?;
+            principal::note_if_unknown(&security, &args.entity).await;
             (args.entity, "set")
         }
         QuotaCommand::Unset(args) => {

@@ -5,6 +5,7 @@ use crate::connect::connect;
 use crate::failure::Outcome;
 use crate::output::{self, Done, List, Row};
 use crate::principal;
+use crate::spelling::distance;
 use crate::stdio::say;
 use clap::{Args, Subcommand};
 use flowstone_client::security::{PrincipalChange, Security};
@@ -97,8 +98,25 @@ pub(crate) async fn run(command: RoleCommand, common: &Common) -> Outcome {
         }
     }
     say(format_args!("role {role} {result} {to} {}", principals.join(", ")));
+    if matches!(command, RoleCommand::Grant(_)) {
+        note_if_unused(&security, role).await;
+    }
     let done = principals.iter().map(|principal| Done::new(principal, result, false));
     output::print_done(common.output, &List(done.collect()))
+}
+
+/// Prints a note if `role` is not built in and no ACL names it. Prints nothing if the ACLs cannot be listed.
+async fn note_if_unused(security: &Security, role: &str) {
+    if BUILT_IN.contains(&role) {
+        return;
+    }
+    let principal = format!("Role:{role}");
+    if security.list_acls().await.is_ok_and(|acls| acls.iter().all(|acl| acl.principal != principal)) {
+        let typed = role.to_ascii_lowercase();
+        let near = BUILT_IN.into_iter().find(|name| distance(typed.as_bytes(), name.as_bytes()) <= 2);
+        let hint = near.map(|name| format!("; did you mean `{name}`?")).unwrap_or_default();
+        say(format_args!("note: role {role} is not built in and no ACL names it, so it allows nothing yet{hint}"));
+    }
 }
 
 async fn list(security: &Security, common: &Common) -> Outcome {

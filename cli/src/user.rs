@@ -223,7 +223,14 @@ async fn set_password(
         Some(password) => change.password(flowstone_client::Secret::new(password.expose())),
         None => change,
     };
-    let access = security.alter_principals([change]).await?;
+    let access = security.alter_principals([change]).await.map_err(|error| match Failure::from(error) {
+        // The broker has no error code for a name that is taken.
+        Failure::Error { exit, message } if is_new_user && message.contains("exists already") => {
+            let tip = format!("`flowstone user passwd {}` changes its password", shell::quoted(user));
+            Failure::new(exit, format!("{message}; {tip}"))
+        }
+        other => other,
+    })?;
     let once = if new.is_generated() { "; the generated password is shown only this once" } else { "" };
     match (is_new_user, &password) {
         (true, _) => say(format_args!("user {user} created{once}")),

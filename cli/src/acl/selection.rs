@@ -2,6 +2,7 @@
 
 use crate::failure::{Failure, Outcome};
 use crate::principal;
+use crate::spelling::distance;
 use clap::Args;
 use clap::builder::{NonEmptyStringValueParser, PossibleValue, TypedValueParser};
 use clap::error::ErrorKind;
@@ -92,20 +93,6 @@ impl Action {
             _ => !self.operations(resource, false).is_empty(),
         }
     }
-}
-
-/// Returns the number of letters to insert, remove or replace in order to turn one word into the other.
-fn distance(from: &[u8], to: &[u8]) -> usize {
-    let mut row: Vec<usize> = (0..=to.len()).collect();
-    for letter in from {
-        let mut diagonal = row[0];
-        row[0] += 1;
-        for (at, other) in to.iter().enumerate() {
-            let least = (diagonal + usize::from(letter != other)).min(row[at] + 1).min(row[at + 1] + 1);
-            diagonal = std::mem::replace(&mut row[at + 1], least);
-        }
-    }
-    row[to.len()]
 }
 
 /// Parses an [`Action`], and lists all of them for the help and for completions in the shell.

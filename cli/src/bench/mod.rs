@@ -9,9 +9,10 @@ mod report;
 
 use crate::args::{Common, key_value};
 use crate::connect::connect;
-use crate::failure::{Failure, Outcome};
+use crate::failure::{Exit, Failure, Outcome, chain, exit_of};
 use crate::output::{self, Format};
 use crate::produce::{AcksArg, compression};
+use crate::stdio::say;
 use clap::{Args, Subcommand};
 use flowstone_client::{Admin, Client, Compression, ErrorCode, NewTopic};
 use report::{Measured, Report, Setting};
@@ -122,18 +123,18 @@ pub(crate) async fn run(command: BenchCommand, common: &Common) -> Outcome {
     let admin = client.admin();
     let (topic, temporary) = match &args.topic {
         Some(name) => (existing_or_new(&admin, name, args).await?, false),
-        None => (new(&admin, &temporary_name(), args).await?, true),
+        None => (new(&admin, &temporary_name(), args).await.map_err(suggest_topic)?, true),
     };
     let measured = tokio::select! {
         measured = measure(&command, &client, &topic, common) => measured,
         _ = tokio::signal::ctrl_c() => Err(Failure::failed("interrupted")),
     };
-    if temporary {
-        let removed = admin.delete_topic(&topic.name).await.map_err(Failure::from);
-        // Report only the first failure.
-        if measured.is_ok() {
-            removed.map_err(|failure| failure.context(format_args!("cannot remove topic {}", topic.name)))?;
+    if temporary && let Err(error) = admin.delete_topic(&topic.name).await {
+        // A missing permission does not fail the run, and a failure of the run takes precedence.
+        if measured.is_ok() && exit_of(&error) != Exit::Denied {
+            return Err(Failure::from(error).context(format_args!("cannot remove topic {}", topic.name)));
         }
+        say(format_args!("warning: cannot remove the temporary topic {}: {}", topic.name, chain(&error)));
     }
     let (benchmark, measured) = measured?;
     let failed = measured.errors;
@@ -161,6 +162,16 @@ async fn measure(
         BenchCommand::Produce(args) => Ok(("produce", produce::run(args, client, topic, common).await?)),
         BenchCommand::Consume(args) => Ok(("consume", consume::run(args, client, topic, common).await?)),
         BenchCommand::E2e(args) => Ok(("e2e", e2e::run(args, client, topic, common).await?)),
+    }
+}
+
+/// Adds a hint at `--topic` if the user may not create the temporary topic.
+fn suggest_topic(failure: Failure) -> Failure {
+    match failure {
+        Failure::Error { exit: Exit::Denied, message } => {
+            Failure::new(Exit::Denied, format!("{message}; or use `--topic` with an existing topic"))
+        }
+        other => other,
     }
 }
 

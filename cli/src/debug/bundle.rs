@@ -5,7 +5,7 @@ use crate::args::{Common, VERSION};
 use crate::connect;
 use crate::doctor::Report;
 use crate::doctor::facts::{self, Facts};
-use crate::failure::{Exit, Failure, Outcome, chain};
+use crate::failure::{Failure, Outcome, chain};
 use crate::output::{self, Row, Shown};
 use crate::{moment, waiting};
 use clap::Args;
@@ -143,7 +143,7 @@ pub(crate) async fn run(args: BundleArgs, common: &Common) -> Outcome {
     if facts.is_reached() {
         waiting::during("waiting for the descriptions of topics and groups", of_cluster(&mut contents, &admin)).await;
     } else {
-        contents.leave_out("everything about the cluster", "no broker answers");
+        contents.leave_out("everything about the cluster", facts::why_not_reached(&facts.servers));
     }
     contents.leave_out("records and their keys", "they are never collected");
     contents.leave_out("passwords, private keys, users, ACLs and the metadata log", "they are never collected");
@@ -176,7 +176,7 @@ pub(crate) async fn run(args: BundleArgs, common: &Common) -> Outcome {
         return Ok(());
     }
     let exit = facts.exit_if_not_reached();
-    let why = if exit == Exit::Denied { "access was refused" } else { "no broker answers" };
+    let why = facts::why_not_reached(&facts.servers);
     Err(Failure::new(exit, format!("{why}: the file contains only local information and the connection errors")))
 }
 

@@ -197,8 +197,8 @@ pub(crate) async fn gather(common: &Common) -> Outcome<Facts> {
     let asking = async {
         let servers = join_all(servers.into_iter().map(|address| ask(&admin, address, timeout))).await;
         if servers.iter().all(|server| server.told.is_err()) {
-            let nobody = || "no broker answers".to_owned();
-            return (servers, Vec::new(), Err(nobody()), Err(nobody()));
+            let why = why_not_reached(&servers);
+            return (servers, Vec::new(), Err(why.clone()), Err(why));
         }
         let brokers = known(&servers).into_iter().map(|(id, (address, version))| {
             probe_broker((&admin, &common.login), id, address, version, &servers, timeout)
@@ -220,6 +220,15 @@ pub(crate) async fn gather(common: &Common) -> Outcome<Facts> {
     let certificates =
         join_all(presented).await.into_iter().flatten().chain(certificates::of_files(credentials)).collect();
     Ok(Facts { origin: common.origin.to_string(), servers, brokers, health, hanging, certificates })
+}
+
+/// Returns why none of `servers` has described itself. Names the refusal if a broker denied access.
+pub(crate) fn why_not_reached(servers: &[Probe]) -> String {
+    let denial = servers.iter().find_map(|server| match &server.told {
+        Err(ProbeFailure::Denied(reason)) => Some(format!("access was refused ({reason})")),
+        _ => None,
+    });
+    denial.unwrap_or_else(|| "no broker answers".to_owned())
 }
 
 /// Returns the address and version of each broker id, merged from the metadata that `servers` returned. If two servers

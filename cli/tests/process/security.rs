@@ -75,7 +75,7 @@ fn users_get_only_what_acls_and_roles_allow() {
     let broker = home.start(&home.setup());
     let as_billing = |line: &str| home.run(&format!("{line} --profile tls --user billing --password-file password"));
     home.run("flowstone user create billing > password; flowstone topic create orders").ok();
-    home.run("flowstone user create billing").fails(1, &["exists"]);
+    home.run("flowstone user create billing").fails(1, &["exists", "`flowstone user passwd billing`"]);
     home.run(&format!("flowstone topic list --server {}", broker.server)).fails(1, &["requires TLS", "--ca"]);
     home.run("flowstone topic list --profile tls").fails(5, &["log in"]);
     home.run("flowstone whoami --profile tls --user billing").fails(2, &["no terminal", "--password-file"]);
@@ -135,6 +135,38 @@ fn users_get_only_what_acls_and_roles_allow() {
     let piped = "cat new | flowstone whoami -o name --profile tls --user billing --password-file /dev/stdin";
     assert_eq!(home.run(piped).text(), "User:billing\n");
     assert_eq!(home.run("flowstone user delete billing; flowstone user list -o name").text(), "ann\nshipping\n");
+}
+
+#[test]
+fn mistakes_and_missing_permissions_are_explained() {
+    let home = Home::new();
+    let _broker = home.start(&home.setup());
+    let as_app = |line: &str| home.run(&format!("{line} --profile tls --user app --password-file password"));
+    let says = |ended: Ended, part: &str| {
+        assert!(ended.stderr.contains(part), "`{part}` is missing: {}", ended.stderr);
+        ended.text()
+    };
+    home.run("flowstone user create app > password; flowstone topic create orders; touch empty").ok();
+    says(home.run("flowstone role grant admn app"), "did you mean `admin`?");
+    says(home.run("flowstone acl allow ap read --topic orders"), "user ap does not exist");
+    says(home.run("flowstone quota set ap --in 1MB"), "user ap does not exist");
+    for flags in ["--ca empty", "--cert empty --key ca.key", "--cert ca.crt --key empty"] {
+        home.run(&format!("flowstone whoami --profile tls {flags}")).fails(2, &["file `empty`"]);
+    }
+
+    home.run("flowstone group seek billing --to start --topic orders").ok();
+    home.run("flowstone acl allow app describe --group billing").ok();
+    for command in ["lag", "describe"] {
+        says(as_app(&format!("flowstone group {command} billing")), "may not describe are left out");
+    }
+
+    let bench = "flowstone bench produce --records 10";
+    as_app(bench).fails(5, &["`--topic`"]);
+    home.run("flowstone acl allow app create write describe-configs --topic 'bench-*'").ok();
+    assert!(!says(as_app(bench), "warning: cannot remove the temporary topic bench-").is_empty());
+
+    as_app("flowstone debug bundle > listed").fails(5, &["access was refused", "User:app may not"]);
+    assert!(home.read("listed").contains("access was refused"));
 }
 
 #[test]
