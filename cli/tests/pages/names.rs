@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 /// Names that look like error codes but are not: a placeholder and a flag of the Linux kernel.
 const NO_CODES: [&str; 2] = ["DATA_DIR", "RWF_NOWAIT"];
 /// Kafka settings in the documentation that could be mistaken for Flowstone configuration keys.
-const KAFKA_KEYS: [&str; 2] = ["group.protocol", "transaction.version"];
+const KAFKA_KEYS: [&str; 3] = ["group.protocol", "security.protocol", "transaction.version"];
 /// Keys of the cluster's configuration that a broker's configuration does not have.
 const CLUSTER_KEYS: [&str; 1] = ["security.access"];
 /// Crate names in the documentation that could be mistaken for metric names.

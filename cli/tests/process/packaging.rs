@@ -68,7 +68,16 @@ fn scraped(admin: SocketAddr) -> String {
 /// Starts a broker, sends it some traffic and scrapes it. Returns each metric name with its label names.
 fn series(folder: &Path) -> BTreeMap<String, BTreeSet<String>> {
     let admin = port_for_later().local_addr().expect("its address");
-    let broker: Daemon = Setup::new(&folder.join("data")).set(&format!("listen.admin={admin}")).start();
+    // One metric exists only with a certificate.
+    let dir = folder.to_str().expect("text");
+    flowstone(&["cert", "create-ca", "--dir", dir]).ok();
+    flowstone(&["cert", "create-broker", "localhost", "--dir", dir]).ok();
+    let broker: Daemon = Setup::new(&folder.join("data"))
+        .set(&format!("listen.admin={admin}"))
+        .set(&format!("tls.certificate={dir}/localhost.crt"))
+        .set(&format!("tls.key={dir}/localhost.key"))
+        .set("tls.clients=optional")
+        .start();
     broker.run(&["topic", "create", "t"]).ok();
     broker.feed(&["produce", "t"], b"a line\n").ok();
     broker.run(&["consume", "t", "-g", "readers", "-e"]).ok();
