@@ -5,10 +5,11 @@
 
 use std::time::Duration;
 
+use flowstone_client::security::{AccessTest, Acl, Operation, PrincipalChange, QuotaKind, Resource};
 use flowstone_client::testkit::TestBroker;
 use flowstone_client::{
     Admin, AlterClusterConfig, AlterTopic, Client, Consumer, GroupConsumer, NewTopic, OffsetSpec, Position, Producer,
-    Record, Result, StartAt, TransactionalProducer,
+    Record, Result, Secret, Security, StartAt, TransactionalProducer,
 };
 
 const SOON: Duration = Duration::from_secs(1);
@@ -158,6 +159,32 @@ fn groups_and_transactions(admin: Admin) {
         admin.list_transactions(None).await?;
         admin.describe_transaction(&name).await?;
         admin.abort_transaction(&name).await
+    });
+}
+
+#[expect(dead_code, reason = "compiled, never run")]
+fn security(security: Security, name: String, password: Secret) {
+    spawnable(async move {
+        password.reveal().await?;
+        security.who_am_i().await?;
+        security.create_user(&name, &password).await?;
+        security.set_password(&name, &password).await?;
+        security.disable_user(&name).await?;
+        security.enable_user(&name).await?;
+        security.delete_user(&name).await?;
+        security.grant_role("viewer", &name).await?;
+        security.revoke_role("viewer", &name).await?;
+        security.alter_principals([PrincipalChange::create(&name)]).await?;
+        security.list_principals().await?;
+        let acl = Acl::allow(&name, Operation::Describe, Resource::Cluster);
+        security.add_acls([acl.clone()]).await?;
+        security.remove_acls([acl]).await?;
+        security.list_acls().await?;
+        security.set_quotas(&name, [(QuotaKind::Requests, 100)]).await?;
+        security.unset_quotas(&name, [QuotaKind::Requests]).await?;
+        security.list_quotas().await?;
+        security.test_access(AccessTest::new(&name, Operation::Describe, Resource::Cluster)).await?;
+        security.list_denials().await
     });
 }
 
