@@ -1,9 +1,9 @@
 //! Measures how long single records take through a shard, and how long the start of a thousand replicas takes. Compares
-//! both with the minimum that the disk and two threads allow. The measurements alternate in one run, so that their
-//! ratios are valid on a shared machine.
+//! both with a baseline: the best time that the disk and two threads allow. The measurements alternate in one run, so
+//! that their ratios are valid on a shared machine.
 //!
-//! The minimum is a thread that takes a message from a queue, overwrites existing zeros with it, calls `fdatasync`, and
-//! answers.
+//! The baseline is a thread that takes a message from a queue, overwrites existing zeros with it, calls `fdatasync`,
+//! and answers.
 #![allow(missing_docs, reason = "criterion's macros make public items")]
 #![allow(clippy::print_stdout, reason = "the program prints a table")]
 
@@ -26,10 +26,10 @@ use ledger::{Ledger, batch};
 use tokio::sync::oneshot;
 
 const ROUNDS: usize = 7;
-/// Number of times that each variant is measured, alternating with the others, in one round of the benchmark.
+/// Number of times that each setup under comparison is measured in one round of the benchmark. The setups take turns.
 const TURNS: usize = 40;
-/// Number of records measured before switching to the next variant. It is small, so that all variants see the same
-/// machine load.
+/// Number of records that the benchmark measures before it switches to the next setup under comparison. The number is
+/// small, so that all setups see the same machine load.
 const RECORDS: usize = 50;
 
 fn percentile(sorted: &[Duration], of: f64) -> f64 {

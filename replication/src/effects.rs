@@ -1,4 +1,5 @@
-//! Input ([`Event`]) and output ([`Effects`]) of [`Replica::step`](crate::Replica::step).
+//! Input ([`Event`]) and output ([`Effects`]) of [`Replica::step`](crate::Replica::step), the function that drives a
+//! replica.
 
 use bytes::Bytes;
 use flowstone_protocol::{
@@ -102,7 +103,7 @@ pub enum Event<M: Machine> {
     Flushed(FlushDone),
     /// All hard-state writes (term and vote) up to and including this sequence number are flushed.
     HardStateFlushed(HardStateNumber),
-    /// Completion of the checkpoint that [`Effects::checkpoint`] requested.
+    /// The checkpoint write that [`Effects::checkpoint`] requested has finished.
     CheckpointWritten(CheckpointDone),
     /// One tick of the election clock. A Raft group with a single replica needs no ticks.
     Tick,
@@ -110,7 +111,8 @@ pub enum Event<M: Machine> {
     Peer(PeerMessage),
     /// Delete segments that have exceeded their retention, by the leader's clock. Also retries a failed checkpoint.
     Retain,
-    /// Retry writes that were refused because the disk was full: there seems to be space again.
+    /// The disk seems to have free space again, so the replica should retry writes that were refused because the disk
+    /// was full.
     DiskSpaceAvailable,
     /// Flush entries that are written but not flushed yet ([`crate::FlushMode::Relaxed`]).
     FlushNow,
@@ -118,12 +120,12 @@ pub enum Event<M: Machine> {
     CheckpointNow,
     /// Count the log's records again, because some log files were replaced.
     Recount,
-    /// Drop reads whose callers no longer wait.
+    /// Drop the waiting reads that their callers have abandoned.
     DropAbandoned,
 }
 
 impl<M: Machine> Event<M> {
-    /// Rejects the request in this event by building a response that carries `error`. Returns `None` if the event
+    /// Builds an error response with `error` for the request that this event carries. Returns `None` if the event
     /// expects no response.
     pub(crate) fn refused(self, error: Error) -> Option<Answer<M>> {
         Some(match self {
@@ -160,14 +162,15 @@ impl<M: Machine> Event<M> {
     }
 }
 
-/// Sequence number of a hard-state write, used to report its flush. Restarts whenever the replica is opened.
+/// Sequence number of a write of a replica's hard state (term and vote). The replica is told this number when the write
+/// is flushed. Numbering restarts whenever the replica is opened.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct HardStateNumber(pub(crate) u64);
 
-/// Actions that a replica's step asks its caller to perform, such as sending and flushing. They may be executed at once
-/// and in any order.
+/// Actions that `Replica::step` asks its caller to perform, such as sending messages and flushing the log. The caller
+/// may perform them at once and in any order.
 ///
-/// Effects that must wait for a flush stay inside the replica. The step with [`Event::Flushed`] or
+/// The replica holds back messages and answers that must wait for a flush. The step that handles [`Event::Flushed`] or
 /// [`Event::HardStateFlushed`] returns them in their original order, in `send_flushed` and `answers`.
 #[derive(Debug)]
 #[must_use = "the replica waits forever unless the flush is run"]
@@ -178,8 +181,8 @@ pub struct Effects<M: Machine> {
     pub send_flushed: Vec<PeerMessage>,
     /// Term and vote to append to the hard-state file and to flush. [`Event::HardStateFlushed`] must follow.
     pub hard_state: Option<(HardStateNumber, HardState)>,
-    /// Hard state that records how far the log is flushed. It must be appended to the hard-state file and flushed
-    /// within a second. No other effect waits for this.
+    /// Hard state with a new value for the index up to which the log is flushed. The caller must append this state to
+    /// the hard-state file and flush that file within a second. No other effect waits for this write.
     pub flushed: Option<HardState>,
     /// Flush of the log to run, which covers every entry written so far. [`Event::Flushed`] must follow. At most one
     /// flush of a log is in progress.
@@ -197,13 +200,13 @@ pub struct Effects<M: Machine> {
     pub fetches: Vec<FetchOrder>,
     /// Job that counts the log's records, to run on a thread pool. Its result must come back as [`Event::Counted`].
     pub count: Option<CountOrder>,
-    /// Snapshot transfer to start: the leader cannot send the missing entries as appends, so this replica must copy the
-    /// committed log up to an index.
+    /// Request to start a snapshot transfer. The leader cannot send this replica's missing entries as ordinary appends,
+    /// so this replica must copy the committed log up to the index in the request.
     pub offered: Option<SnapshotRequest>,
-    /// Whether this replica gives up leadership because a flush of its disk takes too long.
+    /// Whether this replica is giving up leadership because a flush on the local disk takes too long.
     pub is_disk_slow: bool,
     /// Error that stopped the replica; `None` while it is running. A stopped replica must not be used again. `answers`
-    /// has the errors for all its waiting callers.
+    /// then holds an error response for every request that was still waiting.
     pub ended: Option<Ended>,
 }
 
@@ -235,7 +238,7 @@ pub enum Ended {
     Storage(StorageError),
     /// The Raft crate panicked on a state that it considers impossible.
     Panicked(String),
-    /// The term is so high that the log cannot store a higher one.
+    /// The Raft term has reached the highest value that the log can store.
     TermExhausted(Term),
     /// The hard-state file could not be written or flushed.
     HardState(String),
@@ -349,7 +352,7 @@ impl<M: Machine> Answer<M> {
 pub struct FlushOrder {
     /// Job that flushes the log's files.
     pub job: FlushJob,
-    /// Bytes of batches that the flush writes to the disk. A leader does not count its control batches, as they are
+    /// Bytes of batches that the flush writes to the disk. On a leader, control batches are not counted, as they are
     /// small.
     pub bytes: u64,
 }
@@ -397,8 +400,8 @@ pub struct LookupOrder {
 }
 
 impl LookupOrder {
-    /// Runs the lookup, which blocks on the disk, and sends the answer. Does nothing if the caller no longer waits.
-    /// Returns the offset of damaged data if the lookup found some.
+    /// Runs the lookup, which blocks on the disk, and sends the answer. Does nothing if the caller no longer waits. If
+    /// the lookup ran into damaged log data, returns the offset of the damage.
     pub fn run(self) -> Option<Offset> {
         let Self { work, reply, leader_epoch } = self;
         if reply.is_abandoned() {
@@ -446,7 +449,7 @@ pub enum LookupWork {
     Count {
         /// Offset of the first record to count.
         from: Offset,
-        /// Count of all records, including those of aborted transactions.
+        /// Number of records from the offset `from` onwards, including the records of aborted transactions.
         records: RecordCount,
         /// Records of aborted transactions, which are subtracted from the count.
         aborted_records: AbortedRecords,
@@ -492,7 +495,8 @@ impl FetchOrder {
 #[derive(Debug)]
 pub struct CountOrder {
     pub(crate) ticket: CountTicket,
-    /// Sequence number of this counting job. If several are in progress, only the result of the newest is used.
+    /// Sequence number of this record-counting job. If several such jobs are in progress, only the newest job's result
+    /// is used.
     pub(crate) number: u64,
     /// Estimated number of records, which the exact count replaces.
     pub(crate) about: u64,
@@ -528,8 +532,8 @@ pub struct Pulled {
     pub first: RaftIndex,
     /// Index after the last copied entry.
     pub next: RaftIndex,
-    /// Index and term of a local entry that was verified to match the committed log. Copied entries may be appended
-    /// after it even if the local commit index is still lower.
+    /// Index and term of an entry in the local log that was verified to match the Raft group's committed log. The
+    /// copied entries may be appended after this entry, even if the local commit index has not reached it yet.
     pub compared: Option<(RaftIndex, Term)>,
     /// Contiguous batches as stored by the other replica. They are not verified yet.
     pub bytes: Bytes,

@@ -45,14 +45,14 @@ impl<M: Machine> ReplicaHandle<M> {
         self.status.read()
     }
 
-    /// Returns whether a recent or ongoing flush for any replica on the same shard thread has taken about as long as an
-    /// election. While this is true, leadership should not be moved back to this replica.
+    /// Returns whether the disk is slow: a recent or ongoing flush, for any replica on the same shard thread, has taken
+    /// about as long as an election. While the disk is slow, leadership should not be moved back to this replica.
     pub fn is_disk_slow(&self, now: Instant) -> bool {
         self.port.counters.is_disk_slow(now)
     }
 
-    /// Returns when the Raft group was last quiesced, as a nonzero tick count of the shard thread. Returns `None` if
-    /// the group is not quiesced now. A quiesced group is idle: all members are alive and have every entry.
+    /// Returns the time at which the Raft group became quiesced, as a nonzero tick count of the shard thread. Quiesced
+    /// means idle, with all members alive and holding every entry. Returns `None` if the group is not quiesced now.
     pub fn quiesced_since(&self) -> Option<u64> {
         self.status.quiesced_since()
     }
@@ -129,7 +129,8 @@ impl<M: Machine> ReplicaHandle<M> {
         self.append(Produce { batch, header, number: None, acks, permit, reply });
     }
 
-    /// Appends a client's validated batch. Unlike [`Self::produce`], this lets the caller set the transaction number.
+    /// Appends a client's validated batch. Unlike [`Self::produce`], this lets the caller pass the number that the
+    /// transaction coordinator assigned to the batch's transaction.
     pub fn append(&self, produce: Produce) {
         self.send(Event::Produce(produce));
     }
@@ -141,8 +142,9 @@ impl<M: Machine> ReplicaHandle<M> {
     }
 
     /// Appends a transaction's commit or abort marker to this partition. Leader only. `reply` is called once the marker
-    /// is committed, immediately for a retry of a committed marker. Errors: `PRODUCER_FENCED` if the producer has begun
-    /// a later transaction, `NOT_COORDINATOR` if a newer coordinator has written a marker.
+    /// is committed. If the request is a retry and the marker is already committed, `reply` is called immediately.
+    /// Errors: `PRODUCER_FENCED` if the producer has begun a later transaction, `NOT_COORDINATOR` if a newer
+    /// coordinator has written a marker.
     pub fn marker(&self, marker: Marker, reply: Reply<Result<(), Error>>) {
         self.send(Event::Marker { marker, reply });
     }
@@ -170,8 +172,8 @@ impl<M: Machine> ReplicaHandle<M> {
         self.send(Event::Trim { to, reply });
     }
 
-    /// Sets which broker hosts each of the other replicas. If a replica's messages have come from a different broker,
-    /// that broker is used instead.
+    /// Sets which broker hosts each of the Raft group's other replicas. If a replica's messages have arrived from a
+    /// different broker than the one given here, the broker that sent them takes precedence.
     pub fn set_peers(&self, peers: Arc<[(ReplicaId, BrokerId)]>) {
         // If the shard has stopped, the next start gets them from the metadata.
         drop(self.port.inbox.report(Message::SetPeers { slot: self.slot, peers }));
@@ -184,9 +186,9 @@ impl<M: Machine> ReplicaHandle<M> {
         self.send(Event::ChangeMembership { change, reply });
     }
 
-    /// Transfers leadership to another voter; to the most suitable one if `to` is `None`. Leader only. `reply` is
-    /// called when another replica leads. Error: `TIMED_OUT` if the voter did not take over in time; then this replica
-    /// continues to lead.
+    /// Transfers leadership to the voter `to`, or to the most suitable voter if `to` is `None`. Leader only. `reply` is
+    /// called when another replica leads. If the voter does not take over in time, the request fails with `TIMED_OUT`
+    /// and this replica continues to lead.
     pub fn transfer_leader(&self, to: Option<ReplicaId>, reply: Reply<Result<(), Error>>) {
         self.send(Event::TransferLeader { to, reply });
     }
@@ -202,8 +204,8 @@ impl<M: Machine> ReplicaHandle<M> {
         self.send(Event::ReadIndex { reply });
     }
 
-    /// Changes settings of the replica. They apply from its next step, or from its next opening if it is not open. The
-    /// change is accepted even if the shard thread's inbox is full.
+    /// Changes settings of the replica. The new settings apply from the next `Replica::step`. If the replica is not
+    /// open, they apply once it is opened. The change is accepted even if the shard thread's inbox is full.
     pub fn reconfigure(&self, change: Reconfigure) {
         // If the shard has stopped, the next start gets them from the metadata.
         drop(self.port.inbox.report(Message::Event { slot: self.slot, event: Event::Reconfigure(change) }));
@@ -221,7 +223,7 @@ impl<M: Machine> ReplicaHandle<M> {
     }
 }
 
-/// Returns whether role, term, leader or health differ.
+/// Returns whether two statuses of a replica differ in role, term, leader or health.
 fn has_changed(now: &ReplicaStatus, seen: &ReplicaStatus) -> bool {
     now.role != seen.role || now.term != seen.term || now.leader != seen.leader || now.health != seen.health
 }

@@ -25,11 +25,12 @@ pub(crate) struct HardStateWriter {
     /// Hard states to append at the end of the current event-loop iteration. After an I/O error they stay here until
     /// the file is reopened.
     to_append: Vec<(ReplicaId, HardState)>,
-    /// Replicas that wait for the next flush of the file. Those in `in_flight` wait for the flush in progress.
+    /// Replicas that wait for the next flush of the hard-state file. Replicas that wait for the flush already in
+    /// progress are in `in_flight` instead.
     waiting: Vec<Waiter>,
     in_flight: Option<Vec<Waiter>>,
-    /// Time since which an update of a log's flushed index has been waiting to become durable. `None` if none is
-    /// waiting.
+    /// Time since which this hard-state file has had a non-durable update of some log's flushed index (the index up to
+    /// which that log is flushed). `None` if there is no such update.
     unflushed_since: Option<Instant>,
     /// Error of a failed write or flush. While it is set, nothing is written to the hard-state file.
     failed: Option<String>,
@@ -40,7 +41,8 @@ pub(crate) struct HardStateWriter {
 pub(crate) struct Written {
     /// Flush of the file, to run on a thread pool.
     pub(crate) flush: Option<HardStateFlushJob>,
-    /// Replicas whose states are already durable, because the whole file was replaced and flushed.
+    /// Replicas whose hard states need no further flush, because this write replaced the whole hard-state file and
+    /// flushed it.
     pub(crate) durable: Vec<Waiter>,
 }
 
@@ -120,8 +122,8 @@ impl HardStateWriter {
         if self.in_flight.is_some() || self.failed.is_some() { None } else { self.unflushed_since }
     }
 
-    /// Appends the queued hard states to the file and returns the flush to run. A flush is due if a replica waits for
-    /// one or if `sync_flushed_indexes` is set.
+    /// Appends the queued hard states to the file. Returns a flush job to run if a replica waits for a flush, or if
+    /// `sync_flushed_indexes` is set.
     pub(crate) fn write(&mut self, sync_flushed_indexes: bool) -> Result<Written, StorageError> {
         if self.failed.is_some() {
             return Ok(Written::default());
@@ -149,7 +151,8 @@ impl HardStateWriter {
         }
     }
 
-    /// Handles completion of a flush. Returns the replicas that waited for it, and whether their states are durable.
+    /// Handles completion of a flush of the hard-state file. Returns the replicas that waited for the flush, and
+    /// whether their hard states are now durable.
     pub(crate) fn flushed(&mut self, done: HardStateFlushDone) -> (Vec<Waiter>, Result<(), StorageError>) {
         (self.in_flight.take().unwrap_or_default(), self.file.flush_done(done))
     }

@@ -4,7 +4,7 @@
 //!
 //! - A request is answered only when its effect is as durable as requested.
 //! - Acknowledged records survive every crash that the replica's flush mode covers.
-//! - A machine receives every committed entry once and in order.
+//! - A replica's state machine receives every committed entry once and in order.
 //! - A replica whose disk has failed answers nothing until it has been reopened.
 //!
 //! This crate must not depend on the meaning of topics, groups or transactions, nor on gRPC services.
@@ -13,10 +13,11 @@
 //!
 //! 1. [`Machine`]: the state machine that a log feeds.
 //! 2. [`effects`]: input and output of a replica's step.
-//! 3. [`Replica`]: the order of a step. Each of its jobs has a file in `replica/`, and each part of its state one in
-//!    `replica/state/`. `raft_adapter` and `raft_log` contain everything specific to the Raft crate.
-//! 4. `shard`: one thread and its replicas. Each of its jobs has a file in `shard/`.
-//! 5. [`Shards`]: all shards of a broker. `port` is the way into one of them.
+//! 3. [`Replica`]: the order of work in one step. Each task of a replica has a file in `replica/`, and each part of its
+//!    state has a file in `replica/state/`. `raft_adapter` and `raft_log` contain everything specific to the Raft
+//!    crate.
+//! 4. `shard`: one thread and its replicas. Each task of a shard has a file in `shard/`.
+//! 5. [`Shards`]: all shards of a broker. `port` has the inbox through which callers reach a shard.
 //! 6. [`PeerTransport`]: the connection to other brokers.
 //! 7. [`membership_plan`]: how a leader changes its group's members.
 //! 8. [`ReplicaHandle`]: the interface for callers.

@@ -5,8 +5,8 @@
 //! membership  version u8 = 1 | voters u32 | voter id u64 ... | learners u32 | learner id u64 ...     (big endian)
 //! change      version u8 = 1 | kind u8 (1 add learner, 2 promote, 3 remove) | replica id u64
 //! ```
-//! One replica changes at a time, without joint consensus: add a learner, let it catch up, promote it, remove the other
-//! replica.
+//! One replica changes at a time, without joint consensus: add a learner, let it catch up, promote it, then remove the
+//! replica that it replaces.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use flowstone_protocol::ReplicaId;

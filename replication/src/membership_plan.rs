@@ -20,9 +20,10 @@ pub enum PlanStep {
     Promote(ReplicaId),
     /// Remove the replica from the Raft group.
     Remove(ReplicaId),
-    /// Transfer leadership to this replica, because the leader itself must leave the group.
+    /// Transfer leadership to the given replica, because the current leader must leave the Raft group.
     TransferAway(ReplicaId),
-    /// Report to the controller that every new replica has caught up, so that it may permit removals.
+    /// Report to the controller that every new replica has caught up, so that the controller can permit the removal of
+    /// the old replicas.
     ReportMayRemove,
     /// Report to the controller that the membership change is complete: the old replicas have left the group for good.
     Done {
@@ -32,9 +33,10 @@ pub enum PlanStep {
 }
 
 /// Returns the leader's next step in a membership change. The goal is to make the `wanted` replicas the voters and to
-/// remove the `leaving` ones. Their removal waits until the controller has set `may_remove`.
+/// remove the `leaving` ones. No replica is removed until the controller has set `may_remove`.
 ///
-/// `view` must be the leader's status. For any other replica the result is [`PlanStep::Nothing`].
+/// `view` must be the group status as the leader reports it. If another replica reported it, the result is
+/// [`PlanStep::Nothing`].
 pub fn next_step(view: &GroupStatus, wanted: &[ReplicaId], leaving: &[ReplicaId], may_remove: bool) -> PlanStep {
     if view.leader != Some(view.replica) {
         return PlanStep::Nothing;
@@ -209,7 +211,7 @@ mod tests {
             self.look();
         }
 
-        /// Follows the membership plan to its end. Returns all steps.
+        /// Applies the steps that `next_step` returns until the membership change ends. Returns all these steps.
         fn drive(&mut self, wanted: &[u64], leaving: &[u64], may_remove: bool) -> Vec<PlanStep> {
             let (wanted, leaving) = (ids(wanted), ids(leaving));
             let mut may_remove = may_remove;

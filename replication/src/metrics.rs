@@ -34,7 +34,7 @@ pub struct ShardMetrics {
     pub flushes: u64,
     /// Number of log flushes that ran on the shard's own thread.
     pub flushes_inline: u64,
-    /// Total time of all log flushes. The times of parallel flushes are added.
+    /// Total duration of all log flushes. Flushes that run in parallel each count in full.
     pub flush_time: Duration,
     /// Number of flushes in each bucket of [`FLUSH_BUCKETS`], not cumulative. The last bucket counts flushes above all
     /// bounds.
@@ -47,7 +47,7 @@ pub struct ShardMetrics {
     pub leader_changes: u64,
     /// Number of messages sent to other brokers.
     pub messages_sent: u64,
-    /// Number of messages from or to other brokers that were dropped because a queue was full or the broker
+    /// Number of messages from or to other brokers that were dropped, because a queue was full or the other broker was
     /// unreachable.
     pub messages_dropped: u64,
     /// Bytes of batches and checkpoints copied from other brokers.

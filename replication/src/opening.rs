@@ -1,6 +1,7 @@
 //! Opens a replica from its files, closes its log, and notes on the disk that a broker is running.
 //!
-//! What happens depends on the replica's directory, on its hard state, and on its [`Start`]:
+//! The outcome of opening depends on the replica's directory, on its hard state, and on its [`Start`] mode (first
+//! voter, learner or recovered):
 //!
 //! | directory has a log of | hard state | first voter | learner | recovered |
 //! |---|---|---|---|---|
@@ -33,13 +34,13 @@ use crate::state_machine::{Machine, MachineBody, MachineEntry};
 /// Name of the file that reveals an unclean shutdown. It holds the operating system's boot id while a broker runs, and
 /// [`STOPPED`] after a clean stop.
 ///
-/// The file stays and is overwritten in place. A full disk has no space for a new file, but a broker must be able to
-/// start.
+/// The file is overwritten in place and never deleted, so that a broker can start even if the disk is too full for a
+/// new file.
 const RUNNING_FILE: &str = "running";
 /// Content of [`RUNNING_FILE`] after a clean stop.
 const STOPPED: &[u8] = b"stopped";
-/// Length of [`RUNNING_FILE`], padded with spaces. It is enough for a boot id and fits into one sector, so a crash
-/// never leaves half of a write.
+/// Length in bytes to which the content of [`RUNNING_FILE`] is padded with spaces. A boot id fits into this length, and
+/// the length fits into one disk sector, so a crash never leaves the file half written.
 const RUNNING_BYTES: usize = 64;
 /// Name of a marker file in a replica's directory, meaning "this replica may have acknowledged unflushed data". The
 /// file holds the host's boot id and is made durable before the first such acknowledgement. It is removed once the
@@ -47,9 +48,9 @@ const RUNNING_BYTES: usize = 64;
 const RELAXED_FILE: &str = "relaxed";
 /// Amount by which the term is raised when a partition that lost its majority is recovered from one surviving replica.
 ///
-/// The lost replicas cannot have reached the new term: that takes about twelve days at one election per second. If
-/// their data turns up later, at a reader or on a returning disk, its lower term marks it as a diverged history. The
-/// range of terms allows about two thousand recoveries.
+/// The lost replicas cannot have reached the new term: they would need about twelve days at one election per second.
+/// Their data may turn up later, at a consumer or on a disk that comes back. The lower term then identifies that data
+/// as a diverged history. The range of terms allows about two thousand recoveries.
 const RECOVERED_TERMS: u64 = 1 << 20;
 
 /// Result of opening a replica.
@@ -60,7 +61,8 @@ pub(crate) enum Opened<M: Machine> {
     NeedsSnapshot {
         machine: M,
         install: Option<Box<Install>>,
-        /// Old log found in the replica's directory. Its valid entries need not be fetched from other brokers.
+        /// Log that was already in the replica's directory. The snapshot transfer can take valid entries from this log
+        /// instead of fetching them from other brokers.
         kept: Option<Box<KeptLog>>,
         /// Id of the earlier replica whose log was found in the directory.
         replaces: Option<ReplicaId>,
@@ -88,7 +90,7 @@ pub(crate) struct Lost {
     pub(crate) last_index: RaftIndex,
 }
 
-/// Closes a log cleanly and returns its flushed index. `None` if that failed.
+/// Closes a log cleanly and returns the index up to which the log is flushed. Returns `None` if closing failed.
 pub(crate) fn close_log(log: Log) -> Option<RaftIndex> {
     let tp = log.identity().topic_partition;
     match log.close() {
@@ -105,8 +107,8 @@ pub(crate) struct OpenJob {
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) spec: ReplicaSpec,
     pub(crate) hard_state: Option<HardState>,
-    /// Hard state of the surviving replica whose log is taken over. Set only when a partition is recovered after losing
-    /// its majority.
+    /// Hard state of the surviving replica whose log the new replica takes over. Set only for the forced recovery of a
+    /// partition that lost its majority.
     pub(crate) hard_state_before: Option<HardState>,
     pub(crate) config: ReplicaConfig,
     pub(crate) feature_level: u32,
@@ -146,7 +148,8 @@ impl From<StorageError> for Unusable {
 /// Next step in opening a replica: open the local log, or first copy a log from other replicas.
 enum Begun {
     Open {
-        /// Whether the replica was just created, so that it cannot have lost unflushed data in an earlier boot.
+        /// Whether the replica was just created. A new replica cannot have lost unflushed data in an earlier crash of
+        /// the host.
         is_new: bool,
     },
     Pull(Option<Box<Install>>),
@@ -371,14 +374,14 @@ impl OpenJob {
         Ok(())
     }
 
-    /// Returns the hard state of the log's previous owner, if known. Used when a partition is recovered from one
-    /// surviving replica.
+    /// Returns the hard state of the surviving replica whose log this replica takes over, if that state is known. Used
+    /// in the forced recovery of a partition that lost its majority.
     fn state_before(&self) -> Option<HardState> {
         self.hard_state_before.filter(|state| !state.is_lost())
     }
 
-    /// Returns the first hard state of a replica that took over a survivor's log in a partition recovery. It is
-    /// deterministic, so a crash before it is stored does no harm.
+    /// Returns the initial hard state for a replica that took over a surviving replica's log after the partition lost
+    /// its majority. The result is deterministic, so a crash before it is stored does no harm.
     fn recovered_state(&self, log: &Log) -> HardState {
         let term = self.state_before().map_or(log.last_term(), |state| state.term.max(log.last_term()));
         HardState { term: Term::new(term.get() + RECOVERED_TERMS), vote: None, flushed: log.checkpoint().applied }
@@ -409,16 +412,17 @@ impl OpenJob {
 /// reboot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Relaxed {
-    /// Never: all data was flushed before it was acknowledged.
+    /// The replica has flushed all data before acknowledging it.
     Never,
-    /// Unflushed data may have been acknowledged during the current boot. It is still in the page cache.
+    /// The replica may have acknowledged unflushed data since the host last booted. That data is still in the page
+    /// cache.
     Now,
-    /// Unflushed data may have been acknowledged before the machine restarted. It may be lost.
+    /// The replica may have acknowledged unflushed data before the host last booted. That data may be lost.
     Before,
 }
 
-/// Creates [`RELAXED_FILE`] in `dir`: the replica may acknowledge unflushed data. The file is durable when this
-/// returns.
+/// Creates the marker file [`RELAXED_FILE`] in `dir`, to record that the replica may acknowledge unflushed data. The
+/// file is durable when this returns.
 pub(crate) fn note_relaxed(disk: &Arc<dyn Disk>, dir: &Path, boot_id: &str) -> std::io::Result<()> {
     let (path, new) = (dir.join(RELAXED_FILE), dir.join(format!("{RELAXED_FILE}.new")));
     if disk.exists(&new)? {
@@ -432,8 +436,8 @@ pub(crate) fn note_relaxed(disk: &Arc<dyn Disk>, dir: &Path, boot_id: &str) -> s
     disk.sync_dir(dir)
 }
 
-/// Removes [`RELAXED_FILE`] from `dir`: all data is flushed, and the replica acknowledges only flushed data from now
-/// on.
+/// Removes the marker file [`RELAXED_FILE`] from `dir`, to record that all data is flushed and that the replica
+/// acknowledges only flushed data from now on.
 pub(crate) fn forget_relaxed(disk: &Arc<dyn Disk>, dir: &Path) -> std::io::Result<()> {
     disk.remove_file(&dir.join(RELAXED_FILE))?;
     disk.sync_dir(dir)
@@ -510,8 +514,8 @@ fn read_note(disk: &dyn Disk, path: &Path) -> std::io::Result<Vec<u8>> {
 
 /// Records in [`RUNNING_FILE`] that the broker stopped cleanly, with all data flushed.
 ///
-/// Does nothing if a replica has not been opened and checked since a crash of the host, for example because the broker
-/// never registered. The next start must then still detect that crash.
+/// Does nothing if the host crashed earlier and some replica has not been opened and checked for data loss since, for
+/// example because the broker never registered with the controller. The next start must then still detect that crash.
 pub(crate) fn mark_stopped(data_dir: &DataDir, boot_id: &str) {
     let path = data_dir.path().join(RUNNING_FILE);
     match are_all_checked(data_dir, &path, boot_id) {
@@ -537,8 +541,8 @@ pub(crate) fn mark_stopped(data_dir: &DataDir, boot_id: &str) {
     }
 }
 
-/// Returns whether all replicas that may have lost unflushed data in a host crash have been checked since. Opening a
-/// replica checks it. Returns true if there was no crash.
+/// Returns whether every replica that may have lost unflushed data in a crash of the host has since been checked for
+/// such a loss. The check happens when a replica is opened. Returns true if there was no crash.
 fn are_all_checked(data_dir: &DataDir, running: &Path, boot_id: &str) -> std::io::Result<bool> {
     let disk = &**data_dir.disk();
     if read_note(disk, running)? == boot_id.as_bytes() {

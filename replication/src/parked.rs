@@ -85,8 +85,8 @@ impl<M: Machine> Parked<M> {
         queue.insert(at, (index, waiting));
     }
 
-    /// Keeps an entry's share of the memory budget until the entry is committed, even if its caller is answered
-    /// earlier. Appended entries stay in memory until they are committed.
+    /// Holds a produce request's share of the memory budget until the request's log entry is committed, even if the
+    /// client is answered earlier. The reason is that appended entries stay in memory until they are committed.
     pub(crate) fn keep(&mut self, index: RaftIndex, permit: Permit) {
         self.permits.push_back((index, permit));
     }
@@ -133,7 +133,7 @@ type WaitingRead = (ReadRequest, Reply<Result<ReadAnswer, Error>>);
 pub(crate) struct ParkedReads {
     reads: Vec<WaitingRead>,
     reads_max: usize,
-    /// Tick at which the replica was first found to have waiting reads but no contact with a leader.
+    /// Tick since which reads have been waiting on this replica while it has no contact with a leader.
     unheard_since: Option<u64>,
 }
 
@@ -162,8 +162,8 @@ impl ParkedReads {
         self.unheard_since.is_some()
     }
 
-    /// Queues a read until new records arrive. Returns `reply` as the error if the queue is still full after dropping
-    /// the reads whose callers are gone.
+    /// Queues a read until new records arrive. If the queue is full, first drops the reads whose callers are gone. If
+    /// it is still full, returns `reply` as the error.
     pub(crate) fn park(
         &mut self,
         request: ReadRequest,

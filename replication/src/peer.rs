@@ -1,6 +1,6 @@
 //! Messages between the replicas of one Raft group.
 //!
-//! They use types of this crate instead of the Raft crate's:
+//! The messages use this crate's own types instead of the Raft crate's types, for these reasons:
 //!
 //! - The Raft crate's decoder never sees bytes from another broker.
 //! - Entries contain batches by reference.
@@ -52,8 +52,8 @@ pub enum PeerBody {
         previous_term: Term,
         /// Commit index of the leader.
         commit: RaftIndex,
-        /// Whether the leader requires entries to be flushed before they are acknowledged. The follower must then flush
-        /// before it answers, even if it has not applied the topic's new flush setting yet.
+        /// Whether the leader requires followers to flush entries before acknowledging them. If set, the follower must
+        /// flush before it answers, even if its own copy of the topic's flush setting is not updated yet.
         flush_first: bool,
         /// Entries to append, in the order of the leader's log.
         entries: Vec<LogEntry>,
@@ -110,14 +110,15 @@ pub enum PeerBody {
     HeartbeatResponse {
         /// Commit index of the follower.
         commit: RaftIndex,
-        /// Number of the shard that runs the follower, counted from 1; 0 unless the follower considers the Raft group
-        /// idle. The leader uses it to combine the heartbeats of idle groups per shard.
+        /// Number of the shard (thread) that runs the follower, counted from 1, if the follower considers the Raft
+        /// group idle. Otherwise 0. The leader uses the number to send one combined heartbeat for all idle groups with
+        /// a follower on that shard.
         lane: u32,
     },
     /// A single heartbeat for all idle Raft groups that have their leader in the sending shard and a follower in the
     /// receiving shard. For routing, it is addressed to one of those followers.
     Beat(Box<Beat>),
-    /// Response to a group heartbeat, which covers many idle Raft groups at once.
+    /// Response to a group heartbeat: a single heartbeat that covers many idle Raft groups.
     BeatAnswer(Box<BeatAnswer>),
     /// A follower asks to become the leader through a leadership transfer.
     TransferLeader,
@@ -154,7 +155,8 @@ pub enum PeerBody {
         /// answers with its higher term instead.
         refused: bool,
     },
-    /// Notice that the sending replica was closed or is being reopened, and will not respond to earlier messages.
+    /// Notice that the sending replica was closed or is being reopened, so it will not respond to messages that it
+    /// received earlier.
     Ended,
 }
 
@@ -171,26 +173,30 @@ pub struct RestingGroup {
     pub term: Term,
 }
 
-/// Group heartbeat that one shard sends to a shard of another broker. It covers all quiesced Raft groups with their
-/// leader in the sending shard and a follower in the receiving one.
+/// Group heartbeat: a single heartbeat that stands in for those of many idle Raft groups. One shard sends it to a shard
+/// of another broker. It covers all idle groups that have their leader in the sending shard and a follower in the
+/// receiving shard.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Beat {
-    /// Id of the heartbeat session between the two shards. A new session, with a larger id, begins when a broker
-    /// restarts or the shards disagree on which Raft groups the heartbeats cover.
+    /// Id of the session (an unbroken series of combined heartbeats from one shard to another) that this heartbeat
+    /// belongs to. A new session with a larger id begins when a broker restarts, or when the two shards disagree on
+    /// which Raft groups the heartbeats cover.
     pub session: u64,
-    /// Sequence number of this group heartbeat within its session, counted from 1.
+    /// Sequence number of this heartbeat, counted from 1 within the current heartbeat session between the two shards.
     pub number: u64,
     /// Number of the sending shard, counted from 1.
     pub lane: u32,
-    /// Checksum over all Raft groups that this heartbeat covers, after `leaves` and `joins` are applied.
+    /// Checksum of the set of idle Raft groups that this heartbeat covers, after `leaves` and `joins` are applied. It
+    /// is computed from each group's partition, leader, follower and term. The receiver uses it to verify that both
+    /// shards have the same set.
     pub sum: u64,
-    /// Idle Raft groups to add to the set that this shared heartbeat covers.
+    /// Idle Raft groups to add to the set of groups that this combined heartbeat covers.
     pub joins: Vec<RestingGroup>,
-    /// Raft groups to remove from the set that this shared heartbeat covers.
+    /// Raft groups to remove from the set of idle groups that this combined heartbeat covers.
     pub leaves: Vec<RestingGroup>,
 }
 
-/// Response to a group heartbeat, which covers many idle Raft groups at once.
+/// Response to a group heartbeat: a single heartbeat that covers many idle Raft groups.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BeatAnswer {
     /// Session id of the group heartbeat that is being answered.
@@ -199,9 +205,10 @@ pub struct BeatAnswer {
     pub number: u64,
     /// Number of the answering shard, counted from 1.
     pub lane: u32,
-    /// Whether the responding shard knows the heartbeat session and agrees on the Raft groups that it covers (same
-    /// checksum). If not, the session ends.
+    /// Whether the responding shard recognizes the heartbeat's session id and has the same checksum for the set of Raft
+    /// groups that the heartbeat covers. If false, the heartbeat session between the two shards ends.
     pub is_known: bool,
-    /// Raft groups to drop from the group heartbeat, because they have a new leader or are no longer idle.
+    /// Raft groups that the combined heartbeat for idle groups should no longer cover, because they have a new leader
+    /// or are no longer idle.
     pub left: Vec<RestingGroup>,
 }

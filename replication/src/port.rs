@@ -132,7 +132,8 @@ pub(crate) enum Message<M: Machine> {
     },
     Repaired {
         slot: SlotKey,
-        /// Sequence number of the repair step that produced this result. Used to ignore outdated results.
+        /// Sequence number of the log repair's request or job that produced this result. Used to ignore outdated
+        /// results.
         number: u64,
         outcome: Repaired,
     },
@@ -200,7 +201,8 @@ impl<M: Machine> Message<M> {
     }
 }
 
-/// Result of opening a replica: its key in the shard's replica table, and the cell in which its status is published.
+/// Result of opening a replica: the replica's key in the shard's replica table, and the shared cell from which other
+/// threads read the replica's status.
 #[derive(Debug)]
 pub(crate) struct OpenedSlot {
     pub(crate) slot: SlotKey,
@@ -214,7 +216,8 @@ pub(crate) enum RelaxedNote {
     There,
     /// The marker file is being created or removed on a thread pool.
     Changing,
-    /// Creating or removing the marker file failed. Its state is read again when the replica is reopened.
+    /// Creating or removing the marker file failed, so the file may or may not exist. This is checked again when the
+    /// replica is reopened.
     Unknown,
 }
 
@@ -223,29 +226,35 @@ pub(crate) enum RelaxedNote {
 pub(crate) enum Installed {
     /// The snapshot transfer is still in progress. Carries an error if storage rejected the last chunk.
     Goes(Box<Install>, Option<StorageError>),
-    /// The snapshot transfer has started. Contains the old local log, if its entries may be reused.
+    /// The snapshot transfer has started. Also carries the log that was already in the replica's directory, if the
+    /// transfer may take entries from that log instead of fetching them.
     Begun(Box<Install>, Option<Box<KeptLog>>),
-    /// The snapshot transfer reused entries from an old local log instead of fetching them.
+    /// The snapshot transfer took entries from the log that was already in the replica's directory, instead of fetching
+    /// them from another broker.
     Copied(Box<Copied>),
-    /// The snapshot transfer failed. It must be resumed from its state on the disk.
+    /// The snapshot transfer failed. To continue, it must be resumed from the progress that is saved on the disk.
     Broken(StorageError),
     /// The snapshot transfer is complete.
     Done,
-    /// The snapshot transfer was given up and its files removed. The replica continues with its old log.
+    /// The snapshot transfer was abandoned and its files were removed. The replica continues with the log that it had
+    /// before the transfer.
     GivenUp,
 }
 
-/// Result of a job that copies entries from an old local log into an incoming snapshot, to avoid fetching them.
+/// Result of a job that saves network traffic in a snapshot transfer: the job takes entries from the log that was
+/// already in the replica's directory, instead of fetching them from another broker.
 #[derive(Debug)]
 pub(crate) struct Copied {
     pub(crate) install: Box<Install>,
-    /// Old local log whose entries the snapshot transfer reuses. `None` once it has no more usable entries.
+    /// Log that was in the replica's directory before the snapshot transfer, from which the transfer takes entries
+    /// instead of fetching them. `None` once this log has no more usable entries.
     pub(crate) kept: Option<Box<KeptLog>>,
     pub(crate) bytes: u64,
-    /// Last entry of a gap in the old local log. Entries up to it must be fetched from other replicas before that log
-    /// can be reused again.
+    /// Index of the last entry of a gap in the replica's previous log, which the snapshot transfer uses as a local
+    /// source of entries. Entries up to this index must be fetched from other replicas. The previous log can be used
+    /// again after the gap.
     pub(crate) missing: Option<RaftIndex>,
-    /// Error of the write that failed because the disk is full. `None` if it is not full.
+    /// The disk-full error that stopped the copying of entries. `None` if the disk is not full.
     pub(crate) refused: Option<StorageError>,
 }
 
@@ -254,7 +263,8 @@ pub(crate) struct Copied {
 pub(crate) enum Repaired {
     /// Another broker has responded to a request for an intact copy of the damaged data.
     Answered(Result<PullAnswer, Error>),
-    /// A job tried to write a fetched chunk to the replacement for a damaged file. Carries an error if that failed.
+    /// A job tried to write a chunk fetched from another replica into the file that will replace the damaged file.
+    /// Carries an error if the write failed.
     Taken(Work, Option<StorageError>),
     /// The repair is over: the new file has replaced the damaged one, or replacing it failed.
     Ended(RepairDone),
@@ -264,7 +274,8 @@ pub(crate) enum Repaired {
 pub(crate) enum Work {
     /// Repair that fetches the original Raft entries from another replica.
     Entries(Box<Repair>),
-    /// Repair that fetches a range of offsets and writes compacted segments, which may lack some original records.
+    /// Repair that fetches a range of offsets from another replica and stores it as compacted segments. Records that
+    /// compaction has removed on that replica are not restored.
     Offsets(Box<OffsetCopy>),
 }
 

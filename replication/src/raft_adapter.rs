@@ -1,16 +1,16 @@
 //! Adapter for the `raft` crate 0.7. It works around these properties of the crate:
 //!
-//! - It draws election timeouts from the thread's random numbers. Here they are a function of seed, replica and term,
-//!   set again after every call that may have reset them.
+//! - It draws election timeouts from the thread's random numbers. The adapter instead derives the timeout from seed,
+//!   replica and term, and sets it again after every call that may have reset it.
 //! - It logs through `slog`. The messages are passed to `tracing` one level lower, as thousands of groups share a
 //!   process.
 //! - It panics on states that it considers impossible. The panic is caught here, and the replica is reopened.
-//! - Its `propose` copies the data. Here proposals are stepped, with `Bytes`.
-//! - It would forward a proposal to the leader. Here only a leader's own proposals are stepped.
+//! - Its `propose` copies the data. The adapter instead passes proposals to the crate's `step`, as `Bytes`.
+//! - It would forward a proposal to the leader. The adapter passes a proposal to the crate only on the leader.
 //! - Its wire format is rust-protobuf. Messages are converted from and to our own types here.
 //! - Its leader builds messages for every heartbeat. Here the leader's clock is kept by the adapter, and the messages
 //!   of idle groups do not need a whole step ([`RaftAdapter::quick_ticks`], [`RaftAdapter::quick_message`]).
-//! - It sends a snapshot once and waits forever. Here the offer is repeated.
+//! - It sends a snapshot once and waits forever. The adapter repeats the snapshot offer.
 
 use std::cell::Ref;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -32,11 +32,11 @@ pub(crate) const HEARTBEAT_TICKS: u64 = 3;
 /// Election timeout in ticks: a follower forgets a leader that is silent for this long. A leader steps down if it has
 /// not heard from a majority within the same time.
 pub(crate) const ELECTION_TICKS: usize = 7;
-/// Ticks added to every election timeout. Replicas' clocks can differ by a tick, and a voter rejects candidates until
-/// it has timed out on the old leader itself.
+/// Ticks added to every election timeout, because replicas' clocks can differ by a tick. A voter rejects candidates
+/// until its own timeout for the old leader has expired, so a candidate must not start too early.
 const ELECTION_TICKS_MORE: usize = 1;
-/// Gap in ticks between the election timeouts of successive voters. It is long enough to cast and flush a vote, which
-/// avoids split votes.
+/// Gap in ticks between one voter's election timeout and the next voter's. Staggering the timeouts avoids split votes,
+/// because the gap is long enough to cast and flush a vote.
 const ELECTION_TICKS_APART: usize = 2;
 /// Upper limit for the Raft crate's election timeout. It is above every timeout that the adapter sets.
 const ELECTION_TICKS_MAX: usize = ELECTION_TICKS + ELECTION_TICKS_MORE + (ELECTION_TICKS + 1) * ELECTION_TICKS_APART;
@@ -55,13 +55,14 @@ const MESSAGE_BYTES_MAX: u64 = 1 << 20;
 const MESSAGES_IN_FLIGHT_MAX: usize = 64;
 
 const _: () = assert!(ELECTION_TICKS as u64 > 2 * HEARTBEAT_TICKS);
-/// Checks that the longest election timeout is below the configured maximum. The Raft crate panics otherwise.
+/// Checks at compile time that the longest election timeout is below `ELECTION_TICKS_MAX`. The Raft crate would panic
+/// on a longer timeout.
 const _: () = assert!(
     ELECTION_TICKS + ELECTION_TICKS_MORE + ELECTION_TICKS * ELECTION_TICKS_APART + (ELECTION_TICKS_APART - 1)
         < ELECTION_TICKS_MAX
 );
 
-/// The Raft crate panicked. Its state must not be used again.
+/// Error that reports a panic of the Raft crate. The replica's Raft state must not be used again.
 #[derive(Debug)]
 pub(crate) struct Panicked(pub(crate) String);
 
@@ -78,19 +79,20 @@ pub(crate) struct RaftAdapter {
     offered_at: u64,
     /// Ids of the voters, in ascending order.
     voters: Vec<u64>,
-    /// Current election timeout. `timeout_of` has the inputs that it was computed from: term, leader, and whether the
-    /// leader is known to be gone.
+    /// Current election timeout. The field `timeout_of` stores the inputs from which the timeout was computed: the
+    /// term, the leader, and whether the leader's process is known to have exited.
     timeout: usize,
     timeout_of: Option<(u64, u64, bool)>,
-    /// Term whose leader is known to have exited, so that the election can start early.
+    /// Term whose leader's process is known to have exited. In this term, an election can start before the usual
+    /// timeout.
     gone: Option<u64>,
-    /// Id of each member and the tick at which the leader received its last message.
+    /// Id of each member of the Raft group, and the tick at which the leader last received a message from that member.
     heard: Vec<(u64, u64)>,
     /// Whether this replica starts the first election of a new group at once.
     campaigns_first: bool,
 }
 
-/// Maximum number of followers in a Raft group that can be quiesced.
+/// Maximum number of followers that a Raft group may have and still be quiesced, which means treated as idle.
 pub(crate) const QUIESCED_FOLLOWERS_MAX: usize = 4;
 
 /// Summary of an idle replica's Raft state, with which the shard handles heartbeats without waking the replica.
@@ -182,12 +184,13 @@ impl RaftAdapter {
         self.node.store().log.borrow()
     }
 
-    /// Returns the read error that made the Raft crate panic, if there is one. Clears it.
+    /// Returns and clears the log read error that made the Raft crate panic, if there is one.
     pub(crate) fn unreadable(&self) -> Option<StorageError> {
         self.node.store().unreadable.take()
     }
 
-    /// Takes the error, if any, from reading a damaged entry above the commit index for a follower.
+    /// Returns and clears the error, if any, that occurred when the leader read an uncommitted entry for a follower and
+    /// found the entry damaged.
     pub(crate) fn damaged_tail(&self) -> Option<StorageError> {
         self.node.store().damaged_tail.take()
     }
@@ -244,8 +247,8 @@ impl RaftAdapter {
         self.node.raft.raft_log.match_term(index.get(), term.get())
     }
 
-    /// Returns whether this replica is the leader and accepts proposals. False during a leadership transfer, and after
-    /// the leader was removed from its group.
+    /// Returns whether this replica is the leader and accepts proposals. A leader accepts none during a leadership
+    /// transfer, or after it was removed from its Raft group.
     pub(crate) fn takes_proposals(&self) -> bool {
         self.is_leader() && self.node.raft.lead_transferee.is_none() && self.is_member()
     }
@@ -289,8 +292,8 @@ impl RaftAdapter {
         }
     }
 
-    /// Forgets the leader because its process has exited. The voter with the shortest election timeout then campaigns
-    /// at the next tick.
+    /// Forgets the current leader, because the leader's process has exited. The voter with the shortest election
+    /// timeout then campaigns at the next tick.
     pub(crate) fn leader_gone(&mut self) {
         if self.role() != StateRole::Follower || self.node.raft.leader_id == raft::INVALID_ID {
             return;
@@ -336,7 +339,8 @@ impl RaftAdapter {
         }
     }
 
-    /// Returns whether the Raft group has no other members, whether or not this replica is still a member itself.
+    /// Returns whether the Raft group has no members other than this replica. This replica itself need not be a member
+    /// any more.
     fn is_alone(&self) -> bool {
         self.node.raft.prs().iter().all(|(&id, _)| id == self.id)
     }
@@ -473,7 +477,7 @@ impl RaftAdapter {
     }
 
     /// Returns a summary of the Raft state if the group is idle, otherwise `None`. Until the replica's next step, the
-    /// shard can use the summary to handle heartbeats and their responses itself.
+    /// shard can use the summary to handle heartbeats and heartbeat responses without calling the replica.
     pub(crate) fn rest(&self) -> Option<QuiescedGroup> {
         let raft = &self.node.raft;
         let (term, commit) = (Term::new(raft.term), RaftIndex::new(raft.raft_log.committed));
@@ -510,7 +514,7 @@ impl RaftAdapter {
         self.node.raft.election_elapsed = self.node.raft.election_elapsed.min(since);
     }
 
-    /// Marks a follower as active. It has answered a heartbeat and has every entry.
+    /// Marks a follower as active, after the follower has answered a heartbeat and is known to have every entry.
     pub(crate) fn heard_follower(&mut self, replica: ReplicaId) {
         let ticks = self.ticks;
         if let Some(progress) = self.node.raft.mut_prs().get_mut(replica.get()) {
@@ -519,9 +523,9 @@ impl RaftAdapter {
         }
     }
 
-    /// Advances a leader's clock to tick `until` after an idle period in which the shard handled its heartbeats.
-    /// `heard` gives the tick of each follower's last response; all followers are caught up. The oldest of these ticks
-    /// counts as the last contact with a majority.
+    /// Advances a leader's clock to tick `until`, after an idle period in which the shard exchanged heartbeats on the
+    /// leader's behalf. All followers are caught up. `heard` has the tick of each follower's last response. The oldest
+    /// tick in `heard` counts as the leader's last contact with a majority.
     pub(crate) fn rested(&mut self, until: u64, heard: &[(ReplicaId, u64)]) {
         self.pass(until.saturating_sub(self.ticks));
         let oldest = heard.iter().map(|&(_, at)| at).min().unwrap_or(self.ticks);
@@ -648,8 +652,8 @@ impl RaftAdapter {
         self.node.raft.has_pending_conf()
     }
 
-    /// Hands Raft the entries that were read from disk for a follower. A failed read is not retried until the
-    /// follower's next response, because damaged entries take a while to repair.
+    /// Passes to Raft the entries that were read from disk for a follower. If the read failed, it is retried only at
+    /// the follower's next response, because damaged entries take a while to repair.
     pub(crate) fn fetched(&mut self, fetched: Fetched) -> Result<(), Panicked> {
         let Fetched { first, entries, context } = fetched;
         if !self.node.store().take_fetched(first, entries) {
@@ -756,7 +760,8 @@ impl RaftAdapter {
     }
 
     /// Converts a message of the Raft crate to a [`PeerMessage`]. `None` for messages that are never sent to other
-    /// brokers. `flush_first` is copied into appends, as the crate has no such field.
+    /// brokers. Append messages also get the flag `flush_first` (the follower must flush before it answers), for which
+    /// the Raft crate has no field.
     pub(crate) fn peer_message(message: Message, flush_first: bool) -> Option<PeerMessage> {
         from_raft_message(message, flush_first)
     }
@@ -799,7 +804,8 @@ fn caught<T>(f: impl FnOnce() -> T) -> Result<T, Panicked> {
     })
 }
 
-/// The final step of SplitMix64: every bit of the input affects every bit of the output.
+/// Scrambles a number with the final step of SplitMix64, so that every bit of the input affects every bit of the
+/// output.
 pub(crate) fn mix(mut x: u64) -> u64 {
     x = x.wrapping_add(0x9e37_79b9_7f4a_7c15);
     x = (x ^ (x >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);

@@ -1,8 +1,9 @@
 //! [`RaftLog`]: the Raft crate's view of a partition's log. The partition's log *is* the Raft log of its group.
 //!
-//! Entries for followers are read with their bytes. Committed entries are returned without content (index, term and
-//! type only), because the replica applies them from its own log. The creation of a log counts as an entry with index 1
-//! and term 1, as if a checkpoint covered it. No log contains that entry.
+//! When Raft requests entries to send to a follower, it gets them with their payload. When Raft requests committed
+//! entries to apply, it gets only index, term and type, because the replica reads the payload from the log itself. The
+//! creation of a log counts as an entry with index 1 and term 1, as if a checkpoint covered it. No log contains that
+//! entry.
 
 use std::cell::RefCell;
 
@@ -98,7 +99,8 @@ impl RaftLog {
         self.reads.borrow_mut().fetched = None;
     }
 
-    /// Returns whether a follower whose next entry is `low` should copy a snapshot instead of receiving entries.
+    /// Returns whether a follower lags so far that it should copy a snapshot instead of receiving appends. `low` is the
+    /// index of the next entry that the follower needs.
     fn is_far_behind(&self, low: u64) -> bool {
         let mut log = self.log.borrow_mut();
         let checkpoint = log.checkpoint().applied;
@@ -106,7 +108,8 @@ impl RaftLog {
         low <= checkpoint && log.bytes_between(low, checkpoint) > self.snapshot_after_bytes
     }
 
-    /// Returns entries for a follower: uncommitted entries from memory, others from the result of a disk read.
+    /// Returns entries to send to a follower. Uncommitted entries come from memory, and committed entries from a
+    /// completed background disk read.
     fn for_follower(
         &self,
         low: u64,

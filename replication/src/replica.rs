@@ -10,8 +10,8 @@
 //!            -> entries are committed -> applied -> answered
 //! ```
 //!
-//! One flush of a log is in progress at a time, and the next one covers everything that is written meanwhile. This is
-//! the whole group commit.
+//! One flush of a log is in progress at a time, and the next one covers everything that is written meanwhile. Group
+//! commit needs no other mechanism.
 
 mod appends;
 mod committed;
@@ -51,8 +51,8 @@ use crate::raft_log;
 use crate::request::Reconfigure;
 use crate::state_machine::Machine;
 
-/// Maximum number of requests and messages that a replica holds back while its log is being truncated. Beyond that,
-/// requests are refused with `OVERLOADED`, and other replicas' messages are dropped, as Raft repeats them.
+/// Maximum number of requests and Raft messages that a replica queues while its log is being truncated. Further
+/// requests are refused with `OVERLOADED`. Further Raft messages are dropped, as Raft resends them.
 const HELD_MAX: usize = 4_096;
 /// Maximum number of commands that wait for their entry to commit. Further commands are refused with `OVERLOADED`.
 /// Produce requests are limited by bytes instead.
@@ -92,8 +92,8 @@ pub struct Replica<M: Machine> {
     linearizable: LinearizableReads,
     transfer: Option<LeadershipTransfer>,
 
-    /// Error of the last failed attempt to reserve disk space. Writes are refused until it is cleared for another
-    /// attempt.
+    /// Error of the last failed attempt to reserve disk space. While it is set, the replica refuses writes. It is
+    /// cleared when the replica should try again.
     disk_full: Option<String>,
     /// Read error that occurred while the replica was opened. If set, the replica fails in its first step.
     unreadable: Option<StorageError>,
@@ -210,14 +210,14 @@ impl<M: Machine> Replica<M> {
         fx
     }
 
-    /// Returns an error if a follower needs an entry above the commit index that is damaged on this leader's disk. The
-    /// leader counts that entry as stored, but could never replicate and commit it.
+    /// Fails if a follower needs an uncommitted entry that is damaged on this leader's disk. Raft counts that entry as
+    /// stored on the leader, but the leader could never replicate and commit it.
     fn can_send(&self) -> Result<(), Ended> {
         self.raft.damaged_tail().map_or(Ok(()), |error| Err(Ended::Storage(error)))
     }
 
-    /// Reduces the hard-state writes requested in `fx` to a single write of the current state. The last write wins, so
-    /// a stale one could undo a vote or a truncation.
+    /// Reduces the hard-state writes that the effects `fx` request to a single write of the current hard state. On disk
+    /// the last write wins, so writing a stale state could undo a vote or a truncation.
     fn keep_newest_hard_state(&self, fx: &mut Effects<M>) {
         if self.has_ended {
             return;
@@ -410,8 +410,8 @@ impl<M: Machine> Replica<M> {
         Ok(())
     }
 
-    /// Sends the messages of each Raft `Ready` that has become durable. Responds to requests that wait only for the
-    /// local disk.
+    /// Sends the messages of each Raft `Ready` that has become durable. Also answers the requests that were waiting
+    /// only for the local flush, not for a commit.
     fn release(&mut self, fx: &mut Effects<M>) -> Result<(), Ended> {
         let released = self.unflushed.release(self.flushes.flushed(), &self.hard_states, &mut fx.send_flushed);
         if let Some(ready) = released {

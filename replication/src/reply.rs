@@ -9,7 +9,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 /// Callback or channel that delivers a request's result. It is called at most once, on a shard thread or a pool thread,
 /// and must not block.
 ///
-/// If it is dropped without being called, the shard threads stopped before the request completed.
+/// A `Reply` that is dropped without being called means that the shard threads stopped before the request completed.
 pub struct Reply<T>(Way<T>);
 
 enum Way<T> {
@@ -104,7 +104,7 @@ impl ByteBudget {
     }
 
     /// Waits until `bytes` of the budget are free, and reserves them. Callers are served in order. A request for more
-    /// than the whole budget reserves all of it, so it is processed alone.
+    /// than the whole budget reserves the whole budget, so that no other request runs at the same time.
     pub(crate) async fn reserve(&self, bytes: usize) -> Permit {
         let bytes = u32::try_from(bytes).unwrap_or(u32::MAX).min(self.bytes_max);
         // The semaphore is never closed, so this cannot fail. If it did, the shard would be gone and would refuse the

@@ -18,7 +18,8 @@ use crate::reply::{Permit, Reply};
 pub enum Acks {
     /// Kafka's `acks=0`: the replica returns `Ok` as soon as it accepts the batch, and the client gets no response.
     None,
-    /// The request is answered when the leader has flushed the batch, or only written it under [`FlushMode::Relaxed`].
+    /// The request is answered when the leader has flushed the batch, or, under [`FlushMode::Relaxed`], as soon as the
+    /// leader has written the batch.
     Leader,
     /// The request is answered when the batch is committed.
     Quorum,
@@ -57,8 +58,8 @@ pub struct ReplicaSpec {
     pub control_format: ControlFormat,
     /// Largest batch that a client may send, in bytes.
     pub max_message_bytes: usize,
-    /// Replicas of the Raft group and their brokers, according to the metadata. This replica may be among them.
-    /// Messages from other replicas update the list.
+    /// Replicas of the Raft group and their brokers, according to the cluster metadata. The list may include this
+    /// replica. Later, the locations are updated from the messages that other replicas send.
     pub peers: Arc<[(ReplicaId, BrokerId)]>,
     /// How the replica is created if it does not exist yet.
     pub start: Start,
@@ -74,7 +75,8 @@ impl ReplicaSpec {
 /// How a replica is created if it does not exist yet. Ignored for an existing replica.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Start {
-    /// The replica is an initial voter of its Raft group. It is created only if it has neither files nor a hard state.
+    /// The replica is an initial voter of its Raft group. A new log is created only if the replica has neither files
+    /// nor a hard state.
     FirstVoter {
         /// Ids of all initial voters.
         voters: Arc<[ReplicaId]>,
@@ -112,15 +114,16 @@ pub struct ReadRequest {
     pub from: Offset,
     /// Maximum number of bytes to return. The first batch is returned whole even if it is longer.
     pub max_bytes: usize,
-    /// Leader epoch of the last batch that the reader has seen. If that epoch ends below `from` in this log, the reader
-    /// has read records that were lost since, and gets `LOG_DIVERGED`.
+    /// Leader epoch of the last batch that the reader has received. If that epoch ends below `from` in this log, the
+    /// reader has received records that the partition has since lost. The read then fails with `LOG_DIVERGED`.
     pub last_epoch: Option<LeaderEpoch>,
     /// What to do if `from` is the high watermark: wait for more records (true) or return no records (false).
     pub wait: bool,
     /// Whether a follower may answer with the records that it knows to be committed.
     pub any_replica: bool,
-    /// Largest high watermark that the consumer has seen on any replica. It lets a lagging replica wait (if `wait` is
-    /// set) or return a retriable error, instead of returning "offset out of range".
+    /// Largest high watermark that the consumer has seen on any replica. It shows a lagging replica that the requested
+    /// offset exists. That replica then waits (if `wait` is set) or returns a retriable error, instead of "offset out
+    /// of range".
     pub known_high_watermark: Option<Offset>,
     /// Whether the isolation level is `read_committed`. If so, the read stops at the last stable offset instead of the
     /// high watermark, and the response lists the aborted transactions.
@@ -172,14 +175,14 @@ pub enum OffsetQuery {
     /// The end offset of the given leader epoch, or of the closest earlier epoch in the log. Finds nothing if the given
     /// epoch is newer than every epoch in the log.
     EpochEnd(LeaderEpoch),
-    /// The offset of the record that is this many records before the end; the log start if there are fewer. Control
+    /// The offset of the nth record from the end of the log, or the log start if the log has fewer records. Control
     /// records and records of aborted transactions are not counted.
     RecordsFromEnd(u64),
     /// The offset of the nth record from the end as a `read_uncommitted` consumer sees the log, so records of aborted
     /// transactions are counted.
     UncommittedFromEnd(u64),
-    /// The given offset itself, together with the number of records from it to the high watermark. Control records and
-    /// records of aborted transactions are not counted.
+    /// Counts the records from the given offset to the high watermark, and returns the count with the offset unchanged.
+    /// Control records and records of aborted transactions are not counted.
     RecordsFrom(Offset),
 }
 
@@ -191,7 +194,7 @@ pub struct FoundOffset {
     /// Timestamp of the record if the query was by time, else [`Timestamp::NONE`].
     pub timestamp: Timestamp,
     /// Leader epoch that the offset belongs to; [`LeaderEpoch::NONE`] if it is unknown. For [`OffsetQuery::EpochEnd`],
-    /// the epoch that ends at the offset. Without meaning for queries that count records.
+    /// the epoch that ends at the offset. The value is meaningless for queries that count records.
     pub leader_epoch: LeaderEpoch,
     /// Number of records from the offset to the high watermark. Set only for [`OffsetQuery::RecordsFrom`].
     pub records: Option<u64>,
@@ -221,8 +224,8 @@ pub enum Role {
     Leader,
     /// The replica follows a leader and does not vote.
     Learner,
-    /// The replica copies its log from other replicas, because it has no log or one that is too old to continue. Until
-    /// that is done it neither votes nor answers requests.
+    /// The replica is copying the log from other replicas, because its own log is missing or too far behind to be
+    /// continued. Until the copy is complete, the replica neither votes nor answers requests.
     Pulling,
 }
 
@@ -275,8 +278,8 @@ pub struct ReplicaStatus {
     pub end_offset: Offset,
     /// Size of all log segments in bytes.
     pub size_bytes: u64,
-    /// Number of records between log start and high watermark, without control records. This is an estimate as long as
-    /// the exact number is only in an index on the disk.
+    /// Number of records between log start and high watermark, without control records. The value is an estimate while
+    /// a segment index that is needed for the exact count has not been read from the disk.
     pub records: u64,
     /// Whether the replica works.
     pub health: Health,
@@ -317,12 +320,12 @@ pub struct GroupStatus {
     pub membership: Membership,
     /// Status of each member, the leader included. Empty if this replica does not lead.
     pub members: Vec<MemberStatus>,
-    /// Whether a majority is certain to know that the latest membership change is committed. This holds once an empty
-    /// membership change that follows it is committed too.
+    /// Whether a majority of the voters is certain to know that the latest membership change is committed. This becomes
+    /// true when a no-op membership entry that follows the change is committed too. A majority then stores that no-op,
+    /// which proves that the change before it is committed.
     ///
-    /// Only then may the files of a removed replica be deleted. A majority then has an entry in its log which proves
-    /// that the removal is committed. Before that, a voter that restarts may not know about the removal, and may still
-    /// request the removed replica's vote.
+    /// The files of a removed replica may be deleted only once this is true. Until then, a voter that restarts may not
+    /// know about the removal, and may still request the removed replica's vote.
     pub change_is_known: bool,
     /// Progress of a snapshot transfer to this replica: entries copied so far, and total entries. `None` if no transfer
     /// is running.
@@ -340,8 +343,8 @@ pub struct MemberStatus {
     pub matched: RaftIndex,
     /// Whether the member sent a message within about an election timeout.
     pub is_active: bool,
-    /// Whether the member is active, receives new entries at once, and lacks at most 4,096 entries. Entries that are
-    /// sent but not acknowledged count as lacking.
+    /// Whether the member is in sync: it is active, the leader sends it new entries without delay, and it lags by at
+    /// most 4,096 entries. Entries that are sent but not acknowledged count towards the lag.
     pub in_sync: bool,
     /// Number of entries that the member is not known to have.
     pub lag_entries: u64,

@@ -2,7 +2,8 @@
 //! of their own.
 //!
 //! Each shard has one thread, which owns its replicas and their hard-state files. In each round the thread takes all
-//! messages from the inbox, steps every replica with new events, orders flushes, and sends the answers:
+//! messages from the inbox, calls `Replica::step` for every replica that has new events, starts flushes, and sends the
+//! answers:
 //!
 //! ```text
 //!  inbox -> events by replica -> step -> hard states: one append and one flush per file
@@ -87,7 +88,8 @@ pub(crate) struct ShardContext {
     pub(crate) feature_level: Arc<AtomicU32>,
     /// Counter that is incremented to wake watchers when the role, term, leader or health of any replica changes.
     pub(crate) changes: Arc<watch::Sender<u64>>,
-    /// Whether the latest jump of the wall clock has been reported. Shared, so that only one shard reports it.
+    /// Whether the latest jump of the wall clock has been reported. All shards share this flag, so that only one of
+    /// them reports a jump.
     pub(crate) has_reported_jump: Arc<AtomicBool>,
 }
 
@@ -108,7 +110,8 @@ pub(crate) struct Shard<M: Machine> {
     feature_level: Arc<AtomicU32>,
     /// Counter that is incremented to wake watchers when the role, term, leader or health of any replica changes.
     changes: Arc<watch::Sender<u64>>,
-    /// Whether the latest jump of the wall clock has been reported. Shared, so that only one shard reports it.
+    /// Whether the latest jump of the wall clock has been reported. All shards share this flag, so that only one of
+    /// them reports a jump.
     has_reported_jump: Arc<AtomicBool>,
     /// Time at which the current event-loop iteration began.
     now: Instant,
@@ -131,7 +134,7 @@ pub(crate) struct Shard<M: Machine> {
     outgoing: BTreeMap<BrokerId, Vec<GroupMessage>>,
     /// Reusable buffer for heartbeats. Empty between calls.
     heartbeats: Vec<PeerMessage>,
-    /// The shard's logical clock, in ticks. `wakes` has the tick at which each replica is next due.
+    /// The shard's logical clock, in ticks. The field `wakes` has the tick at which each replica's next timer expires.
     ticks: u64,
     wakes: Vec<u64>,
     /// Cached Raft state of each quiesced (idle) replica, indexed like `slots`; `None` for other replicas.
@@ -376,7 +379,8 @@ impl<M: Machine> Shard<M> {
         SlotKey { index, life: self.slots[index as usize].life }
     }
 
-    /// Steps all replicas that have events and writes their hard states, until no replica has events.
+    /// Calls `Replica::step` for each replica that has pending events, and writes the resulting hard states. Repeats
+    /// this until no replica has events.
     fn settle(&mut self, now: Instant) {
         loop {
             self.step_touched();

@@ -249,9 +249,9 @@ impl<M: Machine> Drop for Shards<M> {
     }
 }
 
-/// Shards without threads and clock, which a simulation runs one event-loop iteration (round) at a time. Background
-/// jobs go to the given [`Workers`]. The simulation runs them between rounds, in an order that depends only on its
-/// seed.
+/// Shards that have no threads and no clock of their own. A simulation runs them one event-loop iteration (round) at a
+/// time. Background jobs go to the given [`Workers`]. The simulation runs these jobs between rounds, in an order that
+/// depends only on its seed.
 ///
 /// Dropping this value is like killing the process: no job is completed and nothing is flushed.
 #[derive(Debug)]

@@ -11,13 +11,14 @@ use flowstone_storage::AbortedTransaction;
 
 /// A deterministic state machine that is fed with the entries of one log.
 ///
-/// It runs on its shard thread and is pure: it uses no files, no sockets, and no clock except the `now` argument. Its
-/// state is a function of the log's entries, so a restart (checkpoint, then replay) leads to the same state.
+/// The machine runs on its shard thread and is pure: it uses no files, no sockets, and no clock except the `now`
+/// argument. Its state is a function of the log's entries, so a restart (checkpoint, then replay) leads to the same
+/// state.
 ///
 /// A machine has two separate parts of state. [`Machine::committed`] changes the committed state, on every replica.
 /// [`Machine::appended`] changes what the machine knows about entries that are not committed yet, on the leader only.
-/// So a checkpoint can be taken at any time, and the end of a leadership only drops the second part. There are two
-/// kinds of machines:
+/// So a checkpoint can be taken at any time, and a leader that steps down only has to discard the uncommitted part.
+/// There are two kinds of machines:
 ///
 /// - Machines of user topics, which track producers and need only the batches' headers.
 /// - Coordinators, which execute commands. A command sees the effect of earlier commands that are not committed yet.
@@ -29,7 +30,7 @@ pub trait Machine: Debug + Send + 'static {
 
     /// Leader only: decides whether a client's batch may be proposed. Takes uncommitted entries into account. Must not
     /// change the state, as the batch may still be refused for another reason. If it is appended, [`Machine::appended`]
-    /// follows. `number` is [`Produce::number`](crate::Produce::number).
+    /// follows. `number` identifies the batch's transaction, see [`Produce::number`](crate::Produce::number).
     fn admit(&mut self, batch: &BatchHeader, number: Option<TransactionNumber>, now: Timestamp) -> Admission;
 
     /// Leader only: decides whether a transaction's commit or abort marker may be proposed. If it is appended,
@@ -57,8 +58,8 @@ pub trait Machine: Debug + Send + 'static {
         high_watermark
     }
 
-    /// Returns the offset after the last record. Only control batches follow it, so a reader at or beyond this offset
-    /// has missed no records. Returns `log_start` if the offset is unknown or lower. Based on committed entries only.
+    /// Returns the offset after the last committed data record. Only control batches follow that record, so a reader at
+    /// or beyond this offset has missed no records. Returns `log_start` if the offset is unknown or below `log_start`.
     fn records_end(&self, log_start: Offset) -> Offset {
         log_start
     }
@@ -69,9 +70,9 @@ pub trait Machine: Debug + Send + 'static {
         Vec::new()
     }
 
-    /// Returns the aborted transactions that consumers must filter out and that have a batch or their marker between
-    /// `from` and `to`. Compaction may drop their records but must keep their markers. If there are more than
-    /// `count_max`, returns the most recently aborted ones.
+    /// Returns the aborted transactions that have a batch or an abort marker between `from` and `to`, and that
+    /// consumers must filter out. If there are more than `count_max`, returns the most recently aborted ones.
+    /// Compaction may drop the records of these transactions but must keep their markers.
     fn aborted_transactions(&self, from: Offset, to: Offset, count_max: usize) -> Vec<AbortedTransaction> {
         let _ = (from, to, count_max);
         Vec::new()
@@ -85,9 +86,11 @@ pub trait Machine: Debug + Send + 'static {
     /// receives each later entry exactly once.
     fn committed(&mut self, entry: &MachineEntry<'_>);
 
-    /// Leader only: executes a coordinator's command. `now` is the leader's clock, so every decision that depends on it
-    /// must be in the returned records. Must not change the state: [`Machine::appended`] follows with the records
-    /// before the next command, unless the disk has no space for them.
+    /// Leader only: executes a coordinator's command and returns the records to append. `now` comes from the leader's
+    /// clock, so every decision that depends on `now` must be stored in those records.
+    ///
+    /// Must not change the state. [`Machine::appended`] is called with the records before the next command, unless the
+    /// disk has no space for them.
     fn command(&mut self, command: Self::Command, now: Timestamp) -> Commanded<Self::Reply>;
 
     /// Called when the replica starts serving as leader in `term`. All entries of earlier terms are committed and
@@ -157,10 +160,11 @@ pub struct MachineEntry<'a> {
 pub enum MachineBody<'a> {
     /// A record batch, for a machine that needs only the header.
     Header,
-    /// A whole batch with records or with a transaction's marker. Every machine receives markers in this form. The base
-    /// offset and the leader epoch inside may not be the final ones.
+    /// A whole batch, which holds either data records or a transaction marker. Markers always arrive in this form, even
+    /// for a state machine that otherwise needs only headers. The base offset and leader epoch inside the batch may not
+    /// be the final ones.
     Records(&'a Bytes),
-    /// A control batch of the log itself.
+    /// An internal control batch, such as a Raft no-op or a membership change.
     Control {
         /// Type of the control batch.
         ctype: ControlType,

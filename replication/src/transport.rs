@@ -21,8 +21,8 @@ pub struct GroupMessage {
 
 /// Connection to the other brokers. Called on the shards' threads, so nothing here may block.
 ///
-/// Messages that do not fit into a queue are dropped and reported through [`crate::Shards::unreachable`]. Raft repeats
-/// what matters.
+/// Messages that do not fit into a queue are dropped and reported through [`crate::Shards::unreachable`]. Raft resends
+/// any message that is still needed.
 pub trait PeerTransport: Debug + Send + Sync + 'static {
     /// Sends messages of many groups to one broker, in order.
     fn send(&self, to: BrokerId, messages: Vec<GroupMessage>);
@@ -58,9 +58,9 @@ pub enum PullWhat {
         last: RaftIndex,
         /// Maximum number of bytes to return. The first batch is returned whole even if it is longer.
         max_bytes: u32,
-        /// Index and term of an entry that the requester knows to be committed. A source that has this entry may serve
-        /// everything up to it. This helps a restarted source, which does not know the commit index until a leader is
-        /// elected.
+        /// Index and term of an entry that the requesting replica knows to be committed. If the serving replica has
+        /// this entry, it may send all entries up to this index. This matters after a restart of the serving replica,
+        /// which does not know the commit index until a leader is elected.
         committed: Option<(RaftIndex, Term)>,
     },
     /// Requests the committed batches in a range of offsets, which may be compacted. The response has as many whole
@@ -72,8 +72,9 @@ pub enum PullWhat {
         to: Offset,
         /// Maximum number of bytes to return. The first batch is returned whole even if it is longer.
         max_bytes: u32,
-        /// How far the data that the requester already holds is compacted. If the source's data cannot be combined with
-        /// it, the request fails with `OFFSET_OUT_OF_RANGE` and the copy must start over.
+        /// Compaction progress of the data that the requesting replica already has. If combining that data with the
+        /// serving replica's data could resurrect deleted records, the request fails with `OFFSET_OUT_OF_RANGE` and the
+        /// copy must start over.
         held: Cleanness,
     },
 }

@@ -1,8 +1,8 @@
 //! Decides whether the wall clock may be used to delete data by its age.
 //!
-//! A clock that is set ahead by mistake makes all data old. So nothing is deleted by age for a while after a jump
-//! forward. This gives an operator time to correct the clock. The monotonic clock shows how much time really passed.
-//! It stops while the machine sleeps, so the end of a long sleep is a jump too.
+//! A clock that is set ahead by mistake makes all data look old. So nothing is deleted by age for a while after a jump
+//! forward. This gives an operator time to correct the clock. The monotonic clock shows how much time really passed. It
+//! stops while the machine sleeps, so the end of a long sleep is a jump too.
 
 use std::time::{Duration, Instant};
 
@@ -21,7 +21,7 @@ pub struct WallClock {
     doubted_until: Option<Instant>,
 }
 
-/// The wall clock jumped ahead, by this much.
+/// A forward jump of the wall clock, with the size of the jump.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ClockJump(pub Duration);
 

@@ -11,13 +11,13 @@ use flowstone_storage::flush::Job;
 /// Kind of a background job. Jobs of one kind must not wait for jobs of another kind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum JobKind {
-    /// Flushes of logs and hard-state files. Acknowledgements wait for them.
+    /// Flushes of logs and hard-state files. Writes are acknowledged only after these jobs finish.
     Flush,
     /// Reads of old data from the disk.
     Read,
-    /// Opening of replicas, checkpoints and removal of files.
+    /// Opening a replica, writing a checkpoint, or removing files.
     Work,
-    /// Compaction. No caller waits for it.
+    /// Log compaction. No request waits for these jobs.
     Clean,
 }
 

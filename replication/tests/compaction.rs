@@ -103,8 +103,9 @@ impl World {
         all
     }
 
-    /// Asserts that background work obeys its rate limit. Waits until the metric selected by `bytes` exceeds one
-    /// second's allowance, then checks the elapsed time. The last throttling pause is not counted, as it has not passed
+    /// Asserts that a background task obeys its rate limit. `bytes` selects the metric that counts the task's bytes.
+    /// Advances the clock until the metric exceeds the limit for one second, and checks along the way that enough time
+    /// has passed. The newest chunk of work is left out of each check, because the pause that follows it has not passed
     /// yet.
     fn keeps_to_the_rate(&mut self, bytes: impl Fn(&ShardMetrics) -> u64) {
         let began = self.now;
@@ -159,7 +160,7 @@ fn start(config: &ShardsConfig, compaction: CompactionConfig) -> (World, Replica
     (world, handle)
 }
 
-/// Settings that disable all background work. Each test enables what it needs.
+/// Returns shard settings that disable scrubbing and compaction. Each test enables what it needs.
 fn idle() -> ShardsConfig {
     ShardsConfig {
         shards: 1,
@@ -186,8 +187,8 @@ fn scrubbing_keeps_to_its_rate() {
     world.keeps_to_the_rate(|metrics| metrics.scrubbed_bytes);
 }
 
-/// A compaction pass has memory for about thirty keys. So more than a hundred passes are necessary, and each must
-/// continue with the result of the earlier ones.
+/// In this test a compaction pass has memory for only about thirty keys. So more than a hundred passes are necessary,
+/// and each pass must build on the result of the earlier ones.
 #[test]
 fn more_keys_than_memory_are_compacted_in_several_passes() {
     const KEYS: u32 = 3_000;

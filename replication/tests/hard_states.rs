@@ -1,6 +1,8 @@
-//! Hard states of replicas. The flushed index is stored beside term and vote, and writing one must not overwrite a
-//! newer value of the other. A vote is sent only after it is durable, whatever happens to the replica meanwhile.
-//! Another test checks that a replica learns from a requester which entries are committed.
+//! Tests of replicas' hard states: term, vote, and the index up to which the log is flushed.
+//!
+//! - Writing the flushed index must not overwrite a newer term or vote, and vice versa.
+//! - A vote is sent only after it is durable, whatever happens to the replica meanwhile.
+//! - A replica that is asked for entries learns from the request which entries are committed.
 
 mod ledger;
 mod manual;
@@ -29,7 +31,8 @@ const US: u64 = 11;
 const LEADER: u64 = 22;
 const CANDIDATE: u64 = 33;
 
-/// Creates a follower of `LEADER` in term 2. It has written three entries, whose flush is held back.
+/// Creates a replica that is a follower in term 2. The follower has written three entries, and the test holds back its
+/// flushes.
 fn follower() -> Shell<Ledger> {
     let disk = SimDisk::new(1);
     let dir = PathBuf::from("/data/replica");
@@ -87,8 +90,8 @@ fn vote(term: u64) -> Event<Ledger> {
     )
 }
 
-/// Steps the replica and returns the hard state that would end up on disk, if any. A flushed-index update is written
-/// after term and vote, so it wins.
+/// Passes `events` to the replica and returns the hard state that would end up on disk, if any. If the replica requests
+/// both a write of term and vote and an update of the flushed index, the update is written last and is returned.
 fn written(shell: &mut Shell<Ledger>, events: impl IntoIterator<Item = Event<Ledger>>) -> Option<HardState> {
     let fx = shell.replica.step(events, shell.now);
     let says = fx.flushed.or(fx.hard_state.map(|(_, state)| state));
@@ -217,7 +220,7 @@ impl Broker {
     }
 }
 
-/// Returns a request for a vote. The candidate's log is as new as that of any replica in these tests.
+/// Returns a vote request from a candidate whose log is at least as up to date as that of any replica in these tests.
 fn call(term: u64) -> PeerBody {
     PeerBody::Vote {
         pre: false,
@@ -229,7 +232,8 @@ fn call(term: u64) -> PeerBody {
     }
 }
 
-/// Returns the flushed index that the next opening of the replica will find in its hard-state file.
+/// Reads from the hard-state file the index up to which the replica's log is flushed. The replica would start from this
+/// value if it were reopened.
 fn noted(sim: &SimDisk) -> RaftIndex {
     let dir = DataDir::open_or_create(sim.shared(), Path::new("/data"), DirectoryId::new(1), 4).unwrap();
     let (file, ..) = HardStateFile::open(sim.shared(), &dir.hard_state_dir(), dir.hard_state_file_of(TP)).unwrap();
@@ -328,9 +332,10 @@ fn replica_opened_during_hard_state_failure_can_vote() {
     drop(opened);
 }
 
-/// A replica must serve entries that only the requester knows to be committed. Here the leader dies after sending its
-/// checkpoint to the requester. This replica learns the commit index only from a new leader, and no leader can be
-/// elected until the requester has the entries.
+/// A replica must send entries to another replica that knows them to be committed, even if the sender does not know
+/// that itself. The scenario: the leader dies after sending its checkpoint to the requesting replica. The sender could
+/// learn the commit index only from a new leader, but no leader can be elected until the requesting replica has the
+/// entries.
 #[test]
 fn entries_are_copied_to_requester_that_knows_their_commit() {
     let sim = SimDisk::new(1);

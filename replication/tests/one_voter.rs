@@ -1,4 +1,4 @@
-//! Tests of a replica that is its Raft group's only voter, step by step, on a real disk.
+//! Tests of a replica that is its Raft group's only voter. They call `Replica::step` directly and use a real disk.
 
 mod ledger;
 mod shell;

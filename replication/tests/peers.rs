@@ -1,4 +1,4 @@
-//! Messages from other replicas and entries copied from them, as one replica's step handles them.
+//! Tests how `Replica::step` handles messages from other replicas, and entries copied from other replicas.
 
 mod ledger;
 mod shell;
@@ -49,7 +49,7 @@ fn records(index: u64, records: i32, bytes: usize) -> EntryBody {
     EntryBody::Batch(batch(1, index as i32, records, bytes).0)
 }
 
-/// Returns an append message of term 2 with one entry. The first entry of that term is entry 2.
+/// Returns an append message from the leader of term 2, with one entry at `index`. Term 2 begins at index 2.
 fn append(index: u64, body: EntryBody, commit: u64) -> Event<Ledger> {
     message(
         LEADER,
@@ -64,8 +64,8 @@ fn append(index: u64, body: EntryBody, commit: u64) -> Event<Ledger> {
     )
 }
 
-/// Creates a replica whose committed log holds a no-op of term 2, then one batch per element of `counts` with that many
-/// records.
+/// Creates a replica whose committed log holds a no-op of term 2, followed by data batches. `counts` has the number of
+/// records in each batch.
 fn with_entries(counts: &[i32]) -> Place {
     let mut place = one_of_three();
     place.shell.step([append(2, no_op(), 1)]);
@@ -76,7 +76,8 @@ fn with_entries(counts: &[i32]) -> Place {
     place
 }
 
-/// Returns the stored entries from `first` up to the last, as if they had been copied from the replica.
+/// Reads the replica's entries from index `first` to the end of its log, in the form in which a snapshot transfer would
+/// deliver them to another replica.
 fn range(place: &Place, first: u64) -> Pulled {
     let log = place.shell.replica.log();
     let (first, last) = (RaftIndex::new(first), log.last_index());
@@ -131,7 +132,8 @@ fn refused_entries_reserve_no_disk_space() {
     assert_eq!(place.shell.replica.log().last_index(), RaftIndex::new(2));
 }
 
-/// Elects this replica in `term` with the vote of `LEADER`. Commits its no-op, which is entry `index`.
+/// Makes the replica under test the leader of `term`, by sending it another voter's vote. Then commits the new leader's
+/// no-op, which is the entry at `index`.
 fn elected(place: &mut Place, term: u64, index: u64, begin: Event<Ledger>) {
     place.shell.step([begin]);
     for pre in [true, false] {
@@ -172,7 +174,8 @@ fn leadership_transfer_during_membership_change_is_refused() {
     assert!(told, "{:?}", place.shell.sent);
 }
 
-/// Makes the replica a follower and appends, as uncommitted entry 3, a membership change that removes it.
+/// Makes the replica a follower, and appends an uncommitted membership change at index 3 that removes this replica from
+/// its Raft group.
 fn about_to_go(place: &mut Place) {
     let removed = MembershipChange::Remove(ReplicaId::new(US));
     place.shell.step([append(2, no_op(), 1)]);

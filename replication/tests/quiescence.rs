@@ -1,5 +1,6 @@
-//! Quiesced Raft groups: group heartbeats replace their own heartbeats, and they become active again when necessary.
-//! The tests run the shards of three brokers in one thread, with a manual clock and network.
+//! Tests of quiesced (idle) Raft groups. One heartbeat between two shards must replace the heartbeats of many such
+//! groups, and a group must become active again when necessary. The tests run the shards of three brokers in one
+//! thread, with a manual clock and network.
 
 mod ledger;
 mod manual;
@@ -52,7 +53,7 @@ struct Running {
     handles: Vec<ReplicaHandle<Ledger>>,
 }
 
-/// Numbers of messages that were sent.
+/// Counts of the messages that the brokers have sent, by kind.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 struct Sent {
     heartbeats: usize,
@@ -263,7 +264,8 @@ impl World {
         (0..GROUPS).filter_map(|group| self.roles(group).into_iter().flatten().map(|(_, term)| term).max()).collect()
     }
 
-    /// Advances the clock until every group has a leader and the brokers send only group heartbeats.
+    /// Advances the clock until every Raft group has a leader and is idle, so that the brokers send only the combined
+    /// heartbeats for idle groups.
     #[track_caller]
     fn until_quiesced(&mut self) {
         for _ in 0..PATIENCE {

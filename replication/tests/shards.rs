@@ -19,7 +19,7 @@ use ledger::{Counter, Ledger, batch};
 use shell::{ask, wait};
 use tokio::sync::oneshot;
 
-/// The shards of a broker and its data directory, which the next broker opens again.
+/// A test broker: its shards and its data directory. A restarted broker opens the same directory again.
 struct Broker {
     shards: Shards<Ledger>,
     data_dir: Arc<DataDir>,

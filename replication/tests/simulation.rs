@@ -66,7 +66,7 @@ impl Seen {
 struct Setup {
     seed: u64,
     flush: FlushMode,
-    /// Whether the power may fail. Otherwise only the process is killed.
+    /// Whether the simulation includes power failures. If false, a crash only kills the process.
     power: bool,
 }
 
@@ -282,7 +282,7 @@ impl World {
         Ok(())
     }
 
-    /// Reopens a replica that has ended, in the same process.
+    /// Reopens a replica that has stopped on an error, without restarting the simulated process.
     fn reopen(&mut self, life: &mut Life) -> Result<(), Over> {
         self.known.seen.ends += 1;
         let Some(replica) = life.replica.take() else { return Err(Over::Life) };
@@ -695,8 +695,8 @@ fn relaxed_mode_survives_killed_process() {
     assert!(seen.acknowledged > 3_000 && seen.lives > 200, "{seen:?}");
 }
 
-/// Checks that the simulation notices lost acknowledged records. Relaxed mode acknowledges records before they are
-/// flushed, and the power fails.
+/// Checks that the simulation detects the loss of acknowledged records. To cause such a loss, the test combines power
+/// failures with the relaxed flush mode, which acknowledges records before they are flushed.
 #[test]
 fn simulation_finds_acknowledgement_before_flush() {
     let broken = (0..20)

@@ -1,6 +1,6 @@
-//! Tests in which flushes hang on one of three brokers. Its partitions must get new leaders, other partitions must be
-//! unaffected, and the broker must catch up once its disk recovers. One more test checks that a Raft group that cannot
-//! commit does not block the rest of its shard.
+//! Tests in which flushes hang on one of three brokers. The partitions that this broker leads must get new leaders,
+//! other partitions must be unaffected, and the broker must catch up once its disk recovers. One more test checks that
+//! a Raft group that cannot commit does not block the rest of its shard.
 
 mod ledger;
 
@@ -48,8 +48,8 @@ impl Gate {
     }
 }
 
-/// A disk whose flushes block until the test releases them. Nothing is really flushed, as the real disk may be slow
-/// too.
+/// A disk whose flushes block until the test releases them. The flushes never reach the real disk, whose own delays
+/// would disturb the test.
 #[derive(Debug)]
 struct SlowDisk {
     inner: RealDisk,
@@ -212,7 +212,8 @@ struct Cluster {
 }
 
 impl Cluster {
-    /// Starts three brokers. Each has one shard with a replica of each partition. Only their disks differ.
+    /// Starts three brokers that differ only in their disks. Each broker has one shard, with a replica of every
+    /// partition.
     fn start() -> Cluster {
         let brokers = Places::default();
         let mut cluster = Cluster {
@@ -267,7 +268,8 @@ impl Cluster {
         &self.handles[at][partition as usize]
     }
 
-    /// Waits until a replica leads and serves. Returns its broker; if there are several, the one with the highest term.
+    /// Waits until a replica is the leader and serves requests, and returns that replica's broker. If several replicas
+    /// claim to lead, the one with the highest term counts.
     fn leader(&self, partition: i32) -> usize {
         until("there is a leader", || {
             let ready = (0..3).filter(|&at| self.handle(at, partition).status().is_ready());

@@ -45,7 +45,8 @@ struct Network {
     ranges_left: Mutex<Option<u32>>,
     /// Whether followers get only heartbeats and no entries.
     without_appends: AtomicBool,
-    /// All requests for ranges so far: requesting broker, source and range.
+    /// Record of all snapshot-transfer requests for log ranges so far: the requesting broker, the broker that was
+    /// asked, and the range.
     pulls: Mutex<Vec<(BrokerId, BrokerId, PullWhat)>>,
 }
 
@@ -373,7 +374,8 @@ impl Cluster {
         assert!(bytes.iter().all(|other| *other == bytes[0]), "the replicas differ");
     }
 
-    /// Returns all readable batches of a replica as bytes, from the leader's log start on.
+    /// Returns the bytes of all batches that can be read from the replica on broker `at`, beginning at the leader's log
+    /// start.
     fn all_bytes(&self, at: usize) -> Vec<u8> {
         let mut from = self.status(self.leader()).log_start;
         let end = self.status(at).high_watermark;
@@ -392,8 +394,8 @@ impl Cluster {
         all
     }
 
-    /// Changes the members of the Raft group as the membership plan says, until it is done. Returns the removed
-    /// replicas.
+    /// Changes the Raft group's members by performing the steps that `membership_plan` returns, until the change is
+    /// complete. Returns the removed replicas.
     fn drive(&mut self, wanted: &[u64], leaving: &[u64], may_remove: bool) -> Vec<ReplicaId> {
         let ids = |ids: &[u64]| ids.iter().copied().map(replica_id).collect::<Vec<_>>();
         let (wanted, leaving) = (ids(wanted), ids(leaving));
@@ -581,8 +583,8 @@ impl Cluster {
         self.network.cut.lock().unwrap().remove(&broker_id(at));
     }
 
-    /// Leaves `count` uncommitted batches in the leader's log and disconnects it from the other brokers. Returns the
-    /// index of its broker.
+    /// Leaves `count` uncommitted batches in the leader's log, and disconnects the leader's broker from the other
+    /// brokers. Returns the index of the disconnected broker.
     fn cut_leader_with_tail(&mut self, count: usize) -> usize {
         let old = self.leader();
         // The replica still leads while it receives the batches. A leader without messages from its followers would
@@ -693,8 +695,8 @@ fn follower_behind_log_start_copies_whole_log() {
     cluster.write();
 }
 
-/// The leader dies while one voter is receiving a full snapshot. The third replica needs that voter's vote to become
-/// leader and learn which entries are committed.
+/// Runs a scenario in which the leader dies while one voter is receiving a full snapshot. The third replica needs that
+/// voter's vote to become leader and to learn which entries are committed.
 fn a_vote_is_needed_during_a_copy(is_restarted: bool) {
     let config =
         ShardsConfig { checkpoint_entries: 200, snapshot_after_bytes: 64 << 10, pull_bytes: 1 << 10, ..config() };
@@ -774,8 +776,8 @@ impl SlowCopy {
         [(self.at + 1) % 3, (self.at + 2) % 3]
     }
 
-    /// Deletes most records and waits until both other replicas have deleted the files. Returns the earlier size of the
-    /// log.
+    /// Deletes most records, and waits until the two replicas that are not receiving the snapshot have deleted their
+    /// files. Returns the size of the log before the deletion.
     fn trim_most(&mut self) -> u64 {
         let (others, cluster) = (self.others(), &mut self.cluster);
         let leader = cluster.leader();
@@ -788,8 +790,8 @@ impl SlowCopy {
         size
     }
 
-    /// Lets the snapshot transfer finish, then makes the new replica a voter in place of the old one on the same
-    /// broker.
+    /// Lets the snapshot transfer finish. Then makes the replica that received the snapshot a voter, and removes the
+    /// previous replica of the same broker from the Raft group.
     fn finish(&mut self) {
         self.cluster.network.transfer_delay_ms.store(0, Ordering::Relaxed);
         for at in 0..3 {
@@ -1471,7 +1473,8 @@ fn compacted_topic() -> (ShardsConfig, LogConfig) {
 }
 
 impl Cluster {
-    /// Writes a single-record batch for each of `numbers`, with the number as its value, cycling through `keys` keys.
+    /// Writes one single-record batch for each element of `numbers`, with that number as the record's value. The
+    /// records cycle through `keys` different keys.
     fn write_keyed(&mut self, numbers: std::ops::Range<i32>, keys: i32) {
         let batches: Vec<_> = numbers
             .map(|number| {

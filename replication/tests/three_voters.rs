@@ -179,7 +179,7 @@ impl Group {
             .max_by_key(|&at| self.nodes[at].shell.replica.status().term)
     }
 
-    /// Runs the flushes of logs and hard states of these replicas.
+    /// Runs the pending log flushes and hard-state flushes of the given replicas.
     fn flush(&mut self, which: &[usize]) {
         for &at in which {
             while let Some(event) = self.nodes[at].shell.run_hard_state().or_else(|| self.nodes[at].shell.run_flush()) {
@@ -188,7 +188,8 @@ impl Group {
         }
     }
 
-    /// Advances the clock by one tick and delivers all messages. Only the replicas in `flushing` flush.
+    /// Advances the clock by one tick and delivers all messages. Only the replicas listed in `flushing` complete their
+    /// disk flushes.
     fn go_on(&mut self, flushing: &[usize]) {
         for at in 0..3 {
             self.step(at, Event::Tick);
@@ -218,7 +219,7 @@ impl Group {
     }
 }
 
-/// Closes a replica's log and opens it without the replica, to see which entries are on the disk.
+/// Closes a replica's log and reopens only the log, without Raft, to see which entries are on the disk.
 fn open_again(node: &mut Node, random: &mut Random) -> flowstone_storage::Log {
     let hard_state = node.shell.hard_state;
     let replica = std::mem::replace(&mut node.shell, {
@@ -235,8 +236,8 @@ fn open_again(node: &mut Node, random: &mut Random) -> flowstone_storage::Log {
     flowstone_storage::Log::open(node.disk.shared(), &node.dir, config, flushed, Timestamp::new(0)).expect("it opens")
 }
 
-/// Runs the simulation with one seed. If `stormy` is set, there are constant elections, crashes right after votes, and
-/// hardly any writes.
+/// Runs the simulation with one seed. If `stormy` is set, the run has frequent elections, crashes right after votes,
+/// and hardly any writes.
 fn run(seed: u64, stormy: bool) -> Seen {
     let mut group = Group::new(seed);
     for _ in 0..STEPS {

@@ -1,5 +1,5 @@
-//! What a leader appends to the log: batches of clients and coordinators, transaction markers, and the log's own
-//! control batches.
+//! Appends entries on a leader: batches from clients and coordinators, transaction markers, and internal control
+//! batches.
 
 use bytes::Bytes;
 use flowstone_protocol::control::encode_marker;
@@ -59,8 +59,8 @@ impl<M: Machine> Replica<M> {
         }
     }
 
-    /// Appends a client's batch unless it is a duplicate. Returns the Raft index, base offset and maximum timestamp
-    /// that the batch has in the log.
+    /// Appends a client's batch, unless the batch is a duplicate of one in the log. Returns the Raft index, base offset
+    /// and maximum timestamp of the batch in the log, whether it is new or was already there.
     fn try_produce(&mut self, produce: &Produce, now: Timestamp) -> Result<(RaftIndex, Offset, Timestamp), Error> {
         if let Some(error) = self.unavailable() {
             return Err(error);
@@ -136,7 +136,8 @@ impl<M: Machine> Replica<M> {
         }
     }
 
-    /// Appends a transaction marker unless it is already in the log. Returns its Raft index in both cases.
+    /// Appends a transaction marker unless the marker is already in the log. Returns the Raft index of the new or
+    /// existing marker.
     fn try_marker(&mut self, marker: &Marker, now: Timestamp) -> Result<RaftIndex, Error> {
         if let Some(error) = self.unavailable().or_else(|| self.handing_over()) {
             return Err(error);
@@ -253,8 +254,8 @@ impl<M: Machine> Replica<M> {
         })
     }
 
-    /// Reserves disk space for a control batch or transaction marker. These may use the emergency disk reserve, because
-    /// they are needed to "cure" a full disk and to unblock readers.
+    /// Reserves disk space for a control batch or transaction marker. Both may use the emergency disk reserve, because
+    /// they are needed to free space on a full disk and to unblock readers.
     fn reserve_cure(&mut self, bytes: usize) -> Result<(), Error> {
         self.raft.log_mut().reserve_privileged(bytes).map_err(|error| {
             let code = if error.is_disk_full() { ErrorCode::DiskFull } else { ErrorCode::StorageFailed };

@@ -10,8 +10,8 @@ use crate::effects::{Effects, Ended, FlushOrder, HardStateNumber};
 use crate::state_machine::Machine;
 
 impl<M: Machine> Replica<M> {
-    /// Requests a log flush if a response, message or checkpoint waits for one. Requests the write of a checkpoint
-    /// whose entries are flushed.
+    /// Requests a log flush if a response, message or checkpoint waits for one. Also requests that a pending checkpoint
+    /// be written, once the entries that the checkpoint covers are flushed.
     pub(super) fn order_disk_jobs(&mut self, fx: &mut Effects<M>) {
         let is_wanted = self.flushes.is_wanted() || self.checkpoints.wait_for_flush() || self.is_flush_waited_for();
         if is_wanted
@@ -90,8 +90,8 @@ impl<M: Machine> Replica<M> {
     }
 }
 
-/// Deletes the segments below the log start that a durable checkpoint covers. A failed deletion is retried at the next
-/// retention check, or when the replica is reopened.
+/// Deletes the segments that lie below the log start and are covered by a durable checkpoint. A failed deletion is
+/// retried at the next retention check, or when the replica is reopened.
 pub(super) fn delete_trimmed(log: &mut Log) {
     if let Err(error) = log.delete_segments_below_checkpoint() {
         tracing::warn!(dir = %log.dir().display(), %error, "cannot delete old segments; trying again later");

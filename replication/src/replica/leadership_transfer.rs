@@ -53,9 +53,10 @@ impl<M: Machine> Replica<M> {
 
     /// Transfers leadership to another replica if a flush takes too long on this leader's disk.
     ///
-    /// A leader acknowledges only after its own flush, even if a majority has flushed. It still sends heartbeats during
-    /// the flush, so no other replica starts an election. The new leader is the replica that has flushed the most
-    /// entries. It must have flushed more than this one: if all disks are slow, a transfer gains nothing.
+    /// A slow leader stalls the partition, because a leader acknowledges writes only after its own flush, even if a
+    /// majority has flushed. No election replaces such a leader, as it still sends heartbeats. The successor is the
+    /// replica that has flushed the most entries. The successor must have flushed more than the current leader: if all
+    /// disks are slow, a transfer gains nothing.
     pub(super) fn leave_slow_disk(&mut self, fx: &mut Effects<M>) -> Result<(), Ended> {
         if !self.flushes.is_slow(self.raft.ticks())
             || !self.raft.takes_proposals()

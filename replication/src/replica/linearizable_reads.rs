@@ -24,7 +24,8 @@ impl<M: Machine> Replica<M> {
         }
     }
 
-    /// Sends the held-back responses whose ReadIndex round has succeeded, and starts a new round for the rest.
+    /// Sends the held-back responses for which a ReadIndex round has confirmed this replica's leadership. Starts a new
+    /// round for the responses that still need a confirmation.
     pub(super) fn settle_linearizable_reads(&mut self, fx: &mut Effects<M>) -> Result<(), Ended> {
         if self.linearizable.is_empty() {
             return Ok(());
@@ -49,8 +50,9 @@ impl<M: Machine> Replica<M> {
     }
 }
 
-/// Returns whether a produce error means that the producer or its earlier batches are unknown here. A deposed leader
-/// must not send such an error: the new leader may have those batches, and the producer would write a duplicate.
+/// Returns whether a produce error tells the producer that this replica does not know the producer or its earlier
+/// batches. A deposed leader must not send such an error: the new leader may have those batches, and the producer would
+/// then write a duplicate.
 pub(super) fn reports_missing_batches(error: &Error) -> bool {
     matches!(error.code, ErrorCode::OutOfOrderSequence | ErrorCode::UnknownProducer | ErrorCode::ProducerExpired)
 }

@@ -97,9 +97,9 @@ impl<M: Machine> Replica<M> {
         fx.answers.push(Answer::ListOffset { reply, result: found });
     }
 
-    /// Prepares a search for the last `n` non-aborted records before `end`. Returns the offset to search from and the
-    /// aborted transactions in that range. Returns `None` if no search is needed, because the range has no aborted
-    /// transaction or the log has at most `n` records.
+    /// Prepares a search for the last `n` records before `end` that are not in aborted transactions. Returns the offset
+    /// at which the search begins, and the aborted transactions from there to `end`. Returns `None` if no search is
+    /// needed, because that range has no aborted transaction or the log has at most `n` records.
     fn aborted_near_end(&mut self, n: u64, end: Offset) -> Option<(Offset, Vec<AbortedTransaction>)> {
         let log = self.raft.log_mut();
         let log_start = log.log_start();

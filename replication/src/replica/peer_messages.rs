@@ -81,7 +81,7 @@ impl<M: Machine> Replica<M> {
         Ok(self.raft.step(message)?)
     }
 
-    /// Returns whether this replica follows `leader` in that term.
+    /// Returns whether this replica is a follower of `leader` in the given term.
     fn follows(&self, leader: ReplicaId, term: Term) -> bool {
         self.raft.term() == term && self.raft.leader() == Some(leader)
     }
@@ -121,8 +121,8 @@ impl<M: Machine> Replica<M> {
         }
     }
 
-    /// Handles the leader's offer of a snapshot. Acknowledges it if the log already has the entries; otherwise requests
-    /// a snapshot transfer.
+    /// Handles the leader's request that this replica catch up from a snapshot. If the local log already has the
+    /// snapshot's entries, confirms this to the leader. Otherwise requests a snapshot transfer.
     fn offered(&mut self, offered: SnapshotRequest, fx: &mut Effects<M>) {
         let has_it = {
             let log = self.log();

@@ -63,7 +63,8 @@ impl<M: Machine> Replica<M> {
     /// Fast path for a heartbeat or heartbeat response that changes no state. Returns the response to send, if any.
     ///
     /// # Errors
-    /// A step is necessary. The error contains the message, which must be passed on as `Event::Peer`.
+    /// The fast path cannot handle this message. The error contains the message, and the caller must pass it to
+    /// `Replica::step` as `Event::Peer`.
     pub fn quick_message(&mut self, message: PeerMessage) -> Result<Option<PeerMessage>, PeerMessage> {
         if message.to != self.config.replica || !self.is_idle() {
             return Err(message);
@@ -75,9 +76,9 @@ impl<M: Machine> Replica<M> {
         }
     }
 
-    /// Returns a summary of the Raft state if the group is idle, so that the shard can handle heartbeats itself. Before
-    /// the replica's next step, the shard must report those heartbeats through [`Replica::heard_leader`] and
-    /// [`Replica::heard_follower`].
+    /// Returns a summary of the Raft state if the group is idle, so that the shard can handle heartbeats without
+    /// calling the replica. Before the replica's next step, the shard must report those heartbeats through
+    /// [`Replica::heard_leader`] and [`Replica::heard_follower`].
     pub(crate) fn rest(&self) -> Option<QuiescedGroup> {
         if self.is_idle() { self.raft.rest() } else { None }
     }

@@ -85,7 +85,8 @@ impl<M: Machine> Replica<M> {
         self.read_now(request, reply, fx);
     }
 
-    /// Queues a read until more records are committed. If `request.wait` is false, fails it with `otherwise()` instead.
+    /// Queues a read until more records are committed. If the read must not wait (`request.wait` is false), fails it
+    /// with the error that the closure `otherwise` returns.
     fn park_read(
         &mut self,
         request: ReadRequest,
@@ -174,15 +175,16 @@ impl<M: Machine> Replica<M> {
         }
     }
 
-    /// Returns the offset at which to serve a read of `from`: the log start if only control batches were deleted from
-    /// `from` onwards, otherwise `from`. Retention and elections write control batches, so even a consumer that has
-    /// read every record can be below the log start.
+    /// Returns the offset at which to serve a read that requests the offset `from`. This is normally `from` itself. It
+    /// is the log start if `from` is below the log start and only control batches lay in between. Retention and
+    /// elections write control batches, so even a consumer that has read every record can be below the log start.
     fn resumes_at(&self, from: Offset) -> Offset {
         let log_start = self.log().log_start();
         if from < log_start && from >= self.machine.records_end(log_start) { log_start } else { from }
     }
 
-    /// Returns the end offset of leader epoch `epoch`, or an upper bound if it is older than all epochs in the log.
+    /// Returns the end offset of leader epoch `epoch`. If `epoch` is older than all epochs in the log, returns an upper
+    /// bound: the start of the oldest known epoch.
     pub(super) fn epoch_end(&self, epoch: LeaderEpoch) -> Option<Offset> {
         let log = self.log();
         // An epoch before the first known one ends where that one begins, at the latest.

@@ -10,8 +10,8 @@ impl<M: Machine> Replica<M> {
     /// Starts a compaction pass if one is due; see `Log::begin_compaction`. If a missing checkpoint is all that
     /// prevents compaction, requests a checkpoint instead ([`Replica::wants_checkpoint`]).
     ///
-    /// Entries that an active follower does not have yet are not compacted. Otherwise the follower would have to copy
-    /// the compacted log instead of receiving the entries.
+    /// Compaction leaves out the entries that an active follower still lacks. If they were compacted, the follower
+    /// would have to copy the compacted log instead of receiving the entries.
     pub fn begin_compaction(&mut self, memory_bytes: u64, seed: u64, now: Timestamp) -> Option<Compaction> {
         self.log().config().compaction?;
         let own = self.config.replica;
@@ -38,8 +38,8 @@ impl<M: Machine> Replica<M> {
         self.raft.log_mut().begin_compaction(settled, limits)
     }
 
-    /// Requests compaction of this log up to `offset`, on behalf of another replica that waits for it. Seals the active
-    /// segment if necessary, because only sealed segments are compacted.
+    /// Requests compaction of this log up to `offset`, because another replica needs the log compacted that far before
+    /// copying from it. Seals the active segment if necessary, because only sealed segments are compacted.
     pub fn want_clean_to(&mut self, offset: Offset) {
         let log = self.log();
         let is_due = log.config().compaction.is_some() && offset > log.cleanness().clean_to;
@@ -52,8 +52,8 @@ impl<M: Machine> Replica<M> {
         }
     }
 
-    /// Applies the result of one compaction step to the log. Ignores it and returns false if the replica was reopened
-    /// after the compaction began.
+    /// Applies the result of one compaction step to the log. If the replica was reopened after the compaction began,
+    /// ignores the result and returns false.
     pub fn compacted(&mut self, compaction: &mut Compaction) -> bool {
         let is_own = self.log().has_begun(compaction);
         if is_own {
@@ -83,7 +83,7 @@ impl<M: Machine> Replica<M> {
         Ok(())
     }
 
-    /// Replaces a damaged log file by its repaired copy. Returns whether the file has no other damage.
+    /// Replaces a damaged log file by its repaired copy. Returns false if other parts of the file are still damaged.
     ///
     /// # Errors
     /// The repair failed. The log is unchanged.

@@ -20,8 +20,8 @@ impl<M: Machine> Replica<M> {
         RetentionConfig { time: self.config.retention.time.filter(|_| !self.is_clock_doubted), ..self.config.retention }
     }
 
-    /// Returns whether retention might find records or producer state to delete, or a failed checkpoint to retry. This
-    /// cheap test lets a broker skip most of its idle partitions.
+    /// Returns whether a retention run may have work to do: records or producer state to delete, or a failed checkpoint
+    /// to retry. This cheap test lets a broker skip most of its idle partitions.
     pub fn may_retain(&self, now: Timestamp) -> bool {
         self.checkpoints.has_failed() || self.machine.may_expire() || self.log().may_retain(&self.config.retention, now)
     }
@@ -69,8 +69,8 @@ impl<M: Machine> Replica<M> {
         }
     }
 
-    /// Proposes an entry that moves the log start to `to`. The entry includes the offset after the last deleted record,
-    /// which tells whether a reader below the new log start has missed records.
+    /// Proposes an entry that moves the log start to `to`. The entry also stores the offset after the last deleted
+    /// record. That offset shows whether a reader below the new log start has missed records.
     pub(super) fn accept_log_start(&mut self, to: Offset) -> Result<RaftIndex, Error> {
         // Records of aborted transactions count as records here. So a reader of committed transactions that stopped
         // before them gets OFFSET_OUT_OF_RANGE once they are deleted, although it has missed nothing. To exclude them,

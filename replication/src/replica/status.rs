@@ -54,8 +54,8 @@ impl<M: Machine> Replica<M> {
         self.checkpoints.entries()
     }
 
-    /// Returns whether a checkpoint was requested or must be retried, even if few entries were applied since the last
-    /// one.
+    /// Returns whether a checkpoint was explicitly requested, or a failed checkpoint must be retried. Such a checkpoint
+    /// is taken even if few entries were applied since the last one.
     pub fn wants_checkpoint(&self) -> bool {
         self.checkpoints.is_requested()
     }

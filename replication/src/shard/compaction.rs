@@ -20,8 +20,8 @@ use crate::workers::JobKind;
 const REPLICAS_AT_ONCE: usize = 1_024;
 /// Pause in the scan for compaction work after every [`REPLICAS_AT_ONCE`] replicas.
 const NEXT_REPLICAS_AFTER: Duration = Duration::from_millis(10);
-/// Delay before the next scan for logs to compact, when a log needs a checkpoint first. Long enough to write the
-/// checkpoint.
+/// Delay before the next scan for logs to compact, if a log cannot be compacted until it has a new checkpoint. The
+/// delay is long enough to write that checkpoint.
 const AGAIN_AFTER_CHECKPOINT: Duration = Duration::from_secs(1);
 
 impl<M: Machine> Shard<M> {

@@ -52,8 +52,9 @@ pub struct ShardsConfig {
     pub retention_every: Duration,
     /// Maximum time until written entries are flushed under `FlushMode::Relaxed`.
     pub relaxed_flush_within: Duration,
-    /// Largest flush that a shard runs on its own thread, in bytes; 0 for none. A shard does so only if a single
-    /// replica needs a flush, no message is waiting, and recent flushes were fast.
+    /// Size in bytes of the largest log flush that a shard runs on its own thread instead of a thread pool; 0 disables
+    /// such inline flushes. A shard flushes inline only if a single replica needs a flush, no message is waiting, and
+    /// recent flushes were fast.
     pub inline_flush_bytes_max: u64,
     /// Lag in bytes at which a follower gets a snapshot instead of appends. The lag is measured up to the leader's
     /// newest checkpoint.

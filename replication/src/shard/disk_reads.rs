@@ -14,8 +14,8 @@ use crate::state_machine::Machine;
 use crate::workers::JobKind;
 
 impl<M: Machine> Shard<M> {
-    /// Increments the counter of pending disk reads and returns it, for the caller to decrement afterwards. Fails with
-    /// `OVERLOADED` if too many reads are pending.
+    /// Counts one more pending disk read. Returns the shared counter, which the caller must decrement after the read.
+    /// Fails with `OVERLOADED` if too many reads are pending.
     pub(super) fn wait_for_disk(&self) -> Result<Arc<AtomicUsize>, Error> {
         let waiting = &self.disk_reads;
         if waiting.fetch_add(1, Ordering::Relaxed) >= self.config.disk_reads_max {

@@ -62,9 +62,9 @@ impl<M: Machine> Shard<M> {
     /// Runs a log flush on the shard's own thread. Used if a single replica needs a flush, no message is waiting and
     /// the disk is fast: passing the flush to a pool would take longer than the flush.
     ///
-    /// If the disk suddenly hangs, it blocks the whole shard once. The shard sends no heartbeats then, so after an
-    /// election timeout other brokers take over its partitions. Afterwards the average flush time stays far above
-    /// [`INLINE_FLUSH_TIME_MAX`] for dozens of fast flushes.
+    /// If the disk suddenly hangs, this flush blocks the whole shard. The shard then sends no heartbeats, so other
+    /// brokers take over its partitions after an election timeout. The next flushes run on the pool, because the
+    /// average flush time stays far above [`INLINE_FLUSH_TIME_MAX`] even after dozens of fast flushes.
     fn flush_inline(&mut self) {
         let Some((key, order)) = self.flushes.pop() else { return };
         self.port.counters.flushes_inline.fetch_add(1, Ordering::Relaxed);

@@ -66,8 +66,9 @@ impl<M: Machine> Shard<M> {
         }
     }
 
-    /// Notifies the replicas in `waited` that their hard states are durable. A failed replica must not be reopened
-    /// before this call: it could vote based on an unflushed state, or mistake an old flush for a new one.
+    /// Notifies the replicas in `waited` that their hard states are durable. A replica that has failed must not be
+    /// reopened before this call. The reopened replica could vote based on an unflushed hard state, or mistake this
+    /// notification for the flush of a newer write.
     fn notify_durable(&mut self, waited: Vec<Waiter>) {
         for (key, number) in waited {
             let index = key.index;

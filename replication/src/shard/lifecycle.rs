@@ -313,8 +313,8 @@ impl<M: Machine> Shard<M> {
         }
     }
 
-    /// Schedules the reopening of a replica that stopped on damaged data. Called after the repair, or after a check
-    /// found no damage.
+    /// Schedules the reopening of a replica that stopped because it read damaged log data. Called after the log was
+    /// repaired, or after a check found no damage.
     pub(super) fn mended(&mut self, index: u32) {
         let slot = &mut self.slots[index as usize];
         match std::mem::replace(&mut slot.state, State::Ending) {

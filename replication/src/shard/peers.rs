@@ -1,8 +1,9 @@
 //! Sends and receives a shard's messages to other brokers, and handles the clock ticks of all replicas.
 //!
-//! An idle Raft group costs one comparison per tick, and its heartbeats. Its replica is stepped only when a heartbeat
-//! changes something or its clock runs out. Groups that stay idle share a heartbeat, see [`super::quiescence`]. All
-//! messages of a round to one broker are sent with one call of the transport.
+//! An idle Raft group costs only its heartbeats and one comparison per tick. `Replica::step` is called for such a group
+//! only when a heartbeat changes its state or a timer expires. Groups that stay idle share a heartbeat, see
+//! [`super::quiescence`]. All messages that one event-loop iteration produces for a broker are sent with one call of
+//! the transport.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -19,7 +20,7 @@ use crate::request::Role;
 use crate::state_machine::Machine;
 use crate::transport::GroupMessage;
 
-/// Wake-up tick of replicas that need no clock ticks.
+/// Wake-up tick that means "never", for replicas that need no clock ticks.
 pub(super) const NEVER: u64 = u64::MAX;
 
 impl<M: Machine> Shard<M> {
@@ -97,7 +98,8 @@ impl<M: Machine> Shard<M> {
         self.touch(index);
     }
 
-    /// Advances a replica's clock by the ticks that it skipped while idle. Called before it handles events.
+    /// Advances a replica's clock by the ticks that the replica skipped while idle. Called before the replica handles
+    /// any event.
     pub(super) fn pass_ticks(&mut self, index: u32) {
         self.apply_skipped_heartbeats(index);
         let slot = &mut self.slots[index as usize];

@@ -14,7 +14,8 @@ use crate::workers::JobKind;
 
 /// Interval at which full disks are checked for free space.
 pub(super) const PROBE_EVERY: Duration = Duration::from_millis(500);
-/// Interval at which reads that wait for new records are checked, to drop those that their callers have abandoned.
+/// Interval at which a shard drops abandoned reads: reads that are queued for new records, but whose callers no longer
+/// wait.
 const DROP_ABANDONED_EVERY: Duration = Duration::from_secs(5);
 
 impl<M: Machine> Shard<M> {

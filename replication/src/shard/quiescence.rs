@@ -47,11 +47,12 @@ use crate::transport::GroupMessage;
 /// Number of idle ticks after which a Raft group switches from its own heartbeats to the shared group heartbeat. Groups
 /// with occasional writes would otherwise switch back and forth all the time.
 const JOIN_AFTER_TICKS: u64 = 10;
-/// Maximum number of Raft groups that one message can add to or remove from a shared heartbeat. Further additions wait
-/// for the next message. Further removals end the heartbeat session.
+/// Maximum number of additions, and of removals, that one message can make to the set of idle Raft groups that share a
+/// heartbeat. Further additions wait for the next message. If there are more removals, the heartbeat session between
+/// the two shards ends.
 const ROWS_MAX: usize = 2_048;
-/// Maximum number of remote shards with which a shard exchanges shared heartbeats, in each direction. Beyond that, idle
-/// Raft groups keep sending their own heartbeats.
+/// Maximum number of remote shards to which a shard sends combined heartbeats for idle Raft groups. The same limit
+/// applies to receiving them. Beyond the limit, idle groups keep sending their own heartbeats.
 const SESSIONS_MAX: usize = 4_096;
 /// Ticks without a message after which two shards stop using shared heartbeats for their idle Raft groups. Shorter than
 /// every election timeout.
@@ -112,8 +113,8 @@ impl<M: Machine> Shard<M> {
         }
     }
 
-    /// Tells a replica about the heartbeats that were received while its Raft group was quiesced. Must be called before
-    /// the replica handles any other event.
+    /// Tells a replica about the heartbeats that the shard handled on the replica's behalf while the Raft group was
+    /// idle. Must be called before the replica handles any other event.
     pub(super) fn apply_skipped_heartbeats(&mut self, index: u32) {
         let Some(quiet) = self.quiet[index as usize].as_mut().filter(|quiet| quiet.is_certain) else { return };
         quiet.is_certain = false;
@@ -200,8 +201,9 @@ impl<M: Machine> Shard<M> {
         }
     }
 
-    /// Marks the replica as quiesced (idle) in its published status, and frees its spare memory. Called when shared
-    /// heartbeats take over for its Raft group, and again after events that leave the group idle.
+    /// Marks the replica as quiesced (idle) in its published status, and frees its spare memory. Called when a
+    /// heartbeat shared by many idle groups replaces the Raft group's own heartbeats. Called again after each event
+    /// that leaves the group idle.
     pub(super) fn publish_quiesced(&mut self, index: u32) {
         let slot = &mut self.slots[index as usize];
         slot.status.rests(Some(self.ticks));
@@ -211,8 +213,8 @@ impl<M: Machine> Shard<M> {
         }
     }
 
-    /// Returns whether shared group heartbeats have replaced all of this Raft group's own heartbeats. Such a group
-    /// needs no clock ticks.
+    /// Returns whether all of this Raft group's own heartbeats are replaced by the combined heartbeats that shards
+    /// exchange for idle groups. Such a group needs no clock ticks.
     pub(super) fn has_group_heartbeats(&self, index: u32) -> bool {
         self.quiet[index as usize].is_some_and(|quiet| quiet.has_group_heartbeats())
     }
@@ -243,8 +245,8 @@ impl<M: Machine> Shard<M> {
         }
     }
 
-    /// Sends the shared heartbeats for the idle Raft groups that this shard leads, if due: one message per remote shard
-    /// with followers.
+    /// Sends the combined heartbeats for the idle Raft groups whose leaders run on this shard, if the heartbeats are
+    /// due. Each remote shard that runs followers of these groups gets one message.
     pub(super) fn beat(&mut self) {
         if !self.ticks.is_multiple_of(HEARTBEAT_TICKS) || self.stopping.is_some() {
             return;
@@ -302,8 +304,8 @@ impl<M: Machine> Shard<M> {
         self.resting.told.insert(lane, told);
     }
 
-    /// Picks a Raft group to address a shared heartbeat to. Messages are routed by partition, so any group that the
-    /// heartbeat covers leads to the remote shard `lane`.
+    /// Picks the Raft group to which a combined heartbeat for many idle groups is addressed. Messages are routed by
+    /// partition, so a message addressed to any of the covered groups reaches the remote shard `lane`.
     fn carrier(&self, lane: Lane, told: &mut HeartbeatSender) -> Option<RestingGroup> {
         if told.groups == 0 {
             return None;
@@ -340,9 +342,9 @@ impl<M: Machine> Shard<M> {
         }
     }
 
-    /// Finds the idle Raft group `row` among those that share heartbeats with the remote shard `lane`. `leads` is
-    /// whether the local replica must be the leader or a follower. Returns that replica's slot index and the remote
-    /// replica's position among its peers.
+    /// Looks up the idle Raft group `row` among the groups that the combined heartbeats to or from the remote shard
+    /// `lane` cover. The local replica must be the leader if `leads` is true, and a follower if it is false. Returns
+    /// the local replica's index in the shard, and the remote replica's position in the local replica's list of peers.
     fn find(&self, row: &RestingGroup, lane: Lane, leads: bool) -> Option<(u32, usize)> {
         let index = *self.by_partition.get(&row.tp)?;
         let quiet = self.quiet[index as usize].as_ref().filter(|quiet| quiet.rest.leads == leads)?;
@@ -350,7 +352,8 @@ impl<M: Machine> Shard<M> {
         Some((index, at))
     }
 
-    /// Stops sending group heartbeats to the remote shard `lane`.
+    /// Stops sending the remote shard `lane` group heartbeats (single heartbeats that each cover many idle Raft
+    /// groups).
     fn end_leader_session(&mut self, lane: Lane) {
         self.end(lane, true);
         self.resting.told.remove(&lane);
@@ -389,8 +392,9 @@ impl<M: Machine> Shard<M> {
         self.outgoing.entry(from).or_default().push(GroupMessage { tp, message: answer });
     }
 
-    /// Handles a shared heartbeat from the remote shard `lane`. Returns whether both shards agree on the set of covered
-    /// Raft groups, and the groups that this shard has removed from the set.
+    /// Handles a combined heartbeat for many idle Raft groups from the remote shard `lane`. Returns whether both shards
+    /// agree on the set of groups that the heartbeat covers. Also returns the groups that this shard has removed from
+    /// the set.
     fn apply_group_heartbeat(&mut self, lane: Lane, beat: &Beat) -> (bool, Vec<RestingGroup>) {
         let now = self.ticks;
         let begun = Heard { session: beat.session, number: 0, heard_at: now, groups: 0, sum: 0, left: Vec::new() };
@@ -456,8 +460,9 @@ impl<M: Machine> Shard<M> {
 
     // ---- both ------------------------------------------------------------------------------------------------------
 
-    /// Switches the Raft groups that share heartbeats with the remote shard `lane` back to their own heartbeats.
-    /// `leads` selects the groups led here or those led there. Their timers resume from the last shared heartbeat.
+    /// Makes idle Raft groups send their own heartbeats again, instead of sharing one heartbeat between this shard and
+    /// the remote shard `lane`. Affects the groups whose leader runs on this shard if `leads` is true, and those whose
+    /// leader runs on `lane` if it is false. The groups' timers resume from the last shared heartbeat.
     fn end(&mut self, lane: Lane, leads: bool) {
         let is_in = |quiet: &QuiescedState| quiet.rest.leads == leads && quiet.lanes.contains(&Some(lane));
         for index in 0..self.quiet.len() as u32 {
@@ -499,7 +504,8 @@ impl<M: Machine> Shard<M> {
         }
     }
 
-    /// Ends all sessions that receive group heartbeats from `broker`, because it has stopped sending.
+    /// Stops expecting group heartbeats (single heartbeats that each cover many idle Raft groups) from any shard of
+    /// `broker`, because that broker has stopped sending.
     pub(super) fn end_follower_sessions(&mut self, broker: BrokerId) {
         let lanes: Vec<_> = self.resting.heard.keys().copied().filter(|lane| lane.broker == broker).collect();
         for lane in lanes {

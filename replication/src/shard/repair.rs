@@ -1,12 +1,13 @@
 //! Replaces damaged data in logs with the data of another replica.
 //!
-//! The damaged data determines how it is replaced:
+//! The method depends on what is damaged:
 //!
 //! - Damaged Raft entries: the same entries are copied from another replica. The segment's file is written again with
 //!   these entries.
-//! - A damaged segment that compaction has cleaned: its data is copied by offset, and the segment is written again.
-//! - If all other replicas have compacted or deleted that data: everything up to the end of the damaged segment is
-//!   copied by offset, and replaced by cleaned segments.
+//! - A damaged compacted segment: the segment's offset range is copied from another replica, and the segment is written
+//!   again.
+//! - Data that all other replicas have compacted or deleted: all offsets up to the end of the damaged segment are
+//!   copied from another replica and stored as compacted segments.
 //!
 //! Each replica repairs one range at a time. Reads of the damaged range fail with a retriable error until it is
 //! repaired.
@@ -37,13 +38,13 @@ const PAUSE_MIN: Duration = Duration::from_millis(200);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 /// Delay before a repair is retried if it needs a new checkpoint first.
 const CHECKPOINT_PAUSE: Duration = Duration::from_secs(1);
-/// Number of consecutive failed repair attempts, about three minutes' worth, after which a replica stopped by damaged
-/// data is given up as lost.
+/// Number of consecutive failed attempts to repair a log after which the shard gives up and marks the replica as lost.
+/// Applies to a replica that the damage has stopped. The attempts take about three minutes.
 const MENDING_FAILURES_MAX: u32 = 38;
 /// Retry delay of a repair after another replica did not have the requested data.
 const REFUSED_PAUSE: Duration = Duration::from_secs(1);
-/// How long the repair of a compacted segment waits for another replica's compaction to reach a state that can be
-/// copied. Longer than the interval between compaction checks.
+/// How long the repair of a compacted segment keeps retrying while the other replicas refuse to send the data. They may
+/// accept once their own compaction has advanced, so this time is longer than the interval between compaction checks.
 const UNEQUAL_WAITED_MAX: Duration = Duration::from_secs(20);
 
 impl<M: Machine> Shard<M> {
@@ -244,7 +245,8 @@ impl<M: Machine> Shard<M> {
         }
     }
 
-    /// Continues a log repair after a fetched chunk was written, or handles the error if the chunk was refused.
+    /// Continues a log repair after a chunk fetched from another replica was written. If storage rejected the chunk,
+    /// handles that error instead.
     fn on_repair_taken(&mut self, index: u32, work: Work, error: Option<StorageError>) {
         let Some(repairing) = &mut self.slots[index as usize].repair else { return };
         match error {
@@ -304,8 +306,8 @@ impl<M: Machine> Shard<M> {
         }
     }
 
-    /// Handles a source replica's refusal to send repair data: it has deleted the data, or its compaction progress is
-    /// incompatible with this log's.
+    /// Handles another replica's refusal to send the data for a log repair. A replica refuses if it has deleted the
+    /// data, or if its log is compacted to a different extent than this log, so that the two cannot be combined.
     fn repair_refused(&mut self, index: u32, error: &Error) {
         let now = self.now;
         self.repair_failed(index, &error.to_string());

@@ -17,7 +17,8 @@ use crate::port::{Message, SlotKey};
 use crate::state_machine::Machine;
 use crate::workers::JobKind;
 
-/// Pause after the scrubber has visited [`REPLICAS_AT_ONCE`] replicas without finding a segment to check.
+/// Pause in the background scan for damaged data, after the scan has visited [`REPLICAS_AT_ONCE`] replicas without
+/// finding a segment to check.
 const NEXT_REPLICAS_AFTER: Duration = Duration::from_millis(10);
 /// Number of replicas that are checked for segments to scrub before the scan pauses.
 const REPLICAS_AT_ONCE: usize = 1_024;
@@ -55,7 +56,8 @@ impl<M: Machine> Shard<M> {
         self.scrubbing.at = Some(self.now + NEXT_REPLICAS_AFTER);
     }
 
-    /// Scrubs this replica next, as it may have more damage.
+    /// Makes this replica the next one whose segments are checked for damage, as its log may have more damage than was
+    /// found.
     pub(super) fn scrub_at_once(&mut self, index: u32) {
         if self.scrubbing.at.is_some() {
             self.scrubbing.slot = index;
@@ -136,7 +138,7 @@ impl<M: Machine> Shard<M> {
         }
     }
 
-    /// Determines the damaged range of a log after corrupt data made its replica fail.
+    /// Finds out which range of a replica's log is damaged, after the replica failed on corrupt data.
     pub(super) fn locate_damage(&mut self, index: u32, job: ScrubJob) {
         self.scrubbing.looking.insert(index);
         self.scrub(index, job, true);

@@ -16,8 +16,8 @@ use crate::state_machine::Machine;
 use crate::workers::JobKind;
 
 impl<M: Machine> Shard<M> {
-    /// Passes the current settings to a running replica. A relaxed flush mode takes effect only after a marker file for
-    /// it is durable in the replica's directory.
+    /// Passes the current settings to a running replica. The relaxed flush mode (acknowledge before flushing) takes
+    /// effect only after a marker file that records this mode is durable in the replica's directory.
     pub(super) fn reconfigure(&mut self, index: u32) {
         let slot = &mut self.slots[index as usize];
         if !matches!(slot.state, State::Running(_)) || slot.closing.is_some() {

@@ -4,18 +4,19 @@
 //!
 //! - Catch up: a follower got a snapshot offer, and other replicas still have the entries after its last committed one.
 //!   It copies these entries and appends them as if the leader had sent them. The replica keeps running.
-//! - Install: a replica has no log with which it could continue. It copies a checkpoint and the entries up to it into
-//!   `<dir>.incoming`. The complete copy replaces the replica's directory and is opened.
+//! - Install: a replica has no log that it could continue. It copies a checkpoint, and the entries that the checkpoint
+//!   covers, into `<dir>.incoming`. The complete copy replaces the replica's directory and is opened.
 //!
 //! Each replica has one request in progress at a time. The data that it already has shows where to continue. If another
 //! replica does not have the requested data or returns something else, the next replica is asked after a growing pause.
 //!
-//! A voter does not vote while its whole log is being copied. This could block the group:
+//! A voter does not vote while its whole log is being copied. This could block the Raft group as follows:
 //!
 //! 1. The leader is lost during the copy, and the other voters need this replica's vote.
-//! 2. Until one of them leads, they do not know that the requested entries are committed, and refuse them.
+//! 2. Until one of them leads, they do not know that the requested entries are committed, and refuse to send them.
 //!
-//! So a voter that is refused for [`REFUSED_MAX`] stops copying and continues with its old log.
+//! So a voter whose requests are refused for the time [`REFUSED_MAX`] stops copying and continues with the log that it
+//! had before.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -41,25 +42,29 @@ const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 /// Retry delay of a snapshot transfer while the disk is full.
 const FULL_PAUSE: Duration = Duration::from_secs(1);
-/// How long a voter keeps requesting a snapshot that the other replicas refuse, before it returns to its old log. It
-/// cannot vote during the transfer, and such long refusals suggest that no leader can be elected without it.
+/// How long a voter keeps requesting a snapshot that the other replicas refuse to send. After this time the voter
+/// abandons the transfer and continues with the log that it had before. A voter cannot vote during a transfer, and such
+/// long refusals suggest that no leader can be elected without its vote.
 const REFUSED_MAX: Duration = Duration::from_secs(10);
-/// Reserved sequence number for the hard-state write with which a snapshot transfer lowers the flushed index. Running
-/// replicas never use it.
+/// Reserved sequence number for one special hard-state write: the write with which a snapshot transfer lowers the
+/// replica's recorded flushed index. The hard-state writes of running replicas never use this number.
 pub(super) const LOWERED_FLUSHED_INDEX: HardStateNumber = HardStateNumber(u64::MAX);
 /// Number of bytes that a snapshot transfer copies between flushes. After a crash it resumes from the flushed data.
 const INSTALL_FLUSH_BYTES: u64 = 32 << 20;
-/// Maximum number of bytes that one background job copies from the replica's old log into an incoming snapshot before
-/// flushing.
+/// Maximum number of bytes that one background job copies locally during a snapshot transfer, before it flushes them.
+/// To save network traffic, a transfer takes valid entries from the log that was already in the replica's directory.
 const COPY_BYTES_MAX: u64 = 32 << 20;
-/// Maximum number of bytes that a snapshot transfer reads from the old local log at once.
+/// Maximum number of bytes that a snapshot transfer reads at once from the log that was already in the replica's
+/// directory. The transfer reuses valid entries of that log instead of fetching them.
 const COPY_PIECE_BYTES: usize = 1 << 20;
-/// Maximum exponent for skipping unusable parts of the old local log during a snapshot transfer. After n misses in a
-/// row, 2^n entries are fetched from other replicas before the old log is tried again.
+/// Upper limit for the exponent n in the following backoff. A snapshot transfer reuses entries of the log that was
+/// already in the replica's directory. After n attempts in a row found no usable entry there, the transfer fetches 2^n
+/// entries from other replicas before it tries that log again.
 const COPY_MISSES_MAX: u32 = 16;
 
-/// Copies valid entries from the old local log `kept` into the incoming snapshot `install`, up to [`COPY_BYTES_MAX`].
-/// `misses` counts the preceding attempts in a row that found nothing usable.
+/// Copies valid entries from `kept`, the log that was already in the replica's directory, into the snapshot `install`
+/// that is being received. These entries then need not be fetched from other brokers. Stops after [`COPY_BYTES_MAX`]
+/// bytes. `misses` is the number of preceding calls in a row that found no usable entry.
 fn copy_kept(mut install: Box<Install>, mut kept: Box<KeptLog>, misses: u32) -> Result<Copied, StorageError> {
     let target = install.target().applied;
     let mut bytes_max = COPY_PIECE_BYTES;
@@ -203,7 +208,8 @@ impl<M: Machine> Shard<M> {
 
     // ---- pulling ---------------------------------------------------------------------------------------------------
 
-    /// Handles a snapshot offer of the leader. Begins to copy, unless a transfer is already in progress.
+    /// Handles the leader's request that a local replica catch up from a snapshot. Starts the snapshot transfer, unless
+    /// one is already in progress.
     pub(super) fn on_offered(&mut self, index: u32, offered: SnapshotRequest) {
         let slot = &mut self.slots[index as usize];
         let State::Running(replica) = &slot.state else { return };
@@ -245,8 +251,8 @@ impl<M: Machine> Shard<M> {
         self.drive_transfer(index);
     }
 
-    /// Returns a placeholder group status, with the transfer's progress, for a replica that is still fetching its log
-    /// and not running Raft.
+    /// Returns a placeholder Raft group status for a replica that is still fetching its log and does not run Raft yet.
+    /// The status includes the progress of the snapshot transfer.
     pub(super) fn transfer_status(&self, index: u32) -> GroupStatus {
         let slot = &self.slots[index as usize];
         GroupStatus {
@@ -700,8 +706,8 @@ impl<M: Machine> Shard<M> {
         self.transfer_failed(index, &Error::new(ErrorCode::CorruptBatch, error.to_string()));
     }
 
-    /// Handles a source replica that lacks the data or is unreachable: the snapshot transfer backs off, then tries the
-    /// next replica.
+    /// Handles a failed request of a snapshot transfer, where the source replica lacks the data or is unreachable. The
+    /// transfer backs off, then tries the next replica.
     fn transfer_failed(&mut self, index: u32, error: &Error) {
         let slot = &mut self.slots[index as usize];
         let tp = slot.spec.tp;
@@ -759,7 +765,8 @@ impl<M: Machine> Shard<M> {
     }
 
     /// Stops a lagging replica and replaces its log with a full snapshot, because the other replicas have deleted the
-    /// entries it needs next. Nothing is lost: its acknowledged entries are committed, so the snapshot covers them.
+    /// next entries that it needs. No data is lost: the entries that the replica acknowledged are committed, so the
+    /// snapshot covers them.
     fn reinstall(&mut self, index: u32) {
         let slot = &mut self.slots[index as usize];
         tracing::warn!(

@@ -13,8 +13,8 @@ use super::state::timers::RETENTION_SLICES;
 use crate::effects::Event;
 use crate::state_machine::Machine;
 
-/// Free bytes needed, beyond the reserved headroom, before a full disk accepts writes again. With less, writes would
-/// succeed only for a moment.
+/// Number of bytes that must be free, in addition to the emergency disk reserve, before replicas on a full disk accept
+/// writes again. With less free space, writes would succeed only for a moment.
 const PROBE_BYTES: u64 = 1 << 20;
 
 impl<M: Machine> Shard<M> {

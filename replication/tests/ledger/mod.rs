@@ -13,7 +13,8 @@ use flowstone_protocol::{
 use flowstone_replication::{Admission, Commanded, Machine, MachineBody, MachineEntry};
 use flowstone_storage::LogStart;
 
-/// Returns a batch of `records` records of one idempotent producer. No other batch has the same bytes.
+/// Returns a batch of `records` records from one idempotent producer. The batch's bytes are unique, so tests can tell
+/// batches apart.
 pub fn batch(producer: i64, sequence: i32, records: i32, value_bytes: usize) -> (Bytes, BatchHeader) {
     let mut builder = RecordBatchBuilder::new(Compression::None);
     if producer >= 0 {
@@ -41,7 +42,8 @@ pub struct Ledger {
     pub leads: Vec<Term>,
     /// Whether the batches of a producer must arrive in the order of their sequence numbers.
     pub demands_order: bool,
-    /// Last applied log-start entry that included the end offset of the deleted records.
+    /// The last applied entry that moved the log start, if that entry also stored the offset at which the deleted
+    /// records ended.
     pub let_go: Option<LogStart>,
 }
 
@@ -172,7 +174,8 @@ impl Machine for Ledger {
 pub struct Counter {
     total: i64,
     applied: RaftIndex,
-    /// Sum of the increments in uncommitted entries. `appended` is the index of the last such entry.
+    /// Sum of the counter's increments in uncommitted entries. The field `appended` has the index of the last such
+    /// entry.
     in_flight: i64,
     appended: RaftIndex,
 }

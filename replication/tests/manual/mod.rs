@@ -1,4 +1,4 @@
-//! [`Jobs`]: runs the jobs of shards only when a test calls for it.
+//! [`Jobs`]: queues the background jobs of shards, and runs them only when a test asks for that.
 
 use std::collections::VecDeque;
 use std::sync::Mutex;
@@ -11,7 +11,7 @@ use flowstone_storage::flush::Job;
 #[derive(Default)]
 pub(crate) struct Jobs {
     waiting: Mutex<VecDeque<(JobKind, Job)>>,
-    /// Kind of the jobs that are held back.
+    /// Kind of background job that the test currently keeps from running.
     held: Mutex<Option<JobKind>>,
     now: Mutex<Option<Instant>>,
 }

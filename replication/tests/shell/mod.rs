@@ -1,4 +1,5 @@
-//! [`Shell`]: runs one replica without threads. Each effect is executed when the test calls for it.
+//! [`Shell`]: a test harness that runs one replica without threads. The test decides when each action that the replica
+//! requests, such as a flush, is performed.
 
 // Each test program uses its own part of this.
 #![allow(dead_code, missing_docs, unreachable_pub)]
@@ -130,8 +131,8 @@ pub struct Shell<M: Machine> {
     pub fetched: Vec<Fetched>,
     pub offered: Option<SnapshotRequest>,
     pub count: Option<CountOrder>,
-    /// Whether flushes are held back. If not, they are executed at once. `holds_hard_states` and `holds_checkpoints` do
-    /// the same for their effects.
+    /// Whether the harness delays the replica's log flushes until the test runs them. If false, flushes run at once.
+    /// `holds_hard_states` and `holds_checkpoints` delay hard-state writes and checkpoints in the same way.
     pub holds_flushes: bool,
     pub holds_hard_states: bool,
     pub holds_checkpoints: bool,
@@ -168,14 +169,15 @@ impl<M: Machine> Shell<M> {
         })
     }
 
-    /// Steps the replica with `events` and executes the effects that are not held back, until nothing is left to do.
+    /// Passes `events` to `Replica::step` and performs the actions that the replica requests, except those that the
+    /// test delays. Repeats until nothing is left to do.
     pub fn step(&mut self, events: impl IntoIterator<Item = Event<M>>) {
         let effects = self.replica.step(events, self.now);
         self.perform(effects);
         self.work();
     }
 
-    /// Executes the waiting effects that are not held back.
+    /// Performs the pending actions that the replica has requested, such as flushes, except those that the test delays.
     pub fn work(&mut self) {
         loop {
             let event = if let Some(fetched) = self.fetched.pop() {

@@ -8,11 +8,12 @@ use super::log_flushes::WriteNumber;
 /// Number of entries since the last checkpoint, and the progress of the next checkpoint.
 #[derive(Debug, Default)]
 pub(crate) struct Checkpoints {
-    /// Number of entries that were applied since the last checkpoint was taken. `bytes` is their size.
+    /// Number of entries that were applied since the last checkpoint was taken. The field `bytes` has the total size of
+    /// these entries.
     entries: u64,
     bytes: u64,
     is_wanted: bool,
-    /// Whether the last checkpoint could not be written. It is tried again when retention next runs.
+    /// Whether writing the last checkpoint failed. The checkpoint is retried when retention next runs.
     has_failed: bool,
     progress: Progress,
 }
@@ -75,12 +76,12 @@ impl Checkpoints {
             && (self.is_wanted || self.entries >= entries_max || self.bytes >= bytes_max)
     }
 
-    /// Begins a checkpoint with this content.
+    /// Begins a checkpoint of the given replica state.
     pub(crate) fn begin(&mut self, state: CheckpointState) {
         *self = Self { progress: Progress::Taken(state), ..Self::default() };
     }
 
-    /// Returns whether a checkpoint waits for a flush.
+    /// Returns whether a captured checkpoint cannot be written yet because it waits for a flush of the log.
     pub(crate) fn wait_for_flush(&self) -> bool {
         matches!(self.progress, Progress::Taken(_))
     }

@@ -4,7 +4,8 @@ use flowstone_storage::HardState;
 
 use crate::effects::HardStateNumber;
 
-/// Latest hard state of a replica, and the sequence numbers of its last written and last flushed versions.
+/// Latest hard state (term and vote) of a replica, with two sequence numbers: that of the last hard-state write, and
+/// that of the last write known to be flushed.
 #[derive(Debug)]
 pub(crate) struct HardStates {
     last: HardState,
@@ -22,7 +23,8 @@ impl HardStates {
         self.last
     }
 
-    /// Stores a new hard state. Returns the sequence number under which its flush will be reported.
+    /// Stores a new hard state. Returns the sequence number of the write, which later identifies the write when its
+    /// flush is reported.
     pub(crate) fn put(&mut self, state: HardState) -> HardStateNumber {
         self.last = state;
         self.written = HardStateNumber(self.written.0 + 1);

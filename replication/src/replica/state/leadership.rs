@@ -19,8 +19,8 @@ pub(crate) enum Leadership {
     Serving {
         /// Term in which the replica was elected.
         term: Term,
-        /// Offset that the next accepted batch will get. It is later checked against the offset that the log assigns on
-        /// writing.
+        /// Offset that the leader will give to the next batch that it accepts. When the batch is written, this offset
+        /// is checked against the one that the log assigns.
         next_offset: Offset,
         /// Whether retention has proposed a new log start that is not applied yet. Only one is proposed at a time.
         is_log_start_proposed: bool,
@@ -44,7 +44,8 @@ impl Leadership {
         matches!(self, Self::Serving { .. })
     }
 
-    /// Stops serving requests. Keeps the term, because the state machine must still be told to step down.
+    /// Stops serving requests as leader. Keeps the term of the leadership, because the state machine has yet to be told
+    /// that the leader stepped down.
     pub(crate) fn stop_serving(&mut self) {
         if let Self::Serving { term, .. } = *self {
             *self = Self::Elected { term };
@@ -54,7 +55,7 @@ impl Leadership {
     /// Reserves `count` offsets for an accepted batch. Returns the first of them.
     ///
     /// # Panics
-    /// The replica does not serve. Such a replica must not accept batches.
+    /// Panics unless the replica is a leader that serves requests. No other replica may accept batches.
     pub(crate) fn take_offsets(&mut self, count: i64) -> Offset {
         let Self::Serving { next_offset, .. } = self else {
             panic!("only a serving leader accepts batches");

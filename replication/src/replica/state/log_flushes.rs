@@ -27,7 +27,8 @@ pub(crate) struct LogFlushes {
     in_flight: Option<FlushInFlight>,
     /// Bytes of batches written since the last flush began. Control batches written as leader are not counted.
     bytes_waiting: u64,
-    /// Whether to flush even if no answer waits for the flush. Only replicas with [`FlushMode::Relaxed`] need this.
+    /// Whether the log must be flushed even if no response waits for the flush. Only replicas with
+    /// [`FlushMode::Relaxed`] need this flag.
     is_requested: bool,
     answers: AnswerRule,
 }
@@ -46,11 +47,13 @@ struct FlushInFlight {
 #[derive(Debug)]
 enum AnswerRule {
     /// Acknowledge entries after they are flushed ([`FlushMode::Quorum`]). After a switch from [`FlushMode::Relaxed`],
-    /// `owed` is the last write made in the old mode. It is cleared once that write is flushed.
+    /// `owed` identifies the last write that was made in relaxed mode. `owed` is cleared once that write is flushed.
     AfterFlush { owed: Option<WriteNumber> },
-    /// Acknowledge entries as soon as they are written ([`FlushMode::Relaxed`]), unless `leader_flushes` is set. That
-    /// flag means that the last leader required flushing, perhaps under a newer topic setting. The replica then keeps
-    /// flushing first, even if it becomes leader, until its own setting changes.
+    /// Acknowledge entries as soon as they are written ([`FlushMode::Relaxed`]).
+    ///
+    /// The exception is when `leader_flushes` is set: the most recent leader required a flush before each
+    /// acknowledgement, perhaps because it had a newer topic setting. This replica then flushes before acknowledging
+    /// until its own setting changes, even if it becomes leader.
     AfterWrite { leader_flushes: bool },
 }
 
@@ -136,12 +139,12 @@ impl LogFlushes {
         self.is_requested
     }
 
-    /// Returns whether to flush the log as soon as it has unflushed writes.
+    /// Returns whether the log should be flushed as soon as it has unflushed writes.
     pub(crate) fn is_wanted(&self) -> bool {
         self.is_requested || matches!(self.answers, AnswerRule::AfterFlush { .. })
     }
 
-    /// Drops the request for a flush, as every write is flushed.
+    /// Cancels the pending request for a log flush. Called when every write is already flushed.
     pub(crate) fn drop_request(&mut self) {
         self.is_requested = false;
     }

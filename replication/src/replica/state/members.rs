@@ -10,11 +10,11 @@ use crate::membership::{Membership, MembershipChange};
 #[derive(Debug)]
 pub(crate) struct Members {
     applied: Membership,
-    /// Membership including committed changes that are not applied yet. `None` once all changes that were in the log at
-    /// startup are applied.
+    /// Membership of the Raft group, including changes that are committed but not applied yet. `None` once the replica
+    /// has applied all changes that were in the log at startup.
     ahead: Option<Ahead>,
-    /// Whether the last applied membership change was a no-op. Such an entry proves, even after a restart, that the
-    /// change before it is committed: see [`Members::open`].
+    /// Whether the last applied membership entry was a no-op. Such a no-op proves, even after a restart, that the
+    /// preceding membership change is committed: see [`Members::open`].
     is_change_known: bool,
 }
 
@@ -32,12 +32,12 @@ impl Members {
         Self { applied, ahead: None, is_change_known: false }
     }
 
-    /// Restores the membership at startup: `applied` from the checkpoint, plus all later changes in the log except the
-    /// last.
+    /// Restores the Raft group's membership at startup. Starts from `applied`, the membership in the checkpoint, and
+    /// adds all later membership changes in the log except the last one.
     ///
-    /// A replica that is more than one change behind could help elect a second leader, and the commit index is not
-    /// stored. But a leader proposes a change only after applying the previous one, so all changes except the last are
-    /// committed.
+    /// A replica whose membership is more than one change out of date could help elect a second leader. The commit
+    /// index is not stored, so it cannot show which changes are committed. But a leader proposes a change only after
+    /// applying the previous one, so all changes except the last are committed.
     pub(crate) fn open(log: &mut Log, applied: Membership) -> Result<Self, StorageError> {
         let mut members = Self::of_checkpoint(applied);
         let mut last = None;
@@ -78,7 +78,8 @@ impl Members {
         self.is_change_known
     }
 
-    /// Applies a committed membership change. Returns whether it must still be passed to Raft.
+    /// Applies a committed membership change. Returns whether the caller must also pass the change to Raft, which is
+    /// unnecessary if the membership restored at startup already included it.
     pub(crate) fn apply(&mut self, index: RaftIndex, change: MembershipChange) -> bool {
         let after = self.applied.after(change);
         self.is_change_known = after == self.applied;

@@ -52,8 +52,8 @@ impl ReadableRecords {
         }
     }
 
-    /// Replaces the estimated record count with the exact result of a background count. Records applied in the meantime
-    /// stay counted.
+    /// Replaces the estimated record count with the exact result of a background count. Records that were applied while
+    /// the count ran remain included.
     ///
     /// # Errors
     /// The log could not be read. The number remains an estimate.
@@ -74,8 +74,8 @@ impl ReadableRecords {
     }
 }
 
-/// Returns the number of records between log start and high watermark. If an index cannot be read, returns the number
-/// of offsets instead, which includes control batches.
+/// Returns the number of records between log start and high watermark. If a segment index cannot be read, returns the
+/// number of offsets in that range instead, which also counts control batches.
 fn count(log: &mut Log) -> RecordCount {
     let (from, to) = (log.log_start(), log.high_watermark());
     log.records_between(from, to).unwrap_or_else(|error| {

@@ -1,9 +1,10 @@
-//! Truncation of flushed entries that a new leader replaces with others.
+//! Truncation of a replica's log, when a new leader overwrites entries that the replica has already flushed.
 //!
 //! The steps of a truncation:
 //!
-//! 1. The lower flushed index becomes durable. Otherwise a crash after the truncation would look like data loss.
-//! 2. A flush of the old entries ends.
+//! 1. The flushed index in the hard state is lowered to below the truncation point and made durable. Without this, a
+//!    crash after the truncation would look like data loss.
+//! 2. Any running flush of the old entries ends.
 //! 3. The log is truncated, and the new entries are appended.
 //!
 //! The replica holds back all other events until step 3.
@@ -61,7 +62,7 @@ impl Truncation {
         }
     }
 
-    /// Caps `flushed` so that it excludes the entries that a pending truncation removes.
+    /// Caps the flushed index `flushed`, so that it does not cover entries that a pending truncation will remove.
     pub(crate) fn limit(&self, flushed: RaftIndex) -> RaftIndex {
         let from = match self {
             Self::None => return flushed,

@@ -38,7 +38,7 @@ impl UnflushedReadies {
         self.0.shrink_to_fit();
     }
 
-    /// Returns whether any queued `Ready` depends on a log write after `flushed`.
+    /// Returns whether any queued Raft `Ready` waits for a log write that is newer than the write numbered `flushed`.
     pub(crate) fn wait_for_more_than(&self, flushed: WriteNumber) -> bool {
         self.0.iter().any(|ready| ready.write.is_some_and(|write| write > flushed))
     }
@@ -46,8 +46,8 @@ impl UnflushedReadies {
     /// Removes the `Ready`s that have become durable, strictly in order, and adds their messages to `send`. Returns the
     /// number of the last removed `Ready`.
     ///
-    /// A `Ready` without writes also waits for those before it. Otherwise a repeated append would be acknowledged while
-    /// its bytes are still being flushed.
+    /// A `Ready` without writes also waits for the earlier `Ready`s. If it did not, a follower could acknowledge a
+    /// resent append while the entries of the first one are still being flushed.
     pub(crate) fn release(
         &mut self,
         flushed: WriteNumber,

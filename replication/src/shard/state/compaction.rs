@@ -24,7 +24,8 @@ pub(crate) struct Compacting {
     pub(crate) slot: u32,
     /// Whether the current scan found a log whose compaction is blocked only by a missing checkpoint.
     pub(crate) awaits_checkpoint: bool,
-    /// Compaction pass in progress, and its replica. The pass resumes at the time `at`.
+    /// Compaction pass in progress, and the replica whose log the pass compacts. The field `at` has the time at which
+    /// the pass resumes.
     pub(crate) pass: Option<(SlotKey, Box<Compaction>)>,
     /// Uncompacted bytes and total bytes in sealed segments, summed over the logs visited in the current scan.
     pub(crate) dirty: (u64, u64),

@@ -13,7 +13,8 @@ const LEARNED_MAX: usize = 16;
 #[derive(Debug, Clone)]
 pub(crate) struct Places {
     pub(crate) told: Arc<[(ReplicaId, BrokerId)]>,
-    /// Replica locations seen in incoming messages, where the cluster metadata has a different broker or none.
+    /// Brokers of replicas as learned from incoming messages. Holds only replicas for which the cluster metadata names
+    /// a different broker, or no broker.
     pub(crate) learned: Vec<(ReplicaId, BrokerId)>,
 }
 
@@ -52,8 +53,8 @@ impl Places {
         there
     }
 
-    /// Returns all replicas except `but`, with their brokers, as sources to copy data from. Replicas on the broker
-    /// `first` come first, the others in their given order.
+    /// Returns the replicas from which data can be copied, each with its broker. The replica `but` is left out.
+    /// Replicas on the broker `first` are listed first, and the others keep their order.
     pub(crate) fn sources(&self, but: ReplicaId, first: Option<BrokerId>) -> Vec<(BrokerId, ReplicaId)> {
         let mut sources = Vec::new();
         for &(replica, _) in self.told.iter().chain(&self.learned) {

@@ -7,7 +7,8 @@ use flowstone_protocol::{BrokerId, ReplicaId, TopicPartition};
 use crate::peer::RestingGroup;
 use crate::raft_adapter::{QUIESCED_FOLLOWERS_MAX, QuiescedGroup, mix};
 
-/// Identifies a shard of another broker, with which group heartbeats may be exchanged.
+/// Identifies a shard of another broker. Two shards can exchange a single heartbeat for all idle Raft groups that they
+/// have in common.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Lane {
     pub(crate) broker: BrokerId,
@@ -27,12 +28,15 @@ pub(crate) struct QuiescedState {
     pub(crate) is_certain: bool,
     /// Tick at which the Raft group's state last changed.
     pub(crate) since: u64,
-    /// Tick of the leader's last ordinary Raft heartbeat. Shared group heartbeats do not count.
+    /// Tick of the leader's last ordinary Raft heartbeat. The combined heartbeats that shards exchange for idle groups
+    /// do not count.
     pub(crate) heard_at: Option<u64>,
-    /// Bit set of the followers that responded to an ordinary Raft heartbeat. Shared group heartbeats do not count.
+    /// Bit set of the followers that responded to an ordinary Raft heartbeat. The combined heartbeats that shards
+    /// exchange for idle groups do not count.
     pub(crate) answered: u8,
-    /// For each peer, the remote shard whose shared heartbeat session covers this Raft group, if any. The peers are the
-    /// followers on a leader, and the leader on a follower.
+    /// For each peer of this replica: the peer's shard, if this Raft group is covered by the combined heartbeat that is
+    /// exchanged with that shard for idle groups. A leader's peers are its followers. A follower's only peer is the
+    /// leader.
     pub(crate) lanes: [Option<Lane>; QUIESCED_FOLLOWERS_MAX],
 }
 
@@ -42,7 +46,8 @@ impl QuiescedState {
         self.rest.others.into_iter().enumerate().take_while(|(_, other)| other.get() != 0)
     }
 
-    /// Returns whether shared group heartbeats have replaced all of this Raft group's own heartbeats.
+    /// Returns whether all of this Raft group's own heartbeats are replaced by the combined heartbeats that shards
+    /// exchange for idle groups.
     pub(crate) fn has_group_heartbeats(&self) -> bool {
         self.is_certain && self.others().all(|(at, _)| self.lanes[at].is_some())
     }
@@ -59,11 +64,14 @@ impl QuiescedState {
 pub(crate) struct HeartbeatSessions {
     /// Number of the shard, counted from 1.
     pub(crate) own: u32,
-    /// Id of the next group-heartbeat session. It grows with every session and across restarts.
+    /// Id for the next session in which this shard sends combined heartbeats for idle Raft groups to another shard. The
+    /// id increases with every session, also across restarts.
     pub(crate) next_session: u64,
-    /// Sessions in which this shard sends group heartbeats, by receiving shard.
+    /// Sessions in which this shard sends one combined heartbeat for many idle Raft groups, keyed by the receiving
+    /// shard.
     pub(crate) told: BTreeMap<Lane, HeartbeatSender>,
-    /// Sessions in which this shard receives group heartbeats, by sending shard.
+    /// Sessions in which this shard receives one combined heartbeat for many idle Raft groups, keyed by the sending
+    /// shard.
     pub(crate) heard: BTreeMap<Lane, Heard>,
 }
 
@@ -75,15 +83,16 @@ impl HeartbeatSessions {
         Self { own, next_session: start << 20, told: BTreeMap::new(), heard: BTreeMap::new() }
     }
 
-    /// Returns whether the shard neither sends nor receives group heartbeats, so that they need no timer.
+    /// Returns whether the shard neither sends nor receives combined heartbeats for idle Raft groups. If so, the shard
+    /// needs no timer for such heartbeats.
     pub(crate) fn is_empty(&self) -> bool {
         self.told.is_empty() && self.heard.is_empty()
     }
 }
 
 impl HeartbeatSessions {
-    /// Removes the Raft group `row` from the heartbeats shared with the remote shard `lane`. `leads` is whether the
-    /// local replica is the leader.
+    /// Removes the Raft group `row` from the set of idle groups that share one heartbeat between this shard and the
+    /// remote shard `lane`. `leads` is true if the local replica is the group's leader.
     pub(crate) fn left(&mut self, lane: Lane, leads: bool, row: RestingGroup) {
         if leads {
             if let Some(told) = self.told.get_mut(&lane) {
@@ -98,7 +107,8 @@ impl HeartbeatSessions {
     }
 }
 
-/// Sender state of the group heartbeats to one remote shard, for idle Raft groups that are led here.
+/// State for sending group heartbeats to one remote shard. Each group heartbeat covers many idle Raft groups whose
+/// leaders run on this shard.
 #[derive(Debug)]
 pub(crate) struct HeartbeatSender {
     pub(crate) session: u64,
@@ -108,33 +118,38 @@ pub(crate) struct HeartbeatSender {
     pub(crate) answered: u64,
     pub(crate) answered_at: u64,
     pub(crate) groups: usize,
-    /// Checksum over all Raft groups that the group heartbeat covers.
+    /// Checksum of the set of idle Raft groups that the combined heartbeat covers, computed from each group's
+    /// partition, leader, follower and term.
     pub(crate) sum: u64,
-    /// Raft groups to add to the next group heartbeat if they are still quiesced: the local replica's index in the
-    /// shard, and the follower's id.
+    /// Raft groups that the next combined heartbeat will start to cover, if they are still idle by then. Each element
+    /// has the local leader's index in the shard and the follower's id.
     pub(crate) joins: Vec<(u32, ReplicaId)>,
     pub(crate) leaves: Vec<RestingGroup>,
-    /// Slot index of the replica whose partition was used to route the last shared heartbeat. It is tried first for the
-    /// next one.
+    /// Index in the shard of the replica to whose partition the last combined heartbeat was addressed. Messages are
+    /// routed by partition, so a heartbeat for many Raft groups must name one of them. This replica is tried first for
+    /// the next heartbeat.
     pub(crate) carrier: u32,
 }
 
-/// Receiver state of the group heartbeats from one remote shard, for idle Raft groups that are led there.
+/// State for receiving group heartbeats from one remote shard. Each group heartbeat covers many idle Raft groups whose
+/// leaders run on that remote shard.
 #[derive(Debug)]
 pub(crate) struct Heard {
     pub(crate) session: u64,
     pub(crate) number: u64,
     pub(crate) heard_at: u64,
     pub(crate) groups: usize,
-    /// Checksum expected in incoming shared heartbeats. It includes the Raft groups in `left`, which the sender has not
-    /// removed yet.
+    /// Checksum that the next combined heartbeat should carry for the set of idle Raft groups that it covers. The
+    /// checksum still includes the groups in `left`, which this shard has removed from the set but the sender has not.
     pub(crate) sum: u64,
-    /// Raft groups that this shard has removed from the shared heartbeat. They stay listed until the sender confirms
-    /// the removal.
+    /// Raft groups that this shard has removed from the set of idle groups that share a heartbeat. They stay in this
+    /// list until the heartbeat's sender confirms the removal.
     pub(crate) left: Vec<RestingGroup>,
 }
 
-/// Returns one Raft group's contribution to the checksum of a group heartbeat. It must be the same on every broker.
+/// Hashes a Raft group's partition, leader, follower and term. The hash is the group's contribution to the checksum
+/// with which two shards compare the sets of idle groups that share a heartbeat. Every broker must compute the same
+/// hash.
 pub(crate) fn sum_of(row: &RestingGroup) -> u64 {
     let topic = row.tp.topic.get();
     let words = [

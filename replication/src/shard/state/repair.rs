@@ -34,7 +34,7 @@ pub(crate) struct Repairing {
     pub(crate) work: Option<Work>,
     pub(crate) waiting: VecDeque<DamagedRange>,
     pub(crate) step: Step,
-    /// Sequence number of the current request or job. Results of earlier ones are ignored.
+    /// Sequence number of the repair's current request or job. Results of earlier requests and jobs are ignored.
     pub(crate) number: u64,
     pub(crate) source: Source,
     /// Number of consecutive failures of this repair.
@@ -94,7 +94,8 @@ pub(crate) enum Way {
     /// Replace only the damaged entries, or the whole segment if it is compacted.
     Part,
     /// Replace the log up to the end of the damaged segment, because the other replicas have compacted or deleted the
-    /// damaged range. `start` is the source replica's first offset; `None` until it has been fetched.
+    /// damaged range. `start` is the first offset in the log of the replica to copy from; `None` until that replica has
+    /// reported it.
     All { start: Option<Offset> },
 }
 

@@ -27,8 +27,8 @@ pub(crate) struct ReplicaSlot<M: Machine> {
     /// Events queued for the next call of `Replica::step`.
     pub(crate) events: Vec<Event<M>>,
     pub(crate) touched: bool,
-    /// Whether the replica is queued for a timed flush. `awaits_disk_space` is whether it is queued for a check of free
-    /// disk space.
+    /// Whether the replica is in the shard's queue for a periodic flush. The field `awaits_disk_space` is true if the
+    /// replica is in the queue for a check of free disk space.
     pub(crate) awaits_flush: bool,
     pub(crate) awaits_disk_space: bool,
     /// Number of the replica's jobs in progress, such as flushes, checkpoints and openings. Flushes of its hard states
@@ -50,8 +50,8 @@ pub(crate) struct ReplicaSlot<M: Machine> {
     pub(crate) repair: Option<Box<Repairing>>,
     /// Whether the log has just been copied from other replicas.
     pub(crate) is_copied: bool,
-    /// Id of an earlier replica whose files are still in this replica's directory. The files are removed once this
-    /// replica has received its snapshot.
+    /// Id of an earlier replica whose files are still in this replica's directory. The files are removed once the
+    /// current replica has received its snapshot.
     pub(crate) replaces: Option<ReplicaId>,
     pub(crate) relaxed: RelaxedNote,
 }
@@ -75,7 +75,8 @@ pub(crate) enum State<M: Machine> {
         message: String,
         reopen_at: Instant,
     },
-    /// The replica stopped on damaged log data, which is being repaired from other replicas. It is reopened afterwards.
+    /// The replica stopped because it read damaged log data. The data is being repaired from other replicas, and the
+    /// replica is reopened afterwards.
     Mending {
         replica: Box<Replica<M>>,
         message: String,

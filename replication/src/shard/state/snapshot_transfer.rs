@@ -17,8 +17,8 @@ pub(crate) struct Pull {
     /// Time at which the other replicas began refusing this transfer's requests. They refuse data that they lack or do
     /// not know to be committed.
     pub(crate) refused_since: Option<std::time::Instant>,
-    /// Position of the current source in the list of replicas to copy from. The source changes only after a failure,
-    /// because other replicas may lack the data that matches its checkpoint.
+    /// Position of the current source in the list of replicas to copy from. The transfer changes its source only after
+    /// a failure, because other replicas may lack the data that belongs to the current source's checkpoint.
     pub(crate) turn: usize,
     /// Whether the snapshot transfer's last request was sent to the leader.
     pub(crate) asks_leader: bool,
@@ -26,7 +26,8 @@ pub(crate) struct Pull {
     pub(crate) asked: Option<(BrokerId, ReplicaId)>,
     /// Number of source replicas that were known when the last request was sent.
     pub(crate) sources: usize,
-    /// Number of source replicas in a row that had deleted the requested data.
+    /// Number of consecutive source replicas that refused the request because they had already deleted the requested
+    /// data.
     pub(crate) trimmed: usize,
     /// Whether the snapshot transfer waits for disk space.
     pub(crate) is_disk_full: bool,
@@ -78,7 +79,8 @@ pub(crate) enum Goal {
         /// Index of the first entry in the last copied range. The range must be flushed before another one is
         /// requested.
         last_chunk: RaftIndex,
-        /// Whether to compare this log's uncommitted entries with the leader's first. Equal entries need not be copied.
+        /// Whether the transfer should first compare the local log's uncommitted entries with the leader's entries.
+        /// Entries that match need not be copied.
         compare: bool,
         /// Index and term of the last local entry that was verified to match the committed log.
         compared: Option<(RaftIndex, Term)>,
@@ -86,18 +88,20 @@ pub(crate) enum Goal {
     Install {
         install: Option<Box<Install>>,
         unflushed: u64,
-        /// Index that the snapshot must reach before it may replace a voter's existing log. It then covers every entry
-        /// that the voter has acknowledged, except those that diverge from the committed log.
+        /// Minimum index that the snapshot must reach before it may replace a voter's existing log. A snapshot that
+        /// reaches this index covers every entry that the voter has acknowledged, except entries that diverge from the
+        /// committed log.
         at_least: Option<RaftIndex>,
         /// Broker and replica from which the checkpoint was copied.
         source: Option<(BrokerId, ReplicaId)>,
-        /// Existing log in the replica's directory, written by this or another replica. Its valid entries need not be
-        /// copied from other brokers.
+        /// Log that was already in the replica's directory, written by this replica or an earlier one. The transfer
+        /// takes valid entries from this log instead of fetching them from other brokers.
         kept: Option<Box<KeptLog>>,
-        /// Last index of a missing or damaged range in the old local log. That range must be fetched from other
-        /// replicas.
+        /// Last index of a missing or damaged range in the replica's previous log, which the snapshot transfer uses as
+        /// a local source of entries. That range must be fetched from other replicas.
         missing: Option<RaftIndex>,
-        /// Number of consecutive attempts to reuse entries of the old local log that found none.
+        /// Number of times in a row that the snapshot transfer looked for reusable entries in the replica's previous
+        /// log and found none.
         misses: u32,
     },
 }
@@ -115,7 +119,7 @@ impl Goal {
 /// What a snapshot transfer waits for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Step {
-    /// The snapshot transfer waits for nothing: the next request is due.
+    /// The snapshot transfer is ready to send its next request.
     Ask,
     Answer,
     /// The snapshot transfer waits until its job on a thread pool is done.

@@ -9,8 +9,8 @@ use crate::wall_clock::WallClock;
 /// time.
 pub(crate) const RETENTION_SLICES: u32 = 32;
 
-/// Deadlines of a shard's timers, and the slot indexes of the replicas that wait for them. A listed slot may have been
-/// reused for another replica since.
+/// Deadlines of a shard's timers, and the replicas that wait for each timer. Replicas are listed by their index in the
+/// shard's replica table, and a listed index may meanwhile belong to another replica.
 #[derive(Debug)]
 pub(crate) struct Timers {
     pub(crate) tick_at: Option<Instant>,
