@@ -49,8 +49,8 @@ fn entry(log: &Log, batch: &Bytes) -> LogEntry {
     LogEntry { index: log.last_index().next(), term: Term::new(2), body: EntryBody::Batch(batch.clone()) }
 }
 
-/// Returns a temporary directory on the disk with the build's output, since the system's temporary directory may be in
-/// memory.
+/// Returns a temporary directory on the same disk as the build output. The system's temporary directory is avoided
+/// because it may be in memory.
 fn folder() -> tempfile::TempDir {
     tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a folder")
 }

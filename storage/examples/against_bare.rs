@@ -1,6 +1,6 @@
-//! Compares the log with plain calls of `pwrite` and `fdatasync` for the same bytes. Both write to several files in
-//! turn, and they are measured in alternating rounds:
-//! `cargo run --release -p flowstone-storage --example against_bare -- FOLDER [BATCH_BYTES] [FILES] [MIB]`
+//! Compares the speed of log appends with that of plain `pwrite` and `fdatasync` calls for the same bytes. Each method
+//! writes to several files in turn. The two are measured in alternating rounds. Usage: `cargo run --release -p
+//! flowstone-storage --example against_bare -- FOLDER [BATCH_BYTES] [FILES] [MIB]`
 // The program prints its results.
 #![allow(clippy::print_stdout, reason = "the program prints measurements")]
 

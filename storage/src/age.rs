@@ -1,11 +1,12 @@
 //! Computes the age of records for retention and compaction, in a way that tolerates wrong clocks.
 //!
 //! A record's age is normally the time since its timestamp. The timestamp may be in the future if the producer's clock
-//! was ahead or the local clock was set back. The segment's age is then the time since the log first noticed this.
-//! Otherwise retention would keep that segment and all later ones until the timestamp has passed. Segments whose
-//! records have no timestamps age in the same way.
+//! was ahead or the local clock was set back. The age of the record's segment is then the time since the log first
+//! noticed the future timestamp. Without this rule, retention would keep that segment and all later ones until the
+//! timestamp has passed. Segments whose records have no timestamps age in the same way.
 //!
-//! While this time is measured, backward jumps of the clock are ignored and forward jumps are capped.
+//! When the log measures the age of such a segment, backward jumps of the clock are ignored and forward jumps are
+//! capped.
 
 use std::path::Path;
 use std::time::Duration;
@@ -25,8 +26,8 @@ fn between(from: Timestamp, to: Timestamp) -> Duration {
     Duration::from_millis(u64::try_from(to.get().saturating_sub(from.get())).unwrap_or(0))
 }
 
-/// Returns the age of records with this timestamp. If the timestamp is missing or in the future, the age is
-/// `ahead_for`: how long the log has observed the records in that state.
+/// Returns the age of records with this timestamp. If the timestamp is missing or in the future, returns `ahead_for`
+/// instead: the time for which the log has held the records with such a timestamp.
 pub(crate) fn age(timestamp: Timestamp, ahead_for: Option<Duration>, now: Timestamp) -> Duration {
     match ahead_for {
         Some(ahead_for) if timestamp > now || timestamp == Timestamp::NONE => ahead_for,
@@ -51,7 +52,8 @@ fn unchanged_for(disk: &dyn Disk, path: &Path, now: Timestamp) -> Duration {
 pub(crate) struct Ahead {
     /// When the ages of segments with future timestamps were last updated.
     noted_at: Timestamp,
-    /// How long the active segment's latest timestamp has been in the future, counted since the last append.
+    /// How long the active segment's latest record timestamp has been ahead of the local clock. The time is counted
+    /// from the last append.
     pub(crate) active_for: Option<Duration>,
 }
 

@@ -1,5 +1,5 @@
-//! Index of a segment, with one slot per batch. The number of a batch's slot is its Raft index minus the segment's
-//! first index.
+//! Index of a segment, with one slot per batch. A batch's slot number is the batch's Raft index minus the segment's
+//! first Raft index.
 //!
 //! The active segment's slots are in memory. Full blocks of them are written to `.index` without a flush: the file only
 //! makes opening faster. A missing or wrong block is rebuilt from the log.
@@ -56,7 +56,8 @@ pub struct Slot {
     flags: u16,
 }
 
-/// Flag in `Slot::flags` for a control batch that takes no offset. Its relative offset is that of the next batch.
+/// Flag in `Slot::flags` for a control batch that occupies no offset. The index stores the next batch's relative offset
+/// for such a batch.
 const TAKES_NO_OFFSET: u16 = 1;
 
 impl Slot {
@@ -83,8 +84,8 @@ impl Slot {
         }
     }
 
-    /// Returns whether the batch occupies at least one offset. Some control batches do not, and consumers never get
-    /// those.
+    /// Returns whether the batch occupies at least one offset. Some internal control batches occupy none, and they are
+    /// never sent to consumers.
     pub fn takes_offsets(&self) -> bool {
         self.flags & TAKES_NO_OFFSET == 0
     }

@@ -1,8 +1,8 @@
 //! A replica's manifest (its identity) and its checkpoints (the state after all entries up to an index).
 //!
-//! A checkpoint is an immutable file `<applied index>.state`, written only after a flush up to that index. Log files
-//! are deleted only below the newest durable checkpoint. The first checkpoint is `1.state`, with index 1 and term 1. It
-//! is not replicated, so every log begins at index 2.
+//! A checkpoint is an immutable file `<applied index>.state`, written only after the log is flushed up to that index.
+//! Log files are deleted only below the newest durable checkpoint. The first checkpoint is `1.state`, with index 1 and
+//! term 1. No log entry exists for index 1, so every log begins at index 2.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -66,7 +66,8 @@ impl ReplicaIdentity {
         body.put_u32_le(self.feature_level);
     }
 
-    /// Decodes the identity from the fields of a file with this version, see [`Self::file_version`].
+    /// Decodes a replica's identity from the fields of a file whose format version is `version`. See
+    /// [`Self::file_version`].
     pub(crate) fn take(fields: &mut Fields<'_>, version: u32) -> Result<Self, FrameError> {
         Ok(Self {
             replica: ReplicaId::new(fields.u64()?),
@@ -268,7 +269,8 @@ pub struct CheckpointJob {
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) dir: PathBuf,
     pub(crate) checkpoint: Checkpoint,
-    /// Whether the checkpoint is newer than the newest durable one. If it is not, the job does nothing.
+    /// Whether the checkpoint to write is newer than the log's newest durable checkpoint. If false, the job does
+    /// nothing.
     pub(crate) is_new: bool,
 }
 

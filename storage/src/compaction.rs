@@ -1,5 +1,6 @@
-//! Compaction of a log: keeps only the last record of each key in sealed, committed segments below the newest
-//! checkpoint. Records keep their offsets. Offsets without a record are covered by batches without records.
+//! Compaction of a log: keeps only the last record of each key. Only sealed, committed segments below the newest
+//! checkpoint are compacted. Records keep their offsets. Offsets without a record are covered by batches without
+//! records.
 //!
 //! ```text
 //!   | cleaned ............ | dirty, sealed ........ | too new to be cleaned | active |
@@ -9,12 +10,13 @@
 //! pass are:
 //!
 //! 1. Collect the newest offset of each key in the dirty part, for as many keys as fit in memory.
-//! 2. Copy all segments, beginning with the first, without their outdated records. Several may go into one new file.
+//! 2. Copy all segments, beginning with the first, without their outdated records. Several segments may go into one new
+//!    file.
 //! 3. Read each new file again, flush it and add its name to the file `compacted`. Then remove the old files.
 //!
 //! A cleaned segment is no longer part of the Raft log: its batches have offsets and epochs, but no indexes. So the
-//! log's first index moves up to the end of the cleaned part. Its batches are still checked: their offsets follow each
-//! other without gaps, and a no-op begins each term.
+//! log's first index moves up to the end of the cleaned part. Cleaned batches are still validated: their offsets must
+//! follow each other without gaps, and a no-op must begin each term.
 //!
 //! A [`Compaction`] runs on a thread pool, in steps, so that its rate can be limited. After each step the thread that
 //! owns the log switches to the new file. Current readers continue with the old files, which are removed after the last
@@ -85,8 +87,8 @@ pub struct Settled {
 
 impl Settled {
     /// Collects the transaction outcomes that compaction needs. Every transaction below `last_stable` has ended, and
-    /// those in `aborted` were aborted. Compaction changes nothing at or above `last_stable`. It keeps the markers of
-    /// `aborted`, because readers still need them.
+    /// those in `aborted` were aborted. Compaction changes nothing at or above `last_stable`. Compaction keeps the
+    /// abort markers of the transactions in `aborted`, because readers still need these markers.
     pub fn new(last_stable: Offset, mut aborted: Vec<AbortedTransaction>) -> Self {
         aborted.sort_unstable();
         let mut markers: Vec<_> = aborted.iter().map(|transaction| transaction.marker).collect();
@@ -180,15 +182,15 @@ pub struct Compaction {
     cleaning: Cleaning,
     control_format: ControlFormat,
     keys: OffsetMap,
-    /// Offset up to which record keys have been added to the offset map.
+    /// Offset up to which this compaction pass has collected the newest offset of each record key.
     noted_to: Offset,
     phase: Phase,
     /// Position in `inputs` of the segment that is being read.
     at: usize,
     walker: Option<Walker>,
     output: Option<Output>,
-    /// Producers whose current transaction still has records after compaction. The commit markers of these transactions
-    /// must be kept.
+    /// Producers whose transaction, at the position that the compaction pass has reached, still has records that
+    /// survive compaction. The commit markers of these transactions must be kept.
     with_data: HashSet<ProducerId>,
     /// Offset below which this or an earlier compaction pass has removed expired tombstones or transaction markers.
     dropped_to: Offset,
@@ -226,7 +228,7 @@ pub struct CompactionStep {
 /// Totals of a compaction pass.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CompactionTotals {
-    /// Size of the segments before they were cleaned, in bytes.
+    /// Size of the segments before compaction, in bytes.
     pub bytes_before: u64,
     /// Size of the compacted segments, in bytes.
     pub bytes_after: u64,
@@ -278,7 +280,7 @@ impl Log {
     }
 
     /// Returns whether compaction is blocked only because the newest checkpoint is too old. The caller should then
-    /// write a checkpoint, since a log with little traffic does not trigger one.
+    /// write a checkpoint, because a log with little traffic does not reach the usual threshold for one.
     pub fn awaits_checkpoint(&self, last_stable: Offset, limits: &CompactionLimits) -> bool {
         self.checkpoint.applied < self.committed
             && self.due(last_stable, limits).is_none()
@@ -329,7 +331,8 @@ impl Log {
         Arc::strong_count(&self.compaction.busy) > 1
     }
 
-    /// Returns whether this `Log` instance started `compaction`. False if the log has been reopened since.
+    /// Returns whether `compaction` was started by this `Log` instance. Returns false if the log was reopened after the
+    /// compaction started.
     pub fn has_begun(&self, compaction: &Compaction) -> bool {
         Arc::ptr_eq(&self.compaction.busy, &compaction.busy)
     }
@@ -338,8 +341,7 @@ impl Log {
         Arc::clone(&self.compaction.busy)
     }
 
-    /// Returns the size of the sealed segments that no compaction pass has cleaned yet, and the size of all sealed
-    /// segments.
+    /// Returns two sizes: that of the sealed segments that are not compacted yet, and that of all sealed segments.
     pub fn dirty_bytes(&self) -> (u64, u64) {
         let clean_to = self.compaction.cleaning.clean_to;
         let dirty = self.sealed.iter().filter(|segment| segment.end_offset > clean_to);
@@ -466,8 +468,8 @@ impl Compaction {
     /// Advances the compaction pass by about `bytes_max` bytes of blocking I/O, and by at least one batch. Call
     /// [`Log::compacted`] before the next step.
     ///
-    /// After a failure, drop the pass: the log is either unchanged or partly compacted. An unfinished file remains
-    /// until the log is reopened or the next pass reuses the file name.
+    /// After a failure, drop the pass. The log is then either unchanged or partly compacted. A half-written output file
+    /// stays on disk until the log is reopened or the next pass reuses the file name.
     pub fn step(&mut self, bytes_max: u64) -> Result<CompactionStep, StorageError> {
         assert!(self.swap.is_none(), "the log in {} has not applied the previous segment swap", self.dir.display());
         let mut bytes = 0;
@@ -539,7 +541,8 @@ impl Compaction {
         StorageError::Corrupt { segment: self.inputs[self.at].name.log_file(), position, offset, detail }
     }
 
-    /// Adds the keys of about `bytes_max` bytes of uncompacted batches to the offset map.
+    /// Reads about `bytes_max` bytes of uncompacted batches, and records the newest offset of each key in the pass's
+    /// key map.
     fn note(&mut self, bytes_max: u64) -> Result<u64, StorageError> {
         if self.at == 0 && self.walker.is_none() {
             self.keys = OffsetMap::new(u64::MAX, self.limits.memory_bytes, self.limits.seed);
@@ -587,7 +590,7 @@ impl Compaction {
         (self.phase, self.at, self.walker) = (Phase::Cleaning, 0, None);
     }
 
-    /// Copies some batches, without their outdated records, to the current output segment.
+    /// Copies the next batches to the current output segment, leaving out the records that compaction removes.
     fn clean(&mut self, bytes_max: u64) -> Result<u64, StorageError> {
         let mut bytes = 0;
         while bytes < bytes_max {
@@ -637,7 +640,7 @@ impl Compaction {
         Ok(bytes)
     }
 
-    /// Decides what remains of a batch in the cleaned segment.
+    /// Decides what remains of a batch in the compacted segment.
     ///
     /// ```text
     /// | batch or record                     | is kept                                                               |
@@ -652,8 +655,8 @@ impl Compaction {
     /// |                                     | seen it                                                               |
     /// | record without a key                | always: no other record replaces it                                   |
     /// ```
-    /// The horizon is the time from which a tombstone or marker may be removed. After the offset up to which keys were
-    /// collected, all records are kept, except those with a key that a later collected record has.
+    /// The horizon is the time from which a tombstone or marker may be removed. The pass collects keys only up to some
+    /// offset. A record beyond that offset is kept unless the pass has collected a later record with the same key.
     fn fate_of(&mut self, header: &BatchHeader, control: Option<i16>, batch: &[u8]) -> Result<Fate, BatchError> {
         if let Some(ctype) = control {
             return Ok(if ctype == ControlType::NoOp.id() { Fate::Stays } else { Fate::Goes });
@@ -813,8 +816,8 @@ impl Compaction {
     }
 }
 
-/// Adds the keys of the batch's records at or after offset `from` to `keys`. If the map fills up, the inner `Err` holds
-/// the offset of the first record that did not fit.
+/// Stores the key and offset of each record of a batch in the map `keys`, skipping records before offset `from`. If the
+/// map fills up, the inner `Err` holds the offset of the first record that did not fit.
 fn note_keys(keys: &mut OffsetMap, batch: Bytes, from: Offset) -> Result<Result<(), Offset>, BatchError> {
     let mut records = records(batch, DECOMPRESSED_BYTES_MAX)?;
     while let Some(record) = records.next_view() {

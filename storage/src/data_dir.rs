@@ -192,7 +192,7 @@ impl DataDir {
         small_file::replace_file(disk, &manifest_path, &manifest.encode()).map(|_| ()).map_err(DataDirError::io(path))
     }
 
-    /// Returns the random id of the data directory.
+    /// Returns the id of the data directory, which was chosen at random when the directory was created.
     pub fn id(&self) -> DirectoryId {
         self.manifest.id
     }

@@ -141,8 +141,8 @@ pub fn is_disk_full(error: &io::Error) -> bool {
 
 /// The real file system of this machine.
 ///
-/// The number of open files is limited. Above the limit, the files that were not used for the longest time are closed,
-/// and opened again when needed. A file with unflushed writes is not closed, so that no failed write is missed.
+/// The number of open files is limited. Above the limit, the least recently used files are closed, and reopened when
+/// needed. A file with unflushed writes stays open, because closing it could hide a write error.
 #[derive(Clone, Debug)]
 pub struct RealDisk {
     open_files: Arc<OpenFiles>,
@@ -244,8 +244,8 @@ impl OpenFiles {
         }
     }
 
-    /// Opens a file. If the process has no descriptors left, closes some files of this disk and tries again. Otherwise
-    /// a flush that needs a descriptor could fail and stop a replica.
+    /// Opens a file. If the process has run out of file descriptors, closes some other files of this disk and tries
+    /// again. Without this retry, a flush that needs a descriptor could fail and stop a replica.
     fn open(&self, open: impl Fn() -> io::Result<File>) -> io::Result<File> {
         self.close_files_at_limit();
         match open() {
@@ -269,10 +269,11 @@ struct RealFile {
     writable: bool,
     open_files: Arc<OpenFiles>,
     last_use: AtomicU64,
-    /// Whether the file has unflushed writes. While it has, the descriptor stays open, because the system reports a
-    /// failed write only to descriptors that were open when it happened.
+    /// Whether the file has unflushed writes. If so, its descriptor stays open, because the operating system reports a
+    /// write error only to descriptors that were open when the error occurred.
     dirty: AtomicBool,
-    /// The open file, if it is open. Locked while it is opened or cloned, not while bytes are read or written.
+    /// The file's descriptor, or `None` while the file is closed. The lock is held while the descriptor is opened or
+    /// cloned, but not during reads and writes.
     descriptor: Mutex<Option<Arc<File>>>,
 }
 

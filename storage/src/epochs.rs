@@ -30,7 +30,8 @@ impl Epochs {
     }
 
     /// Returns the leader epoch that wrote the record at `offset`; `None` if it is unknown. If several epochs begin at
-    /// the same offset, the last one wins: the others wrote only control batches that occupy no offset.
+    /// the same offset, returns the last of them, because the earlier ones wrote only control batches that occupy no
+    /// offset.
     pub(crate) fn at_offset(starts: &[EpochStart], offset: Offset) -> Option<LeaderEpoch> {
         starts[..starts.partition_point(|start| start.offset <= offset)].last().map(|start| start.epoch)
     }
@@ -69,7 +70,8 @@ impl Epochs {
         self.0.truncate(self.partition_point(|start| start.index < from));
     }
 
-    /// Drops old epochs after the log entries before `first` were deleted. Keeps the epoch of the last deleted entry.
+    /// Forgets the leader epochs that are no longer needed once the log entries before index `first` are deleted. Keeps
+    /// the epoch of the last deleted entry.
     pub(crate) fn forget_before(&mut self, first: RaftIndex) {
         let kept_from = self.partition_point(|start| start.index < first).saturating_sub(1);
         self.0.drain(..kept_from);

@@ -9,9 +9,10 @@
 /// Newest level that this release knows.
 pub const NEWEST: u32 = 2;
 
-/// Minimum feature level for recording where the deleted records ended
-/// ([`LogStart::records_end`](crate::LogStart::records_end)) when the log start advances. At lower levels, retention
-/// does not roll or empty an expired active segment, because caught-up consumers would end up out of range.
+/// Minimum feature level at which an entry that advances the log start also stores where the deleted records ended
+/// ([`LogStart::records_end`](crate::LogStart::records_end)). Without that offset, a caught-up consumer would end up
+/// out of range if all records were deleted. So at lower levels, retention does not roll or empty an expired active
+/// segment.
 pub const RECORDS_END: u32 = 2;
 
 /// From this level on, client topics may be created with control batches that take no offset

@@ -1,7 +1,7 @@
 //! Thread pools for work that waits for the disk, so that shard threads do not wait: flushes, reads of old data,
 //! checkpoints.
 //!
-//! This is all that group commit needs: a log has one flush in flight, and the next one covers everything written
+//! Group commit needs no extra mechanism: a log has one flush in flight, and the next flush covers everything written
 //! meanwhile. Use one pool for flushes and another for reads, so that a reader far behind cannot delay
 //! acknowledgements.
 

@@ -1,5 +1,5 @@
-//! Functions for the fuzzer. Each function accepts any bytes. It must not panic, nor use more memory than a constant
-//! multiple of the input. Recovery must give the same result the second time.
+//! Fuzz targets for the storage crate. Each function accepts any bytes. It must not panic, nor use more memory than a
+//! constant multiple of the input size. Recovering the same files twice must give the same result.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -140,8 +140,8 @@ pub fn pull_range(bytes: &[u8]) {
 }
 
 /// Resumes a snapshot install from arbitrary files, and checks that an incomplete install never creates a replica.
-/// `bytes` holds two `u16` lengths, a progress file and a checkpoint file (for index 9) of those lengths, and a
-/// segment.
+/// `bytes` is split into, in order: the `u16` length of a progress file, the `u16` length of a checkpoint file, the
+/// progress file, the checkpoint file (for index 9), and a segment.
 pub fn resume_install(bytes: &[u8]) {
     let sim = SimDisk::new(1);
     let disk: Arc<dyn Disk> = Arc::new(sim.clone());

@@ -14,9 +14,9 @@
 //!    flushed bytes are never written again.
 //! 3. A sector of zeros was never written.
 //! 4. The disk writes a sector as a whole or not at all. So a sector that is neither zeros nor valid is damaged.
-//! 5. Each sector names the number of sectors that were flushed before it. A sector of zeros below that number is
+//! 5. Each sector stores the number of sectors that were flushed before it. A sector of zeros below that number is
 //!    damaged, too.
-//! 6. The last entry of a replica counts.
+//! 6. If a replica has several entries, the last one holds its current state.
 
 use std::collections::{BTreeMap, HashMap};
 use std::io;
@@ -57,8 +57,8 @@ const FILE_BYTES_MAX: u64 = 256 << 20;
 /// until the replacement starts.
 const SPARE_PART: u64 = 4;
 
-/// Tombstone for the hard state of a removed replica. No live replica has term 0, since a Raft group begins with term
-/// 1.
+/// Special hard state, with term 0, that is written to mark a replica as removed. No live replica has term 0, since a
+/// Raft group begins with term 1.
 const FORGOTTEN: HardState = HardState { term: Term::new(0), vote: None, flushed: RaftIndex::new(0) };
 
 /// State of a replica that must survive every crash: its term, its vote and its flushed index.
@@ -105,23 +105,26 @@ pub struct HardStateFile {
     file: Option<Arc<dyn DiskFile>>,
     /// Capacity of the file in sectors, excluding the header block.
     sectors_max: u64,
-    /// Number of leading sectors that must not be rewritten, because they are flushed or being flushed.
+    /// Number of sectors at the start of the hard-state file that must not be rewritten, because they are flushed or
+    /// being flushed.
     closed: u64,
     /// Entries of each sector written since the last flush began. These sectors may be rewritten to add entries.
     open: Vec<Vec<(ReplicaId, HardState)>>,
-    /// Location of each replica's newest hard state in the unflushed sectors (`open`): sector and position.
+    /// For each replica with a hard state in the unflushed sectors (the field `open`): the sector that has the
+    /// replica's newest state, and the state's position in that sector.
     open_at: HashMap<ReplicaId, (usize, usize)>,
     /// Number of sectors of the hard-state file that are known to be flushed. Each new sector records this number.
     durable: u64,
     flush_in_flight: bool,
     /// Number of sectors that the flush in progress makes durable.
     in_flight_to: u64,
-    /// Hard states appended while a background job is replacing the full file. They are written to the new file once it
-    /// is ready. `None` if no replacement is running.
+    /// Hard states that were appended while a background job is replacing the full hard-state file with a new one. They
+    /// are written to the new file once that file is ready. `None` if no replacement is running.
     late: Option<BTreeMap<ReplicaId, HardState>>,
-    /// Newest state of every replica. A new file begins with these states.
+    /// Newest hard state of every replica. When a full hard-state file is replaced, the new file begins with these
+    /// states.
     states: HashMap<ReplicaId, HardState>,
-    /// Deleted replicas whose tombstones will be written by the next append.
+    /// Deleted replicas whose removal is not recorded in the hard-state file yet. The next append records it.
     forgotten: Vec<ReplicaId>,
     /// Message of the first failed write or flush, or description of the damage that was found. Once it is set, the
     /// file accepts no writes.
@@ -274,9 +277,9 @@ impl HardStateFile {
         Ok(entries.flat_map(|(_, entries)| entries).map(|(replica, _)| replica).collect())
     }
 
-    /// Rewrites and flushes every sector that is not known to be durable, using the file contents in `bytes`. After a
-    /// failed flush such sectors may exist only in the page cache, and the kernel does not retry them. Zeroed sectors
-    /// are rewritten as valid sectors without entries.
+    /// Rewrites and flushes every sector of the hard-state file that is not known to be durable. `bytes` is the file's
+    /// content. After a failed flush such sectors may exist only in the page cache, and the kernel does not retry
+    /// writing them. Zeroed sectors are rewritten as valid sectors without entries.
     fn write_again(&mut self, bytes: &[u8]) -> io::Result<()> {
         let Some(file) = &self.file else { return Ok(()) };
         for number in self.durable..self.closed {
@@ -298,8 +301,8 @@ impl HardStateFile {
     /// Writes hard states without flushing. Each one supersedes the replica's previous state. After any failure the
     /// file accepts no more writes.
     ///
-    /// States that do not fit into a full file are kept in memory until the next flush, which creates a new file.
-    /// States that arrive while the new file is being created are written to it afterwards.
+    /// If the file is full, the states are kept in memory until the next flush, which creates a new file. States that
+    /// arrive while the new file is being created are written to it afterwards.
     pub fn append(&mut self, states: &[(ReplicaId, HardState)]) -> Result<(), StorageError> {
         let file = self.writable()?;
         let mut first_changed = usize::MAX;
@@ -356,7 +359,7 @@ impl HardStateFile {
     }
 
     /// Removes the hard state of a deleted replica, whose id is never used again. The removal is written with the next
-    /// append. A crash before that brings the entry back, which does no harm.
+    /// append. If the broker crashes before that append, the hard state reappears, which does no harm.
     pub fn forget(&mut self, replica: ReplicaId) {
         if self.states.remove(&replica).is_some() {
             self.forgotten.push(replica);
@@ -484,7 +487,8 @@ fn sector_checksum(sector: &[u8]) -> u32 {
     hasher.finalize()
 }
 
-/// Decodes a sector; `None` if it is not valid. Returns the number of flushed sectors recorded in it, and its entries.
+/// Decodes a sector of a hard-state file. Returns the sector's entries, and the count that the sector stores of how
+/// many sectors were flushed before it. Returns `None` if the sector is not valid.
 fn decode_sector(number: u64, sector: &[u8]) -> Option<(u64, Vec<(ReplicaId, HardState)>)> {
     let crc = u32::from_le_bytes(*sector[CRC_AT..].first_chunk()?);
     if crc != sector_checksum(sector) {
@@ -516,7 +520,7 @@ fn decode_sector(number: u64, sector: &[u8]) -> Option<(u64, Vec<(ReplicaId, Har
 pub(crate) struct Found {
     pub(crate) states: HashMap<ReplicaId, HardState>,
     pub(crate) sectors_max: u64,
-    /// Number of the sector after the last written one in the hard-state file.
+    /// Number of the first sector after the written part of the hard-state file.
     pub(crate) written: u64,
     /// Number of sectors that were known to be flushed when the newest sector was written.
     pub(crate) durable: u64,

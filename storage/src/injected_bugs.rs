@@ -3,9 +3,9 @@
 /// A rule that the program breaks on purpose, to test that the simulator notices.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Bug {
-    /// Does not wait for a flush of the log before sending messages and answers that depend on it.
+    /// Injected bug: a replica sends messages and responses that depend on a log flush without waiting for that flush.
     AckBeforeFlush,
-    /// Does not wait for a flush of term and vote before sending messages that depend on it.
+    /// Injected bug: a replica sends messages that depend on its term and vote without waiting until these are flushed.
     VoteBeforeFlush,
     /// Lets a Raft message overtake earlier messages that are still waiting for a flush.
     ReleaseOutOfOrder,
@@ -21,7 +21,7 @@ pub enum Bug {
     ReadWithoutQuorum,
     /// Treats a failed flush as successful.
     IgnoreFailedFlush,
-    /// Accepts messages for another replica id.
+    /// Makes a replica accept Raft messages that are addressed to a different replica id.
     TakeStrangersMessages,
     /// Forgets the vote when the replica is opened.
     ForgetVote,
@@ -31,8 +31,8 @@ pub enum Bug {
     PromoteTooEarly,
     /// Lets a replica whose disk was wiped return under its old id.
     VoterWithAmnesia,
-    /// Writes no checkpoint after a Raft membership change, and lets a reopened replica use the outdated membership
-    /// from its last checkpoint in elections.
+    /// Writes no checkpoint after a Raft membership change. A reopened replica then holds elections with the outdated
+    /// membership from its last checkpoint.
     ForgetMembers,
     /// Ignores uncommitted batches when checking whether a producer's batch is a duplicate.
     NoDeduplication,
@@ -40,7 +40,7 @@ pub enum Bug {
     ServeUnstable,
     /// Does not report aborted transactions to readers with `read_committed`.
     HideAborted,
-    /// Ignores the open transactions in a checkpoint.
+    /// Ignores the open transactions that a checkpoint lists, when state is restored from the checkpoint.
     ForgetOpenTransactions,
     /// Accepts writes to a partition under an old producer epoch.
     TakeOldEpochs,
@@ -54,7 +54,7 @@ pub enum Bug {
     TakeStaleCommits,
     /// Assigns a partition to a new member of a consumer group before the old member has released it.
     GiveTwice,
-    /// Assigns a consumer group's partitions only once, whoever joins or leaves later.
+    /// Assigns a consumer group's partitions only once, and does not reassign them when members join or leave.
     AssignOnce,
     /// Ignores the consumer offsets that a committed transaction contains.
     LosePendingOffsets,
@@ -88,8 +88,8 @@ pub enum Bug {
     GiveControlBatches,
     /// Creates logs whose control batches take no offset, although some brokers cannot read such logs.
     CreateTooNewLogs,
-    /// Appends a retried transaction marker a second time, which may end the producer's next transaction in the same
-    /// epoch.
+    /// Appends a transaction marker again when the coordinator retries it. The duplicate may end the producer's next
+    /// transaction in the same epoch.
     RepeatMarkers,
     /// Accepts a delayed batch although its transaction number shows that its transaction has already ended.
     TakeLateBatches,

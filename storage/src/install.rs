@@ -1,8 +1,9 @@
-//! [`Install`]: copies a replica from other replicas. The copy has a checkpoint and the log entries that it needs.
+//! [`Install`]: copies a replica from other replicas. The copy consists of a checkpoint and the log entries up to that
+//! checkpoint.
 //!
-//! Received data is written to a directory beside the replica's. It is a log like any other, except that its manifest
-//! is written last. The manifest makes the copy complete. A complete copy replaces the replica. See
-//! `docs/internals/copying.md`.
+//! Received data is written to a staging directory next to the replica's directory. The staging directory holds an
+//! ordinary log, except that the manifest is written last and so marks the copy as complete. A complete copy replaces
+//! the replica's directory. See `docs/internals/copying.md`.
 //!
 //! ```text
 //! <dir>            the old replica, if there is one: unchanged until it is replaced
@@ -179,8 +180,8 @@ impl Install {
 
     /// Resumes an interrupted snapshot install into `dir` from its last flushed data.
     ///
-    /// Returns `None` if there is nothing to resume. That includes a complete install, which this call moves into
-    /// `dir`, and one that is damaged or in a newer format, which this call deletes.
+    /// Returns `None` if there is nothing to resume. If the install was already complete, this call moves it into `dir`
+    /// and returns `None`. If it is damaged or in a newer format, this call deletes it and returns `None`.
     pub fn resume(disk: &Arc<dyn Disk>, dir: &Path, config: LogConfig) -> Result<Option<Self>, StorageError> {
         if swap_in(disk, dir)? {
             return Ok(None);
@@ -288,8 +289,8 @@ impl Install {
         self.first.index
     }
 
-    /// Returns the index of the next entry that the snapshot install needs. If no entry is missing, this is the index
-    /// after the checkpoint's.
+    /// Returns the index of the next entry that the snapshot install needs. If no entry is missing, returns the
+    /// checkpoint's index plus one.
     pub fn next_index(&self) -> RaftIndex {
         self.log.last_index().next()
     }
@@ -306,7 +307,7 @@ impl Install {
     }
 
     /// Returns the compaction progress of the data received so far, or `None` if this install copies uncompacted Raft
-    /// entries. The sender uses it to check that further data cannot resurrect deleted records.
+    /// entries. The sending replica uses this value to check that further data cannot resurrect deleted records.
     pub fn held_offsets(&self) -> Option<Cleanness> {
         self.copying.as_ref().map(Copying::held)
     }
@@ -315,7 +316,7 @@ impl Install {
     /// compaction progress of that replica's log. Fails like [`Self::append`].
     ///
     /// # Panics
-    /// The install needs no offsets.
+    /// Panics if the install is not waiting for an offset range.
     pub fn append_offsets(&mut self, batches: Bytes, cleanness: Cleanness) -> Result<(), StorageError> {
         let headroom_bytes = self.log.config().headroom_on(&*self.disk);
         check_disk_space(&*self.disk, &self.incoming, batches.len() as u64, headroom_bytes)?;
@@ -328,11 +329,11 @@ impl Install {
         self.log.size_bytes() + self.copying.as_ref().map_or(0, Copying::bytes)
     }
 
-    /// Appends whole stored batches, of which the first is the entry [`Self::next_index`]. They are not flushed yet.
+    /// Appends whole batches received from another replica, without flushing them. The first batch must be the entry
+    /// [`Self::next_index`].
     ///
-    /// - Fails with [`StorageError::Refused`] if the batches do not fit: a wrong CRC, another offset or epoch than in
-    ///   the checkpoint's history, or entries after the checkpoint. Nothing is written in that case. Ask another
-    ///   replica then.
+    /// - Fails with [`StorageError::Refused`] if a batch has a wrong CRC, has an offset or epoch that contradicts the
+    ///   checkpoint, or lies beyond the checkpoint. Nothing is written in that case. Ask another replica then.
     /// - Fails with [`StorageError::DiskFull`] if there is no disk space now.
     /// - After any other failure, drop this object and call [`Self::resume`].
     pub fn append(&mut self, batches: Bytes) -> Result<(), StorageError> {
@@ -368,11 +369,12 @@ impl Install {
         write_progress(&self.disk, &self.incoming, &progress)
     }
 
-    /// Flushes all data and replaces the content of `dir` by the new replica. The new replica is durable on return. A
-    /// crash leaves either the old replica and a snapshot install that can continue, or the new replica.
+    /// Flushes all data and replaces the content of `dir` by the new replica. The new replica is durable on return.
+    /// After a crash, either the new replica exists, or the old replica still exists and the snapshot install can be
+    /// resumed.
     ///
-    /// The old replica's log must be dropped before, and no flush or checkpoint of it may be running: it would write
-    /// into the new replica's directory.
+    /// Before this call, the caller must drop the old replica's log and wait for its flush and checkpoint jobs. Such a
+    /// job would write into the new replica's directory.
     ///
     /// Fails with [`StorageError::NotInstallable`] if entries are missing, or do not end where the checkpoint says.
     /// Then call [`Self::abandon`], and begin again with data of another replica.
@@ -413,7 +415,8 @@ fn not_installable(dir: &Path, detail: String) -> StorageError {
     StorageError::NotInstallable { path: dir.to_owned(), detail }
 }
 
-/// Checks that a log that starts at `first` is consistent with the checkpoint `target` and leaves no gap to it.
+/// Checks that a log whose first entry is `first` can be combined with the checkpoint `target`. The two must be
+/// consistent, and no entries may be missing between the checkpoint and the log.
 fn check_start(target: &Checkpoint, first: EntryStart) -> Result<(), String> {
     let Checkpoint { applied, log_start, end_offset_at_applied, epochs, .. } = target;
     let EntryStart { index, offset } = first;

@@ -49,8 +49,8 @@ use crate::incoming;
 use crate::segment::{Active, Sealed};
 use crate::segment_name::SegmentName;
 
-/// An idle log shrinks its active segment's in-memory index to fit, unless the index has capacity for more than this
-/// many entries.
+/// Largest capacity, in entries, at which an idle log still frees the unused part of its active segment's in-memory
+/// index. A larger index is not shrunk.
 const SLOTS_SHED_MAX: usize = BLOCK_SLOTS;
 
 /// The log of one replica, in its own directory.
@@ -64,8 +64,9 @@ pub struct Log {
     pub(crate) feature_level: u32,
     /// Newest durable checkpoint.
     pub(crate) checkpoint: Checkpoint,
-    /// Applied index of the previous checkpoint, kept as a fallback in case the newest one is damaged. It is kept only
-    /// if both have the same Raft membership and the log still has all later entries.
+    /// Applied index of the previous checkpoint, which is kept as a fallback in case the newest checkpoint is damaged.
+    /// The fallback is kept only if both checkpoints have the same Raft membership and the log still has all entries
+    /// after the fallback.
     pub(crate) spare_checkpoint: Option<RaftIndex>,
     /// Sealed segments, oldest first. The last one is the segment before `active`.
     pub(crate) sealed: VecDeque<Sealed>,
@@ -81,11 +82,12 @@ pub struct Log {
     pub(crate) flushes: Flushes,
     /// The most recently used index blocks of sealed segments.
     pub(crate) index_blocks: VecDeque<IndexBlock>,
-    /// Shared with the running segment repair. The reference count shows whether one is running.
+    /// Token of which a running segment repair holds a clone. The reference count shows whether a repair is running.
     pub(crate) repairing: Arc<()>,
     /// Number of bytes that were reserved with [`Log::reserve`] and not appended yet.
     pub(crate) reserved_bytes: u64,
-    /// Whether the last attempt to roll the active segment failed. Used to log repeated failures only once.
+    /// Whether the last attempt to roll the active segment failed. Prevents a new log message for every repeated
+    /// failure.
     pub(crate) is_roll_overdue: bool,
     /// Message of the first failed write or flush. Once it is set, the log accepts no writes.
     pub(crate) poison: Option<String>,
@@ -95,8 +97,9 @@ pub struct Log {
 }
 
 impl Log {
-    /// Creates the directory of a new replica: the first checkpoint, an empty segment, and last the manifest. All files
-    /// are durable on return. A directory without a manifest is incomplete, and is created again from scratch.
+    /// Creates the directory of a new replica: writes the first checkpoint, an empty segment and, as the last step, the
+    /// manifest. All files are durable on return. A directory without a manifest is incomplete, and is created again
+    /// from scratch.
     ///
     /// Fails with [`StorageError::Io`] of kind `AlreadyExists` if the directory already has a replica.
     pub fn create(
@@ -136,14 +139,15 @@ impl Log {
         identity.write(disk, dir)
     }
 
-    /// Returns whether `dir` holds a fully created replica, or a fully received snapshot is waiting to be moved there.
+    /// Returns whether a replica exists at `dir`. A completely received snapshot that has yet to be moved to `dir` also
+    /// counts. A partly created replica does not.
     pub fn exists(disk: &Arc<dyn Disk>, dir: &Path) -> io::Result<bool> {
         Ok(disk.exists(&dir.join(MANIFEST_NAME))? || incoming::is_whole(disk, dir)?)
     }
 
     /// Closes the log cleanly: flushes all entries, trims the active segment's trailing zeros and completes its index
-    /// file. Returns the last Raft index. Storing it as the flushed index in the hard state saves recovery work when
-    /// the log is reopened.
+    /// file. Returns the last Raft index. Storing that index as the flushed index in the hard state saves recovery work
+    /// when the log is reopened.
     pub fn close(mut self) -> Result<RaftIndex, StorageError> {
         self.check_writable()?;
         let path = self.active.name.log_path(&self.dir);
@@ -234,8 +238,8 @@ impl Log {
         self.committed
     }
 
-    /// Returns the term of an entry; `None` if it is unknown. The log knows the terms from the entry before
-    /// `first_index` to the last one.
+    /// Returns the term of an entry; `None` if it is unknown. The log knows the terms of all its entries, and of the
+    /// entry just before `first_index`.
     pub fn term_at(&self, index: RaftIndex) -> Option<Term> {
         if index.next() < self.first_index() || index > self.last_index() {
             return None;

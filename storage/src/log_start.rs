@@ -14,7 +14,8 @@ use bytes::{BufMut, Bytes, BytesMut};
 use flowstone_protocol::control::log_start_of;
 use flowstone_protocol::{BatchError, Offset};
 
-/// New log start offset, and the end offset of the records that it deletes.
+/// Content of an entry that moves the log start: the new log start offset, and the offset at which the deleted records
+/// ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LogStart {
     /// First offset that can be read from now on.

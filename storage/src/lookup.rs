@@ -1,10 +1,10 @@
 //! Reads from a log: by offset, by Raft index, by timestamp, and by number of records.
 //!
 //! The active segment's index is in memory. Index blocks of sealed segments (4 KiB each) are read when needed, and the
-//! last few are kept. Bytes of the newest two segments come from a memory map, older ones are read.
+//! last few are kept. The newest two segments are accessed through memory maps, and older segments with read calls.
 //!
-//! Reads for consumers never wait for the disk here: they return a ticket if anything they need is not cached. Reads of
-//! entries for replication wait.
+//! Reads for consumers never wait for the disk here: if anything they need is not cached, they return a ticket (a
+//! deferred read to run on a thread pool). Reads of entries for replication do wait for the disk.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -48,7 +48,7 @@ impl Log {
     /// `below`.
     ///
     /// # Errors
-    /// The same as those of [`Log::read`], whatever `below` is.
+    /// Fails in the same cases as [`Log::read`]. `below` has no influence on errors.
     pub fn read_below(&mut self, from: Offset, max_bytes: usize, below: Offset) -> Result<Read, ReadError> {
         if from < self.log_start || from > self.high_watermark {
             return Err(ReadError::OutOfRange {
@@ -247,7 +247,8 @@ impl Log {
     // ---- lookups ----
 
     /// Finds the first committed record whose timestamp is at least `timestamp`, from the log start on. The result has
-    /// the timestamp of that record. The returned ticket reads and decompresses a batch to find the exact record.
+    /// the timestamp of that record. Finding the exact record requires reading and decompressing a batch, so that work
+    /// is returned as a job (ticket) for a thread pool.
     pub fn find_timestamp(&mut self, timestamp: Timestamp) -> Result<Lookup, ReadError> {
         let from = self.log_start;
         let mut spans = Vec::new();
@@ -438,8 +439,8 @@ impl Log {
         Ok(*self.sealed[number].records_end.get_or_init(|| end))
     }
 
-    /// Returns whether sealed segment `number` contains records, but only deleted ones (below the log start). May block
-    /// on the disk if the log start is inside the segment.
+    /// Returns whether the sealed segment at position `number` has records and all of them are below the log start. May
+    /// block on the disk if the log start is inside the segment.
     pub(crate) fn is_spent(&mut self, number: usize) -> bool {
         let log_start = self.log_start;
         self.sealed[number].name.base_offset < log_start
@@ -501,8 +502,8 @@ impl Log {
         }
     }
 
-    /// Returns two record counts: in all segments before `which`, and in `which` itself. Control records are not
-    /// counted.
+    /// Returns two record counts: the total of all segments before the segment `which`, and the count of `which`
+    /// itself. Control records are not counted.
     fn records_of(&self, which: Which) -> (u64, u64) {
         match which {
             Which::Active => (self.sealed_records(), self.active.records()),
@@ -590,8 +591,9 @@ impl Log {
         }
     }
 
-    /// Calls `ask` with the index of segment `which`. If `waits` is false, an index block that is neither in memory nor
-    /// in the page cache causes `NoSlot::NotCached` instead of a disk read.
+    /// Calls the closure `ask` with the index of the segment `which`. If `waits` is false, never reads from the disk: a
+    /// lookup fails with `NoSlot::NotCached` if it needs an index block that is neither in memory nor in the page
+    /// cache.
     fn with_slots<T>(
         &mut self,
         which: Which,

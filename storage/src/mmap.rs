@@ -12,9 +12,9 @@ use bytes::Bytes;
 ///
 /// The file must have at least `len` bytes; otherwise this fails with [`io::ErrorKind::InvalidInput`].
 ///
-/// The caller must make sure that none of these bytes is truncated while the map exists. The log does so: it returns
-/// bytes from a map only up to the high watermark, and never truncates or rewrites committed bytes. Deleting a file
-/// does not affect its maps.
+/// The caller must make sure that none of these bytes is truncated while the map exists. The log guarantees this: it
+/// returns bytes from a map only up to the high watermark, and never truncates or rewrites committed bytes. Deleting a
+/// file does not affect its maps.
 pub(crate) fn map_file(file: &File, len: u64) -> io::Result<Bytes> {
     if len == 0 {
         return Ok(Bytes::new());

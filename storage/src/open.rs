@@ -47,9 +47,9 @@ impl Log {
     /// - Entries above the hard state's `flushed` are written again and flushed. Afterwards all entries are flushed.
     /// - Committed and applied index are set to the checkpoint's index. The leader then reports the real commit index.
     ///
-    /// Fails with [`OpenError::Quarantine`] if an entry is missing or unreadable that `flushed` or the checkpoint
-    /// covers, or that the replica acknowledged otherwise (see [`Answered`]). No file is changed in that case. `now`
-    /// does not influence which entries are kept.
+    /// Fails with [`OpenError::Quarantine`] if a required entry is missing or unreadable. Required entries are those
+    /// that `flushed` or the checkpoint covers, and any others that the replica has acknowledged (see [`Answered`]). No
+    /// file is changed in that case. `now` does not influence which entries are kept.
     pub fn open(
         disk: Arc<dyn Disk>,
         dir: &Path,
@@ -312,13 +312,14 @@ impl FoundFiles {
 }
 
 impl FoundFiles {
-    /// Leaves the compacted segments out of the log being opened. A snapshot install tracks those separately.
+    /// Excludes the compacted segments from the log that is being opened. Used by a snapshot install, which keeps its
+    /// own list of compacted segments.
     pub(crate) fn leave_cleaned(&mut self) {
         self.cleaning = Cleaning::nothing();
     }
 
-    /// Returns the compacted segments that extend past the log start. Fails if one is missing or too short. The Raft
-    /// log begins where they end.
+    /// Returns the compacted segments that extend past the log start. The uncompacted Raft log begins after the last of
+    /// them. Fails if the file of such a segment is missing or too short.
     fn cleaned_segments(
         &self,
         disk: &Arc<dyn Disk>,
@@ -403,7 +404,7 @@ struct WalkedSegment {
     end_index: RaftIndex,
     /// Length of the segment's log file.
     file_bytes: u64,
-    /// Number of entries in the segment's index file if all of them are correct, otherwise 0.
+    /// Number of entries in the segment's index file. 0 if any entry in that file is wrong.
     index_slots: usize,
     /// Number of blocks in the index file, including a partial one.
     index_blocks: usize,
@@ -447,8 +448,8 @@ impl WalkedSegment {
         }
     }
 
-    /// Returns whether the index file can be kept as it is: it has every full block of index entries and no stale
-    /// blocks.
+    /// Returns whether the segment's index file needs no rewrite: the file has all blocks that the segment's index
+    /// entries fill completely, and no stale blocks.
     fn index_is_right(&self) -> bool {
         self.index_slots / BLOCK_SLOTS == self.slots.len() / BLOCK_SLOTS
             && self.index_blocks == blocks_of(self.index_slots)
@@ -533,7 +534,7 @@ impl WalkedSegment {
     }
 }
 
-/// A segment's index file and its content. `None` and empty if there is no file.
+/// A segment's open index file and the file's content. If the segment has no index file, these are `None` and empty.
 type IndexBytes = (Option<Arc<dyn DiskFile>>, Vec<u8>);
 
 /// Result of reading one segment batch by batch.
@@ -561,7 +562,8 @@ struct LogWalk<'a> {
 }
 
 impl LogWalk<'_> {
-    /// Checks every segment. Returns whether the last segment that is kept must be truncated.
+    /// Checks every segment of the log during recovery. Returns whether the last segment that recovery keeps has
+    /// invalid bytes at its end and must be truncated.
     fn walk(&mut self, names: &[SegmentName]) -> Result<bool, OpenError> {
         let mut names = names.iter().copied().peekable();
         while let Some(name) = names.next() {
@@ -684,8 +686,8 @@ impl LogWalk<'_> {
         Ok((segment, end, detail))
     }
 
-    /// Scans a segment from its last indexed batch in `slots`. That batch is read again, to detect a stale index of an
-    /// earlier file with the same name.
+    /// Scans a segment, starting at the last batch that the index entries `slots` describe. That batch is read again to
+    /// verify the index, which could be a leftover of an earlier file with the same name.
     fn walk_from(
         &mut self,
         name: SegmentName,

@@ -12,8 +12,8 @@ pub(crate) const DIR_MODE: u32 = 0o700;
 /// Permission bits of the group and of all other users.
 const OF_OTHERS: u32 = 0o077;
 
-/// Recursively removes group and other permissions, which older releases granted. The directory itself is changed last,
-/// so a directory that is already private is skipped.
+/// Recursively removes all permissions for the group and for other users, which older releases granted. The top
+/// directory is changed last. So if it is already private, its contents are too, and it is skipped.
 pub(crate) fn protect(dir: &Path) -> io::Result<()> {
     // The directory may be named by a symbolic link. Links inside it are not followed.
     let found = fs::metadata(dir)?;

@@ -1,7 +1,8 @@
 //! Reads and decodes ranges of log entries that are sent to a lagging replica.
 //!
 //! One entry is exactly one stored batch, and its bytes are the same on every replica. So a range is sent as it is
-//! stored in the file. The sender checks it first, so that damage does not spread, and the receiver checks it again.
+//! stored in the file. The sender validates the range first, so that damage does not spread, and the receiver validates
+//! it again.
 
 use std::sync::Arc;
 
@@ -42,8 +43,8 @@ pub struct RangeTicket {
 enum RangePlace {
     /// The batches are in a sealed segment. The index lookup may block, so it is deferred until the read runs.
     Sealed { files: Arc<SealedFiles>, view: View, numbers: std::ops::Range<usize>, bytes_max: usize },
-    /// The batches are in the active segment. Their position was determined when the read was prepared, since the
-    /// segment may change meanwhile.
+    /// The batches are in the active segment. Their position in the file was determined when the deferred read was
+    /// prepared, because the segment may change before the read runs.
     Active { source: Source, extent: RangeExtent },
 }
 
@@ -154,8 +155,8 @@ impl RangeTicket {
 }
 
 impl Range {
-    /// Checks that every batch is complete and has the expected offset and epoch. The error has the position and offset
-    /// of the first wrong batch, and what is wrong with it.
+    /// Checks that every batch is complete and has the expected offset and epoch. The error has the byte position and
+    /// offset of the first wrong batch, and a description of the problem.
     fn check(&self, epochs: &[EpochStart], first_offset: Offset) -> Result<(), (usize, Offset, String)> {
         let (mut at, mut offset, mut index) = (0, first_offset, self.first);
         while at < self.bytes.len() {

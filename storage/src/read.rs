@@ -23,7 +23,8 @@ use crate::slots::{Extent, SealedFiles, Slots, View, WaitingSlots};
 pub enum Read {
     /// The bytes of whole batches. Empty at the high watermark.
     Bytes(ReadBytes),
-    /// The bytes are not in the page cache. Run the ticket on a thread pool to read them.
+    /// The bytes are not in the page cache. The variant holds a deferred read, which the caller must run on a thread
+    /// pool.
     Ticket(ReadTicket),
 }
 
@@ -32,7 +33,8 @@ pub enum Read {
 pub enum Lookup {
     /// The record that was found; `None` if there is no such record.
     Found(Option<FoundRecord>),
-    /// Data must be read from the disk, perhaps a lot. Run the ticket on the thread pool for reads.
+    /// The lookup must read from the disk, perhaps a lot. The variant holds a deferred lookup, which the caller must
+    /// run on the thread pool for reads.
     Ticket(LookupTicket),
 }
 
@@ -148,9 +150,9 @@ pub struct ReadTicket(Ticket);
 
 #[derive(Debug)]
 enum Ticket {
-    /// The position of the bytes in the segment is known.
+    /// Read bytes whose position in the segment file is already known.
     Bytes { source: Source, extent: Extent },
-    /// The position of the bytes must be looked up in the segment's index first.
+    /// Look up the position of the requested batches in the segment's index, then read them.
     Search { files: Arc<SealedFiles>, view: View, from: Offset, bytes_max: usize, below: Offset },
 }
 
@@ -217,7 +219,7 @@ impl ReadTicket {
         Self(Ticket::Bytes { source, extent })
     }
 
-    /// Returns an exclusive upper bound on the base offsets of the batches that this deferred read can return.
+    /// Returns an offset that is greater than the base offset of every batch that this deferred read can return.
     pub fn end_offset_max(&self) -> Offset {
         match &self.0 {
             Ticket::Bytes { extent, .. } => extent.next,
@@ -339,8 +341,8 @@ impl LookupTicket {
 pub enum RecordCount {
     /// The exact number.
     Exact(u64),
-    /// An estimate, and a ticket to count the exact number. The index of a segment is not in memory, so the estimate
-    /// assumes that the segment's records are spread evenly.
+    /// An estimate of the number of records, and a job that computes the exact number. Returned if a segment's index is
+    /// not in memory. The estimate assumes that the segment's records are spread evenly over its offsets.
     About(u64, CountTicket),
 }
 
@@ -366,8 +368,8 @@ pub struct CountTicket {
 #[derive(Debug)]
 pub(crate) enum RecordsBefore {
     Known(u64),
-    /// Not counted yet: the result is `in_earlier`, the count for all earlier segments, plus the records before
-    /// `offset` in this sealed segment.
+    /// The count still needs a lookup in a sealed segment's index. The result will be the number of records before
+    /// `offset` in that segment, plus `in_earlier`, the number of records in all earlier segments.
     Sealed {
         in_earlier: u64,
         files: Arc<SealedFiles>,
@@ -463,7 +465,7 @@ impl Scan {
         Ok(self.records(position, &header)?.into_iter().min_by_key(latest_first))
     }
 
-    /// Returns position and header of the next data batch that ends above `from`.
+    /// Returns the byte position and header of the next data batch that reaches beyond the scan's start offset `from`.
     fn next_batch(&mut self) -> Result<Option<(u64, BatchHeader)>, ReadError> {
         while self.position < self.end {
             let (position, offset) = (self.position, self.offset);

@@ -4,10 +4,10 @@
 //! Opening reads the files, collects these facts, and calls these functions. It changes files only if every decision
 //! allows it, so a quarantined replica is left unchanged. The tests below have one row for each row of the tables.
 //!
-//! `durable` is the index up to which this replica has acknowledged its entries. It is the higher one of two: the
-//! flushed index of the hard state, and the index in the newest checkpoint's file name. A checkpoint gets its name only
-//! after a flush up to that index, even if its content is damaged now. Nothing is truncated up to `durable`. Above it,
-//! an incomplete batch counts as never written.
+//! `durable` is the index up to which this replica has acknowledged its entries. It is the maximum of the hard state's
+//! flushed index and the index in the newest checkpoint's file name. The file name counts even if the checkpoint's
+//! content is damaged, because the file is named only after the log is flushed up to that index. Nothing is truncated
+//! up to `durable`. Above `durable`, an incomplete batch counts as never written.
 
 use flowstone_protocol::{Offset, RaftIndex};
 
@@ -18,8 +18,9 @@ use crate::segment_name::SegmentName;
 pub struct Answered {
     /// Index up to which the entries were flushed.
     pub flushed: RaftIndex,
-    /// Whether unflushed entries must be present too. True if the replica acknowledged entries before flushing them and
-    /// the operating system has not restarted since. Only the final write may then be torn, by a killed process.
+    /// Whether unflushed entries must be present in the log too. True if the replica acknowledged entries before
+    /// flushing them and the operating system has not restarted since. The page cache then still has these entries, and
+    /// a killed process can have torn only its last write.
     pub written: bool,
 }
 
@@ -59,7 +60,7 @@ pub enum CheckpointDecision {
 /// | some | nowhere, or at most one past the newest of them | use that |
 /// | some | later | quarantine: entries are missing in between |
 ///
-/// A damaged newer file does no harm: replaying the log restores the state that it had.
+/// It does no harm if a checkpoint newer than the chosen one is damaged: replaying the log restores the same state.
 pub fn decide_checkpoint(found: &[CheckpointFact], log_first: Option<RaftIndex>) -> CheckpointDecision {
     let newest = found.iter().filter(|fact| fact.valid).map(|fact| fact.applied).max();
     match (newest, log_first) {
@@ -76,7 +77,8 @@ pub fn decide_checkpoint(found: &[CheckpointFact], log_first: Option<RaftIndex>)
 /// | valid | the same | at most one past it | keep |
 /// | any other | | | remove |
 ///
-/// If the members were different, a replica that starts from the spare could begin an election among former members.
+/// Both checkpoints must have the same Raft members. A replica that started from a fallback with outdated members could
+/// begin an election among former members.
 pub fn keeps_spare(older: CheckpointFact, same_members: bool, log_first: Option<RaftIndex>) -> bool {
     older.valid && same_members && log_first.is_some_and(|first| first <= older.applied.next())
 }
@@ -95,10 +97,10 @@ pub struct IndexFacts {
 /// Returns how many entries (slots) of an index file recovery can trust. The scan of the segment begins at the last of
 /// them.
 ///
-/// - Slots above the checkpoint are not trusted, even if they are durable. Those entries are applied to the state
-///   machine again, and only this read checks their CRCs. Also, an index block may have reached the disk while its
-///   unflushed batches did not.
-/// - Slots past the file's end are not trusted: reading finds out what is missing.
+/// - Slots above the checkpoint are not trusted, even if they are durable. Their batches are applied to the state
+///   machine again, and only the recovery scan checks the batches' CRCs. Also, an index block may have reached the disk
+///   while its unflushed batches did not.
+/// - Slots that point past the end of the log file are not trusted: the scan determines what is missing.
 pub fn trusted_slots(facts: IndexFacts) -> usize {
     facts.valid.min(facts.applied).min(facts.within_file)
 }
@@ -151,7 +153,8 @@ pub enum SegmentDecision {
 /// | elsewhere | exists | no | [`SegmentDecision::Cut`] |
 /// | anywhere else | | yes | [`SegmentDecision::Quarantine`] |
 ///
-/// If `written` is set, entries are missing as soon as a segment ends before the next one begins.
+/// If the replica also acknowledged unflushed entries (`written` is set), any gap between a segment and the next one
+/// means that acknowledged entries are missing.
 pub fn decide_segment(facts: SegmentFacts) -> SegmentDecision {
     let missing = facts.last_valid < facts.durable || facts.written && facts.next_continues == Some(false);
     match (facts.next_continues, facts.end) {
@@ -162,8 +165,8 @@ pub fn decide_segment(facts: SegmentFacts) -> SegmentDecision {
     }
 }
 
-/// Returns the position in `segments` of the first one to keep, given the checkpoint's `log_start` and `applied` index.
-/// Earlier segments are leftovers of an interrupted deletion.
+/// Returns the position in `segments` of the oldest segment that the log still needs, given the checkpoint's
+/// `log_start` and `applied` index. Earlier segments are leftovers of an interrupted deletion.
 pub fn first_needed(segments: &[SegmentName], log_start: Offset, applied: RaftIndex) -> usize {
     let covers = |segment: &SegmentName| segment.base_offset <= log_start && segment.first_index <= applied.next();
     segments.iter().rposition(covers).unwrap_or(0)

@@ -10,12 +10,12 @@ use crate::log::Log;
 use crate::small_file;
 
 impl Log {
-    /// Changes the identity of the closed log in `dir` to the replica `new`. The log then begins from `checkpoint`,
-    /// which must cover all entries that the new replica keeps, and must have the new members of the Raft group. Older
-    /// checkpoints have other members and are removed. The change is durable on return.
+    /// Changes the identity of the closed log in `dir` to the replica `new`. The log will be opened from `checkpoint`.
+    /// That checkpoint must cover all entries that the new replica keeps, and must list the new members of the Raft
+    /// group. Older checkpoints list the former members and are removed. The change is durable on return.
     ///
-    /// A crash leaves either the old identity, or the new one with the new checkpoint. If the old identity is left,
-    /// call this again. The caller must write the hard state of the new id.
+    /// A crash leaves either the old identity, or the new one with the new checkpoint. If the log still has the old
+    /// identity, call this function again. The caller must write the hard state of the new id.
     ///
     /// Fails with [`OpenError::Quarantine`] or [`OpenError::NewerFormat`] if the manifest in `dir` cannot be used.
     /// Fails with [`OpenError::Io`] if a file operation fails, or if `dir` has a replica of another partition.

@@ -6,8 +6,8 @@
 //!              copied            from a replica       copied
 //! new file   | valid           | valid              | valid           |    <segment>.log.new, flushed, then renamed
 //! ```
-//! The bytes of an entry are the same on every replica, so no batch moves, and the index stays right. A crash leaves
-//! either the old file or the new one.
+//! The bytes of an entry are the same on every replica, so every batch keeps its position in the file, and the
+//! segment's index stays valid. A crash leaves either the old file or the new one.
 
 use std::io;
 use std::path::PathBuf;
@@ -30,7 +30,7 @@ use crate::walk::{Step, Walker, ZEROS, check};
 
 /// Number of bytes that are copied at once from a damaged segment file.
 const COPY_BYTES: u64 = 1 << 20;
-/// Number of bytes that are copied at once near an unreadable part of a file.
+/// Chunk size in bytes for copying a damaged segment file near a part that the disk cannot read.
 const COPY_UNREADABLE_BYTES: u64 = 4 << 10;
 
 /// A repair of a damaged segment in progress. Pass the received batches to [`Repair::append`], in any number of pieces,
@@ -69,8 +69,8 @@ pub enum NoRepair {
     /// A new checkpoint must be written before the repair. The current one does not cover the segment's entries, or has
     /// an outdated log start.
     NoCheckpoint,
-    /// The other replicas have already deleted records above this replica's log start, so they cannot supply them.
-    /// Retry once the local log start has advanced.
+    /// The other replicas' logs start later than this replica's log, so they cannot supply all the records that the
+    /// repair must replace. Retry once the local log start has advanced too.
     NotTrimmed,
 }
 
@@ -219,8 +219,8 @@ impl Repair {
         Ok(file)
     }
 
-    /// Copies bytes of the old file to the same position of the new file. Unreadable parts become zeros. Zeros are not
-    /// a valid batch, so the next scrub finds the damage again.
+    /// Copies bytes from the damaged segment file to the same position in its replacement. Unreadable bytes are written
+    /// as zeros. Zeros are not a valid batch, so the next scrub finds the damage again.
     fn copy(&self, new: &Arc<dyn DiskFile>, from: u64, to: u64) -> Result<(), StorageError> {
         if from >= to {
             return Ok(());

@@ -11,8 +11,9 @@ use crate::error::StorageError;
 use crate::feature_level::RECORDS_END;
 use crate::log::Log;
 
-/// Grace period after the last append before retention may expire the active segment, capped by the retention time. It
-/// lets consumers read records that were produced with old timestamps. Equals Kafka's retention check interval.
+/// Grace period after the last append, during which retention does not expire the active segment. If the retention time
+/// is shorter, that time is used instead. The grace period lets consumers read records that were produced with old
+/// timestamps. The value equals Kafka's retention check interval.
 const READABLE_FOR_MIN: Duration = Duration::from_secs(5 * 60);
 
 /// Retention limits of a topic. A limit that is `None` does not apply.
@@ -26,16 +27,16 @@ pub struct RetentionConfig {
 }
 
 impl Log {
-    /// Returns the log start that retention requires; `None` if that is not above the current one. Only whole sealed
-    /// segments with committed entries are deleted. The caller proposes a log-start control batch, so that no replica's
-    /// state depends on the replica's own clock.
+    /// Returns the log start that retention requires; `None` if that is not above the current log start. Only whole
+    /// sealed segments with committed entries are deleted. The caller proposes the result as a log-start control batch,
+    /// so that no replica's state depends on the replica's own clock.
     ///
-    /// Control batches alone do not move the log start: each move writes another control batch, so this would never
-    /// end.
+    /// The log start is not moved just to delete control batches. Each move writes another control batch, so the moves
+    /// would never end.
     ///
-    /// Below the feature level [`RECORDS_END`] a segment is not deleted only because its records are below the log
-    /// start. Control batches follow these records, and a reader that has read every record would always get
-    /// [`ReadError::OutOfRange`].
+    /// If the cluster's feature level is below [`RECORDS_END`], it is not enough for deleting a segment that all its
+    /// records are below the log start. Control batches follow these records, and deleting them would give
+    /// [`ReadError::OutOfRange`] to every reader that has read all records.
     ///
     /// [`ReadError::OutOfRange`]: crate::ReadError::OutOfRange
     pub fn retention_target(&mut self, retention: &RetentionConfig, now: Timestamp) -> Option<Offset> {
@@ -69,7 +70,8 @@ impl Log {
     /// Returns whether it is worth running retention: the log has sealed segments, or its active segment may be due to
     /// roll or expire.
     ///
-    /// Ignores the feature level, because an idle log's level is updated only when retention runs.
+    /// This check ignores the cluster's feature level, because an idle log learns the current level only when retention
+    /// runs.
     pub fn may_retain(&self, retention: &RetentionConfig, now: Timestamp) -> bool {
         let is_due = |born: Timestamp| {
             // If the clock was ahead, closing the segment corrects `born`.
@@ -105,8 +107,8 @@ impl Log {
     }
 
     /// Deletes the segments that lie below both the log start and the applied index of the newest durable checkpoint.
-    /// Returns how many were deleted. If the older fallback checkpoint depends on them, it is deleted too. After a
-    /// failure, the next call deletes the rest.
+    /// Returns how many were deleted. If the older checkpoint that is kept as a fallback needs these segments, that
+    /// checkpoint is deleted too. After a failure, the next call deletes the rest.
     pub fn delete_segments_below_checkpoint(&mut self) -> Result<usize, StorageError> {
         let mut removed = 0;
         while let Some(segment) = self.sealed.front() {

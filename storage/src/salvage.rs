@@ -35,7 +35,7 @@ struct OpenSegment {
     file_bytes: u64,
     /// Index entries from the valid part of the segment's index file.
     slots: Vec<Slot>,
-    /// Reader at the batch that is probably needed next.
+    /// Batch reader for the segment, positioned at the batch that the next read will probably request.
     walker: Option<Walker>,
 }
 
@@ -81,7 +81,7 @@ impl KeptLog {
         if behind < name.first_index.plus(indexed) { Some(behind) } else { next }
     }
 
-    /// Returns the segment that may contain an entry, and the index of the first entry in the segment after it.
+    /// Returns the segment that may contain the given entry, and the first Raft index of the following segment.
     fn segment_of(&self, index: RaftIndex) -> Option<(SegmentName, Option<RaftIndex>)> {
         let after = self.segments.partition_point(|segment| segment.first_index <= index);
         let name = *self.segments.get(after.checked_sub(1)?)?;

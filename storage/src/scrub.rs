@@ -74,10 +74,11 @@ pub struct ScrubJob {
     view: View,
     from: From,
     bytes_max: u64,
-    /// Index of the first entry in the next segment, if that segment can be scrubbed too.
+    /// Raft index of the first entry in the segment after the one that this job checks. `None` unless that segment can
+    /// be scrubbed too.
     behind: Option<RaftIndex>,
-    /// Job for the next segment, used when the offset to check lies on the boundary between two segments. It runs only
-    /// if this job finds no damage.
+    /// Follow-up job that checks the next segment, and runs only if this job finds no damage. Set if a read reported
+    /// damage at an offset on the boundary between the two segments.
     then: Option<Box<ScrubJob>>,
 }
 
@@ -85,8 +86,8 @@ pub struct ScrubJob {
 enum From {
     /// Start scrubbing at the batch with this position in the segment.
     Batch(usize),
-    /// Start scrubbing at the batch that contains this offset, including any control batches just before it that take
-    /// no offset.
+    /// Start scrubbing at the batch that contains this offset. If control batches that occupy no offset directly
+    /// precede that batch, start at the first of them.
     Offset(Offset),
 }
 
@@ -283,8 +284,8 @@ impl ScrubJob {
         }
     }
 
-    /// Checks the segment without its index, which cannot be rebuilt because the log is damaged. This finds only the
-    /// start of the damage.
+    /// Checks a segment for damage without using the segment's index. Used when the index cannot be rebuilt because the
+    /// segment's batches are damaged. This check finds where the damage starts, but not where it ends.
     fn without_index(&self) -> Result<Scrubbed, ReadError> {
         let name = self.files.name;
         let mut walker = self.files.walker(0, name.base_offset, self.files.epoch_before())?;

@@ -11,8 +11,8 @@ use crate::disk::DiskFile;
 use crate::segment_name::SegmentName;
 use crate::slots::SealedFiles;
 
-/// State of the active segment's index file. The file is opened only to write a block of 127 index entries. Otherwise
-/// each replica would need one more open file.
+/// State of the active segment's index file. The file is open only while a block of 127 index entries is written.
+/// Keeping it open would cost each replica one more file descriptor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum IndexFile {
     /// The index file does not exist yet. It is created when its first block is full.
@@ -23,7 +23,7 @@ pub(crate) enum IndexFile {
     Off,
 }
 
-/// A memory map of a segment file, and the position up to which its bytes are current.
+/// A memory map of a segment file, and the file position up to which the map is known to be up to date.
 #[derive(Debug)]
 pub(crate) struct SegmentMap {
     pub(crate) bytes: Bytes,
@@ -52,8 +52,8 @@ pub(crate) struct Active {
     pub(crate) zeroed_to: u64,
     /// Position up to which disk space is allocated.
     pub(crate) allocated_to: u64,
-    /// Approximate time of the first record's append, used to roll the segment by age. `None` while the segment has no
-    /// records other than control batches.
+    /// Approximate time at which the first data record was appended to the segment. Used to roll the segment by age.
+    /// `None` while the segment holds only control batches.
     pub(crate) born: Option<Timestamp>,
     /// Time at which records were last appended, or at which the log was opened if none were appended since.
     pub(crate) written_at: Timestamp,
@@ -85,7 +85,7 @@ impl Active {
     }
 }
 
-/// Returns the maximum timestamp of the segment's first batch that has timestamps.
+/// Returns the maximum record timestamp within one batch: the segment's first batch that has timestamps.
 pub(crate) fn first_timestamp(slots: &[Slot]) -> Option<Timestamp> {
     slots.iter().map(|slot| slot.max_timestamp).find(|timestamp| *timestamp != Timestamp::NONE)
 }
@@ -108,7 +108,8 @@ pub(crate) struct Sealed {
     pub(crate) records_end: OnceLock<Option<Offset>>,
     /// Timestamp of the segment's first records, see [`first_timestamp`]. Read from the disk at first use.
     pub(crate) first_timestamp: OnceLock<Timestamp>,
-    /// How long the segment's latest timestamp has been in the future. Retention uses this as its age; see `age.rs`.
+    /// How long the segment's latest record timestamp has been ahead of the local clock. Retention uses this duration
+    /// as the segment's age; see `age.rs`.
     pub(crate) ahead_for: Option<Duration>,
     /// The segment's files, which are opened at first use.
     pub(crate) files: Arc<SealedFiles>,
@@ -124,8 +125,8 @@ impl Sealed {
         self.batches
     }
 
-    /// Returns the timestamp of the segment's first records. The first call reads from the disk, unless this process
-    /// closed the segment.
+    /// Returns the timestamp of the segment's first records. The first call reads from the disk, unless the segment was
+    /// sealed since the broker started.
     pub(crate) fn first_timestamp(&self) -> Timestamp {
         *self.first_timestamp.get_or_init(|| {
             // If the first block holds only control batches, use the latest timestamp of the segment.

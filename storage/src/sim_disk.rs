@@ -1,9 +1,9 @@
 //! A simulated disk in memory that tears writes, loses them and fails. The same seed gives the same behaviour.
 //!
 //! Each file has two images: what programs see (the page cache), and what would survive a power failure. A flush copies
-//! the first to the second. A power failure does this:
+//! the cached image to the durable one. A power failure has these effects:
 //! - Every 512-byte sector written since the last flush is kept or lost at random.
-//! - A changed length becomes the old one, the new one or one in between.
+//! - If a file's length changed since the last flush, the file gets the old length, the new length or one in between.
 //! - Every change of a directory since its last flush is kept or lost.
 //!
 //! If only the process is killed, everything written stays.
@@ -105,7 +105,8 @@ struct DiskState {
     names: Names,
     /// Map from path to inode number, reflecting only flushed directory changes.
     durable_names: Names,
-    /// Directory changes that are not flushed yet, in order. They turn `durable_names` into `names`.
+    /// Directory changes that are not flushed yet, in order. Applying them to the flushed directory state
+    /// (`durable_names`) gives the current state (`names`).
     name_changes: Vec<NameChange>,
     /// Directories that were renamed since their parent was last flushed, as old and new name. A power failure may undo
     /// each renaming; the content of the directory stays.
@@ -124,8 +125,9 @@ struct DiskState {
     unreadable: Vec<(u64, Range<u64>)>,
     /// Whether non-blocking reads return no data, as if the page cache were empty.
     cold: bool,
-    /// Sequence numbers of the disk operations at which a simulated flush began and ended. The flush misses writes
-    /// after the first number, up to and including the second.
+    /// Range of disk operations that race with a simulated flush: the sequence numbers at which the flush began and
+    /// ended. The flush does not make the writes in this range durable. The first number is exclusive, the second
+    /// inclusive.
     flush_horizon: Option<(u64, u64)>,
     read_only: bool,
     locks: BTreeSet<OsString>,
@@ -145,7 +147,8 @@ impl NameChange {
         is_in(path.as_os_str(), dir)
     }
 
-    /// Returns the same change with the paths that it has after the directory `from` was renamed to `to`.
+    /// Returns a copy of this directory change, with its paths updated for the renaming of the directory `from` to
+    /// `to`.
     fn moved(self, from: &Path, to: &Path) -> Self {
         match self {
             Self::Create { path, file } => Self::Create { path: moved(path, from, to), file },
@@ -227,7 +230,8 @@ impl File {
         image[from + seen.len()..to].fill(0);
     }
 
-    /// Makes the file's writes durable, except those of the operations after `horizon` and up to `since`.
+    /// Makes the file's writes durable, except for writes that raced with the flush: those whose operation number is
+    /// above `horizon` and at most `since`.
     fn flush(&mut self, horizon: u64, since: u64) {
         let mut image = std::mem::take(&mut self.durable);
         image.resize(self.seen.len(), 0);
@@ -488,8 +492,8 @@ impl DiskState {
         number
     }
 
-    /// Returns whether this operation must fail with an injected fault. Otherwise counts down to the next fault of this
-    /// kind.
+    /// Returns whether the current operation must fail with an injected fault. If it need not, counts the operation
+    /// towards the next fault that is planned for its kind.
     fn is_faulty(&mut self, operation: Operation) -> bool {
         let Some(at) = self.faults.iter().position(|(planned, _)| *planned == operation) else { return false };
         if self.faults[at].1 > 0 {
@@ -525,8 +529,8 @@ impl DiskState {
         }
     }
 
-    /// Makes a change that is done as a whole or not at all. If the disk crashes during the change, the outcome is
-    /// random.
+    /// Makes an atomic change to the simulated disk. If the disk crashes during the change, chance decides whether the
+    /// whole change took effect or none of it.
     fn change_at_once(&mut self, operation: Operation, change: impl FnOnce(&mut Self)) -> io::Result<()> {
         let is_last = self.change()?;
         if self.is_faulty(operation) {

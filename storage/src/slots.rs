@@ -1,7 +1,8 @@
-//! Lookups in a segment's index. They use blocks in memory or in the page cache, or wait for the disk.
+//! Lookups in a segment's index. A lookup either uses only index blocks that are in memory or in the page cache, or
+//! waits for the disk.
 //!
-//! The thread that owns a log must not wait. It gets [`NoSlot::NotCached`] if the block with a slot is not in memory. A
-//! background job then runs the same lookup on a thread pool, and waits for the disk.
+//! The thread that owns a log must not wait for the disk. Its lookups fail with [`NoSlot::NotCached`] if a needed index
+//! block is not in memory. A background job then repeats the lookup on a thread pool, where waiting is allowed.
 
 use std::collections::VecDeque;
 use std::io;
@@ -105,16 +106,16 @@ impl View {
         Ok(from)
     }
 
-    /// Returns the position and index entry of the batch that contains `offset`. Control batches that take no offset
-    /// may precede it with the same base offset.
+    /// Returns the number and index entry of the batch that contains `offset`. Control batches that occupy no offset
+    /// may precede that batch with the same base offset; they are not returned.
     pub(crate) fn batch_of(&self, slots: &mut dyn Slots, offset: Offset) -> Result<(usize, Slot), NoSlot> {
         let after = Self::search(slots, 0, self.batches, |slot| slot.base_offset(self.base_offset) <= offset)?;
         let number = after.saturating_sub(1);
         Ok((number, slots.slot(number)?))
     }
 
-    /// Returns the position in the segment of the first batch at `offset`: a control batch that takes no offset, or
-    /// else the batch that contains `offset`.
+    /// Returns the number, within the segment, of the first batch at `offset`. This is the batch that contains
+    /// `offset`, unless control batches that occupy no offset precede it with the same base offset.
     pub(crate) fn first_at(&self, slots: &mut dyn Slots, offset: Offset) -> Result<usize, NoSlot> {
         let (containing, _) = self.batch_of(slots, offset)?;
         let first = Self::search(slots, 0, containing, |slot| slot.base_offset(self.base_offset) < offset)?;
@@ -162,8 +163,8 @@ impl View {
         Ok(Extent { position, bytes, first: first.base_offset(self.base_offset), next })
     }
 
-    /// Returns the file position and offset of the first committed batch, from the offset `from` on, whose indexed
-    /// `max_timestamp` is at least `timestamp`.
+    /// Finds the first committed batch, at or after offset `from`, whose `max_timestamp` in the segment's index is at
+    /// least `timestamp`. Returns the batch's file position and base offset.
     pub(crate) fn first_reaching(
         &self,
         slots: &mut dyn Slots,
@@ -179,8 +180,9 @@ impl View {
         Ok(Some((u64::from(slot.position), slot.base_offset(self.base_offset))))
     }
 
-    /// Counts the segment's non-control records before `offset`, which must be in the segment. A partly compacted batch
-    /// has to be read from `files`; if `files` is `None`, that case fails with [`NoSlot::NotCached`].
+    /// Counts the segment's non-control records before `offset`, which must be in the segment. If compaction has
+    /// removed some records from the batch at `offset`, that batch must be read from `files`. If `files` is `None`,
+    /// such a count fails with [`NoSlot::NotCached`].
     pub(crate) fn records_before(
         &self,
         slots: &mut dyn Slots,
@@ -202,15 +204,16 @@ impl View {
         Ok(in_batches_before + into_batch.min(records))
     }
 
-    /// Returns whether compaction has removed records from the segment's `number`th batch, which has `records` records
-    /// left.
+    /// Returns whether compaction has removed records from the segment's `number`th batch. `records` is the number of
+    /// records that the batch has now.
     fn is_thinned(&self, slots: &mut dyn Slots, number: usize, slot: &Slot, records: u64) -> Result<bool, NoSlot> {
         let offsets = self.offset_after(slots, number)?.get() - slot.base_offset(self.base_offset).get();
         Ok(self.has_holes && records < offsets as u64)
     }
 
-    /// Returns the offset of the record that has `before` non-control records ahead of it in the segment. A partly
-    /// compacted batch has to be read from `files`, as in [`Self::records_before`].
+    /// Returns the offset of the segment's record number `before`, counted from 0 and without control records. If
+    /// compaction has removed some records from the batch with that record, the batch must be read from `files`, as in
+    /// [`Self::records_before`].
     pub(crate) fn offset_of_record(
         &self,
         slots: &mut dyn Slots,
@@ -340,7 +343,8 @@ pub(crate) struct SealedFiles {
     /// The segment's open files and rebuilt index. Locked to open a file or to write an index, never while the whole
     /// segment is read. The thread that owns the log waits for this lock only to truncate or delete the segment.
     state: Mutex<FilesState>,
-    /// Locked while the index is rebuilt. Other threads of the pool that need the index wait for the result.
+    /// Lock that is held while the segment's index is rebuilt. Other pool threads that need the index wait on this lock
+    /// for the result.
     rebuilding: Mutex<()>,
 }
 
@@ -348,13 +352,13 @@ pub(crate) struct SealedFiles {
 struct FilesState {
     log: Option<Arc<dyn DiskFile>>,
     index: Option<Arc<dyn DiskFile>>,
-    /// A rebuilt index that could not be written to its file.
+    /// The segment's rebuilt index, kept in memory because it could not be written to the index file.
     rebuilt: Option<Box<[Slot]>>,
     /// Position, offset and description of the corruption that made an index rebuild fail. Cached so that later lookups
     /// do not scan the segment again.
     rot: Option<(u64, Offset, String)>,
-    /// Whether the segment was deleted or has become active again after a truncation. If so, its files must not be
-    /// written any more.
+    /// Whether this sealed segment was deleted, or a truncation has made it the active segment again. If so, background
+    /// reads must no longer write its files.
     is_retired: bool,
 }
 
@@ -423,8 +427,8 @@ impl SealedFiles {
         })
     }
 
-    /// Marks the sealed segment as deleted, or as active again after a truncation. From then on no lookup writes to its
-    /// files.
+    /// Marks the sealed segment as deleted, or as the active segment again after a truncation. From then on, lookups no
+    /// longer write a rebuilt index to the segment's files.
     pub(crate) fn retire(&self) {
         self.state().is_retired = true;
     }
@@ -501,8 +505,8 @@ impl SealedFiles {
         }
     }
 
-    /// Returns an index block from an index that was rebuilt in memory, if there is one. Fails if the rebuild found
-    /// damage.
+    /// Returns a block from the segment's rebuilt index, if such an index is held in memory. Fails if an earlier
+    /// rebuild found the segment damaged.
     fn known(&self, state: &FilesState, block: u32) -> Result<Option<Box<[Slot]>>, StorageError> {
         if let Some((position, offset, detail)) = &state.rot {
             let (position, offset, detail) = (*position, *offset, detail.clone());
@@ -562,7 +566,8 @@ impl SealedFiles {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Tries to lock the file state. Returns `None` instead of waiting, because the holder may be blocked on disk I/O.
+    /// Tries to lock the state of the segment's files. Returns `None` instead of waiting, because the thread that holds
+    /// the lock may be blocked on disk I/O.
     fn state_now(&self) -> Option<MutexGuard<'_, FilesState>> {
         match self.state.try_lock() {
             Ok(state) => Some(state),

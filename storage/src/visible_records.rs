@@ -1,10 +1,11 @@
 //! Counts the records that readers receive. Records of aborted transactions are in the log, but readers skip them.
 //!
-//! The index counts all data records. Aborted ones are known only by transaction (producer, first offset, marker), not
-//! by record. So this code reads the batch headers between these offsets, on a pool.
+//! A segment's index counts all data records, aborted or not. Of an aborted transaction, only the producer, the first
+//! offset and the marker's offset are known. So this code reads the batch headers between these two offsets, on a
+//! thread pool.
 //!
-//! A count reads at most [`WALKED_BATCHES_MAX`] headers. If it needs more, the index alone gives the answer, and
-//! records of aborted transactions count too.
+//! A count reads at most [`WALKED_BATCHES_MAX`] headers. If more would be needed, the count comes from the index alone,
+//! and so includes the records of aborted transactions.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -21,11 +22,12 @@ use crate::lookup::Which;
 use crate::read::{DECOMPRESSED_BYTES_MAX, FoundRecord, Lookup, Source};
 use crate::slots::{ActiveSlots, SealedFiles, Slots, View, WaitingSlots};
 
-/// Maximum number of batch headers read to count aborted records. Reading this many occupies a pool thread, shared with
-/// consumer and follower reads, for a few tenths of a second.
+/// Maximum number of batch headers that are read to count aborted records. Reading this many takes a few tenths of a
+/// second, on a thread pool that also serves reads for consumers and followers.
 pub const WALKED_BATCHES_MAX: usize = 100_000;
 
-/// Maximum number of separate offset ranges scanned to count aborted records. More ranges are merged into one.
+/// Maximum number of separate offset ranges that are scanned to count aborted records. If there are more, they are all
+/// merged into one range.
 const STRETCHES_MAX: usize = 1_000;
 
 /// The batches of a segment that overlap `from..to`.
@@ -40,7 +42,8 @@ struct Stretch {
 enum BatchLocation {
     /// A sealed segment. Its index is searched on the thread pool.
     Sealed { files: Arc<SealedFiles>, view: View },
-    /// The active segment. The first of `count` batches is at `position` and contains `from`.
+    /// Batches in the active segment: `count` consecutive batches, beginning at byte `position`. The first batch
+    /// contains the offset `from`.
     Active { source: Source, position: u64, offset: Offset, count: usize },
 }
 
@@ -76,13 +79,14 @@ pub struct VisibleFromEnd {
     all: AbortedRecords,
     /// Whether older batches of the active segment were left out to keep the search within its batch limit.
     is_cut: bool,
-    /// Fallback lookup that uses only the index, for when too many batches would have to be read.
+    /// Fallback lookup for when the search would have to read too many batches. It uses only the segment indexes, and
+    /// so counts records of aborted transactions too.
     by_index: Lookup,
 }
 
 impl Log {
     /// Returns a job that counts the records of the `aborted` transactions in `from..to`. The job gives up and returns
-    /// 0 if there are more than `batches_max` transactions or batches to read.
+    /// 0 if the number of transactions, or the number of batches to read, exceeds `batches_max`.
     pub fn aborted_records(
         &self,
         from: Offset,
@@ -114,11 +118,11 @@ impl Log {
     /// Returns a search for the `n`th record before `end`, among the records that readers receive. The result of the
     /// search is the log start if there are fewer records.
     ///
-    /// `aborted` must contain all aborted transactions after `from`, or the last `batches_max` of them. Apart from
-    /// their records, there must be at least `n` records between `from` and `end`, or `from` must be the log start.
+    /// `aborted` must contain all aborted transactions after `from`, or the last `batches_max` of them. Unless `from`
+    /// is the log start, at least `n` records between `from` and `end` must be outside these transactions.
     ///
-    /// The search reads only the last `batches_max` batches. If they have fewer than `n` such records, the index gives
-    /// the answer, and records of aborted transactions count too.
+    /// The search reads only the last `batches_max` batches. If these batches have fewer than `n` records that readers
+    /// receive, the result comes from the segment indexes, which count records of aborted transactions too.
     ///
     /// # Errors
     /// The index cannot be read.
@@ -140,8 +144,9 @@ impl Log {
         Ok(VisibleFromEnd { n, start: self.log_start(), all, is_cut: cut.is_some(), by_index })
     }
 
-    /// Returns a batch boundary at least `n` non-control records before `end`, or the log start if there are fewer
-    /// records. To avoid disk I/O, a result in a sealed segment is rounded down to a segment start.
+    /// Returns the start offset of a batch such that at least `n` non-control records lie between that offset and
+    /// `end`. Returns the log start if there are fewer records. To avoid disk I/O, a result in a sealed segment is
+    /// rounded down to the start of a segment.
     pub fn offset_before_records(&self, n: u64, end: Offset) -> Offset {
         let mut records = 0;
         if end > self.active.name.base_offset {
@@ -198,8 +203,9 @@ impl Log {
 }
 
 impl Stretch {
-    /// Locates the last `count_max` batches of this range. Returns `None` if the range is in the active segment and
-    /// exceeds `count_max`: shortening it needs that segment's index, which pool threads cannot access.
+    /// Locates the last `count_max` batches of this offset range. Returns `None` if the range is in the active segment
+    /// and has more than `count_max` batches. Finding the last ones would need the active segment's index, which pool
+    /// threads cannot access.
     fn last_batches(self, count_max: usize) -> Result<Option<Batches>, ReadError> {
         let Self { place, from, to } = self;
         match place {
@@ -226,8 +232,8 @@ impl Stretch {
     }
 }
 
-/// Locates the newest `count_max` batches across `stretches` and returns them oldest first. The flag is true if no
-/// batch was left out.
+/// Locates the newest `count_max` batches in the segment ranges `stretches`, and returns them oldest first. Also
+/// returns a flag that is true if these are all batches of the ranges.
 fn last_batches(stretches: Vec<Stretch>, count_max: usize) -> Result<(Vec<Batches>, bool), ReadError> {
     let mut found = Vec::new();
     let mut left = count_max;

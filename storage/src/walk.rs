@@ -57,7 +57,7 @@ impl Walker {
         Self { file, len, position, offset, index, epoch, is_raft: true, window: Vec::new(), window_at: 0 }
     }
 
-    /// Switches the reader to a compacted segment, whose batches have no Raft index.
+    /// Tells the reader that its segment is compacted, so that the batches have no Raft index to check.
     pub(crate) fn of_cleaned(mut self) -> Self {
         self.is_raft = false;
         self
@@ -148,8 +148,8 @@ pub(crate) enum Wrong {
 }
 
 impl Wrong {
-    /// Returns the description of the damage as an error, or `Ok` if the batch is intact but was written by a newer
-    /// release.
+    /// Converts a failed batch check into a result. A damaged batch gives `Err` with a description of the damage. An
+    /// intact batch that a newer release wrote gives `Ok`.
     pub(crate) fn unless_newer(self) -> Result<(), String> {
         match self {
             Self::Bad(detail) => Err(detail),
@@ -173,8 +173,9 @@ pub(crate) fn check(
     check_placed(batch, header, offset, Some(index), epoch)
 }
 
-/// Validates a batch like [`check`], but skips the Raft index if it is unknown, as in a compacted segment. Such a
-/// segment still has its no-ops, so the epoch is checked.
+/// Validates a batch like [`check`], but does not check the Raft index if the expected index is unknown, as in a
+/// compacted segment. The leader epoch is still checked, because a compacted segment keeps the Raft no-op that begins
+/// each epoch.
 pub(crate) fn check_placed(
     batch: &[u8],
     header: &BatchHeader,

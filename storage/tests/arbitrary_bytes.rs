@@ -1,5 +1,6 @@
-//! Opens files with arbitrary bytes. No function may panic, and recovery must give the same result the second time. The
-//! fuzzer tries more inputs. These tests run everywhere, with random bytes and with changed real files.
+//! Tests that open storage files with arbitrary content. No function may panic, and recovering the same files twice
+//! must give the same result. The inputs are random bytes and modified copies of real files. Unlike the fuzzer, which
+//! tries more inputs, these tests run everywhere.
 
 use std::path::Path;
 use std::sync::Arc;

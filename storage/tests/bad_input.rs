@@ -1,5 +1,5 @@
-//! Damaged files, failing disks and wrong directories. Each problem must be repaired, or must give a clear error that
-//! names the place. Durable data must never be truncated without an error.
+//! Tests with damaged files, failing disks and wrong directories. Each problem must be repaired, or must give a clear
+//! error that says where the problem is. Durable data must never be truncated without an error.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -65,7 +65,8 @@ fn filled(disk: &Arc<dyn Disk>, batches: u8) -> Log {
     log
 }
 
-/// Returns a log like [`simulated`], with a checkpoint of all entries, so that opening reads no batch.
+/// Creates a log with `batches` batches on a simulated disk, plus a checkpoint that covers all entries, so that opening
+/// the log reads no batch. Returns the simulated disk, its `Disk` handle and the last Raft index.
 fn checkpointed(batches: u8) -> (SimDisk, Arc<dyn Disk>, u64) {
     let (sim, disk, last) = simulated(batches);
     let mut log = open(&disk, last).expect("opens");

@@ -1,8 +1,8 @@
 //! Compares compaction with a simple model. The test writes random records with keys, tombstones and transactions.
 //! Compaction passes run at any time, in steps and with any amount of memory, and crashes interrupt them.
 //!
-//! - If a record is missing, there must have been a reason to remove it.
-//! - If there was a reason to remove a record, and a finished compaction pass covered it, it must be missing.
+//! - A record may be missing only if compaction was allowed to remove it.
+//! - A record must be missing if compaction was allowed to remove it and a finished compaction pass covered it.
 //! - All other records must be unchanged, at their offsets.
 
 mod source;
@@ -35,8 +35,8 @@ struct Written {
     key: Option<Vec<u8>>,
     value: Option<Vec<u8>>,
     timestamp: i64,
-    /// Offset after the last record of the batch. A compaction pass that covered only a part of a batch leaves the
-    /// batch for the next pass.
+    /// Offset after the last record of the batch that contains this record. A compaction pass that covers only part of
+    /// a batch leaves the whole batch for the next pass.
     batch_end: i64,
     /// Position in `transactions` of the record's transaction.
     transaction: Option<usize>,
@@ -76,7 +76,8 @@ struct Run {
     open: HashMap<i64, usize>,
     /// Finished compaction passes: offset up to which each pass cleaned the log, and time at which it began.
     passes: Vec<(i64, i64)>,
-    /// For each compaction pass started: the end offset of the data that it may have read, and its start time.
+    /// One element for each compaction pass that was started: the offset up to which the pass may have read the log,
+    /// and the time at which the pass started.
     first_looks: Vec<(i64, i64)>,
     checkpoint: (u64, Bytes),
     log_start: i64,

@@ -1,6 +1,8 @@
-//! Copies compacted logs by offset. The copying replica crashes, and the source is compacted meanwhile. Other tests
-//! repair damaged parts with data of another replica: a single compacted segment, or everything up to the damage if the
-//! other replicas have compacted it.
+//! Tests of copying a compacted log by offset, while the copying replica crashes and the source log is compacted
+//! further.
+//!
+//! Other tests repair a damaged log with data from another replica. The repair replaces a single compacted segment, or
+//! everything up to the damage if the other replicas have compacted the damaged range.
 
 mod source;
 
@@ -95,7 +97,8 @@ fn read(log: &mut Log, wanted: impl Fn(&Record) -> bool) -> Records {
     found
 }
 
-/// Returns the records that have a key, since [`source::trim`] also writes records without one.
+/// Returns the log's records that have a key. This leaves out the keyless records that the test helper [`source::trim`]
+/// writes.
 fn keyed(log: &mut Log) -> Records {
     read(log, |record| record.key.is_some())
 }
@@ -124,7 +127,7 @@ fn compacted_source(seed: u64, all: &mut Records) -> (SimDisk, Log, Random) {
     (sim, log, random)
 }
 
-/// Copies all missing data from `log`, and calls `between` before each piece.
+/// Copies from `log` all offsets that the snapshot install still needs, in chunks. Calls `between` before each chunk.
 fn copy(log: &mut Log, install: &mut Install, mut between: impl FnMut(&mut Log, u64)) -> Result<(), StorageError> {
     let mut piece = 0;
     while let Some((from, to)) = install.wanted_offsets() {
@@ -276,8 +279,8 @@ enum Slow {
     Once,
 }
 
-/// Returns two replicas of the same log, and its records. The first replica has already removed its tombstones. The
-/// second is slower to compact.
+/// Returns two replicas of the same log, and the records that were written to it. Compaction has already removed the
+/// tombstones on the first replica, but has made less progress on the second.
 fn fast_and_slow(seed: u64, how: Slow) -> (SimDisk, Log, SimDisk, Log, Records) {
     let mut all = Records::new();
     let (fast_sim, mut fast, _) = compacted_source(seed, &mut all);
@@ -454,7 +457,7 @@ fn damage_segment(sim: &SimDisk, log: &Log, file: &str) -> DamagedRange {
     }
 }
 
-/// Copies all missing data from `source`.
+/// Feeds the repair `copy` with all offsets that it still needs, read from the log `source`.
 fn give(source: &Log, copy: &mut OffsetCopy) -> Result<(), StorageError> {
     while let Some((from, to)) = copy.wanted() {
         assert!(source.is_compatible_with(copy.held(), from, to), "no old data is left");
@@ -877,8 +880,8 @@ fn older_checkpoint_is_usable_after_deletion_of_cleaned_segments() {
     assert_eq!(read_all(&mut log), expected);
 }
 
-/// Returns the offset at which the first segment ends. It is the end of the first range, as a range never covers two
-/// segments.
+/// Returns the offset at which the log's first segment ends. The function finds it by reading a range from the start of
+/// the log, since such a read stops at the end of a segment.
 fn first_segment_end(log: &Log) -> Offset {
     let range = log.offset_range(log.local_start().0, log.high_watermark(), 1 << 20).expect("held");
     range.run().expect("read").next

@@ -1,4 +1,4 @@
-//! Passes the saved inputs of every fuzz target of this crate to its function. They are in `fuzz/corpus/<target>`.
+//! Runs every fuzz target of this crate on its saved inputs, which are in `fuzz/corpus/<target>`.
 
 mod source;
 

@@ -1,5 +1,5 @@
-//! Installs a copy of a replica: receives it in pieces, interrupts it at any point, resumes it, and replaces the old
-//! replica.
+//! Tests of installing a snapshot of a replica. The snapshot is received in chunks, interrupted at any point and
+//! resumed, and finally replaces the old replica.
 
 mod source;
 
@@ -415,8 +415,8 @@ fn install_through_crashes(seed: u64, seen: &mut Seen) {
     check_copy(&disk, &mut log, 2);
 }
 
-/// Runs a snapshot install for one simulated process lifetime, and returns whether it completed. `flushed` tracks the
-/// last flushed index, which must survive a restart.
+/// Runs a snapshot install until it completes or the simulated process ends, and returns whether it completed.
+/// `flushed` tracks the index up to which the install is flushed. That progress must survive a restart.
 fn one_life(
     disk: &Arc<dyn Disk>,
     source: &SimDisk,

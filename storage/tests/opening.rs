@@ -60,8 +60,8 @@ fn stored(log: &mut Log) -> Vec<Bytes> {
     (first..=last).map(|index| log.stored_batch(RaftIndex::new(index)).expect("there")).collect()
 }
 
-/// If a process is killed while it opens the log, the next process may see files that are only in the page cache. It
-/// must make them durable before it appends entries.
+/// If a process is killed while it opens the log, the next process may see file changes that exist only in the page
+/// cache. That next process must make the changes durable before it appends entries.
 #[test]
 fn kill_during_opening_and_later_power_failure_lose_no_flushed_entries() {
     let mut crashed_while_opening = 0;
@@ -181,8 +181,8 @@ fn disk_headroom_grows_with_number_of_open_logs() {
     assert_eq!(disk.open_logs().load(std::sync::atomic::Ordering::Relaxed), 0);
 }
 
-/// A power failure could lose the names of newer segments and keep the removal of older ones. The log would then have
-/// no segment.
+/// Old segments may be deleted only after newer segments are durable. If they were deleted earlier, a power failure
+/// could undo the creation of the newer segments but keep the deletion. The log would then have no segment.
 #[test]
 fn segments_are_deleted_after_newer_ones_are_durable() {
     for seed in 0..100 {
@@ -212,7 +212,8 @@ fn segments_are_deleted_after_newer_ones_are_durable() {
     }
 }
 
-/// The index has a valid block from an earlier state of the segment. The block is correct, but too short.
+/// Replaces a sealed segment's index file with an older version, written when the segment had fewer batches. That index
+/// is valid but too short, so the log must rebuild it.
 #[test]
 fn short_index_of_sealed_segment_is_rebuilt() {
     let sim = SimDisk::new(1);

@@ -39,7 +39,8 @@ fn records(log: &mut Log, timestamps: &[Timestamp]) {
     append(log, EntryBody::Batch(builder.build()), NOW);
 }
 
-/// Applies a log start as a follower does when it gets the leader's control batch.
+/// Moves the log start to `to`, as a follower does when it receives the leader's log-start control batch. Then deletes
+/// the segments below the log start.
 fn let_go(log: &mut Log, to: Offset) {
     let payload = LogStart { offset: to, records_end: None }.encode();
     append(log, EntryBody::Control { ctype: ControlType::LogStart, payload }, NOW);
@@ -300,7 +301,7 @@ fn visible_from_end(log: &mut Log, n: u64, aborted: &[AbortedTransaction], batch
     search.run().expect("found").expect("there is always an answer").offset.get()
 }
 
-/// Returns a log with two aborted transactions, and these transactions.
+/// Returns a log that contains two aborted transactions, and the list of these transactions.
 fn with_aborted() -> (SimDisk, Log, Vec<AbortedTransaction>) {
     // Offsets: 0 no-op, 1-3 records, 4-5 of A, 6 record, 7-9 of A, 10 A's end (here a control batch of the log's own),
     // 11-12 of B, which was committed, 13 no-op, 14 of C, 15 C's end, 16 record.

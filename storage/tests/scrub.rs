@@ -12,7 +12,7 @@ use flowstone_storage::{
 };
 use source::{DIR, Random, append_some, batches, created, filled, open, range, trim};
 
-/// Returns two replicas of the same log. The log of the second one has a single segment.
+/// Returns two replicas with the same log entries. The second replica stores all of them in a single segment.
 fn replicas(seed: u64) -> (SimDisk, Log, Log) {
     source::choose_format(seed);
     let (sim, log) = filled(1, 2_000, seed, 120);
@@ -59,7 +59,8 @@ fn repair(log: &mut Log, peer: &Log, rotten: &DamagedRange, max_bytes: usize) ->
     log.repaired(repair.finish())
 }
 
-/// Repairs the log until scrubbing finds no damage. Returns the number of repeated scrubs.
+/// Scrubs the log and repairs the damage, repeatedly, until a scrub finds none. Returns the number of scrubs that found
+/// damage.
 fn repair_all(log: &mut Log, peer: &Log) -> usize {
     for rounds in 0.. {
         let (_, rotten) = scrub(log, 1 << 20);
@@ -74,7 +75,8 @@ fn repair_all(log: &mut Log, peer: &Log) -> usize {
     unreachable!("the loop above ends")
 }
 
-/// Reads an entry by offset, as a consumer does, or by Raft index if it takes no offset.
+/// Reads a log entry by its offset, as a consumer does. An entry that occupies no offset is read by its Raft index
+/// instead.
 fn read_at(log: &mut Log, index: RaftIndex) -> Result<(), ReadError> {
     let meta = log.entry_meta(index).expect("held");
     if meta.last_offset < meta.base_offset {

@@ -1,17 +1,18 @@
 //! Copies part of a log by offset, for a replica that needs entries which all other replicas have compacted.
 //!
-//! The source is the replica that sends its batches of an offset range, compacted or not. Each boundary between them is
-//! also a boundary of originally written batches. So a copy can continue from any offset that it has reached, even if
-//! the source was compacted meanwhile, or if the rest comes from another source.
+//! The source is the replica that sends the batches of an offset range, compacted or not. Compaction creates no new
+//! batch boundaries: every boundary also existed between the batches as originally written. So a copy can continue from
+//! any offset that it has reached, even if the source was compacted meanwhile, or if the rest comes from another
+//! source.
 //!
 //! ```text
 //!   copied so far:  | batch | no records left |
 //!   the source:     | batch | no records left, in a larger range | batch |
 //!                                             ^ the copy continues here; the range is shortened
 //! ```
-//! One combination is forbidden: a part that still has a deleted record, with a part from which the record's tombstone
-//! was already removed. The record would come back. Replicas compact by their own clocks, so offsets decide
-//! what may be combined: see [`Cleanness`].
+//! Two parts of a log must not be combined if one still has a deleted record and the other has already dropped the
+//! record's tombstone. The deleted record would come back. Each replica compacts by its own clock, so this is checked
+//! by offsets instead of times: see [`Cleanness`].
 
 use std::ops::Range;
 use std::path::Path;
@@ -48,7 +49,7 @@ struct Given {
 /// How the leader epochs of received batches are checked.
 #[derive(Debug)]
 pub(crate) enum EpochCheck {
-    /// Require a Raft no-op before the first batch of each leader epoch.
+    /// Check the leader epochs of received batches by requiring that each epoch begins with a Raft no-op.
     ByNoOps,
     /// Compare each batch's leader epoch with this list of epoch start offsets. Used for logs whose Raft no-ops take no
     /// offset and are therefore not sent.
@@ -194,7 +195,7 @@ pub(crate) struct SegmentsMax {
 }
 
 impl SegmentsMax {
-    /// Size limits under which a whole copied range goes into a single segment file.
+    /// Segment size limits that are so high that a whole range copied from another replica fits into one segment file.
     const ONE: Self = Self { bytes: LogConfig::SEGMENT_BYTES_MAX, batches: usize::MAX };
 
     pub(crate) fn of(config: &LogConfig) -> Self {
@@ -214,8 +215,8 @@ struct Outputs {
     /// Generation number of the next compacted segment, which becomes part of its file name.
     number: u64,
     next: Offset,
-    /// Raft index for the next segment's file name. The original indexes of compacted batches are unknown, so they are
-    /// numbered consecutively.
+    /// Raft index to put into the file name of the next output segment. The original Raft indexes of compacted batches
+    /// are unknown, so the batches are simply numbered consecutively.
     next_index: RaftIndex,
     epoch: Option<LeaderEpoch>,
     epochs: EpochCheck,
@@ -233,7 +234,7 @@ impl Outputs {
 
     /// Validates batches received from another replica, which must start at the first missing offset.
     ///
-    /// Fails with [`StorageError::Refused`] if they are not the next ones.
+    /// Fails with [`StorageError::Refused`] if the batches do not continue the data copied so far.
     fn check(&self, bytes: Bytes) -> Result<Vec<Given>, StorageError> {
         let refused = |detail| StorageError::Refused { index: self.next_index, detail };
         given(bytes, self.next..self.end, self.epoch, &self.epochs).map_err(refused)
@@ -368,7 +369,7 @@ impl Copying {
         self.outputs.wanted()
     }
 
-    /// Returns the compaction progress of the data copied so far.
+    /// Returns how far the data copied so far has been compacted.
     pub(crate) fn held(&self) -> Cleanness {
         self.cleaning.cleanness()
     }
@@ -376,7 +377,8 @@ impl Copying {
     /// Writes batches received from another replica, which must start at the first missing offset. `cleanness` is the
     /// compaction progress of that replica's log.
     ///
-    /// Fails with [`StorageError::Refused`] if the batches are not the next ones. Nothing is written in that case.
+    /// Fails with [`StorageError::Refused`] if the batches do not continue the data copied so far. Nothing is written
+    /// in that case.
     pub(crate) fn append(&mut self, bytes: Bytes, cleanness: Cleanness) -> Result<(), StorageError> {
         let given = self.outputs.check(bytes)?;
         let next = given.last().map_or(self.outputs.next, |given| given.header.next_offset());
@@ -429,7 +431,8 @@ pub struct OffsetCopy {
     cleaning: Cleaning,
     /// Offset below which all records were deleted.
     oldest: Offset,
-    /// Combined compaction progress of the copied data and the rest of the log.
+    /// How far the log counts as compacted when the data copied from the other replica is combined with the local data
+    /// that the repair keeps.
     held: Cleanness,
     swap: Option<Swap>,
     busy: Arc<Busy>,
@@ -442,7 +445,8 @@ struct CopyExtent {
     start: Offset,
     /// Offset below which all records were deleted, or will be when the copy is finished.
     oldest: Offset,
-    /// Combined compaction progress of the copied data and the rest of the log.
+    /// How far the log counts as compacted when the data copied from the other replica is combined with the local data
+    /// that the repair keeps.
     held: Cleanness,
     segments_max: SegmentsMax,
 }
@@ -458,8 +462,8 @@ impl Log {
     }
 
     /// Starts a repair that copies everything up to the end of the damaged `segment` from another replica, whose log
-    /// begins at offset `start`. All local compacted segments are replaced too, so that no old data can conflict with
-    /// the copy. Afterwards the replaced range counts as compacted and is no longer part of the Raft log.
+    /// begins at offset `start`. All local compacted segments are replaced too, so that no old local data can conflict
+    /// with the copied data. Afterwards the replaced range counts as compacted and is no longer part of the Raft log.
     pub fn copy_all_to(&self, segment: SegmentName, start: Offset) -> Result<OffsetCopy, NoRepair> {
         let at = self.sealed.iter().position(|other| other.name == segment).ok_or(NoRepair::Gone)?;
         let count = (at + 1).max(self.compaction.cleaned_segments);
@@ -530,18 +534,19 @@ impl OffsetCopy {
         self.outputs.wanted()
     }
 
-    /// Returns how far the data that this replica already holds has been compacted. The replica being copied from
-    /// compares this with its own log, so that the repair never keeps a deleted record while losing its tombstone.
+    /// Returns how far this replica's own data has been compacted. The replica that supplies the repair data compares
+    /// this value with its own compaction progress. The comparison ensures that the repaired log never keeps a deleted
+    /// record while losing the record's tombstone.
     pub fn held(&self) -> Cleanness {
         self.held
     }
 
     /// Writes batches received from another replica, which must start at the first missing offset. `cleanness` is the
-    /// compaction progress of that replica's log. After the last batch the new files have replaced the old ones and are
-    /// durable.
+    /// compaction progress of that replica's log. Once the last batch is written, the new segment files are durable and
+    /// have replaced the damaged ones.
     ///
-    /// - Fails with [`StorageError::Refused`] if the batches are not the next ones. Nothing is written in that case.
-    ///   Ask another replica.
+    /// - Fails with [`StorageError::Refused`] if the batches do not continue the data copied so far. Nothing is written
+    ///   in that case. Ask another replica.
     /// - Fails with [`StorageError::DiskFull`] if there is no disk space. Nothing is written in that case. Try again
     ///   later.
     /// - After any other failure, drop the copy.

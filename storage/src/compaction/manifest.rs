@@ -1,8 +1,9 @@
-//! The file `compacted`, which lists the cleaned segments of a log.
+//! The file `compacted`, which lists the compacted segments of a log.
 //!
-//! This file decides which cleaned segments are in use. The log consists of the listed segments, followed by the Raft
-//! log's segments that begin at or after their end. All other segments are left from a compaction pass and are removed.
-//! So renaming this file switches from the old segments to the new ones at once.
+//! This file decides which compacted segments are in use. The log consists of the listed segments, followed by the
+//! uncompacted segments that begin at or after the end of the last listed one. All other segments are leftovers of a
+//! compaction pass and are removed. So replacing this file by a rename switches atomically from the old segments to the
+//! new ones.
 
 use std::io;
 use std::path::Path;
@@ -49,7 +50,8 @@ pub(crate) struct CleanedSegment {
 /// `clean_to`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Cleanness {
-    /// Offset below which the log has no outdated or deleted records.
+    /// Offset below which compaction has removed every record that a later record or tombstone with the same key
+    /// supersedes.
     pub clean_to: Offset,
     /// Offset below which tombstones and transaction markers may have been removed because of their age.
     pub dropped_to: Offset,
@@ -77,7 +79,8 @@ pub(crate) struct Cleaning {
     /// Offset below which expired tombstones and transaction markers may have been removed. It is above `clean_to` only
     /// after a crash during a compaction pass.
     pub(crate) dropped_to: Offset,
-    /// Time from which all remaining tombstones and transaction markers may be removed; -1 if there are none.
+    /// Time from which compaction may remove all tombstones and transaction markers that it has kept so far; -1 if it
+    /// has kept none.
     pub(crate) horizon: Timestamp,
     /// Compacted segments, oldest first, without gaps.
     pub(crate) segments: Vec<CleanedSegment>,
@@ -94,8 +97,9 @@ impl Cleaning {
         Cleanness { clean_to: self.clean_to, dropped_to: self.dropped_to }
     }
 
-    /// Adds the contiguous segments `written` to the list, replacing those that they overlap. Also drops segments that
-    /// end at or before `oldest`, whose files were deleted.
+    /// Adds the contiguous, newly written segments `written` to the list of compacted segments, in place of the listed
+    /// segments that they overlap. Also drops segments that end at or before the offset `oldest`, since their files
+    /// were deleted.
     pub(crate) fn put(&mut self, written: &[CleanedSegment], oldest: Offset) {
         let (Some(first), Some(last)) = (written.first(), written.last()) else { return };
         self.segments.retain(|other| {

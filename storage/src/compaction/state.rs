@@ -15,8 +15,8 @@ use crate::slots::SealedFiles;
 /// Settings for the compaction of a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CompactionConfig {
-    /// Time for which tombstones are kept after a compaction pass has first read them. It also applies to the markers
-    /// of transactions that have no records left.
+    /// Time for which a tombstone is kept after a compaction pass has first read it. The same time applies to the
+    /// marker of a transaction that has no records left.
     pub tombstones_kept: Duration,
     /// Minimum age of all records in a segment before the segment is compacted.
     pub lag_min: Duration,
@@ -45,11 +45,12 @@ pub(crate) struct LogCompaction {
     /// Number of compacted segments. They come first in the log's list of sealed segments.
     pub(crate) cleaned_segments: usize,
     pub(crate) cleaning: Cleaning,
-    /// Shared with the running compaction pass or repair. The reference count shows whether one is running.
+    /// State that the log shares with the running compaction pass or repair. Its reference count shows whether a pass
+    /// or repair is running.
     pub(super) busy: Arc<Busy>,
     /// Offset up to which another replica needs this log to be compacted.
     pub(super) wanted_to: Offset,
-    /// Files that were replaced by cleaned ones, and that readers may still use.
+    /// Segment files that compaction has replaced, but that readers may still be using.
     pub(super) replaced: Vec<Arc<SealedFiles>>,
 }
 
@@ -63,8 +64,8 @@ impl LogCompaction {
 /// State that a log shares with the compaction pass or repair that changes its compacted segments.
 #[derive(Debug, Default)]
 pub(crate) struct Busy {
-    /// Whether the stored list of compacted segments may differ from the one in memory. True if writing it failed, or
-    /// if the log has not switched to the new list yet.
+    /// Whether the list of compacted segments on disk may differ from the list in memory. True if writing the list
+    /// failed, or if a new list was written and the log has not switched to it yet.
     is_unsure: AtomicBool,
 }
 
@@ -85,8 +86,9 @@ impl Busy {
         self.is_unsure.load(Ordering::Relaxed)
     }
 
-    /// Writes `known`, the in-memory list of compacted segments, to disk if the stored list may differ. Call this
-    /// before creating a segment, which could otherwise overwrite a file that the stored list refers to.
+    /// Writes `known`, the in-memory list of compacted segments, to disk if the list on disk may differ. Call this
+    /// before creating a segment. The new segment could otherwise overwrite a file that the list on disk still refers
+    /// to.
     pub(super) fn rewrite_if_unsure(
         &self,
         known: &Cleaning,

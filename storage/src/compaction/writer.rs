@@ -1,5 +1,5 @@
-//! [`Writer`]: writes the compacted segments of a log. The offsets of a segment's batches follow each other without a
-//! gap.
+//! [`Writer`]: writes the compacted segments of a log. Within a segment, each batch begins at the offset where the
+//! previous batch ends.
 
 use std::io;
 use std::path::Path;
@@ -33,7 +33,8 @@ pub(crate) struct Writer {
     end: u64,
     slots: Vec<Slot>,
     next: Offset,
-    /// First offset and leader epoch of the current run of removed batches; `None` if the last batch was kept.
+    /// First offset and leader epoch of the consecutive batches that compaction has removed since the last batch it
+    /// kept. `None` if the most recent batch was kept.
     gap: Option<(Offset, LeaderEpoch)>,
     epoch_before: Option<LeaderEpoch>,
     /// Leader epoch of the last batch, if known.
@@ -42,7 +43,8 @@ pub(crate) struct Writer {
 }
 
 impl Writer {
-    /// Creates the segment file. If a file with the same name exists, it is left from a failed attempt and is removed.
+    /// Creates the file for a new compacted segment. An existing file with the same name is a leftover of a failed
+    /// attempt, and is removed first.
     pub(crate) fn begin(
         disk: &Arc<dyn Disk>,
         dir: &Arc<Path>,
@@ -247,8 +249,8 @@ pub(crate) fn remove_files(disk: &dyn Disk, dir: &Path, name: SegmentName) -> Re
     Ok(())
 }
 
-/// Returns the part of a batch that is within the offsets `from..to`. Only a batch without records can be shortened.
-/// Returns `None` for any other batch that is not completely within the range.
+/// Returns the part of a batch that lies within the offsets `from..to`. Only a batch without records can be shortened.
+/// Returns `None` if the batch has records or is a control batch, and does not lie completely within the range.
 pub(crate) fn within(header: &BatchHeader, batch: &Bytes, from: Offset, to: Offset) -> Option<Bytes> {
     let (first, next) = (header.base_offset.max(from), header.next_offset().min(to));
     if first == header.base_offset && next == header.next_offset() {

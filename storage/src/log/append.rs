@@ -16,8 +16,8 @@ use crate::error::StorageError;
 use crate::log_start::LogStart;
 use crate::walk::ZEROS;
 
-/// Number of unflushed bytes at which appends stop pre-filling the file with zeros. Otherwise a large append would
-/// write everything twice.
+/// Number of unflushed bytes from which appends stop pre-filling the segment file with zeros ahead of the data. With
+/// pre-filling, a large append would write every byte of the file twice: first as a zero, then as data.
 const LARGE_GROUP_BYTES: u64 = 128 << 10;
 
 /// An entry whose offset and leader epoch are set, ready to be written.
@@ -32,8 +32,8 @@ struct Stamped {
 }
 
 impl Stamped {
-    /// Returns whether this is a log-start control batch that deletes all records before it. Such an entry begins a new
-    /// segment, so that every replica can delete the older segments.
+    /// Returns whether this entry is a control batch that moves the log start past all earlier records. Such an entry
+    /// begins a new segment, so that every replica can delete the older segments.
     fn deletes_all_records(&self) -> bool {
         let EntryBody::Control { ctype: ControlType::LogStart, payload } = &self.tail.body else { return false };
         LogStart::decode(payload).is_ok_and(|start| start.offset >= self.header.base_offset)

@@ -17,8 +17,8 @@ impl Log {
     }
 
     /// Returns the newest durable checkpoint and its file path, for
-    /// [`checkpoint::read_file`](crate::checkpoint::read_file). Together with the entries from the current
-    /// [`Self::first_index`] on, the checkpoint forms a snapshot for another replica.
+    /// [`checkpoint::read_file`](crate::checkpoint::read_file). A snapshot for another replica consists of this
+    /// checkpoint and the log entries from the current [`Self::first_index`] on.
     pub fn newest_checkpoint_file(&self) -> (&Checkpoint, PathBuf) {
         (&self.checkpoint, self.dir.join(Checkpoint::file_name(self.checkpoint.applied)))
     }
@@ -38,7 +38,8 @@ impl Log {
     /// Returns a checkpoint of the state after the entry `applied`. `membership` and `machine` must be the state after
     /// that entry. Write the checkpoint with [`Self::checkpoint_job`] once `flushed_index` has reached `applied`.
     ///
-    /// If an index file cannot be read, returns the newest durable checkpoint, and writing that changes nothing.
+    /// If a segment's index file cannot be read, returns the newest durable checkpoint instead. Writing that checkpoint
+    /// again has no effect.
     ///
     /// # Panics
     /// The entry `applied` is not committed.
@@ -79,8 +80,8 @@ impl Log {
     /// checkpoint is at least as new.
     ///
     /// # Panics
-    /// The log is not flushed up to the checkpoint, since no durable file may depend on unflushed entries. Or the
-    /// checkpoint contradicts itself.
+    /// Panics if the checkpoint is inconsistent, or if the log is not flushed up to the checkpoint. No durable file may
+    /// depend on unflushed entries.
     pub fn checkpoint_job(&self, checkpoint: Checkpoint) -> CheckpointJob {
         assert!(
             checkpoint.applied <= self.flushed_index().max(self.checkpoint.applied),
@@ -99,8 +100,8 @@ impl Log {
     /// Handles the result of a checkpoint job. Keeps the previous checkpoint as a fallback and deletes older ones. If
     /// the job failed, the previous checkpoint stays current and the log stays writable.
     ///
-    /// The previous checkpoint is deleted too if the Raft membership has changed: a replica that restarts from it could
-    /// hold an election among former members.
+    /// The previous checkpoint is deleted too if the Raft membership has changed: a replica that restarted from that
+    /// outdated checkpoint could hold an election among former members.
     pub fn checkpoint_done(&mut self, done: CheckpointDone) -> Result<(), StorageError> {
         done.written?;
         if done.checkpoint.applied <= self.checkpoint.applied {

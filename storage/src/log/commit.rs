@@ -30,8 +30,8 @@ impl Log {
         self.assert_boundaries();
     }
 
-    /// Returns `index` and the offset after that entry. If an index file cannot be read, returns an earlier entry and
-    /// its end offset.
+    /// Returns the pair of `index` and the offset after that entry. If the segment's index file cannot be read, returns
+    /// that pair for an earlier entry instead: the last entry of an earlier segment.
     fn end_offset_of(&mut self, index: RaftIndex) -> Option<(RaftIndex, Offset)> {
         if index == self.last_index() {
             return Some((index, self.end_offset));

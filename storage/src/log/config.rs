@@ -15,11 +15,11 @@ pub struct LogConfig {
     pub segment_bytes: u64,
     /// The active segment is rolled once its first records reach this age. `None` disables time-based rolling.
     pub segment_age: Option<Duration>,
-    /// Maximum number of bytes that are pre-filled with zeros after a small append, for the next appends to overwrite.
-    /// Fewer in small segments, and none after large appends.
+    /// Maximum number of bytes that the log pre-fills with zeros after a small append, for the next appends to
+    /// overwrite. The log pre-fills fewer bytes in small segments, and none after large appends.
     pub zero_ahead_bytes: u64,
-    /// Disk space in bytes that `Log::reserve` leaves free for control batches, checkpoints and internal topics. This
-    /// much is kept for every 256 logs that are open on the disk, see [`LogConfig::headroom_on`].
+    /// Disk space in bytes that `Log::reserve` leaves free for control batches, checkpoints and internal topics. The
+    /// amount applies once per 256 open logs on the disk, see [`LogConfig::headroom_on`].
     pub headroom_bytes: u64,
     /// Maximum number of batches in a segment. A segment with this many is closed, so that its index stays small (32
     /// bytes per batch).
@@ -41,10 +41,11 @@ impl LogConfig {
     }
 }
 
-/// Number of logs that share [`LogConfig::headroom_bytes`]. With the default of 4 MiB, each log has 16 KiB.
+/// Number of open logs for which one disk reserve of [`LogConfig::headroom_bytes`] is kept free. With the default
+/// reserve of 4 MiB, each log's share is 16 KiB.
 const LOGS_PER_HEADROOM: u64 = 256;
 
-/// Counts a log as open on its disk until this value is dropped.
+/// Guard that keeps a log included in its disk's count of open logs, until the guard is dropped.
 #[derive(Debug)]
 pub(crate) struct OpenLog(Arc<AtomicUsize>);
 

@@ -84,15 +84,15 @@ enum Running {
     No,
     /// A flush is running, and the log has not been truncated since it began.
     Whole,
-    /// The log was truncated after the flush began. `from` is the first entry that the last truncation removed. The
-    /// flush does not cover entries that were appended after that.
+    /// The log was truncated while the flush was running. `from` is the first entry that the last truncation removed.
+    /// The running flush does not cover entries that were appended after the truncation.
     Truncated {
         from: RaftIndex,
     },
 }
 
 impl Flushes {
-    /// Creates the state of a log whose entries are all flushed. `flushed` is the index of the last one.
+    /// Creates the flush state for a log whose entries are all flushed. `flushed` is the index of the log's last entry.
     pub(crate) fn new(flushed: RaftIndex) -> Self {
         Self { flushed, dirty: Dirty::default(), running: Running::No }
     }
@@ -102,8 +102,8 @@ impl Flushes {
         self.written(segment).is_some()
     }
 
-    /// Returns the handle that a sealed segment was written through, or `None` if the segment needs no flush. The
-    /// operating system reports write errors only on this handle.
+    /// Returns the file handle through which a sealed segment was written, or `None` if the segment needs no flush. The
+    /// flush must use this handle, because the operating system reports write errors only on it.
     pub(super) fn written(&self, segment: SegmentName) -> Option<&Arc<dyn DiskFile>> {
         self.dirty.sealed.iter().find(|(name, _)| *name == segment).map(|(_, file)| file)
     }
@@ -129,21 +129,21 @@ impl Flushes {
         self.dirty.dir = true;
     }
 
-    /// Queues a newly sealed segment for the next flush. Even if its batches are durable, the trimming of its trailing
-    /// zeros must be flushed to survive a power failure.
+    /// Queues a newly sealed segment for the next flush. This is necessary even if the segment's batches are durable:
+    /// sealing cuts the preallocated zeros off the file, and that change must survive a power failure too.
     pub(super) fn note_sealed(&mut self, segment: SegmentName, file: Arc<dyn DiskFile>) {
         self.dirty.sealed.push((segment, file));
         self.dirty.active_bytes = 0;
         self.dirty.dir = true;
     }
 
-    /// Removes the segments matching `is_gone` from the list of sealed segments to flush. Used when a segment is
-    /// replaced or becomes active again.
+    /// Removes the segments matching `is_gone` from the list of sealed segments to flush. Used when a sealed segment is
+    /// replaced, or becomes the active segment again after a truncation.
     pub(crate) fn forget(&mut self, is_gone: impl Fn(SegmentName) -> bool) {
         self.dirty.sealed.retain(|(name, _)| !is_gone(*name));
     }
 
-    /// Flushes the sealed segments whose writes no flush covers yet.
+    /// Flushes the sealed segments that have writes which no earlier flush covers.
     pub(super) fn flush_sealed(&mut self, dir: &Path) -> Result<(), StorageError> {
         for (name, file) in std::mem::take(&mut self.dirty.sealed) {
             file.sync_data().map_err(StorageError::io_at("flush", || name.log_path(dir)))?;

@@ -12,16 +12,16 @@ pub(super) const ZERO_AHEAD_BYTES_MIN: u64 = 16 << 10;
 const ALLOCATE_BYTES_MAX: u64 = 8 << 20;
 
 impl Log {
-    /// Reserves disk space for `bytes` more bytes. Reservations since the last append are added up.
+    /// Reserves disk space for `bytes` more bytes, in addition to all reservations since the last append.
     ///
-    /// Fails with [`StorageError::DiskFull`] if less than [`LogConfig::headroom_on`] would be left free. The log still
-    /// accepts writes after that.
+    /// Fails with [`StorageError::DiskFull`] if less free space than [`LogConfig::headroom_on`] would be left. This
+    /// failure does not make the log refuse later writes.
     pub fn reserve(&mut self, bytes: usize) -> Result<(), StorageError> {
         self.reserve_leaving(bytes, self.config.headroom_on(&*self.disk))
     }
 
-    /// Reserves disk space like [`Self::reserve`], but may use the space that is kept free. For control batches and
-    /// internal topics, which are necessary to free space on a full disk.
+    /// Reserves disk space like [`Self::reserve`], but may use the emergency reserve that is normally kept free. Used
+    /// for control batches and internal topics, because these must be writable in order to free space on a full disk.
     pub fn reserve_privileged(&mut self, bytes: usize) -> Result<(), StorageError> {
         self.reserve_leaving(bytes, 0)
     }

@@ -24,8 +24,9 @@ impl Log {
     }
 
     /// Rolls the active segment if it is older than `LogConfig::segment_age`, so that retention works on an idle log.
-    /// From feature level [`RECORDS_END`] on, also rolls it if all its records have expired. Returns whether it rolled.
-    /// A failed roll, for example on a full disk, is retried by the next call.
+    /// If the cluster has at least the feature level [`RECORDS_END`], also rolls a segment whose records have all
+    /// expired. Returns whether the segment was rolled. A failed roll, for example on a full disk, is retried by the
+    /// next call.
     pub fn roll_if_due(&mut self, retention: &RetentionConfig, now: Timestamp) -> Result<bool, StorageError> {
         self.check_writable()?;
         let may_empty = self.feature_level >= RECORDS_END;
@@ -38,8 +39,9 @@ impl Log {
         self.roll_unless_it_fails(0)
     }
 
-    /// Rolls the active segment if it has any batches, whatever its size, so that damage in it can be repaired. Returns
-    /// whether the segment was closed. After a failure, for example on a full disk, this can be called again.
+    /// Rolls the active segment regardless of its size, unless it is empty. Used before a repair, because only sealed
+    /// segments can be repaired. Returns whether the segment was closed. After a failure, for example on a full disk,
+    /// this can be called again.
     pub fn seal(&mut self) -> Result<bool, StorageError> {
         self.check_writable()?;
         if self.active.slots.is_empty() {
@@ -48,8 +50,8 @@ impl Log {
         self.roll_unless_it_fails(0)
     }
 
-    /// Tries to roll to a new segment with `bytes` preallocated, and returns whether it did. If not, the old segment
-    /// stays active. Returns an error only if the failure left the log unwritable.
+    /// Tries to roll to a new segment with `bytes` preallocated, and returns whether that succeeded. After a failed
+    /// roll the old segment stays active. Returns an error only if the failure left the log unwritable.
     pub(super) fn roll_unless_it_fails(&mut self, bytes: u64) -> Result<bool, StorageError> {
         let Err(error) = self.roll(bytes) else {
             self.is_roll_overdue = false;
@@ -65,8 +67,9 @@ impl Log {
         Ok(false)
     }
 
-    /// Seals the active segment and starts a new one, preallocating `bytes` for pending appends. A failure leaves the
-    /// log unchanged. If the new file cannot be removed after a failure, the log refuses further writes.
+    /// Seals the active segment and starts a new one, preallocating `bytes` for pending appends. After a failure the
+    /// new segment's file is removed, so that the log is unchanged. If that removal fails too, the log refuses further
+    /// writes.
     pub(super) fn roll(&mut self, bytes: u64) -> Result<(), StorageError> {
         if self.active.zeroed_to > self.active.end || self.active.allocated_to > self.active.end {
             let path = self.active.name.log_path(&self.dir);
@@ -120,8 +123,8 @@ impl Log {
         Arc::new(SealedFiles::new(disk, dir, name, bytes, batches, epoch_before, log))
     }
 
-    /// Creates an empty segment. If a file with its name exists, the file is left from a failed attempt and has no
-    /// entry of this log.
+    /// Creates an empty segment. An existing file with the same name is removed first: it is a leftover of a failed
+    /// attempt and holds no entry of this log.
     fn create_segment(&mut self, name: SegmentName) -> Result<Active, StorageError> {
         let path = name.log_path(&self.dir);
         self.remove_segment_files(name)?;

@@ -1,5 +1,5 @@
-//! In-memory buffer of a log's uncommitted entries. Reads use this buffer because the copies on disk may still be
-//! truncated.
+//! In-memory buffer of a log's uncommitted entries. These entries are read from the buffer instead of the file, because
+//! the file may still be truncated.
 
 use std::collections::VecDeque;
 
@@ -22,7 +22,7 @@ pub(crate) struct TailEntry {
 /// Entries above the commit index that were appended since the log was opened.
 #[derive(Debug)]
 pub(crate) struct Tail {
-    /// Index of the first entry in `entries`. If there is none, this is the index after the log's last entry.
+    /// Raft index of the first buffered entry. If the buffer is empty, the index after the log's last entry.
     first: RaftIndex,
     entries: VecDeque<TailEntry>,
 }

@@ -16,8 +16,8 @@ impl Log {
     /// Removes the entry `from` and all entries after it. The truncation is flushed on return, so that later appends
     /// cannot be mixed with the removed entries. After any failure the log accepts no more writes.
     ///
-    /// The caller must first make a hard state with `flushed < from` durable. Otherwise, after a crash in this
-    /// function, the next opening would count the removed entries as lost.
+    /// The caller must first lower the flushed index in the hard state to below `from`, and make that durable. Without
+    /// this, a crash in this function would make log recovery report the removed entries as lost.
     ///
     /// # Panics
     /// The entry `from` is committed, or is not in the log.

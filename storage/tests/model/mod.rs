@@ -3,7 +3,7 @@
 //!
 //! After each crash the log must have:
 //! - every entry that was reported as flushed,
-//! - after them no entries, or an unchanged part of those that were written later, without gaps,
+//! - after these, an unchanged prefix (possibly empty) of the entries that were written later,
 //! - the newest checkpoint that was reported as written, or a later one.
 
 use std::collections::VecDeque;
@@ -50,8 +50,8 @@ pub(crate) struct Counts {
     pub(crate) crashed_within: u64,
     pub(crate) crashed_while_opening: u64,
     pub(crate) entries_lost: u64,
-    /// Number of times that the newest checkpoint was damaged and the older one was used. `spares_useless` counts the
-    /// times that the older one was not usable.
+    /// Number of times that the log was opened from the older, fallback checkpoint because the newest checkpoint was
+    /// damaged. The field `spares_useless` counts the times that the fallback was not usable.
     pub(crate) fell_back: u64,
     pub(crate) spares_useless: u64,
     pub(crate) disk: SimCounts,
@@ -103,11 +103,13 @@ struct Model {
     log_start: i64,
     /// First offset of the log when it was opened.
     first_offset: i64,
-    /// Checkpoints that may be the newest one. There are two while a checkpoint is being written.
+    /// Checkpoints that the log may have as its newest one after a crash. There are two candidates while a checkpoint
+    /// is being written.
     checkpoints: Vec<(u64, i64)>,
     /// Earlier checkpoints, beginning with the oldest. The last one may be kept as a fallback.
     older: Vec<(u64, i64)>,
-    /// Flushed index in the hard state. It is never above the real flushed index.
+    /// Flushed index as recorded in the simulated hard state. It may lag behind the index up to which the log is really
+    /// flushed, but is never ahead.
     hard_state: u64,
     /// Index of the first entry that the log still had when it was opened. Earlier entries are not compared.
     forgotten: u64,
@@ -460,7 +462,8 @@ impl Run {
         }
     }
 
-    /// Begins a flush, or ends the one in progress. Other operations run in between.
+    /// Starts a background flush of the log, or completes the flush that is in progress. Other random operations run
+    /// between the two calls.
     fn flush_elsewhere(&mut self) {
         match self.flush.take() {
             None => {
@@ -569,7 +572,7 @@ impl Run {
         self.disk.set_cold(cold);
     }
 
-    /// Shortens the model and the log, so that a run stays fast.
+    /// Deletes old entries from both the log and its model, so that a long test run stays fast.
     fn shrink(&mut self) {
         if self.model.committed < self.model.last() {
             let last = self.model.last();
@@ -830,7 +833,7 @@ impl Run {
         self.disk.set_bytes_max(None);
     }
 
-    /// Appends like a leader, which proposes no entry without a reservation of disk space.
+    /// Reserves disk space and then appends entries, as a leader does before it proposes an entry.
     fn append_reserved(&mut self) {
         let term = self.model.entry(self.model.last()).term;
         if term == 1 {

@@ -1,4 +1,5 @@
-//! Creates a log from which tests copy. It has entries of several terms and sizes in several segments.
+//! Creates the source log from which tests copy data. The log has several segments, with entries of several terms and
+//! sizes.
 
 use std::cell::Cell;
 use std::path::Path;
@@ -41,8 +42,8 @@ thread_local! {
     static FORMAT: Cell<Option<ControlFormat>> = const { Cell::new(None) };
 }
 
-/// Chooses the format of the control batches in all logs that this thread creates from now on. Each format is used for
-/// half of the seeds.
+/// Derives from a seed whether control batches occupy offsets, for all logs that this thread creates from now on. Each
+/// of the two formats is used for half of the seeds.
 #[allow(dead_code)] // Not by every test that shares this file.
 pub(crate) fn choose_format(seed: u64) {
     FORMAT.set(Some(if seed & 2 == 0 { ControlFormat::WithOffset } else { ControlFormat::WithoutOffset }));
@@ -109,7 +110,8 @@ pub(crate) fn checkpoint(log: &mut Log) {
     log.write_checkpoint(checkpoint).expect("written");
 }
 
-/// Creates a log with `count` random entries that a checkpoint covers, and up to 9 more. All are flushed and committed.
+/// Creates a log with `count` random entries, a checkpoint that covers them, and up to 9 further entries. All entries
+/// are flushed and committed.
 #[allow(dead_code)] // Not by every test that shares this file.
 pub(crate) fn filled(replica: u64, segment_bytes: u64, seed: u64, count: u64) -> (SimDisk, Log) {
     let mut random = Random(seed);
