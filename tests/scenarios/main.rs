@@ -21,8 +21,8 @@ fn ends_well(world: World) {
     assert!(report.counts.acknowledged > 0, "nothing was acknowledged: {:?}", report.counts);
 }
 
-/// A follower that does not know the newest high watermark becomes the leader. Then this happens a second time
-/// (KIP-101, KIP-279).
+/// A follower that does not know the newest high watermark becomes the leader, twice in a row. The replicas' logs must
+/// not diverge (KIP-101, KIP-279).
 #[test]
 fn two_failovers_with_stale_watermark_do_not_diverge() {
     for seed in seeds(10) {
@@ -98,7 +98,8 @@ fn new_leader_serves_nothing_before_its_first_entry_is_applied() {
     assert!(seen > seeds.end / 2, "elected and not serving was seen {seen} times");
 }
 
-/// The power fails on one broker, then on two, and then on all brokers, with pauses in between (nats-server #7549).
+/// The power fails on one broker, then on two, and then on all brokers, with pauses in between. No acknowledged record
+/// may be lost (nats-server #7549).
 #[test]
 fn power_failures_of_one_and_all_brokers_lose_nothing() {
     for seed in seeds(10) {
@@ -119,7 +120,8 @@ fn power_failures_of_one_and_all_brokers_lose_nothing() {
     }
 }
 
-/// A bit flips in a sealed segment of one replica. Then the leader crashes (nats-server #7564, #7567).
+/// A bit flips in a sealed segment of one replica, and then the leader crashes. No acknowledged record may be lost
+/// (nats-server #7564, #7567).
 #[test]
 fn flipped_bit_on_one_replica_loses_nothing() {
     for seed in seeds(10) {
@@ -209,8 +211,8 @@ fn removal_of_cut_off_replica_completes_while_other_broker_is_down() {
     }
 }
 
-/// A leader with outdated metadata must not add a replica back that was moved away. The replica's broker would delete
-/// the replica, but the Raft group would still count it as a voter.
+/// A leader with outdated metadata must not add a replica to its Raft group again after that replica was moved away. If
+/// it did, the replica's broker would delete the replica, while the Raft group would still count it as a voter.
 #[test]
 fn leader_with_old_metadata_does_not_add_removed_replica() {
     for seed in seeds(10) {
@@ -248,7 +250,8 @@ fn wiped_broker_returns_as_learner() {
     }
 }
 
-/// A leader that was paused for longer than an election takes does not acknowledge anything in its old term.
+/// A leader is paused for so long that another leader can be elected. After it resumes, it must not acknowledge
+/// anything in its old term.
 #[test]
 fn resumed_leader_acknowledges_nothing_in_old_term() {
     for seed in seeds(10) {
@@ -303,7 +306,8 @@ fn appends_and_votes_minutes_late_change_nothing() {
     }
 }
 
-/// Returns a cluster with both coordinators and a compacted topic. Only the test itself sends requests to them.
+/// Returns a simulated cluster with a transaction coordinator, a group coordinator and a compacted topic. No simulated
+/// client uses these three: only the test itself sends requests to them.
 fn coordinators(seed: u64) -> World {
     World::new(Plan { scripted: true, producers: 1, ..Plan::calm(seed) })
 }
@@ -334,8 +338,9 @@ fn write_after_abort_marker_is_refused_and_readers_continue() {
     }
 }
 
-/// A late request to end a transaction does not end the next transaction, and neither does an old marker. A repeated
-/// request gets the same answer, even from a new coordinator (KAFKA-17754).
+/// A delayed request to end a transaction must not end the producer's next transaction. Neither must a delayed
+/// transaction marker. A repeated request to end a transaction must get the same answer as the first, even from a new
+/// coordinator (KAFKA-17754).
 #[test]
 fn late_end_does_not_change_next_transaction() {
     for seed in seeds(5) {
@@ -370,8 +375,9 @@ fn late_end_does_not_change_next_transaction() {
     }
 }
 
-/// The last epoch of a producer id is reserved for a marker, so the next transaction gets a new producer id. Records
-/// and offsets of the last transaction with the old producer id remain valid (KAFKA-17754).
+/// A producer id's highest epoch is reserved for writing a transaction marker. So a producer that has used up its other
+/// epochs must get a new producer id for its next transaction. The records and offsets of the last transaction under
+/// the old id must remain valid (KAFKA-17754).
 #[test]
 fn last_epoch_is_followed_by_new_producer_id() {
     let mut world = World::new(Plan { scripted: true, producers: 1, readers: 0, ..Plan::calm(1) });
@@ -392,8 +398,8 @@ fn last_epoch_is_followed_by_new_producer_id() {
     ends_well(world);
 }
 
-/// A producer that was idle for so long that the partition has forgotten it gets an error. Its batches are neither
-/// stored twice nor lost without an error (KIP-360).
+/// A producer stays idle until the partition has forgotten its state. The producer must then get an error. Its batches
+/// must be neither stored twice nor silently lost (KIP-360).
 #[test]
 fn forgotten_idle_producer_gets_error() {
     for seed in seeds(3) {
@@ -424,8 +430,8 @@ fn forgotten_idle_producer_gets_error() {
 }
 
 /// A committed offset does not expire while a transaction has a pending offset for the same partition. A later commit
-/// outside the transaction overrides the pending offset. Finally, the coordinator's state must equal a replay of its
-/// log.
+/// outside the transaction overrides the pending offset. At the end of the test, the coordinator's state must equal the
+/// state that replaying its log produces.
 #[test]
 fn pending_transactional_offset_survives_expiry_and_loses_to_newer_commit() {
     for seed in seeds(5) {
@@ -460,8 +466,9 @@ fn pending_transactional_offset_survives_expiry_and_loses_to_newer_commit() {
     }
 }
 
-/// Retention deletes old records even if nothing is written any more and the clock of a producer was a year ahead. A
-/// reader that has read everything can continue after that, even if a new leader has appended entries.
+/// Retention must delete old records even if the partition gets no more writes, and even if a producer's clock was a
+/// year ahead. A reader that had read every record must be able to continue afterwards, even if a new leader has
+/// appended entries.
 #[test]
 fn old_records_of_idle_partition_expire_and_readers_continue() {
     for seed in seeds(10) {

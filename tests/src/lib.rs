@@ -1,5 +1,5 @@
-//! The simulator of whole clusters. Other tests that need several crates of Flowstone, and programs that measure
-//! performance, are in the same package.
+//! The simulator for whole Flowstone clusters. This package also holds the tests that need several Flowstone crates,
+//! and the programs that measure performance.
 
 #![forbid(unsafe_code)]
 

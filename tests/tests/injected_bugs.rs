@@ -1,5 +1,5 @@
-//! Tests that the simulator finds every injected bug, within a maximum number of seeds and with the expected error. If
-//! it misses a bug, it does not check the guarantee that this bug violates.
+//! Tests that the simulator finds every injected bug, within a maximum number of seeds and with the expected error. A
+//! missed bug shows that the simulator does not check the guarantee that the bug violates.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Mutex;
@@ -9,9 +9,9 @@ use flowstone_checker::Kind;
 use flowstone_storage::injected_bugs::{Bug, inject};
 use flowstone_tests::sim::{Fault, Plan, World, hear_panics, take_panic};
 
-/// Each injected bug, a substring of the error that it must cause, and the maximum number of seeds to try. The maximum
-/// is about ten times what is needed, because any change to the simulator changes which seed finds a bug. See
-/// `docs/testing.md`.
+/// Table with one row per injected bug: the bug, a substring of the error that the bug must cause, and the maximum
+/// number of seeds to try. Each maximum is about ten times the number of seeds needed now, because any change to the
+/// simulator changes which seed finds a bug. See `docs/testing.md`.
 const FOUND_WITHIN: [(Bug, &str, u64); 44] = [
     (Bug::CutWithoutMark, "", 8_000),
     (Bug::AckBeforeFlush, "committed on a quorum", 20),

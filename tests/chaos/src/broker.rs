@@ -14,10 +14,11 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// Interval at which a condition is checked while a test waits for it.
+/// Polling interval of a test that waits for a condition.
 pub(crate) const LOOK_INTERVAL: Duration = Duration::from_millis(20);
 
-/// A broker of a [`Cluster`](crate::Cluster), whose process may be stopped. Dropping this value kills the process.
+/// A broker of a [`Cluster`](crate::Cluster). Its process may or may not be running. Dropping this value kills the
+/// process.
 #[derive(Debug)]
 pub struct Broker {
     id: i32,
@@ -85,7 +86,7 @@ impl Broker {
     }
 
     /// Returns the direct address of the inter-broker listener, bypassing the test proxy, or `None` if the broker is
-    /// not running. Tests send invalid data to this address.
+    /// not running. Tests use this address to send the broker invalid data.
     pub fn peer_listener(&self) -> Option<SocketAddr> {
         self.process.as_ref().map(|process| process.peer)
     }
@@ -111,7 +112,8 @@ impl Broker {
         self.settings.push(assignment.into());
     }
 
-    /// Starts the broker process on free ports and points its proxies at them. Does not wait until the broker is ready.
+    /// Starts the broker process on free ports and makes the broker's test proxies forward to these ports. Does not
+    /// wait until the broker is ready.
     pub(crate) fn start(&mut self, flowstone: &Path, seeds: &[SocketAddr]) -> Outcome {
         let [client, peer, admin] = free_addresses()?;
         let seeds: Vec<String> = seeds.iter().map(|seed| format!("{:?}", seed.to_string())).collect();
@@ -349,7 +351,8 @@ impl Broker {
         fs::read(self.messages_file()).map(|bytes| String::from_utf8_lossy(&bytes).into_owned()).unwrap_or_default()
     }
 
-    /// Returns the broker's last 15 log lines, preceded by the latest panic message from earlier in the log, if any.
+    /// Returns the broker's last 15 log lines. If the broker logged a panic before these lines, the latest panic
+    /// message is put in front.
     pub fn last_messages(&self) -> String {
         let all = self.messages();
         let lines: Vec<&str> = all.lines().collect();

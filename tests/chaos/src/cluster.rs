@@ -97,7 +97,7 @@ pub struct Cluster {
     folder: PathBuf,
     network: Arc<Network>,
     brokers: Vec<Broker>,
-    /// Addresses in the seed list, which is the same for all brokers.
+    /// Addresses of the seed brokers. All brokers get the same list.
     seeds: Vec<SocketAddr>,
     /// Temporary folder of the cluster, if it has one. It is deleted after the brokers have ended.
     temporary: Option<TempDir>,
@@ -128,10 +128,10 @@ impl Cluster {
         self.brokers.iter_mut().find(|broker| broker.id() == id).expect("a broker of this cluster")
     }
 
-    /// Adds a broker that has the same seeds as the others. Does not start it.
+    /// Adds a broker with the same list of seed brokers as the other brokers. Does not start the new broker.
     ///
     /// # Errors
-    /// Its folder cannot be created, or no port is free.
+    /// The broker's folder cannot be created, or no port is free.
     pub fn add(&mut self, id: i32) -> Outcome {
         let broker = Broker::new(id, &self.folder.join(format!("broker-{id}")), &self.network)?;
         self.brokers.push(broker);
@@ -147,7 +147,7 @@ impl Cluster {
         self.broker(id).start(&flowstone, &seeds)
     }
 
-    /// Starts a broker with a different seed list than the others.
+    /// Starts a broker with a different list of seed brokers than the rest of the cluster has.
     ///
     /// # Errors
     /// The process cannot be started.
@@ -289,7 +289,7 @@ impl Cluster {
         Ok(leader.and_then(|leader| i32::try_from(leader).ok()))
     }
 
-    /// Waits until a partition has a leader that is not `other_than`. Returns the leader's id.
+    /// Waits until a partition has a leader other than the broker `other_than`. Returns the leader's id.
     ///
     /// # Errors
     /// There is no such leader after [`HANG`].
@@ -328,8 +328,8 @@ impl Drop for Cluster {
     }
 }
 
-/// Returns the path of the `flowstone` binary: `FLOWSTONE_BIN` if set, otherwise the binary in this program's cargo
-/// output directory. Builds the latter if it is missing.
+/// Returns the path of the `flowstone` binary: the value of the environment variable `FLOWSTONE_BIN`, if set. Otherwise
+/// returns the binary in this program's cargo output directory, and builds that binary if it is missing.
 ///
 /// # Errors
 /// The binary is missing and cannot be built.
@@ -363,10 +363,11 @@ fn build(folder: &Path) -> Outcome {
     if status.success() { Ok(()) } else { Err(Failure::new(format!("{command:?} ended with {status}"))) }
 }
 
-/// Waits until a process has ended, and returns its output. Kills the process after the time `patience`.
+/// Waits until a process has ended, and returns its output. Kills the process if it is still running after the timeout
+/// `patience`.
 ///
 /// # Errors
-/// The process did not end in time. `what` describes it in the error.
+/// The process did not end in time. The error uses `what` to describe the process.
 pub(crate) fn wait_for(mut child: Child, patience: Duration, what: &str) -> Outcome<Output> {
     let deadline = Instant::now() + patience;
     // Separate threads read the output, so that the process does not block on a full pipe.

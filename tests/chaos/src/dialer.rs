@@ -9,8 +9,8 @@ use std::time::Instant;
 /// State code of an established connection in `/proc/net/tcp`.
 const ESTABLISHED: &str = "01";
 
-/// Shared reader of `/proc/net/tcp`. One read takes tens of milliseconds, and starting brokers open connections faster
-/// than that, so a single read serves all waiting callers.
+/// Shared reader of `/proc/net/tcp`. A single read of that file serves all waiting callers. A read per caller would be
+/// too slow: it takes tens of milliseconds, and brokers that are starting open connections faster than that.
 #[derive(Debug, Default)]
 pub(crate) struct Connections {
     /// Start time of the last read of `/proc/net/tcp`, and the established connections it found. Locked during a read.
@@ -40,9 +40,9 @@ impl Connections {
     }
 }
 
-/// Filters the text of `/proc/net/tcp` down to established connections. The file may list tens of thousands of recently
-/// closed ones. Searching those would delay the proxy beyond the two seconds after which a broker gives up and
-/// reconnects.
+/// Filters the text of `/proc/net/tcp` down to established connections. The file may also list tens of thousands of
+/// recently closed connections. Searching these would delay the proxy for more than two seconds, after which a broker
+/// gives up and reconnects.
 fn open_ones(table: &str) -> String {
     table.split_inclusive('\n').filter(|line| line.split_ascii_whitespace().nth(3) == Some(ESTABLISHED)).collect()
 }

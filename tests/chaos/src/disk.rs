@@ -27,7 +27,7 @@ impl SmallDisk {
     /// Changes the size of the file system.
     ///
     /// # Errors
-    /// The files in the file system need more space than that.
+    /// The files in the file system do not fit into the new size.
     pub fn resize(&self, megabytes: u32) -> Outcome {
         run(Command::new("mount").args(["-o", &format!("remount,size={megabytes}m")]).arg(&self.folder))
     }

@@ -6,7 +6,7 @@
 //! of nodes and each direction whether bytes pass, and when. This needs neither a packet filter nor root. Functions
 //! that need root say so.
 //!
-//! A [`Schedule`] is a list of faults that a seed determines. [`run()`] causes these faults in a cluster while
+//! A [`Schedule`] is a list of faults, generated from a random seed. [`run()`] causes these faults in a cluster while
 //! `flowstone verify` writes, reads and checks records.
 //!
 //! # What it guarantees

@@ -14,8 +14,8 @@ static COUNT: AtomicU32 = AtomicU32::new(0);
 /// them needs root. Dropping this value removes them. The network of the machine itself does not change.
 #[derive(Debug)]
 pub struct Namespaces {
-    /// Name of the namespace that holds the virtual switch and the clients. Broker namespaces add `-1`, `-2` and so on
-    /// to it.
+    /// Name of the network namespace that holds the virtual switch and the clients. The brokers' namespaces have this
+    /// name with the suffix `-1`, `-2` and so on.
     name: String,
     brokers: u8,
 }
@@ -76,7 +76,7 @@ impl Namespaces {
     /// Drops all packets from one broker to another. Packets in the opposite direction still arrive.
     ///
     /// # Errors
-    /// Packets in this direction are already dropped.
+    /// Fails if packets in this direction are already being dropped.
     pub fn cut_one_way(&self, from: u8, to: u8) -> Outcome {
         let to = format!("{}/32", self.address(to));
         ip(&["-n", &self.of(from), "route", "add", "blackhole", &to])
@@ -85,7 +85,7 @@ impl Namespaces {
     /// Lets packets from one broker to another arrive again.
     ///
     /// # Errors
-    /// Packets in this direction are not dropped.
+    /// Fails if packets in this direction are not currently being dropped.
     pub fn mend(&self, from: u8, to: u8) -> Outcome {
         let to = format!("{}/32", self.address(to));
         ip(&["-n", &self.of(from), "route", "del", "blackhole", &to])

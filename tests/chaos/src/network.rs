@@ -45,8 +45,8 @@ pub struct Network {
 struct NetworkState {
     links: HashMap<(Node, Node), Link>,
     processes: HashMap<Node, u32>,
-    /// Number of packets sent over lossy links so far. Losses are derived from this counter, which makes them
-    /// deterministic.
+    /// Number of packets sent so far over links with simulated packet loss. Which packets are lost is computed from
+    /// this counter, so that the losses are deterministic.
     packets: u64,
     closed: bool,
 }
@@ -101,7 +101,7 @@ impl Network {
         self.state().processes.iter().map(|(node, process)| (*node, *process)).collect()
     }
 
-    /// Returns the table of this machine's connections. It shows which process has opened each of them.
+    /// Returns the table of this machine's TCP connections, which shows the process that opened each connection.
     pub(crate) fn connections(&self) -> &Connections {
         &self.connections
     }
@@ -121,7 +121,8 @@ impl Network {
         due
     }
 
-    /// Waits until `due`, and until the link from `from` to `to` is not cut. Returns false if the cluster has ended.
+    /// Waits until the time `due` has come and the link from `from` to `to` is not cut. Returns false if the cluster
+    /// has shut down.
     pub(crate) fn wait_to_pass(&self, from: Node, to: Node, due: Instant) -> bool {
         let mut state = self.state();
         loop {

@@ -24,7 +24,8 @@ const QUEUE_PIECES: usize = 64;
 /// Which nodes connect to a proxy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Dialers {
-    /// Other brokers connect to the proxy. Each is identified by the process that owns the connecting socket.
+    /// Other brokers connect to the proxy. The proxy identifies each connecting broker by the process that owns the
+    /// connecting socket.
     Brokers,
     /// Clients connect to the proxy. They are not told apart, so a network fault affects all of them.
     Clients,
@@ -189,7 +190,8 @@ mod tests {
     /// Time limit for each wait. No step of these tests takes this long.
     const HANG: Duration = Duration::from_secs(60);
 
-    /// Opens a connection through a proxy. Returns the network, the proxy, the client's socket and the broker's socket.
+    /// Opens a test connection from a client through a proxy to a stand-in for a broker. Returns the network, the
+    /// proxy, and the sockets at the client's end and at the broker's end.
     fn through() -> (Arc<Network>, Proxy, TcpStream, TcpStream) {
         let network = Arc::new(Network::default());
         let proxy = Proxy::start(&network, NODE, Dialers::Clients).expect("a proxy");

@@ -13,8 +13,8 @@ use std::time::{Duration, Instant};
 
 /// Time that the cluster is given to become healthy after the last fault.
 const HEAL: Duration = Duration::from_secs(60);
-/// Extra time for `flowstone verify` to finish after it stops writing: its consumer group catches up, and it rereads
-/// and checks all records.
+/// Extra time that `flowstone verify` gets to finish after it stops writing. In this time its consumer group catches
+/// up, and the command rereads and checks all records.
 const JUDGE: Duration = Duration::from_secs(300);
 /// Delay in each direction of a slow network link.
 const DELAY: Duration = Duration::from_millis(100);

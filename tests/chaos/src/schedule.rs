@@ -22,7 +22,8 @@ pub enum FaultKind {
     Mute,
     /// Blocks a broker's incoming traffic from other brokers. Outgoing traffic still arrives.
     Deaf,
-    /// Makes one broker the only one that can reach the others, by cutting all links among those others.
+    /// Cuts all links between brokers, except the links of one chosen broker. That broker is then the only one that can
+    /// reach all others.
     Bridge,
     /// Cuts a broker off from all clients. Other brokers still reach the broker.
     Clients,
@@ -77,14 +78,14 @@ impl FaultKind {
         }
     }
 
-    /// Returns whether this fault destroys a replica's data. Inject such a fault only into a healthy cluster: with a
-    /// second replica damaged, even correct brokers could lose acknowledged records.
+    /// Returns whether this fault destroys a replica's data. Inject such a fault only into a healthy cluster: if a
+    /// second replica were damaged too, even correct brokers could lose acknowledged records.
     pub const fn destroys_replica(self) -> bool {
         matches!(self, FaultKind::Wipe | FaultKind::Rot)
     }
 
-    /// Returns the minimum and maximum duration of this kind of fault. The range is chosen to outlast an election, yet
-    /// allow many faults per minute.
+    /// Returns the minimum and maximum duration of this kind of fault. The durations are long enough to cause
+    /// elections, but short enough to allow many faults per minute.
     fn lasts(self) -> (Duration, Duration) {
         let (least, most) = match self {
             FaultKind::Restart | FaultKind::Wipe | FaultKind::Rot => (0, 0),

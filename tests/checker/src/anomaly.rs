@@ -17,8 +17,8 @@ pub enum Kind {
     /// An acknowledged value is missing although a higher offset was read, or an exactly-once pipeline produced no
     /// output for an input record.
     LostWrite,
-    /// An acknowledged value is missing from the tail of the log: consumers read past its offset but received no later
-    /// value. Also reported if all values of a committed transaction are missing.
+    /// An acknowledged value is missing at the end of the log: consumers advanced past its offset, but received neither
+    /// this value nor any later one. Also reported if all values of a committed transaction are missing.
     Unseen,
     /// A reader received a value whose send had definitely failed, or whose transaction was aborted.
     AbortedRead,
@@ -32,7 +32,7 @@ pub enum Kind {
     NonMonotonicRead,
     /// Two values of an idempotent sender were stored in the wrong order.
     NonMonotonicSend,
-    /// An offset that must never decrease did so: the high watermark, the last stable offset, the log start or a
+    /// An offset that must never decrease has decreased: the high watermark, the last stable offset, the log start or a
     /// committed offset.
     Regression,
     /// The cluster accepted no more records after all faults had ended.
@@ -136,7 +136,7 @@ pub struct Verdict {
     pub unknown: u64,
     /// Number of records that all readers together received.
     pub reads: u64,
-    /// Longest write outage: the longest time for which a partition had a send pending but acknowledged none.
+    /// Longest write outage: the longest period in which a partition had a pending send but acknowledged no send.
     pub longest_gap: Duration,
     /// Anomalies that were found, ordered by kind. There are at most [`Verdict::KEPT_MAX`] of each kind.
     pub anomalies: Vec<Anomaly>,

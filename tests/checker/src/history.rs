@@ -1,4 +1,5 @@
-//! Records what clients observed. Detects the anomalies that a single event reveals. `judge.rs` detects the others.
+//! Records the events that clients observed, and detects the anomalies that a single event reveals. Anomalies that need
+//! the complete history are detected in `judge.rs`.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -24,7 +25,8 @@ pub struct SenderId(pub(crate) u32);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct ReaderId(pub(crate) u32);
 
-/// Identifies a value in a [`History`]. Values are numbered from 0 in the order in which they are sent.
+/// Identifies a test value (the payload of one record) in a [`History`]. Values are numbered from 0 in the order in
+/// which they are sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct ValueId(u64);
 
@@ -51,8 +53,8 @@ impl fmt::Display for ValueId {
 pub struct SenderKind {
     /// Whether the cluster must store each value once, and all values in the order in which they were sent.
     pub idempotent: bool,
-    /// Whether acknowledged values must survive. True for `acks=quorum`, provided the test's faults leave one replica
-    /// intact.
+    /// Whether acknowledged values must survive all faults. True for `acks=quorum`, provided that the test's faults
+    /// leave one replica intact.
     pub durable: bool,
 }
 
@@ -106,7 +108,8 @@ pub(crate) struct Send {
     pub(crate) fenced: bool,
     /// Whether a `ReadCommitted` reader received the value.
     pub(crate) seen_committed: bool,
-    /// Lowest offset at which this value may be stored: the known end of the committed log at the time of the send.
+    /// Lowest offset at which a correct log may store this value: the end of the committed log, as far as it was known
+    /// when the value was sent.
     floor: i64,
     /// When the send was acknowledged, in milliseconds since the run began.
     pub(crate) acknowledged_after_ms: u32,
@@ -142,10 +145,11 @@ pub(crate) struct Log {
     pub(crate) partition: PartitionId,
     pub(crate) values: OffsetMap,
     pub(crate) gaps: Vec<Gap>,
-    /// Offset ranges that consumers have read through. A range is added when a consumer seeks or is reassigned.
+    /// Offset ranges that consumers have read through. A consumer's current range is added only when the consumer seeks
+    /// or is reassigned.
     pub(crate) covered: Ranges,
-    /// Offset ranges that `ReadCommitted` consumers have read through. A range is added when one seeks or is
-    /// reassigned.
+    /// Offset ranges that `ReadCommitted` consumers have read through. A consumer's current range is added only when
+    /// the consumer seeks or is reassigned.
     pub(crate) covered_committed: Ranges,
     /// Lowest offset whose record must still exist. Earlier records may have been deleted.
     pub(crate) trimmed: i64,
@@ -157,8 +161,8 @@ pub(crate) struct Log {
     stable_end: i64,
     /// Number of sends to this partition that are still in flight.
     open: u64,
-    /// Start of the current write outage: since then, sends have been attempted but none was acknowledged. `None` if
-    /// there is no outage.
+    /// Time at which the partition's current write outage began. During an outage, sends are attempted but none is
+    /// acknowledged. `None` if there is no outage.
     waiting_since: Option<Duration>,
     pub(crate) longest_gap: Duration,
 }
@@ -191,7 +195,8 @@ pub(crate) struct Reader {
 
 /// Everything that clients observed, in the order in which it happened. The documentation of the crate has an example.
 ///
-/// The methods panic if an id belongs to another history, or if a send gets a second outcome.
+/// The methods panic if they are given an id from another `History`, or if a second outcome is recorded for the same
+/// send.
 #[derive(Clone, Debug, Default)]
 pub struct History {
     pub(crate) logs: Vec<Log>,
@@ -239,8 +244,8 @@ impl History {
         id
     }
 
-    /// Registers a producer and returns its id. Record its values with [`send`](Self::send) in the order in which it
-    /// sends them.
+    /// Registers a producer and returns its id. The caller must then record the producer's values with
+    /// [`send`](Self::send), in the order in which the producer sends them.
     pub fn sender(&mut self, kind: SenderKind) -> SenderId {
         self.senders.push(Sender { kind, fenced: false });
         SenderId(index(self.senders.len() - 1))
@@ -327,8 +332,8 @@ impl History {
         }
     }
 
-    /// Records that another sender has taken over from `sender`. From now on, the cluster must refuse everything that
-    /// `sender` sends.
+    /// Records that another producer has fenced the producer `sender`. From now on, the cluster must refuse everything
+    /// that `sender` sends.
     pub fn fenced(&mut self, sender: SenderId) {
         self.senders[sender.0 as usize].fenced = true;
     }
@@ -356,7 +361,8 @@ impl History {
         ReaderId(index(self.readers.len() - 1))
     }
 
-    /// Records that a reader continues at `position`. Call this when it starts, seeks, or gets a new assignment.
+    /// Records that a reader continues at the offset `position`. Call this when the reader starts, seeks, or gets a new
+    /// partition assignment.
     pub fn assigned(&mut self, reader: ReaderId, log: LogId, position: Offset) {
         let at = position.get();
         let session = Session { from: at, position: at };
@@ -414,7 +420,8 @@ impl History {
         }
     }
 
-    /// Marks the offset range `passed` as read. Called when a consumer jumps to another position.
+    /// Records that a consumer has read through the offset range `passed`. Called when the consumer leaves this range
+    /// by seeking or by a new assignment.
     fn leave(&mut self, reader: ReaderId, log: LogId, passed: Session) {
         let log = &mut self.logs[log.0 as usize];
         log.covered.add(passed.from, passed.position);
@@ -524,8 +531,8 @@ impl History {
         ObserverId(self.observers)
     }
 
-    /// Begins the check of an offset query, such as for the high watermark. Call this before sending the query, then
-    /// pass the returned token and the broker's response to [`told`](Self::told).
+    /// Records that a client is about to query an offset, such as the high watermark. Returns a token. When the
+    /// response arrives, pass the token and the response to [`told`](Self::told), which checks the result.
     pub fn ask(&self, log: LogId, mark: Mark, view: View) -> Asked {
         let state = &self.logs[log.0 as usize];
         let known = self.marks.known(log, mark, view);
@@ -556,8 +563,8 @@ impl History {
         self.marks.raise(log, mark, View::Fresh, offset);
     }
 
-    /// Records that a normally monotonic offset was decreased on purpose, for example because a consumer group reset
-    /// its offsets.
+    /// Records that an offset that normally never decreases was lowered on purpose, for example because a consumer
+    /// group reset its offsets.
     pub fn set_back(&mut self, log: LogId, mark: Mark) {
         self.marks.forget(log, mark);
     }
@@ -592,7 +599,7 @@ impl History {
     }
 }
 
-/// Narrows an index to a 32-bit id, which saves memory for each recorded send.
+/// Converts a vector index to a 32-bit id. The narrower type saves memory for each recorded send.
 fn index(number: usize) -> u32 {
     u32::try_from(number).expect("every count in a history is below 2^32")
 }

@@ -35,8 +35,8 @@ impl History {
         }
     }
 
-    /// Returns the offset ranges that were read through in each partition: first by any consumer, then by
-    /// `ReadCommitted` consumers.
+    /// Returns two lists with the offset ranges that consumers have read through in each partition. The first list
+    /// covers all consumers, the second only `ReadCommitted` consumers.
     fn covered(&self) -> (Vec<Ranges>, Vec<Ranges>) {
         let mut covered: Vec<Ranges> = self.logs.iter().map(|log| log.covered.clone()).collect();
         let mut committed: Vec<Ranges> = self.logs.iter().map(|log| log.covered_committed.clone()).collect();
@@ -69,8 +69,8 @@ impl<'a> Judge<'a> {
         self.findings.add(self.log(log).anomaly(kind, offset, detail));
     }
 
-    /// Returns how the transaction of a send ended, or `None` if it has not ended. A send outside of a transaction
-    /// counts as committed.
+    /// Returns the outcome of the transaction that a send belongs to, or `None` if that transaction has not ended. A
+    /// send outside of a transaction counts as committed.
     fn end_of(&self, send: &Send) -> Option<TransactionEnd> {
         match send.transaction.map(|id| self.history.transactions[id.0 as usize]) {
             None => Some(TransactionEnd::Committed),

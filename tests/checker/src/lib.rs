@@ -21,15 +21,15 @@
 //!
 //! # How it is used
 //! A workload records each event in a [`History`], in the order in which the events happen. It records a send before
-//! the value leaves, the outcome once it is known, and a read once the record has arrived. The outcome of a send is
+//! the value is sent, the outcome once it is known, and a read once the record has arrived. The outcome of a send is
 //! *acknowledged*, *failed* (the value is not stored and never will be) or *unknown* (the value may be stored now or
 //! later). A send without an outcome counts as unknown. [`History::send`] gives each value a unique number, and
 //! [`payload`] converts between numbers and bytes.
 //!
 //! # What it guarantees
 //! - It raises no false alarms. A correct log cannot cause any reported anomaly, whatever the unknown outcomes were.
-//! - It finds every anomaly of a [`Kind`] once a reader has passed its offset. Offsets that no reader has passed are
-//!   not checked.
+//! - It finds every anomaly that [`Kind`] lists, once a reader has passed the anomaly's offset. Offsets that no reader
+//!   has passed are not checked.
 //! - It needs about 50 bytes of memory per send and 8 bytes per offset. Reading an offset again needs no more memory.
 //!
 //! The crate must not depend on how a log works internally. It must not read a clock either: times are arguments.

@@ -36,7 +36,8 @@ impl Mark {
     }
 }
 
-/// Consistency level of an offset query: which earlier observations its result must not contradict.
+/// Consistency level of a query for an offset, such as the high watermark. The level determines which earlier
+/// observations the query's result must not contradict.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum View {
     /// The result must not contradict anything that any client observed before the request. For linearizable requests.
@@ -54,7 +55,8 @@ pub struct Asked {
     pub(crate) log: LogId,
     pub(crate) mark: Mark,
     pub(crate) view: View,
-    /// Lowest offset that the query may return, given what was known when it was sent.
+    /// Lowest offset that a correct broker may return for this query, given what clients had observed when the query
+    /// was sent.
     pub(crate) floor: i64,
 }
 

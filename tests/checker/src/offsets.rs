@@ -9,8 +9,8 @@ const PAGE: usize = 512;
 /// Sentinel for an offset that holds no value. Real value ids count up from 0 and never reach it.
 const NONE: u64 = u64::MAX;
 
-/// Maps offsets to value ids. Memory is allocated in pages of consecutive offsets, 8 bytes each, so sparse offsets are
-/// costly.
+/// Maps offsets to value ids. Memory is allocated in pages of consecutive offsets, at 8 bytes per offset, so sparse
+/// offsets waste memory.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct OffsetMap {
     pages: BTreeMap<i64, Box<[u64; PAGE]>>,
@@ -21,7 +21,7 @@ impl OffsetMap {
     /// Inserts a value if there is none at this offset yet.
     ///
     /// # Errors
-    /// There is already a value at this offset. It remains, and is returned.
+    /// Fails if there is already a value at this offset. That value stays in the map, and the error contains it.
     pub(crate) fn insert(&mut self, offset: i64, value: ValueId) -> Result<(), ValueId> {
         let page = self.pages.entry(offset.div_euclid(PAGE as i64)).or_insert_with(|| Box::new([NONE; PAGE]));
         let slot = &mut page[offset.rem_euclid(PAGE as i64) as usize];

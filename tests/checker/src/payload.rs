@@ -1,7 +1,8 @@
 //! Encodes the id of a test value as a record payload, and decodes and verifies such payloads.
 //!
 //! Format: `flowstone-checker <run> <number> <bytes> <filling>`. The run id, value id and total length are hexadecimal.
-//! The filling is derived from the ids, so that every changed, missing or misplaced byte is detected.
+//! The filling is padding that is derived from the two ids, so that every changed, missing or misplaced byte is
+//! detected.
 
 use std::fmt;
 
@@ -10,7 +11,8 @@ use crate::history::ValueId;
 /// Prefix of every record payload that the checker generates.
 const MAGIC: &str = "flowstone-checker";
 
-/// Minimum length of a test value in bytes: the header, and enough padding to verify the value's number.
+/// Minimum length of a test record's payload in bytes: the header, plus enough padding to verify the value id in the
+/// header. The padding is derived from that id.
 pub const BYTES_MIN: usize = MAGIC.len() + 1 + 16 + 1 + 16 + 1 + 8 + 1 + 16;
 
 /// Number of padding letters generated from one random number.
@@ -105,7 +107,7 @@ fn push_hexadecimal(text: &mut Vec<u8>, number: u64, digits: u32) {
     text.extend((0..digits).rev().map(|digit| b"0123456789abcdef"[(number >> (4 * digit)) as usize & 15]));
 }
 
-/// Returns the beginning of a record as text, so that people can recognize who wrote it.
+/// Returns the first bytes of a record as text, so that a person can recognize which program wrote the record.
 fn beginning(bytes: &[u8]) -> String {
     bytes[..bytes.len().min(80)].escape_ascii().to_string()
 }

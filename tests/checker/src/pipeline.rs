@@ -14,8 +14,8 @@ pub(crate) struct Derived {
     to: i64,
 }
 
-/// A range of input offsets that a pipeline claims to have processed. Each offset must have contributed to an output
-/// value.
+/// A range of input offsets that a consume-transform-produce pipeline claims to have processed. Each of these offsets
+/// must have contributed to an output value.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Consumed {
     source: LogId,
@@ -36,8 +36,8 @@ impl History {
         self.consumed.push(Consumed { source, from: from.get(), to: to.get() });
     }
 
-    /// Returns the output values that were computed from `source` and received by readers with `ReadCommitted`. They
-    /// are ordered by input offset.
+    /// Returns the pipeline's output values that were computed from the input log `source` and that `ReadCommitted`
+    /// readers have received. The values are ordered by input offset.
     fn made_of(&self, source: LogId) -> Vec<Derived> {
         let given = self.derived.iter().filter(|it| it.source == source && self.is_read_committed(it.value));
         let mut made: Vec<Derived> = given.copied().collect();

@@ -6,7 +6,7 @@
 //! - `bare pingpong` receives one record at a time on a gRPC stream. A writing thread appends the record to a file that
 //!   was filled with zeros in advance, flushes the file, and answers.
 //!
-//! Of Flowstone, it uses only the messages of the protocol. It ends by itself and removes its files.
+//! The program uses no Flowstone code except the protocol's message types. It exits on its own and removes its files.
 
 #![forbid(unsafe_code)]
 

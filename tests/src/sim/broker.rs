@@ -43,20 +43,23 @@ pub(crate) fn broker_index(id: BrokerId) -> usize {
 /// A simulated broker with its disk and its clock. Its process may or may not be running.
 pub(crate) struct SimBroker {
     pub(crate) disk: SimDisk,
-    /// Number of the broker's current disk. Each wipe replaces the disk by one with the next number.
+    /// Sequence number of the broker's current simulated disk. It increases each time the simulator replaces the disk
+    /// with an empty one.
     pub(crate) directory: u32,
     pub(crate) clock: Arc<LocalClock>,
     /// Counter that increases whenever the broker's process starts or ends. Events that were scheduled under an earlier
     /// value are ignored.
     pub(crate) life: u64,
-    /// Number of power failures so far. The boot id of the simulated machine contains it.
+    /// Number of power failures of this broker so far. The simulated machine's boot id includes this number, and so
+    /// changes with each power failure.
     pub(crate) boots: u64,
-    /// State of the broker's process. `None` while the broker is down. Boxed because the invariant checks often move it
-    /// out and back.
+    /// State of the broker's process. `None` while the broker is down. The state is boxed to make it cheap to move, as
+    /// the invariant checks often take it out of this struct and put it back.
     pub(crate) running: Option<Box<Running>>,
     pub(crate) is_paused: bool,
     pub(crate) is_full: bool,
-    /// Whether the simulator has flipped a bit on this disk. Replicas that are opened from it may be damaged.
+    /// Whether the simulator has flipped a bit on this broker's disk. If so, replicas that are opened from the disk may
+    /// be damaged.
     pub(crate) rots: bool,
     /// When a bit was last flipped on this disk.
     pub(crate) rotted_at: Option<Duration>,
@@ -64,8 +67,9 @@ pub(crate) struct SimBroker {
     pub(crate) release: u32,
     /// Highest feature level that the broker will support after its next start.
     next_release: u32,
-    /// Whether the last process ended without a clean stop, and not all replicas have been opened since. The persisted
-    /// flushed index of a replica may then be lower than the actual one.
+    /// Whether the broker's previous process ended without a clean stop, and some of its replicas have not been
+    /// reopened yet. The flushed index that such a replica has on disk may be lower than the index up to which its log
+    /// was really flushed.
     pub(crate) crashed: bool,
     /// Duration of each flush while the disk is slow. `None` otherwise.
     pub(crate) slow_flushes: Option<Duration>,
@@ -82,8 +86,8 @@ pub(crate) struct Running {
     pub(crate) ears: Arc<Ears>,
     pub(crate) data_dir: Arc<DataDir>,
     pub(crate) replicas: BTreeMap<TopicPartition, Local>,
-    /// Background jobs that have not run yet, keyed by job number. The last value is the disk's operation count when
-    /// the job was submitted.
+    /// Background jobs that have not run yet, keyed by job number. Each entry has the job's kind, the job, and the
+    /// number of operations that the simulated disk had performed when the job was submitted.
     pub(crate) jobs: BTreeMap<u64, (JobKind, Job, u64)>,
     pub(crate) round_at: Option<Duration>,
     /// State of each replica on this broker when the simulator last checked the invariants.
@@ -96,7 +100,8 @@ pub(crate) struct Running {
     release: u32,
     /// Random number that identifies this process.
     pub(crate) incarnation: u64,
-    /// Term in which this broker became the controller, and the controller's in-memory state. `None` on other brokers.
+    /// If this broker is the controller: the term in which it became the controller, and the controller's in-memory
+    /// state. `None` on other brokers.
     pub(crate) duty: Option<(Term, Duty)>,
     /// Transaction work in progress on this broker, both as transaction coordinator and as partition leader.
     pub(crate) transacting: Transacting,
@@ -269,8 +274,8 @@ struct AssignedReplica {
 
 impl Running {
     /// Returns whether this broker has applied the metadata record that registers its current process. Until then, the
-    /// broker must ignore replica assignments, because they may refer to its previous data directory. See "Identity" in
-    /// `docs/internals/replication.md`.
+    /// broker must ignore replica assignments, because they may refer to a data directory that the broker had before.
+    /// See "Identity" in `docs/internals/replication.md`.
     pub(crate) fn is_registered(&self, index: usize, directory: DirectoryId) -> bool {
         let known = self.view.as_ref().and_then(|view| view.broker(broker_id(index)));
         known.is_some_and(|known| known.incarnation == self.incarnation && known.directory == directory)

@@ -36,7 +36,8 @@ pub(crate) const READ_BYTES: usize = 8 << 10;
 /// Maximum number of unacknowledged batches per producer. It equals the number of batches that a partition remembers
 /// per producer to detect duplicates.
 const BATCHES_MAX: usize = 5;
-/// Time by which the clock of some producers is ahead. It is much longer than a run.
+/// Amount by which the clocks of some simulated producers are ahead. The amount is much longer than a whole simulator
+/// run.
 const AHEAD: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 /// Maximum number of records in one batch.
 const RECORDS_MAX: u64 = 3;
@@ -71,8 +72,8 @@ pub(crate) struct Operation {
     pub(crate) client: usize,
     pub(crate) group: usize,
     pub(crate) broker: usize,
-    /// Number of records in a produce request with `acks=quorum`, used to compute the offset after the batch. `None`
-    /// for other requests.
+    /// Number of records in the request's batch, if the request is a produce request with `acks=quorum`; `None`
+    /// otherwise. Used to compute the offset after the batch once it is acknowledged.
     pub(crate) next_of: Option<u64>,
     /// First sequence number of the batch.
     pub(crate) sequence: i32,
@@ -92,7 +93,7 @@ pub(crate) enum Client {
     Script {
         answer: Option<Answer>,
     },
-    /// Client that requests the linearizable high watermark again and again.
+    /// Client that repeatedly requests the high watermark with a linearizable read.
     Asker {
         group: usize,
     },
@@ -321,7 +322,7 @@ impl World {
         again
     }
 
-    /// Returns whether the run is in one of the periods in which all producers pause. Each pause is long enough for
+    /// Returns whether all simulated producers are currently pausing on purpose. Each such pause is long enough for
     /// retention to delete all records.
     fn is_resting(&self) -> bool {
         self.plan.rests
@@ -584,8 +585,8 @@ impl World {
         }
     }
 
-    /// Returns a random broker, other than `than`, that has a replica of the partition with index `group`. Picks among
-    /// all brokers if there is none.
+    /// Returns a random broker that has a replica of the partition with index `group`, excluding the broker `than`. If
+    /// there is no such broker, picks among all brokers.
     pub(crate) fn other_broker(&mut self, group: usize, than: usize) -> usize {
         let brokers: Vec<_> =
             self.groups[group].places().map(|place| place.broker).filter(|&broker| broker != than).collect();
@@ -636,8 +637,8 @@ impl World {
         }
     }
 
-    /// Returns whether the batches in a read response are intact. Reports corruption to the replica that served them,
-    /// as a real broker does. The client must then read again.
+    /// Returns whether the batches in a read response are intact. If they are not, reports the corruption to the
+    /// replica that served them, as a real broker does, and the client must read again.
     pub(crate) fn is_undamaged(&mut self, group: usize, broker: usize, answer: &mut ReadAnswer) -> bool {
         let Err(error) = answer.bytes.verify() else {
             let batches = answer.bytes.chunks.iter().flat_map(|chunk| split_batches(chunk.clone()));
@@ -763,9 +764,9 @@ impl World {
         it.position = it.position.max(next);
     }
 
-    /// Resets the clients of a partition that was recovered after the loss of its majority. Its log now ends at `end`.
-    /// Real clients learn this from the errors `UNKNOWN_PRODUCER` and `LOG_DIVERGED`. Here all clients learn it at
-    /// once, and their pending requests are dropped.
+    /// Resets the clients of a partition that was force-recovered after losing its majority. The partition's log now
+    /// ends at `end`. Real clients would learn of the recovery from the errors `UNKNOWN_PRODUCER` and `LOG_DIVERGED`.
+    /// The simulator instead informs all clients at once, and drops their pending requests.
     pub(crate) fn on_recovered(&mut self, group: usize, end: Offset) {
         self.operations.retain(|_, operation| operation.group != group);
         let mut clients = std::mem::take(&mut self.clients);

@@ -19,7 +19,8 @@ const SESSION_TIMEOUT: Duration = Duration::from_millis(2_500);
 /// Time for which an operator waits before recovering a partition that has lost its majority.
 const OPERATOR_WAITS: Duration = Duration::from_secs(8);
 
-/// A call to the controller. The caller repeats it until the metadata contains the result.
+/// A request from a broker or an operator to the controller. The caller repeats the request until its effect appears in
+/// the cluster metadata.
 #[derive(Debug, Clone)]
 pub(crate) enum Call {
     Register { broker: usize, directory: DirectoryId, incarnation: u64, release: u32 },
@@ -184,7 +185,8 @@ impl World {
         }
     }
 
-    /// Returns whether a majority of a partition's replicas recognize the replica on broker `leader` as their leader.
+    /// Returns whether a majority of a partition's replicas recognize the replica on the broker `leader` as their
+    /// leader.
     fn is_followed(&self, group: usize, leader: usize) -> bool {
         let it = &self.groups[group];
         let follows = |place: &ReplicaLocation| {

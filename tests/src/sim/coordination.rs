@@ -2,8 +2,8 @@
 //! brokers and the controller derive from the metadata. The simulator provides time, randomness and the network.
 //!
 //! A coordinator is a [`LogMachine`] that applies the log of a partition. A [`Command`] is submitted to the handle of
-//! the leading replica. The [`Answer`] arrives once everything on which it depends is committed. To add another kind of
-//! coordinator, add constructors of its state machine and of its commands here.
+//! the leading replica. The [`Answer`] arrives once all log entries that it depends on are committed. To add another
+//! kind of coordinator, add constructors of its state machine and of its commands here.
 
 mod coordinators;
 
@@ -36,7 +36,7 @@ pub(crate) use coordinators::{
     Answered, EndTurn, GroupDuty, GroupsView, Joining, MemberView, TransactionDuty, TransactionsView,
 };
 
-/// The only partition of the cluster's metadata.
+/// The single partition that stores the cluster's metadata.
 pub(crate) const METADATA: TopicPartition = METADATA_PARTITION;
 /// Maximum number of partitions that the controller moves at the same time.
 const MOVES_AT_ONCE: usize = 8;
@@ -83,8 +83,9 @@ impl LogMachine {
         (Self(machine), MetadataView(view))
     }
 
-    /// Returns the state machine for a metadata replica that replaces an earlier replica on the same broker. The new
-    /// state machine publishes its state through the existing `view`.
+    /// Returns the state machine for a metadata replica that replaces an earlier metadata replica on the same broker.
+    /// `view` is the handle through which the broker read the earlier replica's committed state. The new state machine
+    /// publishes its state through the same handle.
     pub(crate) fn metadata_again(view: &MetadataView) -> Self {
         Self(PartitionMachine::metadata_again(&view.0))
     }
@@ -198,8 +199,8 @@ pub(crate) struct Partition {
     pub leaving: Vec<ReplicaPlace>,
     /// Whether the leader may now remove the replicas in `leaving`. Once true, the reassignment cannot be cancelled.
     pub may_remove: bool,
-    /// Ids of the new replica and of the surviving replica whose log it took over, if the partition was recovered after
-    /// losing its majority.
+    /// Set if the partition was force-recovered after losing its majority. Holds the id of the new replica, and the id
+    /// of the surviving replica whose log the new one took over.
     pub recovered: Option<(ReplicaId, ReplicaId)>,
 }
 
@@ -362,14 +363,15 @@ impl Command {
         }))
     }
 
-    /// Returns the command that cancels the move of a partition. Its replicas then return to the earlier brokers.
+    /// Returns the command that cancels the reassignment of a partition. The partition's replicas then return to the
+    /// brokers that had them before.
     pub(crate) fn cancel_move(topic: &str, partition: i32) -> Self {
         Self::metadata(MetadataCommand::CancelMove { topic: topic.to_owned(), partition })
     }
 
     /// Returns the command that a partition's leader sends to the controller to report progress of a reassignment.
-    /// `wanted` lists the target replicas, and `removed` the replicas removed from the Raft group. An empty `removed`
-    /// means that the leader is ready to remove the old replicas.
+    /// `wanted` lists the target replicas, and `removed` the replicas removed from the Raft group. If `removed` is
+    /// empty, the report means that the leader is ready to remove the old replicas.
     pub(crate) fn progress(tp: TopicPartition, wanted: Vec<ReplicaId>, removed: Vec<ReplicaId>, seed: u64) -> Self {
         let may_remove = removed.is_empty();
         Self::metadata(MetadataCommand::MoveProgress(MoveProgress { tp, may_remove, removed, wanted, seed }))
@@ -403,8 +405,8 @@ impl Duty {
     }
 
     /// Records a broker's report that one of its replicas has lost data. Call [`heard`](Self::heard) first. Does
-    /// nothing unless `health` is [`Health::Lost`]. A replica that is receiving a snapshot is reported as lost with an
-    /// empty log.
+    /// nothing unless `health` is [`Health::Lost`]. Brokers report a replica that is receiving a snapshot in the same
+    /// way: as lost, with an empty log.
     pub(crate) fn lost(&mut self, broker: BrokerId, tp: TopicPartition, replica: ReplicaId, health: &Health) {
         if let Health::Lost { lost_memory, last_term, last_index, .. } = health {
             let end = LogEnd { term: *last_term, index: *last_index };
@@ -413,7 +415,7 @@ impl Duty {
     }
 
     /// Returns the commands that the controller must submit now. Omits commands that replace a replica of the metadata
-    /// partition, because the simulator replaces those replicas itself.
+    /// partition, because in the simulation such replicas are replaced by the simulator instead of the controller.
     pub(crate) fn due(&mut self, view: &MetadataView, now: Instant, seed: u64) -> Vec<Command> {
         view.0.with(|table| {
             self.liveness.keep(table);

@@ -1,4 +1,5 @@
-//! Counts what happened in runs of the simulator. If an event never happened, the runs have not tested it.
+//! Counts the events in simulator runs, to show their coverage. If a kind of event never happened, the runs have not
+//! tested it.
 
 macro_rules! counts {
     ($($(#[$doc:meta])* $name:ident),+ $(,)?) => {
@@ -57,9 +58,9 @@ counts! {
     disk_faults,
     /// Number of times that a replica failed and was reopened without a broker restart.
     reopened,
-    /// Number of brokers that were stopped cleanly.
+    /// Number of times that a broker was stopped cleanly.
     stops,
-    /// Number of brokers that were upgraded from an earlier release.
+    /// Number of times that a broker was upgraded from an earlier release.
     upgrades,
     /// Number of times that a replica committed a control batch that occupies no offset.
     controls_without_offset,
@@ -81,7 +82,7 @@ counts! {
     wipes,
     /// Number of voters that crashed right after they had voted.
     struck_voters,
-    /// Number of attempts to move a replica away from a broker that was cut off from the other brokers.
+    /// Number of attempts to move a replica away from its broker while that broker was cut off from the other brokers.
     moves_behind,
     /// Number of times that the simulator destroyed a majority of a partition's replicas.
     lost_majorities,
@@ -95,7 +96,8 @@ counts! {
     trims,
     /// Number of commands submitted to the controller.
     commands,
-    /// Number of successful commands, counting controller commands and the coordinators' background commands.
+    /// Number of commands that succeeded, counting both commands to the controller and commands that the coordinators
+    /// submit in their background work.
     commanded,
     /// Number of transaction commits that were acknowledged to the producer.
     transactions_committed,
@@ -124,7 +126,8 @@ counts! {
     compacted_away_bytes,
     /// Number of complete scans of the compacted topic.
     keyed_scans,
-    /// Number of replies to inter-broker transaction calls that arrived after the call had completed or timed out.
+    /// Number of late or duplicate replies to the calls that brokers make to each other for transactions. Such a reply
+    /// arrives after its call has completed or timed out.
     errands_repeated,
     /// Number of inter-broker transaction calls rejected with `ProducerFenced` or `NotCoordinator`.
     errands_refused,
@@ -138,7 +141,8 @@ counts! {
     retained,
     /// Number of times that retention has deleted all records of a partition.
     emptied,
-    /// Number of times that a caught-up reader skipped ahead to a new log start offset without missing a record.
+    /// Number of times that a reader that had read every record found itself below the log start, and continued at the
+    /// log start without missing a record.
     caught_up_below_log_start,
     /// Number of batches whose timestamp was in the future.
     batches_ahead,
@@ -160,8 +164,10 @@ counts! {
     reads,
     /// Number of records received by readers that are allowed to read from followers.
     follower_reads,
-    /// Number of times during a run that a replica's state was compared with a replay of its log.
+    /// Number of times during a run that a replica's state machine was compared with the state that replaying its log
+    /// produces.
     states_compared,
-    /// Number of state machines that were compared with a replay of the log at the end of a run.
+    /// Number of state machines that were compared, at the end of a run, with the state that replaying their log
+    /// produces.
     replays,
 }

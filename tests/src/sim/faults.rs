@@ -26,28 +26,33 @@ pub(crate) enum Undo {
 
 /// Maximum time between a log flush and the moment when the replica has saved its new flushed index to disk.
 pub(crate) const FLUSHED_IS_NOTED_WITHIN: Duration = Duration::from_secs(15);
-/// How long the `CrashVoter` fault waits for a replica to vote, so that it can crash that replica's broker.
+/// How long the injected fault `CrashVoter` waits for some replica to cast a vote. The fault then crashes that
+/// replica's broker right after the vote.
 const STRIKES_FOR: Duration = Duration::from_secs(5);
-/// Maximum number of vote requests that are kept, so that they can be delivered a second time.
+/// Maximum number of Raft vote requests that the simulator records in order to deliver them a second time.
 const CALLS_MAX: usize = 64;
 
-/// State of the fault [`Fault::CrashVoter`].
+/// State of the injected fault [`Fault::CrashVoter`], which crashes a broker right after one of its replicas has voted.
 #[derive(Debug, Default)]
 pub(crate) struct Strikes {
     pub(crate) are_armed: bool,
     /// Vote requests that were sent, each with its sender and receiver.
     calls: Vec<(usize, usize, GroupMessage)>,
-    /// Broker that will crash, and the partition, term and candidate of its vote.
+    /// Broker that the simulator will crash because it has just voted, with the partition, term and candidate of that
+    /// vote.
     struck: Option<(usize, TopicPartition, Term, ReplicaId)>,
 }
 
-/// State of the fault [`Fault::MoveBehind`].
+/// State of the injected fault [`Fault::MoveBehind`], which moves a replica away from a broker while that broker is
+/// disconnected.
 #[derive(Debug)]
 pub(crate) struct Behind {
     group: usize,
-    /// Index of the broker that is cut off, and whose replica is moved away.
+    /// Index of the broker that the injected fault cuts off from the others while moving one of the broker's replicas
+    /// elsewhere.
     deaf: usize,
-    /// Index of the broker that this fault restarts once the replica has been removed. `None` until then.
+    /// Index of the second broker in this injected fault: the one that is restarted after the disconnected broker's
+    /// replica has been removed from its Raft group. `None` until then.
     restarted: Option<usize>,
     until: Duration,
 }
@@ -298,9 +303,9 @@ impl World {
         (!self.plan.relaxed || self.may_damage(broker)) && !self.is_rot_hidden(broker)
     }
 
-    /// Returns whether a bit was flipped on this broker so recently that it may lie beyond the persisted flushed index.
-    /// After a power failure, the broker would mistake the damage for a torn write and silently truncate acknowledged
-    /// entries.
+    /// Returns whether a bit was flipped on this broker's disk so recently that the damaged entry may lie above the
+    /// flushed index recorded on disk. After a power failure, the broker would mistake such damage for a torn write and
+    /// silently truncate acknowledged entries.
     fn is_rot_hidden(&self, broker: usize) -> bool {
         self.brokers[broker].rotted_at.is_some_and(|at| self.now < at + FLUSHED_IS_NOTED_WITHIN)
     }
@@ -390,8 +395,8 @@ impl World {
         self.restart_after(broker, down);
     }
 
-    /// Starts the `CrashVoter` fault: restarts a partition's leader to force an election, in which a voter may then be
-    /// crashed right after voting.
+    /// Starts the injected fault `CrashVoter`, which crashes a broker right after it has voted. To cause a vote, this
+    /// function restarts a partition's leader.
     fn arm_strikes(&mut self, group: usize) {
         let Some(leader) = self.leader_of(group) else { return };
         self.kill(leader, Crash::Process, Duration::from_millis(80));
@@ -399,8 +404,9 @@ impl World {
         self.schedule(STRIKES_FOR, Event::Undo(Undo::NoStrikes));
     }
 
-    /// Inspects outgoing Raft messages during the `CrashVoter` fault, and may schedule a crash of the sender if it has
-    /// just voted. Delays the messages and returns true if they include a vote request.
+    /// Inspects a broker's outgoing Raft messages while the injected fault `CrashVoter` is active. If the messages show
+    /// that the sender has just voted, may schedule a crash of the sender. If they include a vote request, schedules
+    /// their delayed delivery and returns true.
     pub(crate) fn is_struck(&mut self, from: usize, to: usize, messages: &[GroupMessage]) -> bool {
         let mut comes_late = false;
         for message in messages {
@@ -430,8 +436,8 @@ impl World {
         comes_late
     }
 
-    /// Crashes and restarts a broker that has just voted. Then resends it the vote requests of rival candidates, to
-    /// test that it does not vote twice in one term.
+    /// Crashes and restarts a broker that has just voted. Then delivers the vote requests of rival candidates to that
+    /// broker again, to test that it does not vote twice in one term.
     pub(crate) fn on_strike(&mut self, broker: usize, life: u64) {
         let Some((_, tp, term, candidate)) = self.strikes.struck else { return };
         if self.brokers[broker].life != life || self.brokers[broker].running.is_none() {
@@ -454,8 +460,8 @@ impl World {
         self.strikes.are_armed = false;
     }
 
-    /// Starts the `MoveBehind` fault: disconnects a follower's broker, and moves its replica away without its
-    /// knowledge.
+    /// Starts the injected fault `MoveBehind`: disconnects a follower's broker, and reassigns the follower's replica to
+    /// another broker while the disconnected broker cannot learn of this.
     fn move_behind(&mut self, group: usize) {
         let leader = self.leader_of(group);
         let it = &self.groups[group];
@@ -489,8 +495,9 @@ impl World {
         }
     }
 
-    /// Continues the `MoveBehind` fault after a Raft membership change of kind `what`. If a replica was removed from
-    /// the partition being moved, restarts one of the partition's remaining brokers.
+    /// Continues the injected fault `MoveBehind`, which moves a replica away from a disconnected broker. Called after a
+    /// Raft membership change of kind `what`. If the change removed a replica from the partition being moved, restarts
+    /// one of the partition's remaining brokers.
     pub(crate) fn members_changed(&mut self, group: usize, what: &str) {
         let Some(behind) = &self.behind else { return };
         if what != "remove" || behind.group != group || behind.restarted.is_some() || self.is_healing {
@@ -507,9 +514,9 @@ impl World {
         self.kill(restarted, Crash::Process, Duration::from_millis(30));
     }
 
-    /// Finishes the `MoveBehind` fault, which has disconnected one broker and restarted another. Once the restarted
-    /// broker has opened its replica, isolates the two together. Two replicas from before the move can then reach only
-    /// each other.
+    /// Performs the last step of the injected fault `MoveBehind`. The earlier steps have disconnected one broker, moved
+    /// its replica away, and restarted a second broker. Once the restarted broker has opened its replica, this function
+    /// lets the two brokers reach each other but no other broker. Both have a replica from before the move.
     pub(crate) fn on_move_behind(&mut self) {
         let Some(Behind { group, deaf, restarted, until }) = self.behind else { return };
         if self.is_healing {

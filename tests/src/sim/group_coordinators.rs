@@ -1,5 +1,5 @@
-//! Simulates coordinators of consumer groups: the requests of members, and periodic work. The broker's own code makes
-//! all decisions.
+//! Simulates coordinators of consumer groups: the requests of members, and periodic work. All decisions are made by the
+//! real broker code, not by the simulator.
 
 use std::time::Duration;
 
@@ -14,7 +14,8 @@ use super::outbox::{Answer, Commanded, Out};
 use super::transactions::{ADD_MAX, Ask, Errand, Purpose, nobody_there};
 use super::world::World;
 
-/// Term in which a broker became the group coordinator, and the coordinator's in-memory state. `None` on other brokers.
+/// If a broker is the group coordinator: the term in which it became the coordinator, and the coordinator's in-memory
+/// state. `None` on other brokers.
 pub(crate) type Grouping = Option<(Term, GroupDuty)>;
 
 /// An offset commit that a client has sent to the coordinator of a consumer group.
@@ -100,7 +101,8 @@ impl World {
         }
     }
 
-    /// Commits an offset within a transaction, after the coordinator's partition was added to the transaction.
+    /// Commits a consumer offset within a transaction. Called after the group coordinator's `__consumer_offsets`
+    /// partition was added to that transaction.
     pub(crate) fn commit_added(
         &mut self,
         broker: usize,

@@ -19,23 +19,23 @@ use super::world::{Event, World};
 /// Kind of a topic in the simulated cluster. Each run has at most one topic of each kind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kind {
-    /// Records of users. Transactions may write to this topic.
+    /// Topic with user records. Transactions may write to this topic.
     Records,
     /// User topic that transactions never write to.
     Plain,
-    /// Records of users in a compacted topic.
+    /// Compacted topic with user records.
     Keyed,
-    /// State of the coordinator of transactions.
+    /// Topic that stores the state of the transaction coordinator.
     Transactions,
-    /// State of the coordinator of consumer groups.
+    /// Topic that stores the state of the consumer group coordinator.
     Groups,
     /// Metadata of the cluster.
     Metadata,
 }
 
 impl Kind {
-    /// Returns the name of the topic. The topics of coordinators do not have their usual internal names, so that
-    /// operators can move their partitions too.
+    /// Returns the name of the topic. In the simulator, the coordinators' topics have ordinary names instead of their
+    /// reserved internal names, so that the simulated operator can move their partitions too.
     pub(crate) fn topic(self) -> &'static str {
         match self {
             Self::Records => "simulated",
@@ -94,15 +94,16 @@ pub(crate) struct Group {
     pub(crate) wanted: Vec<ReplicaLocation>,
     pub(crate) leaving: Vec<ReplicaLocation>,
     pub(crate) may_remove: bool,
-    /// Ids of the new replica and of the surviving replica whose log it took over, if the partition was recovered after
-    /// losing its majority.
+    /// Set if the partition was force-recovered after losing its majority. Holds the id of the new replica, and the id
+    /// of the surviving replica whose log the new one took over.
     pub(crate) recovered: Option<(ReplicaId, ReplicaId)>,
     /// Number that increases with each change of the partition's replicas. 0 if the partition does not exist yet.
     pub(crate) version: u64,
-    /// Upper bound on the partition's log start offset, given all trim requests and retention so far.
+    /// Highest value that the partition's log start offset may have, given all requests to delete records and all
+    /// retention so far.
     pub(crate) trimmed_to: i64,
-    /// When a fault destroyed data on a majority of the replicas, so that an operator may have to recover the
-    /// partition. `None` if no recovery is pending.
+    /// Time at which an injected fault destroyed the data on a majority of the partition's replicas. An operator may
+    /// then have to recover the partition. `None` if no recovery is pending.
     pub(crate) helpless_since: Option<Duration>,
 }
 
@@ -136,12 +137,13 @@ impl Group {
     }
 }
 
-/// Maximum time after which a broker reconciles its replicas with changed metadata.
+/// Maximum delay after a metadata change until a broker opens and closes replicas to match the new metadata.
 const HEARD_WITHIN: Duration = Duration::from_millis(800);
 /// Interval of the periodic work of all brokers.
 const DRIVE_EVERY: Duration = Duration::from_millis(250);
 
-/// Returns the health reported to the controller for a replica that is receiving a snapshot: lost, with an empty log.
+/// Returns the health that a broker reports to the controller for a replica that is receiving a snapshot. Such a
+/// replica is reported as lost, with an empty log.
 fn has_nothing() -> Health {
     let message = "it is being copied".to_owned();
     Health::Lost { message, lost_memory: true, last_term: Term::new(0), last_index: RaftIndex::new(0) }
@@ -174,26 +176,27 @@ impl World {
         self.groups.iter().position(|group| group.tp == tp).unwrap_or_else(|| unreachable!("{tp} is no partition here"))
     }
 
-    /// Returns a place for a new replica on this broker, with an unused replica id.
+    /// Returns the location (broker, data directory and an unused replica id) for a new replica on this broker.
     fn new_place(&mut self, broker: usize) -> ReplicaLocation {
         let replica = ReplicaId::new(self.random.next() | 1);
         ReplicaLocation { broker, directory: self.brokers[broker].directory_id(), replica }
     }
 
-    /// Makes all brokers reconcile their replicas after a change, each after a random delay.
+    /// Schedules every broker to open and close replicas to match a changed assignment, each broker after a random
+    /// delay.
     fn tell_all(&mut self) {
         for broker in 0..self.brokers.len() {
             self.tell(broker);
         }
     }
 
-    /// Makes a broker reconcile its replicas after a random delay.
+    /// Schedules a broker to open and close replicas to match its metadata, after a random delay.
     pub(crate) fn tell(&mut self, broker: usize) {
         let after = self.random.micros(1_000, HEARD_WITHIN.as_micros() as u64);
         self.schedule(after, Event::Table { broker });
     }
 
-    /// Reconciles the replicas on a broker with the metadata that the broker has.
+    /// Opens and closes replicas on a broker, so that they match the broker's copy of the cluster metadata.
     pub(crate) fn on_table(&mut self, broker: usize) {
         let metadata = self.metadata();
         let it = &mut self.brokers[broker];
@@ -204,8 +207,8 @@ impl World {
         self.after(broker);
     }
 
-    /// Updates the simulator's replica assignments from a broker's committed metadata, if that is the newest seen so
-    /// far. Then schedules the broker to reconcile its replicas.
+    /// Updates the simulator's record of replica assignments from a broker's committed metadata, if no newer metadata
+    /// has been seen on any broker. Then schedules that broker to open and close replicas to match its metadata.
     pub(crate) fn on_metadata(&mut self, broker: usize, view: &MetadataView) {
         if view.applied() > self.table_at {
             self.table_at = view.applied();
@@ -250,7 +253,8 @@ impl World {
         }
     }
 
-    /// Assigns a new metadata replica to a broker if it has restarted with a new data directory.
+    /// Replaces a broker's replica of the metadata partition with a new replica, if the broker has restarted with a new
+    /// data directory.
     pub(crate) fn replace_directory(&mut self, broker: usize) {
         let directory = self.brokers[broker].directory_id();
         let group = self.metadata();
@@ -348,8 +352,8 @@ impl World {
         self.replace_replica(replica);
     }
 
-    /// Takes the next step of a partition's membership change, based on the Raft `status` reported by its leader on
-    /// `broker`.
+    /// Takes the next step in changing the members of a partition's Raft group. `status` is the group's status, as
+    /// reported by the partition's leader on `broker`.
     pub(crate) fn on_status(&mut self, broker: usize, group: usize, status: &GroupStatus) {
         let it = &self.brokers[broker];
         let Some(running) = &it.running else { return };
@@ -411,7 +415,7 @@ impl World {
     }
 
     /// Allows the leader of the metadata partition to remove the old replicas, which is the second phase of a
-    /// reassignment. Does nothing if the assignment has changed since `version`.
+    /// reassignment. Does nothing if the partition's replica assignment no longer has the version `version`.
     pub(crate) fn on_may_remove(&mut self, version: u64) {
         let group = self.metadata();
         let it = &mut self.groups[group];
@@ -453,7 +457,8 @@ impl World {
         true
     }
 
-    /// Requests a move of one replica of a partition to the broker `to`. `at` is the index of the replica.
+    /// Requests that one replica of a partition be moved to the broker `to`. `at` is the replica's position in the
+    /// partition's list of replicas.
     pub(crate) fn ask_for_move(&mut self, group: usize, at: usize, to: usize) {
         let mut brokers: Vec<usize> = self.groups[group].wanted.iter().map(|place| place.broker).collect();
         let from = std::mem::replace(&mut brokers[at], to);

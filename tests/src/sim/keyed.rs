@@ -1,6 +1,6 @@
 //! Writers and readers of a compacted topic. The readers scan the whole topic again and again while it is compacted.
-//! Each scan is compared with the written records. It must contain the last record of each key, and a deletion must be
-//! visible for long enough.
+//! Each scan is compared with the written records. A scan must contain the last record of each key, and tombstones must
+//! stay readable for long enough.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,11 +18,12 @@ use super::world::World;
 
 /// How long a tombstone is kept after the first compaction pass over it.
 pub(crate) const TOMBSTONES_KEPT: Duration = Duration::from_secs(4);
-/// A scan of the topic that finishes within this time must not miss a tombstone. The time is shorter than
-/// [`TOMBSTONES_KEPT`] to allow for inaccurate broker clocks.
+/// Time limit within which a scan of the compacted topic must see every tombstone. Only a scan that takes longer may
+/// miss one. The limit is shorter than the time for which tombstones are kept ([`TOMBSTONES_KEPT`]), to allow for
+/// inaccurate broker clocks.
 const TOLD_WITHIN: Duration = Duration::from_secs(3);
-/// Number of keys that both writers write again and again. Each writer also has keys of its own, which are written only
-/// a few times.
+/// Number of keys that the two writers of the compacted topic share and keep overwriting. Each writer also has keys of
+/// its own, which are written only a few times.
 const KEYS: u64 = 5;
 const WRITERS: i64 = 2;
 
@@ -62,12 +63,13 @@ pub(crate) struct KeyedReader {
     position: Offset,
     began: Duration,
     found: BTreeMap<u64, (i64, Option<u64>)>,
-    /// Broker that served the scan's first read, and the count of snapshot transfers and repairs at that time. If
-    /// either changes, the scan may mix data from several replicas. It may then miss a tombstone, because replicas are
-    /// compacted independently.
+    /// Broker that served the first read of the current scan, and the number of snapshot transfers and repairs up to
+    /// that read. If the broker or the number changes during the scan, the scan may mix data from several replicas.
+    /// Such a scan may miss a tombstone, because replicas are compacted independently.
     first: Option<(usize, u64)>,
     is_mixed: bool,
-    /// Broker from which the last scan of a run reads. `None` in all other scans.
+    /// Broker from which the scan must read. Set only for the final scans at the end of a simulator run; `None` in all
+    /// other scans.
     pinned: Option<usize>,
     believes: usize,
     is_asked: bool,
@@ -310,8 +312,8 @@ impl World {
         }
     }
 
-    /// Checks a complete scan. It must contain the last record of each key, unless a newer record of this key has no
-    /// acknowledgement yet.
+    /// Checks a complete scan of the compacted topic. The scan must contain the last acknowledged record of each key,
+    /// unless a newer record with that key was sent and is not acknowledged yet.
     fn judge_keyed(&mut self, it: &KeyedReader) {
         // Tombstones may have been removed during the scan if a clock has jumped, or if the scan took too long.
         let in_time = self.now.saturating_sub(it.began) < TOLD_WITHIN && self.counts.clock_jumps == 0;

@@ -12,7 +12,8 @@ use flowstone_replication::{Admission, Commanded, Machine, MachineBody, MachineE
 use flowstone_storage::AbortedTransaction;
 use flowstone_storage::injected_bugs::{Bug, is_injected};
 
-/// Interval, in entries, at which the state of a state machine is compared with that of a replay.
+/// Number of applied entries between two comparisons of a replica's state machine with the state that replaying the log
+/// produces.
 const COMPARED_EVERY: u64 = 16;
 
 /// An observation of a replica's state machine, recorded for the invariant checks.
@@ -59,7 +60,7 @@ impl CommittedEntry {
         self.header.next_offset()
     }
 
-    /// Applies this entry to another state machine, which replays the log.
+    /// Applies this committed entry to a second state machine, which replays the same log for comparison.
     pub(crate) fn give(&self, machine: &mut LogMachine) {
         let body = match &self.body {
             CommittedBody::Header => MachineBody::Header,

@@ -1,5 +1,5 @@
-//! Simulated members of a consumer group. They join, leave, pause, restart, and replace each other. They commit offsets
-//! either directly, or in a transaction that also writes an output record (consume-transform-produce).
+//! Simulated members of a consumer group. They join, leave, pause, restart, and replace each other. The members commit
+//! offsets either directly, or in a transaction that also writes an output record (consume-transform-produce).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -22,7 +22,7 @@ use super::outbox::Answer;
 use super::transactions::{Ask, ends_epoch, may_pass};
 use super::world::World;
 
-/// Name of the only consumer group with members.
+/// Name of the consumer group that all simulated members join. No other group in the simulation has members.
 pub(crate) const GROUP: &str = "group";
 /// Interval at which a member sends heartbeats.
 const HEARTBEAT: Duration = Duration::from_millis(400);
@@ -50,17 +50,20 @@ pub(crate) struct Member {
     waits_for: Option<Wait>,
     owner: Option<(ProducerId, ProducerEpoch, SenderId)>,
     version: TransactionVersion,
-    /// Next sequence for each partition.
+    /// Producer sequence number of the member's next write to each partition.
     sequences: BTreeMap<usize, i32>,
-    /// Whether an offset commit timed out in the current producer epoch, and so may still reach the coordinator.
+    /// Whether an offset commit has timed out in the member's current producer epoch. Such a commit may still reach the
+    /// coordinator.
     has_unanswered_commit: bool,
     work: Option<Work>,
     is_finished: bool,
 }
 
-/// When an assignment was made: the coordinator's term, and the offset of the record with the assignment. The term is
-/// compared first, because offsets of different coordinators are not comparable. A coordinator that started from a
-/// checkpoint has different offsets for the records in the checkpoint.
+/// Logical time at which the group coordinator made a partition assignment: the coordinator's term, and the offset of
+/// the log record with the assignment.
+///
+/// Times are compared by term first, because offsets from different coordinators are not comparable. A coordinator that
+/// started from a checkpoint has different offsets for the records in that checkpoint.
 pub(crate) type ToldAt = (Term, Offset);
 
 /// The answer that a member waits for. A member sends only one request at a time.
@@ -103,8 +106,8 @@ struct Made {
     request: Request,
     is_written: bool,
     may_be_committed: bool,
-    /// Entry in the client history that marks when the member first tried to commit the transaction. From then on, the
-    /// group's committed offset may change at any time.
+    /// Token from the client history, taken when the member first tried to commit its transaction. From that moment on,
+    /// the group's committed offset may change at any time.
     asked: Option<Asked>,
 }
 
@@ -121,13 +124,14 @@ enum Step {
 #[derive(Debug, Default)]
 pub(crate) struct Ownership {
     pub(crate) group: Option<GroupId>,
-    /// Last member to which each partition was assigned, and when.
+    /// For each partition: the group member to which it was last assigned, and the time of that assignment.
     owners: BTreeMap<usize, (usize, ToldAt)>,
     /// Whether the members use transactions. They must then process every offset exactly once.
     pub(crate) in_transactions: bool,
     /// High watermark of each partition, sampled once after all faults have ended. The group must read up to it.
     ends: BTreeMap<usize, Offset>,
-    /// Whether the group has read up to `ends`, and every partition has an owner. The members may then finish.
+    /// Whether the consumer group has read each partition up to the end offset sampled after the last fault (`ends`),
+    /// and every partition has an owner. The members may then finish.
     has_caught_up: bool,
 }
 
@@ -312,13 +316,16 @@ impl World {
         }
     }
 
-    /// Returns whether an offset commit of this member must be refused, because another member owns the partition.
+    /// Returns whether the coordinator must refuse this member's offset commit because another member owns the
+    /// partition.
     ///
-    /// This member may have received the partition again and lost it again without learning of either. So the commit
-    /// must be refused only in these cases:
+    /// It is not enough that the partition was last assigned to another member. The coordinator may have given the
+    /// partition back to this member and taken it away again, without the member learning of either change. So a
+    /// refusal is required only in these cases:
     ///
-    /// - The last assignment that this member has received is older than that of the other member.
-    /// - According to a broker, this member does not have the partition in its current epoch.
+    /// - This member's last received assignment is older than the other member's assignment.
+    /// - According to some broker's coordinator state, this member does not have the partition in its current member
+    ///   epoch.
     fn is_anothers(&self, client: usize, it: &Member, group: usize) -> bool {
         let Some(&(owner, told_at)) = self.ownership.owners.get(&group) else { return false };
         if owner == client {
@@ -365,8 +372,8 @@ impl World {
         view.has_owner(GROUP, tp) && committed >= end
     }
 
-    /// Finishes a member at the end of a run. The member reads nothing new. It repeats a commit until it knows the
-    /// outcome, and aborts its transaction if it has not requested a commit yet.
+    /// Winds down a consumer group member at the end of a run. The member reads no more records. If it has requested a
+    /// commit, it repeats the request until it knows the outcome. If it has not, it aborts its transaction.
     fn finish_member(&mut self, client: usize, it: &mut Member) -> Option<Duration> {
         let may_be_committed =
             it.work.as_ref().and_then(|work| work.made.as_ref()).is_some_and(|made| made.may_be_committed);
@@ -799,8 +806,8 @@ impl World {
         Some(pause)
     }
 
-    /// Abandons the records that the member is processing. Aborts its transaction unless a commit was already
-    /// requested.
+    /// Abandons the records that the member is processing. Aborts the member's transaction, unless the member has
+    /// already requested the commit.
     fn back_out(&mut self, it: &mut Member) {
         match &mut it.work {
             Some(Work { made: Some(made), step, .. }) if !made.may_be_committed => *step = Step::End(false),

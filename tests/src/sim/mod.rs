@@ -11,8 +11,8 @@
 //!                         simulated network, jobs that take random time, clocks that are wrong
 //! ```
 //!
-//! The broker's real state machines apply the logs. One of them is the metadata, which determines where the replicas of
-//! all other partitions are.
+//! The broker's real state machines apply the logs. One of these state machines holds the cluster metadata, which
+//! determines where the replicas of all other partitions are.
 //!
 //! Reading order: [`Plan`] (settings of a run), [`World`] (the cluster and its queue of events), `faults` (what can go
 //! wrong), `invariants` (what must be true after every step), `clients` (producers and readers, whose history is
@@ -57,8 +57,8 @@ pub fn run(seed: u64) -> Report {
     World::new(Plan::drawn(seed)).run()
 }
 
-/// Returns the seeds that a test runs: `0..all`. A debug build is about twenty times slower, so it gets the first
-/// fifth.
+/// Returns the seeds that a test runs: `0..all`. A debug build is about twenty times slower, so it runs only the first
+/// fifth of these seeds.
 pub fn seeds(all: u64) -> Range<u64> {
     0..if cfg!(debug_assertions) { all.div_ceil(5) } else { all }
 }

@@ -23,7 +23,8 @@ pub struct Weather {
     pub(crate) twice_permille: u64,
     /// Whether a message may overtake an earlier one between the same nodes.
     pub(crate) reorders: bool,
-    /// Number of network messages per thousand that arrive 1 to 20 seconds late. Scenario tests cover longer delays.
+    /// Share of network messages, in thousandths, that arrive 1 to 20 seconds late. Longer delays are covered by the
+    /// scenario tests.
     pub(crate) very_late_permille: u64,
 }
 
@@ -64,7 +65,8 @@ impl Network {
         Self { random, weather, cut: BTreeMap::new(), last_delivery: BTreeMap::new() }
     }
 
-    /// Cuts the connection from one node to another. Cuts are counted, so each one needs its own call of `mend`.
+    /// Cuts the connection from one node to another. Cuts of the same connection add up: it works again only after
+    /// `mend` was called once for each cut.
     pub(crate) fn cut(&mut self, from: Node, to: Node) {
         *self.cut.entry((from, to)).or_default() += 1;
     }
@@ -88,7 +90,7 @@ impl Network {
         self.cut.contains_key(&(from, to))
     }
 
-    /// Returns when a message that is sent now arrives. It arrives once, twice or never.
+    /// Returns the arrival times of a message that is sent now. The message may arrive once, twice or never.
     pub(crate) fn deliveries(&mut self, from: Node, to: Node, now: Duration) -> Deliveries {
         if self.is_cut(from, to) || self.random.permille(self.weather.lost_permille) {
             return Deliveries([None, None]);

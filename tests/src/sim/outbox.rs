@@ -36,7 +36,8 @@ pub(crate) enum Out {
     Commanded { result: Commanded },
     /// Response to a broker that asked to add a partition to a transaction or to write a transaction marker.
     ErrandDone { to: usize, life: u64, number: u64, result: Added },
-    /// Result of one step of applying a transaction marker to pending consumer offsets. Broker `to` sent the marker.
+    /// Result of one step in which the group coordinator applies a transaction's commit or abort marker to that
+    /// transaction's pending consumer offsets. `to` is the broker that sent the marker and waits for the response.
     EndPending { to: usize, life: u64, number: u64, marker: Marker, result: Commanded },
     /// Whether the coordinator has recorded that all markers of a transaction were written.
     Written { turn: u64, is_written: bool },
@@ -46,7 +47,8 @@ pub(crate) enum Out {
     Confirmed { operation: u64, of: TopicPartition, result: Result<Offset, Error> },
     /// Answer of a coordinator to a client.
     Asked { operation: u64, result: Commanded },
-    /// Status of a Raft group that this broker leads. It determines the next step of a membership change.
+    /// Status of a Raft group that this broker leads. The simulator uses the status to choose the next step of a
+    /// membership change.
     Status { group: usize, status: Result<GroupStatus, Error> },
     /// Result of a membership change or a leadership transfer in a Raft group.
     Changed { group: usize, what: &'static str, result: Result<(), Error> },

@@ -57,11 +57,11 @@ pub enum Fault {
     Transfer,
     /// Moves the log start of a partition.
     Trim,
-    /// Crashes a voter right after it has voted. Restarts a leader to force the election, and delays and duplicates the
-    /// vote requests.
+    /// Crashes a voter right after it has voted. To provoke the vote, the fault restarts a leader. It also delays and
+    /// duplicates the vote requests.
     CrashVoter,
-    /// Disconnects a broker, moves one of its replicas away, and restarts a second broker. Then isolates those two
-    /// brokers together from the rest.
+    /// Disconnects a broker, reassigns one of its replicas to another broker, and restarts a second broker. Then lets
+    /// the disconnected and the restarted broker reach each other, but no other broker.
     MoveBehind,
     /// Destroys the data of a majority of the replicas of a partition.
     LoseMajority,
@@ -123,7 +123,8 @@ pub struct Plan {
     pub readers: usize,
     /// Maximum time between two batches of a producer.
     pub produce_gap: Duration,
-    /// Time during which faults are caused. After it, the cluster heals.
+    /// Duration of the first phase of a run, in which faults are injected. After this phase all faults end, so that the
+    /// cluster can recover.
     pub faulty_for: Duration,
     /// Average time between the beginnings of two faults.
     pub fault_gap: Duration,
@@ -153,20 +154,20 @@ pub struct Plan {
     /// Whether all brokers begin with a release that supports only feature level 1, and are upgraded one after the
     /// other. Some topics are then created only after the upgrade.
     pub upgrades: bool,
-    /// Number of transactional ids. Each is used by two producers, which fence each other. If it is 0, the cluster has
-    /// no coordinator of transactions.
+    /// Number of transactional ids. Each id is used by two producers, which fence each other. If the number is 0, the
+    /// cluster has no transaction coordinator.
     pub transactional_ids: usize,
     /// Number of members of the consumer group. If it is 0, the cluster has no coordinator of consumer groups.
     pub members: usize,
     /// Whether the cluster has a compacted topic, with writers and readers.
     pub keyed: bool,
-    /// Whether a scenario test sends its own requests to the coordinators and the compacted topic. If so, these are
-    /// created even without simulated clients that use them.
+    /// Whether a scenario test sends its own requests to the coordinators and to the compacted topic. If so, the
+    /// coordinators and the topic are created even if no simulated client uses them.
     pub scripted: bool,
     /// Time after which a partition forgets an idle producer.
     pub producers_kept: Duration,
-    /// Time for which a consumer group without members keeps its offsets. By default, it is longer than any jump of a
-    /// clock.
+    /// Time for which a consumer group without members keeps its offsets. The default is longer than any clock jump
+    /// that the simulator injects.
     pub offsets_kept: Duration,
     /// Whether every event is printed.
     pub prints: bool,
@@ -312,8 +313,8 @@ impl Plan {
         self.groups + self.plain_groups
     }
 
-    /// Returns the indexes of the partitions in which a fault may destroy a majority of the replicas. No transaction
-    /// writes to these partitions.
+    /// Returns the indexes of the partitions whose data the simulator may destroy on a majority of the replicas. No
+    /// transaction writes to these partitions.
     pub(crate) fn expendable(&self) -> Range<usize> {
         if self.transactional_ids == 0 { 0..self.groups } else { self.groups..self.record_groups() }
     }

@@ -65,8 +65,9 @@ impl World {
         self.copies = Some(Vec::new());
     }
 
-    /// Delivers again the Raft messages recorded since `copy_appends_and_votes` was called, limited to past terms of
-    /// the partition with index `group`. Returns how many appends and how many vote requests it resent.
+    /// Delivers a second time the Raft messages that were recorded since `copy_appends_and_votes` was called. Delivers
+    /// only messages of the partition with index `group` whose term is older than the current one. Returns the number
+    /// of appends and the number of vote requests that were resent.
     pub fn send_copies(&mut self, group: usize) -> (usize, usize) {
         let (tp, term) = (self.groups[group].tp, self.leadership(group).1);
         let mut copies = self.copies.take().unwrap_or_default();

@@ -1,5 +1,5 @@
-//! Lets scenario tests run transactions and offset commits step by step. Their records go to the compacted topic,
-//! because that topic is left out of the final check of the client history.
+//! Lets scenario tests run transactions and offset commits step by step. These transactions write to the compacted
+//! topic, because the final check for anomalies in the client history ignores that topic.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -141,8 +141,8 @@ impl World {
         offset_from(self.ask_until_answered(group, &request))
     }
 
-    /// Writes one record without adding the partition to a transaction first. This can be a late record of a
-    /// transaction, or a record outside of transactions.
+    /// Writes one record without adding the partition to a transaction first. Tests use this for a transactional write
+    /// that arrives too late, and for a write outside of any transaction.
     ///
     /// # Errors
     /// The error code of the partition's leader.

@@ -38,7 +38,8 @@ impl LocalClock {
         self.base + Duration::from_nanos((true_nanos * u128::from(self.rate) / u128::from(RATE_ONE)) as u64)
     }
 
-    /// Converts `local`, a reading of this broker's drifting clock, to simulated time since the run began. Rounds up.
+    /// Converts `local`, a reading of this broker's drifting clock, to the true simulated time since the run began. The
+    /// result is rounded up.
     pub(crate) fn moment_of(&self, local: Instant) -> Duration {
         let local = local.saturating_duration_since(self.base).as_nanos();
         Duration::from_nanos((local * u128::from(RATE_ONE)).div_ceil(u128::from(self.rate)) as u64)

@@ -1,6 +1,6 @@
 //! Simulates the calls that brokers make for transactions. Such calls add partitions to a transaction before its first
-//! write to them, and write its markers at the end. A call may arrive late, more than once or never. The broker's own
-//! code decides which calls are necessary and what their errors mean.
+//! write to them, and write its markers at the end. A call may arrive late, more than once or never. The real broker
+//! code, not the simulator, decides which calls are necessary and what their errors mean.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -26,7 +26,7 @@ use super::world::{Event, World};
 
 /// Timeout of a call from one broker to another.
 const CALL_MAX: Duration = Duration::from_millis(1_500);
-/// Time for which a broker tries to add a partition to a producer's transaction.
+/// Maximum time that a broker keeps trying to add a partition to a producer's transaction.
 pub(crate) const ADD_MAX: Duration = Duration::from_secs(3);
 /// Time after which the coordinator aborts an open transaction.
 const TRANSACTION_TIMEOUT: Duration = Duration::from_millis(2_500);
@@ -81,11 +81,11 @@ impl Ask {
         }
     }
 
-    /// Returns whether the simulator may delay and duplicate this request. Requests for which it returns false arrive
-    /// in order, as on a group member's own connection.
+    /// Returns whether the simulator may delay and duplicate this request. All other requests arrive in order, as they
+    /// would on a group member's own connection.
     ///
-    /// Transaction protocol version 1 cannot tell which transaction a late `End` or `Commit` belongs to, so those are
-    /// never delayed.
+    /// Under transaction protocol version 1, requests to end a transaction (`End`) or to commit an offset in one
+    /// (`Commit`) are never delayed. That version cannot tell which transaction a late request belongs to.
     fn may_come_late(&self) -> bool {
         match self {
             Self::End { version: TransactionVersion::V1, .. } => false,
@@ -111,7 +111,7 @@ pub(crate) enum Errand {
     Mark { tp: TopicPartition, marker: Marker },
 }
 
-/// What the calling broker does after a call has succeeded.
+/// Action that a broker takes once its call to another broker, made for a transaction, has succeeded.
 #[derive(Debug)]
 pub(crate) enum Purpose {
     /// Appends a transactional batch to the partition.
@@ -127,17 +127,19 @@ pub(crate) enum Purpose {
 pub(crate) struct Transacting {
     duty: TransactionDuty,
     errands: BTreeMap<u64, (Errand, Purpose)>,
-    /// Attempts to write the markers of a transaction. Each has the partitions that have not answered yet.
+    /// Attempts in progress to write a transaction's commit or abort markers. Each attempt lists the partitions that
+    /// have not answered yet.
     turns: BTreeMap<u64, (EndTurn, BTreeSet<TopicPartition>)>,
-    /// Cache of the open transaction that each partition has joined, per producer: its epoch and transaction number.
-    /// Entries sometimes outlive the transaction on purpose, to test writes with an outdated number.
+    /// Cache that records, for each partition and producer, the transaction to which the partition was added: its
+    /// producer epoch and transaction number. The simulator sometimes keeps an entry after the transaction has ended,
+    /// to test writes with an outdated transaction number.
     added: BTreeMap<(TopicPartition, ProducerId), (ProducerEpoch, Option<TransactionNumber>)>,
-    /// Time for which the next call of `coordinate` is scheduled.
+    /// Time at which this broker next does its work as transaction coordinator (`coordinate`), if that is scheduled.
     looks_at: Option<Duration>,
 }
 
-/// Returns whether a request that failed with this error may succeed later or at another broker. This is so if the
-/// broker is no longer the leader, or if its disk failed.
+/// Returns whether a request that failed with this error may succeed later or at another broker. That is the case if
+/// the error shows that the broker is no longer the leader, or that the broker's disk failed.
 pub(crate) fn may_pass(error: &Error) -> bool {
     error.is_retriable() || matches!(error.code, ErrorCode::Quarantined | ErrorCode::StorageFailed)
 }
@@ -201,8 +203,9 @@ impl World {
         handle.append(Produce { batch, header, number, acks: Acks::Quorum, permit: Permit::unbounded(), reply });
     }
 
-    /// Sends the result of a transactional append to the producer. After `ConcurrentTransactions`, drops the cached
-    /// transaction number, so that the broker asks the coordinator again for the next batch.
+    /// Sends the result of a transactional append to the producer. If the append failed with `ConcurrentTransactions`,
+    /// also drops the broker's cached transaction number, so that the broker asks the coordinator again for the next
+    /// batch.
     pub(crate) fn on_appended(
         &mut self,
         broker: usize,
@@ -269,8 +272,8 @@ impl World {
         self.schedule(after, Event::ErrandBegins { broker, life, number });
     }
 
-    /// Sends the pending inter-broker call `number` to the leader of the target partition. Occasionally picks a random
-    /// replica instead, to simulate outdated metadata.
+    /// Sends the pending call `number`, which a broker makes for a transaction, to the leader of the target partition.
+    /// Occasionally sends it to a random replica instead, to simulate outdated metadata.
     pub(crate) fn on_errand_begins(&mut self, broker: usize, life: u64, number: u64) {
         if self.brokers[broker].life != life || self.is_held(broker, || Event::ErrandBegins { broker, life, number }) {
             return;
@@ -358,8 +361,8 @@ impl World {
         self.after(to);
     }
 
-    /// Handles the result of one step in which a coordinator applies a marker to pending offsets. A large transaction
-    /// needs several steps.
+    /// Handles the result of one step in which the group coordinator applies a commit or abort marker to a
+    /// transaction's pending consumer offsets. A transaction with many offsets needs several steps.
     pub(crate) fn on_end_pending(
         &mut self,
         broker: usize,
@@ -461,8 +464,8 @@ impl World {
         }
     }
 
-    /// Does a broker's work as transaction coordinator: writes outstanding markers and, if `is_time` is true, aborts
-    /// transactions that have timed out.
+    /// Does a broker's work as transaction coordinator: writes the outstanding commit and abort markers. If `is_time`
+    /// is true, also aborts transactions that have timed out.
     pub(crate) fn coordinate(&mut self, broker: usize, is_time: bool) {
         let Some(group) = self.group_with(Kind::Transactions) else { return };
         let tp = self.groups[group].tp;

@@ -1,6 +1,6 @@
-//! Simulated transactional producers. Two producers use the same transactional id and fence each other. They pause in
-//! the middle of a transaction, disappear, and continue as if nothing had happened. This module also determines which
-//! batches readers with `ReadCommitted` must skip.
+//! Simulated transactional producers. Two producers use the same transactional id and fence each other. A producer may
+//! pause in the middle of a transaction, disappear, or later continue without noticing that it was fenced. This module
+//! also determines which batches readers with `ReadCommitted` must skip.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -21,21 +21,23 @@ use super::outbox::Answer;
 use super::transactions::{Ask, ends_epoch, may_pass};
 use super::world::{Event, World};
 
-/// Value of `Operation::sequence` that marks a request to the transaction coordinator. A write stores its index within
-/// the transaction there instead.
+/// Special value for the field `Operation::sequence`, which marks the operation as a request to the transaction
+/// coordinator. For a write, that field holds the write's index within its transaction.
 const OF_COORDINATOR: i32 = -1;
-/// Value of `Operation::sequence` that marks a request whose response the producer ignores.
+/// Special value for the field `Operation::sequence`, which marks the operation as a request whose response the
+/// producer ignores.
 const OF_NOBODY: i32 = -2;
 
 /// A simulated transactional producer.
 #[derive(Debug)]
 pub(crate) struct Transactor {
     id: usize,
-    /// Whether this producer makes sure that no transaction of its transactional id is open at the end of a run.
+    /// Whether this producer is the one that cleans up at the end of a run. It initializes its transactional id once
+    /// more, so that no transaction of that id stays open.
     keeper: bool,
     believes: usize,
     owner: Option<Owner>,
-    /// Next sequence for each partition.
+    /// Sequence number of the producer's next write to each partition.
     sequences: BTreeMap<usize, i32>,
     open: Option<Open>,
     is_asking: bool,
@@ -61,7 +63,8 @@ struct Open {
     must_add: bool,
     /// Whether the producer aborts without waiting for its last write, so that the write races with the abort marker.
     is_hasty: bool,
-    /// Number of the write before which the producer pauses. `None` if it does not pause.
+    /// Index, within the transaction, of the write before which the producer pauses. `None` if the producer does not
+    /// pause.
     naps_before: Option<usize>,
     vanishes: bool,
     /// Whether the producer intends to commit the transaction. Otherwise it will abort it.
@@ -89,7 +92,8 @@ struct Write {
     retry_at: Duration,
 }
 
-/// Tracks the newest producer of each transactional id and the producers it has fenced, based on coordinator responses.
+/// Tracks, based on coordinator responses, which producer of each transactional id is the newest, and which producers
+/// have been fenced.
 #[derive(Debug, Default)]
 pub(crate) struct Fences {
     newest: BTreeMap<usize, (ProducerId, ProducerEpoch)>,
@@ -539,8 +543,8 @@ impl World {
         }
     }
 
-    /// Records that a producer has got a new epoch for its transactional id. The cluster must refuse all earlier
-    /// producers of this id from now on.
+    /// Records that a producer has received a new epoch for its transactional id. From now on, the cluster must refuse
+    /// all earlier producers with this transactional id.
     fn owns(&mut self, it: &mut Transactor, producer: ProducerId, epoch: ProducerEpoch) {
         let sender = self.history.sender(SenderKind::IDEMPOTENT);
         let newest = self.fences.newest.get(&it.id).copied();

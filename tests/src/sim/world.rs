@@ -37,7 +37,7 @@ use super::transactors::Fences;
 
 /// Maximum time until the cluster must be healthy after all faults have ended.
 const WELL_WITHIN: Duration = Duration::from_secs(90);
-/// Beginning of the message with which the `raft` crate panics if its log returns an error.
+/// Prefix of the panic message that the `raft` crate produces when a read of the log fails.
 const UNREADABLE: &str = "unexpected error: Store(Other(";
 /// Timeout of a replica's request for a checkpoint or a log range from another replica.
 const PULL_TIMEOUT: Duration = Duration::from_secs(2);
@@ -73,7 +73,8 @@ pub(crate) enum Event {
     Upgrade { broker: usize },
 }
 
-/// Queue of scheduled events, ordered by time. The events are stored outside the heap, which keeps reordering cheap.
+/// Queue of scheduled events, ordered by time. The events themselves are stored outside the binary heap that orders
+/// them, which keeps reordering cheap.
 #[derive(Default)]
 struct Queue {
     order: BinaryHeap<Reverse<(Duration, u64, usize)>>,
@@ -144,8 +145,8 @@ pub struct World {
     pub(crate) registered: usize,
     /// Feature level of the cluster, according to the newest committed metadata.
     pub(crate) feature_level: u32,
-    /// Replicas that a forced recovery has created and that are not open yet. Each is paired with the surviving replica
-    /// whose log it takes over.
+    /// Replicas that were created by a forced recovery of their partition and are not open yet. Each is paired with the
+    /// surviving replica whose log it takes over.
     pub(crate) recovering: Vec<(Listener, ReplicaId)>,
     pub(crate) clients: Vec<Client>,
     /// Time of each client's next step. `None` if none is scheduled.
@@ -161,8 +162,8 @@ pub struct World {
     last_index: BTreeMap<Listener, u64>,
     /// Term and end offset of each committed entry, indexed first by partition and then by Raft index.
     committed: Vec<Vec<Option<(Term, Offset)>>>,
-    /// Committed batches with records, for each partition. The key is a batch's first offset, the value is the offset
-    /// after its last one.
+    /// For each partition, the committed batches that contain data records. Each map leads from a batch's first offset
+    /// to the offset after the batch's last record.
     pub(crate) with_records: Vec<BTreeMap<Offset, Offset>>,
     pub(crate) damaged: Vec<Listener>,
     pub(crate) fences: Fences,
@@ -330,8 +331,8 @@ impl World {
         Report { seed: self.plan.seed, hash: self.trace.hash(), counts: self.counts, broken: self.broken }
     }
 
-    /// Compares the state of every state machine with a replay of its log. On leaders, this includes entries that are
-    /// not committed yet.
+    /// Compares the state of every replica's state machine with the state that replaying its log produces. On leaders,
+    /// the comparison includes entries that are not committed yet.
     fn look_at_machines(&mut self) {
         for broker in 0..self.brokers.len() {
             let Some(running) = self.brokers[broker].running.take() else { continue };
@@ -469,7 +470,7 @@ impl World {
         self.numbers
     }
 
-    /// Returns whether a broker is paused. If it is, keeps the event until the broker resumes.
+    /// Returns whether a broker is paused. If so, also queues the given event, to be handled when the broker resumes.
     pub(crate) fn is_held(&mut self, broker: usize, event: impl FnOnce() -> Event) -> bool {
         let is_paused = self.brokers[broker].is_paused;
         if is_paused {
@@ -621,16 +622,18 @@ impl World {
         }
     }
 
-    /// Returns whether `panic` is a failed log read in the `raft` crate that an injected disk fault can explain. Such a
-    /// panic is expected: the crate cannot report the error otherwise, and the shard reopens the replica.
+    /// Returns whether the panic message `panic` comes from a failed log read in the `raft` crate, and an injected disk
+    /// fault can explain the failure. Such a panic is expected: the crate has no other way to report the error, and the
+    /// shard reopens the replica.
     fn could_not_read(&self, broker: usize, panic: &str) -> bool {
         let it = &self.brokers[broker];
         let may_fail = it.disk.is_crashed() || it.rots || it.disk.counts().faults > 0;
         may_fail && panic.contains(UNREADABLE)
     }
 
-    /// Finds replicas on this broker that have just opened after a forced recovery. Determines which committed entries
-    /// survived in each log, and tells the invariants and clients that the later entries are lost.
+    /// Finds replicas on this broker that have just opened after a forced recovery of their partition. For each,
+    /// determines the last committed entry that survived. Then informs the invariant checks and the clients that all
+    /// later entries are lost.
     fn look_for_recovered(&mut self, running: &Running) {
         for replica in running.shards.replicas() {
             let who = Listener { tp: replica.config().tp, replica: replica.config().replica };
@@ -1082,7 +1085,7 @@ impl World {
     }
 
     /// Returns whether the cluster is healthy. Every broker must run, every partition must have the replicas that the
-    /// metadata wants, every replica must be up to date, and every client must have finished.
+    /// metadata assigns to it, every replica must be up to date, and every client must have finished.
     pub(crate) fn is_well(&self) -> bool {
         if self.brokers.iter().any(|broker| broker.running.is_none() || broker.is_paused) {
             return false;
@@ -1135,8 +1138,8 @@ thread_local! {
     static PANIC: RefCell<Option<String>> = const { RefCell::new(None) };
 }
 
-/// Installs a panic hook that records panics instead of printing them. The run continues after a panic that a replica
-/// catches. Any other panic ends it.
+/// Installs a panic hook that records panics instead of printing them. If a replica catches the panic, the simulator
+/// run continues. Any other panic ends the run.
 pub fn hear_panics() {
     std::panic::set_hook(Box::new(|panic| {
         PANIC.with(|heard| *heard.borrow_mut() = Some(panic.to_string()));

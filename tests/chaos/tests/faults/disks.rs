@@ -100,8 +100,9 @@ fn full_disk_stops_one_copy_but_not_cluster() {
     all_is_well(&cluster, workload);
 }
 
-/// Kills broker 2 under load, applies `damage` to its data directory, and restarts the broker. Checks that it detects
-/// the damage and rebuilds the affected replicas under new replica ids, and that these count towards a majority again.
+/// Kills broker 2 under load, applies `damage` to its data directory, and restarts it. Checks that the broker detects
+/// the damage and rebuilds the affected replicas under new replica ids. Also checks that the rebuilt replicas count
+/// towards a majority again.
 #[track_caller]
 fn killed_and_damaged(damage: impl FnOnce(&Path)) {
     let (mut cluster, mut workload) = three();

@@ -21,7 +21,8 @@ fn three() -> (Cluster, Workload) {
     (cluster, workload)
 }
 
-/// Checks that the workload continues, that the cluster becomes healthy, and that the workload has found no anomaly.
+/// Checks that the cluster has recovered: the workload writes records again, the cluster becomes healthy, and the
+/// workload reports no anomaly.
 fn all_is_well(cluster: &Cluster, mut workload: Workload) {
     workload.goes_on(cluster).expect("the cluster accepts records again");
     cluster.wait_healthy().expect("it heals");

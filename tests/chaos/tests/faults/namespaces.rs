@@ -77,7 +77,7 @@ impl World {
         }
     }
 
-    /// Waits until the only partition has a leader that is not `other_than`. Returns the leader.
+    /// Waits until the test's only partition has a leader other than the broker `other_than`. Returns the leader.
     #[track_caller]
     fn leader(&self, other_than: Option<u8>) -> u8 {
         let mut leader = None;

@@ -176,7 +176,7 @@ fn holds_incoming(folder: &Path) -> bool {
     })
 }
 
-/// Waits until `cluster health` fails with a message that contains all parts in `reason`.
+/// Waits until the command `flowstone cluster health` fails with a message that contains all strings in `reason`.
 fn until_told(cluster: &Cluster, reason: &[&str]) {
     let began = Instant::now();
     loop {

@@ -21,7 +21,7 @@ struct Scene {
     history: History,
     log: LogId,
     other_log: LogId,
-    /// End offset of the log, at which the test adds events.
+    /// End offset of the test's log. The test places the events of its anomaly from this offset on.
     end: i64,
 }
 
@@ -48,8 +48,8 @@ impl Scene {
     }
 }
 
-/// Applies `inject` to many random correct histories. Asserts that each then has exactly `times` anomalies, all of
-/// `kind`.
+/// Calls `inject` to add an anomaly to each of many random, correct histories. Asserts that the checker then reports
+/// exactly `times` anomalies in each history, all of the kind `kind`.
 #[track_caller]
 fn finds(kind: Kind, times: u64, inject: impl Fn(&mut Scene)) {
     for seed in 0..25 {

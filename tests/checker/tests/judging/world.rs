@@ -93,8 +93,8 @@ pub(crate) struct World {
     observers: Vec<(ObserverId, Vec<usize>)>,
     values: Vec<Sent>,
     transactions: Vec<Fate>,
-    /// Pending offset queries: the query, the log's index, the offset's value when the query was sent, and the kind of
-    /// offset.
+    /// Pending queries for an offset such as the high watermark. Each element has the query's token, the index of the
+    /// queried log, the value that the offset had when the query was sent, and which kind of offset is queried.
     asked: Vec<(Asked, usize, usize, Mark)>,
 }
 
@@ -208,7 +208,8 @@ impl World {
         }
     }
 
-    /// Loses a value that was sent but not stored. The client learns that the send failed, or never learns the outcome.
+    /// Drops a value that was sent but is not stored yet. The client either learns that the send failed, or never
+    /// learns the outcome.
     fn drop_one(&mut self, log: usize) {
         let sender = self.below(self.senders.len());
         let Some(value) = self.senders[sender].waiting[log].pop_front() else { return };
@@ -235,7 +236,8 @@ impl World {
         }
     }
 
-    /// Elects a new leader that lacks the uncommitted end of the log. The missing values are sent again or lost.
+    /// Simulates the election of a new leader that lacks the uncommitted entries at the end of the log. The values in
+    /// these entries are sent again or lost.
     fn truncate(&mut self, log: usize) {
         let keep = self.logs[log].high_watermark;
         let cut = self.logs[log].entries.split_off(keep);
@@ -467,7 +469,7 @@ impl World {
         }
     }
 
-    /// Returns the id of a log, and the offset of its next entry.
+    /// Returns the id that the history uses for the log with this index, and the log's end offset.
     pub(crate) fn log(&self, log: usize) -> (LogId, i64) {
         (self.logs[log].id, self.logs[log].entries.len() as i64)
     }

@@ -20,8 +20,8 @@ const BROKERS: usize = 3;
 const IDLE_PARTITIONS: u32 = 10_000;
 /// Duration of the measurement of an idle cluster.
 const IDLE_FOR: Duration = Duration::from_secs(30);
-/// How long leaders must stay unchanged for the cluster to count as settled. Exceeds the delay before leadership
-/// returns to preferred leaders.
+/// How long partition leaders must stay unchanged for the cluster to count as settled. The time is longer than the
+/// delay after which leadership returns to a preferred replica.
 const SETTLED_FOR: Duration = Duration::from_secs(20);
 /// Timeout for partition leaders to stop changing.
 const SETTLED_WITHIN: Duration = Duration::from_secs(900);
@@ -31,7 +31,7 @@ const FAILOVERS: usize = 10;
 /// Time limit for each wait.
 const PATIENCE: Duration = Duration::from_secs(180);
 const POLL: Duration = Duration::from_millis(20);
-/// Duration of each of the successive producer benchmarks that run while a restarted broker catches up.
+/// Duration of one producer benchmark. Such benchmarks run back to back while a restarted broker catches up.
 const CATCH_UP_PART: Duration = Duration::from_secs(3);
 /// Timeout for a restarted broker to catch up with the leader.
 const CATCH_UP_MAX: Duration = Duration::from_secs(900);
@@ -126,9 +126,9 @@ pub(crate) fn failover(_cli: &Cli, programs: &Programs, folder: &Folder) -> Resu
 
 /// Measures how fast a restarted follower catches up with its leader. Returns the lines to print.
 ///
-/// The backlog is 2.5 times `--megabytes` (5 GB by default). During the catch-up, clients keep writing at a quarter of
-/// the other two brokers' peak throughput, capped at [`CATCH_UP_LOAD_MAX`]. The disk must hold three copies of the
-/// data.
+/// The follower's backlog is 2.5 times the option `--megabytes`, which makes 5 GB by default. During the catch-up,
+/// clients keep writing at a quarter of the other two brokers' peak throughput, capped at [`CATCH_UP_LOAD_MAX`]. The
+/// disk must hold three copies of the data.
 pub(crate) fn catch_up(cli: &Cli, programs: &Programs, folder: &Folder) -> Result<Vec<String>, Failure> {
     let mut cluster = Cluster::start(programs, folder, "catch-up")?;
     let topic = "behind";
@@ -186,7 +186,7 @@ pub(crate) struct Cluster {
     brokers: Vec<Member>,
     flowstone: PathBuf,
     folder: PathBuf,
-    /// Addresses in the seed list, which is the same for all brokers.
+    /// Addresses of the seed brokers. All brokers get the same list.
     seeds: String,
 }
 
@@ -322,7 +322,7 @@ impl Cluster {
     }
 
     /// Waits until leaders have stopped changing and all Raft groups are idle. After many partitions are created,
-    /// leadership moves back to the preferred replicas dozens of times per second, which would distort a CPU
+    /// dozens of leaderships per second move back to their preferred replicas. That activity would distort a CPU
     /// measurement.
     fn settled(&self) -> Result<(), Failure> {
         // Returns the leaders of all partitions. Returns `None` if the cluster is not healthy, because a partition has
@@ -408,16 +408,16 @@ fn spawn(programs: &Programs, folder: &Path) -> Result<Child, Failure> {
         .spawn()?)
 }
 
-/// Returns the fields of `/proc/PID/stat`, beginning with the state of the process. The fields before it are skipped,
-/// because the name of the process may contain spaces.
+/// Returns the fields of `/proc/PID/stat`, beginning with the process state. The earlier fields are skipped, because
+/// they include the process name, which may contain spaces.
 fn status(pid: u32) -> Result<Vec<String>, Failure> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat"))?;
     let after = stat.rsplit_once(')').ok_or("no name in /proc/PID/stat")?.1;
     Ok(after.split_whitespace().map(str::to_owned).collect())
 }
 
-/// Returns whether a child process has exited unexpectedly and is now a zombie. Processes stopped on purpose have
-/// already been reaped.
+/// Returns whether a child process has exited unexpectedly, which is the case if it is a zombie. A process that was
+/// stopped on purpose is never a zombie here, because it has already been reaped.
 fn has_ended(pid: u32) -> bool {
     status(pid).is_ok_and(|fields| fields.first().is_some_and(|state| state == "Z"))
 }

@@ -1,5 +1,5 @@
-//! Measures the compaction of a log with ten records for each key: its speed, its memory, and the duration of reads
-//! meanwhile.
+//! Measures the compaction of a log with ten records per key: the speed of compaction, its memory use, and the latency
+//! of concurrent reads.
 
 use std::path::Path;
 use std::sync::Arc;

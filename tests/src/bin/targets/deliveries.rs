@@ -25,11 +25,11 @@ const RECORD_BYTES: usize = 1000;
 const PRODUCING: Duration = Duration::from_secs(3);
 /// Interval at which a transactional producer commits.
 const COMMIT_INTERVAL: Duration = Duration::from_millis(100);
-/// Buffer size of each producer. Kept small because a commit must first drain the buffer, which would otherwise stretch
-/// transactions far beyond [`COMMIT_INTERVAL`].
+/// Buffer size of each producer. It is small because a commit must first drain the buffer. With a large buffer,
+/// transactions would last far longer than the intended [`COMMIT_INTERVAL`].
 const BUFFER_BYTES: usize = 8 << 20;
-/// Maximum number of unacknowledged batches per partition. Set for all producers alike, because the default is 5 with
-/// idempotence and 1 without.
+/// Maximum number of unacknowledged batches per partition. All producers in the comparison get this same value, because
+/// their defaults differ: 5 with idempotence and 1 without.
 const IN_FLIGHT: usize = 5;
 /// Megabytes (10^6 bytes) of transactional data used to compare the read speed of the two isolation levels.
 const READ_MEGABYTES: u64 = 500;
@@ -37,7 +37,8 @@ const READ_MEGABYTES: u64 = 500;
 const TRANSACTIONS: usize = 400;
 /// Number of unmeasured warm-up transactions.
 const WARM_UP: usize = 50;
-/// Number of bytes written for each plain disk flush that is timed as a baseline for transaction latency.
+/// Number of bytes written before each plain file flush. The benchmark times these flushes as a baseline for the
+/// latency of transactions.
 const FLUSH_BYTES: usize = 4096;
 /// Number of consumer groups that commit offsets at the same time.
 const COMMITTERS: usize = 32;
@@ -333,7 +334,8 @@ async fn offsets(client: &Client) -> Result<Vec<String>, Failure> {
     ])
 }
 
-/// Number of records per partition in the offset-commit benchmark. The committed offsets cycle through this range.
+/// Number of records per partition in the offset-commit benchmark. The committed offsets cycle through the offsets of
+/// these records.
 const OFFSETS: i64 = 1_000;
 
 async fn committing(client: &Client, topic: &str, groups: usize) -> Result<f64, Failure> {
@@ -435,7 +437,7 @@ struct Owners {
 
 #[derive(Default)]
 struct Owned {
-    /// Maps each assigned partition to the index of the group member that owns it.
+    /// Maps each assigned partition to the index of the consumer group member that owns it.
     by: std::collections::BTreeMap<i32, usize>,
 }
 
@@ -444,7 +446,8 @@ impl Owned {
         self.by.len() == GROUP_PARTITIONS as usize
     }
 
-    /// Returns whether every partition has an owner, and all `members` own the same number of partitions.
+    /// Returns whether every partition has an owner, and the partitions are divided equally among `members` group
+    /// members.
     fn is_shared_out(&self, members: usize) -> bool {
         let mut counts: std::collections::BTreeMap<usize, usize> = Default::default();
         self.by.values().for_each(|owner| *counts.entry(*owner).or_default() += 1);

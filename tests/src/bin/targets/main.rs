@@ -1,9 +1,9 @@
-//! Benchmarks Flowstone against its performance targets. Where a baseline program exists, the two run alternately, and
-//! the result is the median and range of their ratio over all pairs of runs.
+//! Benchmarks Flowstone against its performance targets. If a target has a baseline program, Flowstone and the baseline
+//! run alternately. The result is then the ratio between the two, as median and range over all pairs of runs.
 //!
-//! This program starts `flowstone` and `bare` from its own folder. They use the loopback interface, and files in
-//! `--dir`. At the end, it stops them and deletes the files. Absolute numbers depend on the machine as much as on
-//! Flowstone.
+//! This program starts the binaries `flowstone` and `bare` (the baseline) from its own folder. They use the loopback
+//! interface, and files in `--dir`. At the end, it stops them and deletes the files. Absolute numbers depend on the
+//! machine as much as on Flowstone.
 
 #![forbid(unsafe_code)]
 

@@ -1,5 +1,5 @@
-//! Compares Kafka's protocol with gRPC on one broker. Both clients send prepared batches and discard what they read,
-//! so the result shows the cost of the protocols and not that of a client library.
+//! Compares Kafka's protocol with gRPC on one broker. The benchmark's two clients send prebuilt batches and discard
+//! what they read, so the result shows the cost of the protocols and not that of a client library.
 
 mod grpc;
 mod kafka;

@@ -168,7 +168,7 @@ impl Drop for Broker {
     }
 }
 
-/// Returns the first of three consecutive free ports, as `flowstone dev` needs.
+/// Finds three consecutive free ports, which `flowstone dev` needs, and returns the first of them.
 fn free_ports() -> Result<u16, Failure> {
     for _ in 0..100 {
         let first = TcpListener::bind(("127.0.0.1", 0))?;
@@ -198,8 +198,8 @@ impl Drop for Folder {
     }
 }
 
-/// Returns the resident memory of a process in MiB, including the program's code. The mapped logs of an idle broker add
-/// almost nothing to it.
+/// Returns the resident memory of a process in MiB, including the program's code. An idle broker's memory-mapped log
+/// files add almost nothing to this figure.
 pub(crate) fn resident_mib(pid: u32) -> Result<f64, Failure> {
     let status = fs::read_to_string(format!("/proc/{pid}/status"))?;
     let kib = |name: &str| {

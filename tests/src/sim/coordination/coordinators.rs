@@ -28,8 +28,8 @@ use flowstone_protocol::{Error, LeaderEpoch, Marker, Offset, ProducerEpoch, Prod
 
 use super::{Answer, Command, LogMachine, MetadataView};
 
-/// Maximum number of transactions whose markers are written at the same time. It is small, so that some transactions
-/// have to wait.
+/// Maximum number of transactions whose commit or abort markers are written at the same time. The limit is small on
+/// purpose, so that the simulation also covers transactions that have to wait.
 const ENDING_MAX: usize = 3;
 /// Time after which an unused transactional id is deleted.
 const ID_EXPIRATION: Duration = Duration::from_secs(10);
@@ -114,7 +114,7 @@ impl GroupsView {
     }
 }
 
-/// Result of a command, extracted from an [`Answer`].
+/// Result of a coordinator command in the simplified form that the simulator uses, extracted from an [`Answer`].
 #[derive(Debug, Clone)]
 pub(crate) enum Answered {
     /// Producer id and epoch with which the producer may write from now on.
@@ -130,11 +130,12 @@ pub(crate) enum Answered {
     Added(Added),
     /// The command was carried out and has no other result.
     Done,
-    /// The member has joined the group. This is its member epoch.
+    /// The member has joined the consumer group. The variant holds the member's epoch.
     Joined(i32),
     /// Partitions whose offsets were not committed, with the reasons.
     Offsets(Vec<(TopicPartition, Error)>),
-    /// Only a part of the command was carried out. Submit it again for the next part.
+    /// The coordinator carried out only a part of the command. The caller must submit the same command again for the
+    /// next part.
     More,
     /// The result came from neither a transaction coordinator nor a group coordinator.
     Other,
@@ -193,14 +194,15 @@ impl Command {
         Self(PartitionCommand::Groups(command))
     }
 
-    /// Returns the command that initializes a transactional producer, like Kafka's `InitProducerId`. The coordinator
-    /// assigns `fresh` if a new producer id is needed.
+    /// Returns the command that initializes a transactional producer, like Kafka's `InitProducerId`. If the producer
+    /// needs a new producer id, the coordinator uses the id `fresh`.
     pub(crate) fn init_transactions(id: &str, timeout: Duration, fresh: ProducerId) -> Self {
         Self::transactions(TransactionCommand::Init { id: id.to_owned(), timeout, fresh })
     }
 
-    /// Returns the command that adds partitions to a transaction, before the first write to them. If one of them
-    /// belongs to `__consumer_offsets`, `group` is the consumer group whose offsets are committed.
+    /// Returns the command that adds partitions to a transaction, before the first write to them. If one of the
+    /// partitions belongs to `__consumer_offsets`, `group` names the consumer group whose offsets the transaction
+    /// commits.
     pub(crate) fn add_to_transaction(
         id: &str,
         (producer, epoch): (ProducerId, ProducerEpoch),
@@ -229,7 +231,8 @@ impl Command {
         Self::transactions(TransactionCommand::Abort { id: id.to_owned(), fresh })
     }
 
-    /// Returns the command that adds a member to a consumer group, or continues its earlier membership.
+    /// Returns the command with which a member joins a consumer group, either as a new member or to resume its earlier
+    /// membership.
     pub(crate) fn join(joining: &Joining) -> Self {
         let millis = |time: Duration| i32::try_from(time.as_millis()).unwrap_or(i32::MAX);
         Self::groups(GroupCommand::Join(Join {
@@ -279,7 +282,7 @@ impl Command {
     }
 
     /// Returns the command that commits or discards a transaction's pending consumer offsets, according to `marker`.
-    /// Submit it again if the result is [`Answered::More`].
+    /// Submit the command again if the result is [`Answered::More`].
     pub(crate) fn end_pending(marker: &Marker) -> Self {
         let Marker { producer_id: producer, producer_epoch: epoch, number, commit, .. } = *marker;
         Self::groups(GroupCommand::EndPending { producer, epoch, number, commit })
@@ -301,12 +304,13 @@ impl EndTurn {
         &self.0.left
     }
 
-    /// Returns the partition of the coordinator that ends this transaction, and its leader epoch.
+    /// Returns the `__transaction_state` partition whose leader coordinates this transaction, and the leader epoch of
+    /// that partition.
     pub(crate) fn coordinator(&self) -> (TopicPartition, LeaderEpoch) {
         (self.0.ending.0, self.0.ending.1)
     }
 
-    /// Returns the marker that this attempt writes to each partition.
+    /// Returns the commit or abort marker that must be written to each partition of the transaction.
     pub(crate) fn marker(&self) -> Marker {
         marker_of(self.0.ending.3, self.0.ending.1)
     }
@@ -346,14 +350,14 @@ impl TransactionDuty {
         due.into_iter().map(Command::transactions).collect()
     }
 
-    /// Returns a first attempt to write markers for each transaction that is waiting to complete its commit or abort.
-    /// At most `ENDING_MAX` transactions are handled at a time.
+    /// Starts writing markers for the transactions that wait to complete their commit or abort. Returns one write
+    /// attempt for each such transaction. At most `ENDING_MAX` transactions are handled at a time.
     pub(crate) fn begin(&mut self, tp: TopicPartition, epoch: LeaderEpoch, view: &TransactionsView) -> Vec<EndTurn> {
         let (turns, _) = view.0.with(|table| begin_decided(&mut self.0, (tp, epoch), table));
         turns.into_iter().map(EndTurn).collect()
     }
 
-    /// Returns the next failed attempt to write markers that is due for a retry, if any.
+    /// Returns the next retry that is due, if any, for a transaction whose markers could not all be written.
     pub(crate) fn begin_due(&mut self, now: Instant) -> Option<EndTurn> {
         self.0.begin_due(now).map(EndTurn)
     }

@@ -14,8 +14,8 @@ use super::{Cut, Held, Invariant, Sight};
 struct Flushed {
     index: RaftIndex,
     epochs: Vec<EpochStart>,
-    /// Whether the replica has stopped since it was last checked, so that it may have flushed more than is recorded
-    /// here.
+    /// Whether the replica has stopped since the simulator last checked it. If so, it may have flushed more entries
+    /// than are recorded here.
     is_unknown: bool,
 }
 
@@ -36,8 +36,9 @@ const VOTERS_KEPT: usize = 3;
 pub(super) struct CommittedOnQuorum {
     flushed: BTreeMap<Listener, Flushed>,
     committed: BTreeMap<TopicPartition, RaftIndex>,
-    /// The last voter sets that each replica has applied, newest last. A leader with a slow disk applies a membership
-    /// change late, and until then it commits entries with the earlier voters.
+    /// The most recent sets of voters that each replica has applied, newest last. Earlier sets are needed because a
+    /// leader with a slow disk applies a membership change late. Until then, that leader commits entries with a
+    /// majority of the earlier voters.
     voters: BTreeMap<Listener, Vec<Vec<ReplicaId>>>,
 }
 

@@ -1,5 +1,6 @@
-//! Invariant: offsets begin at 0, and records and transaction markers always occupy offsets. Within one log, the other
-//! control batches either all occupy offsets or none does. A separate invariant checks that offsets have no gaps.
+//! Invariant: offsets begin at 0, and records and transaction markers always occupy offsets. Within one log, either all
+//! internal control batches (such as Raft no-ops) occupy offsets, or none of them does. A separate invariant checks
+//! that offsets have no gaps.
 
 use std::collections::BTreeMap;
 

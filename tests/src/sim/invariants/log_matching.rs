@@ -13,8 +13,8 @@ use super::{Held, Invariant};
 
 #[derive(Debug, Default)]
 pub(super) struct LogMatching {
-    /// All entries that were sent, by partition, index and term. The value is the term of the entry before, and a hash
-    /// of the content.
+    /// All log entries that replicas have sent to each other, keyed by partition, index and term. Each value holds the
+    /// term of the preceding entry and a hash of the entry's content.
     entries: BTreeMap<(TopicPartition, u64, u64), (u64, u64)>,
 }
 

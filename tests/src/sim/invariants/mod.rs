@@ -23,7 +23,8 @@ use super::machine::{Heard, Listener, SimMachine};
 /// Result of checking an invariant. The error says what was expected and what was found.
 pub(crate) type Held = Result<(), String>;
 
-/// Point up to which a partition's log survived a forced recovery from the loss of its majority.
+/// Last position in a partition's log that survived a forced recovery. Such a recovery continues from a single replica
+/// after the partition has lost its majority.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Cut {
     /// Raft index of the last entry that survived the partition's forced recovery.
@@ -55,12 +56,13 @@ impl Sight<'_> {
 pub(crate) struct Seen {
     /// Number that changes each time the replica is reopened.
     pub(crate) life: u64,
-    /// Summary of the replica's state at the last invariant check. `None` forces another check.
+    /// Summary of the replica's state at the last invariant check. The next check is skipped while the summary stays
+    /// the same. `None` means that the next check must run.
     pub(crate) glance: Option<Glance>,
 }
 
-/// Summary of the replica state that [`Invariant::replica`] reads, apart from committed entries. The simulator skips
-/// that check while the summary is unchanged.
+/// Summary of the parts of a replica's state that the invariant check [`Invariant::replica`] reads, except for the
+/// committed entries. The simulator skips that check while the summary is unchanged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Glance {
     role: Role,
@@ -69,8 +71,8 @@ pub(crate) struct Glance {
     log_start: Offset,
     high_watermark: Offset,
     last: RaftIndex,
-    /// Last leader epoch in the log. It reveals that a new leader has overwritten entries even if the log's length is
-    /// unchanged.
+    /// Last leader epoch in the replica's log. A change of this value reveals that a new leader has overwritten
+    /// entries, even if the log's length is unchanged.
     epoch: Option<EpochStart>,
     flushed: RaftIndex,
     answered_for: RaftIndex,
@@ -93,8 +95,8 @@ impl Glance {
     }
 }
 
-/// A guarantee that must hold after every step. Its methods observe all events, and return an error if the guarantee is
-/// violated.
+/// A guarantee that must hold after every step of the simulation. The simulator passes all events to this trait's
+/// methods, which return an error if the guarantee is violated.
 pub(crate) trait Invariant: Debug {
     /// Checks a replica whose state has changed since the previous check.
     fn replica(&mut self, _sight: &Sight<'_>) -> Held {
@@ -119,8 +121,8 @@ pub(crate) trait Invariant: Debug {
     /// Forgets the entries and votes of a replica, because its disk was wiped or damaged.
     fn damaged(&mut self, _who: Listener) {}
 
-    /// Forgets the entries after `_cut`, which were lost when the partition was recovered from the loss of its
-    /// majority.
+    /// Forgets the entries after the position `_cut`. They were lost in a forced recovery of the partition, after the
+    /// partition had lost its majority.
     fn recovered(&mut self, _tp: TopicPartition, _cut: Cut) {}
 
     /// Checks a replica at the end of a run, when all faults have ended and no message is in transit.
@@ -128,7 +130,8 @@ pub(crate) trait Invariant: Debug {
         Ok(())
     }
 
-    /// Records that a replica has closed or failed. Whatever it did after the previous check went unobserved.
+    /// Records that a replica has closed or failed. The invariant has not seen what the replica did between the
+    /// previous check and its end.
     fn ended(&mut self, _who: Listener) {}
 
     /// Records that a replica crashed in the middle of a disk operation. It is unknown whether the operation took

@@ -1,5 +1,5 @@
-//! Invariant: a replica that becomes a voter has almost all entries of the leader that promoted it. If it had none, the
-//! partition would survive fewer failures than its number of voters suggests.
+//! Invariant: a replica that is promoted to voter has almost all entries of the leader that promoted it. If an empty
+//! replica were promoted, the partition would survive fewer failures than its number of voters suggests.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,7 @@ use super::{Held, Invariant, Sight};
 
 /// Number of entries by which a new voter may lag because the leader kept appending during the promotion.
 const UNDER_WAY_MAX: u64 = 600;
-/// Number of entries that may be in flight to a replica while it still counts as in sync.
+/// Number of entries by which a replica may lag behind its leader and still count as in sync.
 const IN_SYNC_MAX: u64 = 4_096;
 
 #[derive(Debug, Default)]

@@ -1,6 +1,6 @@
-//! Invariant: the state of a state machine depends only on its log. So it always equals the state after a replay from
-//! the first entry, on every replica and after every restart. On a leader, this includes entries that are not committed
-//! yet.
+//! Invariant: the state of a replica's state machine depends only on the log. So the state always equals the result of
+//! replaying the log from its first entry, on every replica and after every restart. On a leader, the comparison
+//! includes entries that are not committed yet.
 
 use std::collections::BTreeMap;
 
@@ -16,8 +16,8 @@ use super::super::machine::{CommittedEntry, Heard, Listener};
 use super::super::plan::Plan;
 use super::{Cut, Held, Invariant, Sight};
 
-/// A log, and a state machine that replays it. This state machine has never crashed, led, or been restored from a
-/// checkpoint.
+/// A reference state machine, and the log entries that it replays. Unlike the replicas' state machines, the reference
+/// never crashes, never runs on a leader, and is never restored from a checkpoint.
 #[derive(Debug)]
 struct Replay {
     machine: LogMachine,

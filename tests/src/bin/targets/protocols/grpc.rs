@@ -1,4 +1,4 @@
-//! Writes and reads prepared batches over gRPC.
+//! Benchmark client that writes prebuilt record batches over gRPC and reads them back.
 
 use bytes::Bytes;
 use flowstone_protocol::pb;

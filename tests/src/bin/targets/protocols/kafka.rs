@@ -1,4 +1,4 @@
-//! Writes and reads prepared batches over Kafka's protocol.
+//! Benchmark client that writes prebuilt record batches over Kafka's protocol and reads them back.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use flowstone_kafka::messages::{
