@@ -1,4 +1,5 @@
-//! Measures each codec with the records of one batch. They are lines of a log, so that they compress like real text.
+//! Measures the speed of each compression codec on the records of one batch. The records resemble lines of a log file,
+//! so that they compress like real text.
 
 // criterion's macros make undocumented items.
 #![allow(missing_docs, reason = "criterion's macros make public items")]

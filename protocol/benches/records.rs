@@ -1,7 +1,7 @@
 //! Measures the frequent operations on record batches: building, validation by the broker, reading, and the CRC.
 //!
-//! `flowstone bench` sends the batch with values of 100 bytes and without keys. Throughput is in records, or in bytes
-//! for the CRC.
+//! The batch with 100-byte values and no keys matches what `flowstone bench` sends. Throughput is reported in records,
+//! except for the CRC, where it is in bytes.
 
 // criterion's macros make undocumented items.
 #![allow(missing_docs, reason = "criterion's macros make public items")]
@@ -17,8 +17,8 @@ use flowstone_protocol::{RaftIndex, Term, Timestamp, control};
 
 const NOW: Timestamp = Timestamp::new(1_700_000_000_000);
 
-/// Returns a batch of about `batch_bytes` with values of `value_bytes`. Half of each value is noise, so that codecs
-/// halve its size.
+/// Returns a batch of about `batch_bytes` bytes, whose records have values of `value_bytes` bytes. Half of each value
+/// is random, so that compression roughly halves the batch.
 fn batch(codec: Compression, value_bytes: usize, batch_bytes: usize) -> (Bytes, u64) {
     let mut builder = RecordBatchBuilder::with_capacity(codec, batch_bytes + value_bytes);
     let mut value = vec![b'x'; value_bytes];

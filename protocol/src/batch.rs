@@ -98,8 +98,8 @@ impl Attributes {
         self.is_control() && !self.is_transactional()
     }
 
-    /// Returns whether the base timestamp is the time after which tombstones may be removed. Only compacted logs use
-    /// this.
+    /// Returns whether the batch's base timestamp field holds a delete horizon: the time after which compaction may
+    /// remove the batch's tombstones. Only batches in compacted logs have one.
     pub const fn has_delete_horizon(self) -> bool {
         self.0 & Self::DELETE_HORIZON != 0
     }
@@ -125,10 +125,10 @@ pub struct BatchHeader {
     pub crc: u32,
     /// Codec of the records, and flags of the batch.
     pub attributes: Attributes,
-    /// Last record's offset minus the base offset. -1 for an internal control batch that takes no offset
+    /// Offset of the batch's last record minus the base offset. -1 for an internal control batch that takes no offset
     /// ([`ControlFormat::WithoutOffset`](crate::control::ControlFormat::WithoutOffset)).
     pub last_offset_delta: i32,
-    /// Timestamp of the first record, to which the records' timestamps are relative.
+    /// Timestamp of the batch's first record. Each record stores its timestamp as a difference from this value.
     pub base_timestamp: Timestamp,
     /// Latest timestamp of any record.
     pub max_timestamp: Timestamp,
@@ -206,12 +206,13 @@ impl BatchHeader {
     }
 
     /// Returns whether the batch occupies at least one offset. Only internal control batches, such as Raft no-ops, may
-    /// occupy none. Their base offset is that of the next record.
+    /// occupy none. Such a batch has the next record's offset as its base offset.
     pub const fn takes_offsets(&self) -> bool {
         self.last_offset_delta >= 0
     }
 
-    /// Returns the offset of the last record; the offset before [`Self::base_offset`] if the batch takes none.
+    /// Returns the offset of the batch's last record. For a control batch that occupies no offset, returns
+    /// [`Self::base_offset`] minus one.
     pub const fn last_offset(&self) -> Offset {
         self.base_offset.plus(self.last_offset_delta as i64)
     }
@@ -221,13 +222,13 @@ impl BatchHeader {
         self.last_offset().next()
     }
 
-    /// Returns the number of offsets in the batch. This is more than its records if the log was compacted. It is 0 for
-    /// a control batch that takes no offset.
+    /// Returns the number of offsets that the batch spans. This exceeds the number of records if compaction has removed
+    /// some. It is 0 for a control batch that occupies no offset.
     pub const fn offsets(&self) -> i64 {
         self.last_offset_delta as i64 + 1
     }
 
-    /// Returns the number of records that consumers see: none in a control batch.
+    /// Returns the number of the batch's records that consumers see. This is 0 for a control batch.
     pub const fn data_records(&self) -> u64 {
         if self.attributes.is_control() { 0 } else { self.record_count as u64 }
     }
@@ -237,7 +238,8 @@ impl BatchHeader {
         self.producer_id.get() >= 0
     }
 
-    /// Returns the sequence number of the last record. It has no meaning without an idempotent producer.
+    /// Returns the sequence number of the last record. The result is meaningless unless an idempotent producer wrote
+    /// the batch.
     pub const fn last_sequence(&self) -> Sequence {
         self.base_sequence.plus(self.last_offset_delta)
     }
@@ -268,7 +270,8 @@ pub fn verify_crc(batch: &[u8]) -> Result<(), BatchError> {
     if computed == header.crc { Ok(()) } else { Err(BatchError::Crc { header: header.crc, computed }) }
 }
 
-/// Returns the first 16 bytes of `batch` as they are stored: base offset, unchanged batch length, leader epoch.
+/// Returns the 16 bytes that replace the start of `batch` when it is stored: the given base offset, the unchanged batch
+/// length, and the given leader epoch.
 ///
 /// # Panics
 /// If `batch` is shorter than 16 bytes.
@@ -282,8 +285,8 @@ pub fn stamped_prefix(batch: &[u8], base_offset: Offset, epoch: LeaderEpoch) -> 
 
 /// Splits consecutive batches without copying.
 ///
-/// Each item is a whole batch with its parsed header. Its CRC and records are not checked. An invalid header is an
-/// error, an incomplete batch is [`BatchError::NeedMore`]; both end the iteration.
+/// Each item is a whole batch with its parsed header. The batch's CRC and records are not checked. An invalid header
+/// yields an error, and an incomplete batch yields [`BatchError::NeedMore`]. The iteration ends after any error.
 pub fn split_batches(bytes: Bytes) -> SplitBatches {
     SplitBatches { rest: bytes }
 }
@@ -328,7 +331,8 @@ pub struct ValidationLimits {
     pub now: Timestamp,
     /// How far a record's timestamp may be in the future.
     pub max_timestamp_ahead: Duration,
-    /// Whether any timestamp is accepted because the leader overwrites it (`message.timestamp.type=LogAppendTime`).
+    /// Whether to accept any record timestamp. Set if the leader overwrites the timestamps anyway
+    /// (`message.timestamp.type=LogAppendTime`).
     pub any_timestamp: bool,
     /// Whether records may have no timestamp (-1).
     pub missing_timestamps: bool,
@@ -368,10 +372,11 @@ impl ValidationLimits {
 /// - timestamps from 0 to `now` + `max_timestamp_ahead`, unless `any_timestamp` is set
 ///
 /// The returned header has the records' maximum timestamp, unless `any_timestamp` is set. Some producers send a wrong
-/// one: correct the batch with [`with_max_timestamp`](crate::rewrite::with_max_timestamp) before it is stored.
+/// maximum timestamp, so correct the batch with [`with_max_timestamp`](crate::rewrite::with_max_timestamp) before it is
+/// stored.
 ///
-/// Memory is limited to a window of about 100 KiB and the codec's state (at most 16 MiB, see [`Compression`]), whatever
-/// sizes the batch declares.
+/// Validation uses only a buffer of about 100 KiB plus the codec's state (at most 16 MiB, see [`Compression`]),
+/// whatever sizes the batch declares.
 ///
 /// Base offset and leader epoch are not checked, because storage overwrites them.
 pub fn validate_produced(batch: &[u8], limits: &ValidationLimits) -> Result<BatchHeader, BatchError> {
@@ -442,7 +447,7 @@ pub enum BatchError {
         /// Magic byte of the batch.
         found: i8,
     },
-    /// The batch length does not match the sent bytes.
+    /// The length in the batch header does not match the number of bytes received.
     #[error("the record batch header declares a length of {header} bytes{}", Found(.found))]
     Length {
         /// Batch length in the header.
@@ -480,7 +485,7 @@ pub enum BatchError {
         /// Maximum number of records.
         records_max: i32,
     },
-    /// The record count does not match the number of records.
+    /// The record count in the batch header does not match the number of records that the batch contains.
     #[error("the record batch header declares {header} records{}", Found(.found))]
     RecordCount {
         /// Record count in the header.

@@ -8,8 +8,8 @@
 //! | zstd | one frame with its content size | several frames; windows up to 8 MiB |
 //!
 //! Decompression allocates memory for actual output, not for sizes that the input declares. The total is at most twice
-//! the caller's limit, plus the codec's own state: 8 MiB for the window of zstd, 16 MiB for lz4 frames with the largest
-//! blocks (128 KiB for those of Kafka's clients), 22 times the input for snappy.
+//! the caller's limit, plus the codec's own state. That state is 8 MiB for zstd's window, and 22 times the input size
+//! for snappy. For lz4 it is 16 MiB with the largest block size, and 128 KiB for the frames that Kafka's clients write.
 
 use std::cell::RefCell;
 use std::fmt;
@@ -24,13 +24,13 @@ pub enum Compression {
     /// Uncompressed records.
     #[default]
     None,
-    /// High compression at low speed. Levels 1 to 9.
+    /// The gzip codec: high compression at low speed. Levels 1 to 9.
     Gzip,
-    /// Low compression at high speed, without levels.
+    /// The snappy codec: low compression at high speed. It has no compression levels.
     Snappy,
-    /// Low compression at high speed, without levels.
+    /// The lz4 codec: low compression at high speed. It has no compression levels.
     Lz4,
-    /// High compression at medium speed. Levels -7 to 22.
+    /// The zstd codec: high compression at medium speed. Levels -7 to 22.
     Zstd,
 }
 
@@ -59,15 +59,17 @@ pub enum CompressionError {
 #[error("unknown compression {0:?}: use none, gzip, snappy, lz4 or zstd")]
 pub struct UnknownCompression(pub String);
 
-/// log2 of the largest window that a zstd frame may use: 8 MiB, which RFC 8878 recommends every decoder to support.
+/// Base-2 logarithm of the largest window that a zstd frame may use. That window is 8 MiB, the size that RFC 8878
+/// recommends every decoder support.
 const ZSTD_WINDOW_LOG_MAX: u32 = 23;
-/// Highest zstd level that needs no larger window than [`ZSTD_WINDOW_LOG_MAX`].
+/// Highest zstd compression level whose window fits within the limit that [`ZSTD_WINDOW_LOG_MAX`] sets.
 const ZSTD_LEVEL_OF_WINDOW_MAX: i32 = 19;
 const ZSTD_LEVEL_DEFAULT: i32 = 3;
 const GZIP_LEVEL_DEFAULT: u32 = 6;
 
 const XERIAL_MAGIC: [u8; 8] = [0x82, b'S', b'N', b'A', b'P', b'P', b'Y', 0];
-/// Header of xerial's framing: magic, version and lowest compatible version (both 1).
+/// Header of the xerial framing that Kafka uses for snappy data: magic bytes, then the version and the lowest
+/// compatible version, both 1.
 const XERIAL_HEADER: [u8; 16] = [0x82, b'S', b'N', b'A', b'P', b'P', b'Y', 0, 0, 0, 0, 1, 0, 0, 0, 1];
 const XERIAL_BLOCK_BYTES: usize = 32 * 1024;
 /// Upper bound on snappy's decompression ratio: 3 compressed bytes expand to at most 64.
@@ -112,8 +114,8 @@ impl Compression {
         }
     }
 
-    /// Compresses `input` and appends it to `out`. A level outside the codec's range is replaced by the nearest valid
-    /// one; `None` is the codec's default.
+    /// Compresses `input` and appends the result to `out`. A compression level outside the codec's range is replaced by
+    /// the nearest valid level. `None` selects the codec's default level.
     pub fn compress(self, level: Option<i32>, input: &[u8], out: &mut Vec<u8>) -> Result<(), CompressionError> {
         let done = match self {
             Self::None => {
@@ -143,8 +145,9 @@ impl Compression {
         })
     }
 
-    /// Calls `read` with the decompressed stream of `input`. The stream ends with an error unless all input was used.
-    /// Snappy blocks larger than `bytes_max` are refused; for the other codecs the caller must enforce the limit.
+    /// Calls the closure `read` with a stream that decompresses `input`. The stream ends with an error if `input` has
+    /// bytes left after the compressed data. Snappy blocks larger than `bytes_max` are refused. For the other codecs,
+    /// the caller must enforce that limit.
     pub(crate) fn with_reader<T>(
         self,
         mut input: &[u8],
@@ -256,13 +259,14 @@ fn invalid(reason: &'static str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, reason)
 }
 
-/// Reader of snappy data: blocks in xerial's framing, or else the whole input as one raw block.
+/// Reader that decompresses snappy data. The input is either a series of blocks in the xerial framing that Kafka uses,
+/// or a single raw snappy block.
 struct SnappyReader<'a> {
     rest: &'a [u8],
     framed: bool,
     bytes_max: usize,
     block: Vec<u8>,
-    /// Unread part of the block: `block[at..len]`.
+    /// Read position in the current decompressed block. The bytes `block[at..len]` are still unread.
     at: usize,
     len: usize,
     decoder: snap::raw::Decoder,

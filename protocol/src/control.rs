@@ -1,8 +1,9 @@
-//! Control batches: written by the log itself, with one record each, and skipped by consumers.
+//! Control batches, which the broker writes for its own use, such as Raft no-ops. Each has one record, and consumers
+//! skip them.
 //!
 //! A control batch depends only on (type, term, index, offset, payload, format version), so every replica writes the
-//! same bytes. It repeats these values in the part that the CRC covers. So a flipped bit in the first part of the
-//! header, which the CRC does not cover, is detected. Unmodified Kafka clients skip this format:
+//! same bytes. The batch stores these values in its record, which the CRC covers. So a flipped bit is detected even in
+//! the header's offset and epoch, which the CRC does not cover. Unmodified Kafka clients skip this format:
 //!
 //! ```text
 //! attributes: control bit alone; no timestamps (-1), no producer (-1); last offset delta by its [`ControlFormat`]
@@ -10,8 +11,8 @@
 //! value | i16 format version | i32 term | i64 index | i64 offset | payload... |
 //! ```
 //!
-//! The end of a transaction in a partition is one of Kafka's own control batches, a [`Marker`]. It has a producer id,
-//! and the log stores it like any other batch.
+//! A transaction ends in a partition with a [`Marker`], which is a control batch in Kafka's standard format. A marker
+//! has a producer id, and the log stores it like any other batch.
 //!
 //! ```text
 //! attributes: control and transactional bits; the producer's id and the epoch of its NEXT transaction, no sequence (-1)
@@ -29,8 +30,8 @@ use crate::ids::{
 use crate::record::{RecordBatchBuilder, RecordIter, records, seal};
 use crate::varint::{varint_bytes, write_varint};
 
-/// Format of the control batches that a log writes for itself. It never changes for a topic, because the offsets of all
-/// later records depend on it.
+/// Format of a log's internal control batches, such as Raft no-ops: whether each occupies an offset. A topic's format
+/// never changes, because the offsets of all records after a control batch depend on the format.
 ///
 /// ```text
 ///                  no-op                no-op   log start
@@ -74,7 +75,8 @@ impl ControlFormat {
 
 const KEY_VERSION: i16 = 0;
 const KEY_BYTES: usize = 4;
-/// Size of the fields before the payload, in bytes: format version, term, index and offset.
+/// Size in bytes of the fields that precede the payload in a control record's value: format version, term, index and
+/// offset.
 const VALUE_LEAD_BYTES: usize = 2 + 4 + 8 + 8;
 
 /// The type of a control record.
@@ -119,7 +121,7 @@ pub struct ControlRecord {
     pub term: Term,
     /// Raft index of the entry.
     pub index: RaftIndex,
-    /// Offset of the control batch; that of the next record if the batch takes no offset.
+    /// Offset of the control batch. If the batch occupies no offset, this is the offset of the next record.
     pub offset: Offset,
     /// Format of the control batch.
     pub format: ControlFormat,
@@ -130,8 +132,8 @@ pub struct ControlRecord {
 /// Encodes one control batch with offset, epoch and CRC.
 ///
 /// # Panics
-/// - If the term exceeds `i32::MAX`, the largest leader epoch. No log accepts such a term, and 2^31 elections in one
-///   group do not happen.
+/// - If the term exceeds `i32::MAX`, the largest leader epoch. No log accepts such a term, and no Raft group reaches
+///   2^31 elections in practice.
 /// - If the payload is 1 GiB or more.
 pub fn encode_control(
     ctype: ControlType,
@@ -247,8 +249,8 @@ pub struct Marker {
     pub producer_id: ProducerId,
     /// Epoch of the producer's next transaction. Later writes with a lower epoch are refused.
     pub producer_epoch: ProducerEpoch,
-    /// Number that tells this transaction apart from others of the same producer epoch. `None` if ending the
-    /// transaction bumps the epoch.
+    /// Number that distinguishes this transaction from other transactions with the same producer epoch. `None` if the
+    /// end of the transaction bumps the epoch, which makes a number unnecessary.
     pub number: Option<TransactionNumber>,
     /// Whether the transaction committed; if not, readers skip its records.
     pub commit: bool,
@@ -256,7 +258,7 @@ pub struct Marker {
     pub coordinator_epoch: LeaderEpoch,
 }
 
-/// Types of Kafka's transaction markers.
+/// Control record type of Kafka's marker for an aborted transaction.
 const ABORT: i16 = 0;
 const COMMIT: i16 = 1;
 

@@ -14,11 +14,12 @@ use crate::pb;
 
 pub use crate::pb::ErrorCode;
 
-/// Maximum size of the message in a gRPC status, in bytes. The status contains the message three times: percent-encoded
-/// in a separate header, and twice in the details, which are base64. All headers together must stay below 8 KiB, the
-/// smallest limit of gRPC libraries.
+/// Maximum size of the error message in a gRPC status, in bytes. The status is sent in HTTP/2 headers, which together
+/// must stay below 8 KiB, the smallest limit of gRPC libraries. These headers contain the message three times: once
+/// percent-encoded in its own header, and twice in the base64-encoded details.
 pub const STATUS_MESSAGE_BYTES_MAX: usize = 1 << 10;
-/// Maximum size of a topic name or an address in a gRPC status, in bytes. It is longer than any valid one.
+/// Maximum size of a topic name or an address in a gRPC status, in bytes. Every valid name and address is shorter than
+/// this limit.
 pub const STATUS_NAME_BYTES_MAX: usize = 512;
 /// Suffix that marks a truncated text.
 const CUT_MARK: &str = "...";
@@ -208,8 +209,8 @@ impl fmt::Display for ErrorCode {
 pub struct Error {
     /// Code that identifies the error.
     pub code: ErrorCode,
-    /// Whether the error is retriable, abortable or fatal. Derived from the code, or taken from the sender if the code
-    /// is unknown to this release.
+    /// Whether the error is retriable, abortable or fatal. The kind is normally derived from the error code. For a
+    /// received error whose code this release does not know, it is the kind that the sender reported.
     pub kind: ErrorKind,
     /// Human-readable message: what is wrong and what to do about it.
     pub message: String,
@@ -297,8 +298,8 @@ impl Error {
     /// expect, the details are a `google.rpc.Status` with the same code and message and a [`pb::ErrorDetail`].
     ///
     /// A status is sent in HTTP/2 headers, and a peer closes the whole connection if they are too large. So texts
-    /// longer than [`STATUS_MESSAGE_BYTES_MAX`] and [`STATUS_NAME_BYTES_MAX`] are cut; they may quote what the caller
-    /// sent.
+    /// longer than [`STATUS_MESSAGE_BYTES_MAX`] and [`STATUS_NAME_BYTES_MAX`] are truncated. Texts can be that long
+    /// because they may quote what the client sent.
     pub fn to_status(&self) -> Status {
         let mut detail = self.to_detail();
         cut(&mut detail.message, STATUS_MESSAGE_BYTES_MAX);
@@ -315,9 +316,9 @@ impl Error {
         Status::with_details(code, detail.message, status.encode_to_vec().into())
     }
 
-    /// Converts a gRPC status into an error. Returns `None` if it has no [`pb::ErrorDetail`], as when gRPC or a proxy
-    /// created it. The detail may be wrapped in a `google.rpc.Status` ([`Self::to_status`]) or unwrapped
-    /// ([`bare_details`]).
+    /// Converts a gRPC status into an error. Returns `None` if the status has no [`pb::ErrorDetail`], for example
+    /// because the gRPC library or a proxy created the status. The detail may be wrapped in a `google.rpc.Status`
+    /// ([`Self::to_status`]) or unwrapped ([`bare_details`]).
     pub fn from_status(status: &Status) -> Option<Self> {
         if status.details().is_empty() {
             return None;
@@ -337,7 +338,7 @@ pub fn bare_details(details: &[u8]) -> Option<Bytes> {
     status.details.into_iter().find(|detail| detail.type_url == DETAIL_TYPE).map(|detail| detail.value.into())
 }
 
-/// Shortens a text to `bytes_max` at a character boundary, and ends it with [`CUT_MARK`].
+/// Truncates a text to `bytes_max` bytes at a character boundary. A truncated text ends with the suffix [`CUT_MARK`].
 fn cut(text: &mut String, bytes_max: usize) {
     if text.len() > bytes_max {
         text.truncate(text.floor_char_boundary(bytes_max - CUT_MARK.len()));

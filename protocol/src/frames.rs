@@ -1,20 +1,22 @@
 //! Minimum size of HTTP/2 frames for gRPC messages.
 //!
-//! Brokers and clients use the HTTP/2 library `h2`. For each unread DATA frame of `n < 256` bytes it adds a charge of
-//! `256 - n` to the connection. Once the charges exceed half of the connection's window, it ends the connection with
-//! `too_many_data_frames`.
+//! Brokers and clients use the HTTP/2 library `h2`. That library penalizes small frames: each unread DATA frame of `n <
+//! 256` bytes adds `256 - n` to a counter of the connection. Once the counter exceeds half of the connection's
+//! flow-control window, `h2` closes the connection with `too_many_data_frames`.
 //!
-//! The window must stop a fast sender before that happens. It does so after `window / n` frames. Their charges stay
-//! below half of the window if `256 - n <= n / 2`.
+//! Flow control must stop a fast sender before that happens. It stops the sender after `window / n` frames. The counter
+//! for these frames stays below half of the window if `256 - n <= n / 2`.
 //!
-//! Smaller frames are padded: the last message gets an extra field that no message defines, and that readers skip.
+//! Frames that are too small for this condition are padded. The frame's last message gets an extra protobuf field that
+//! no message type defines, so readers skip it.
 
 use prost::bytes::{BufMut, BytesMut};
 use prost::encoding::{WireType, encode_key, encode_varint};
 
 /// Size in bytes below which `h2` counts an unread DATA frame towards its `too_many_data_frames` limit.
 const CHARGED_BELOW: usize = 256;
-/// Size in bytes to which HTTP/2 DATA frames are padded if more frames may follow.
+/// Minimum size in bytes of an HTTP/2 DATA frame that may be followed by more frames. Smaller frames are padded to this
+/// size.
 pub const FRAME_BYTES_MIN: usize = 171;
 /// Protobuf field number of the padding. It is reserved in all messages that may be padded.
 const FILLER_FIELD: u32 = 15;
@@ -23,7 +25,8 @@ const PREFIX_BYTES: usize = 5;
 
 const _: () = assert!(CHARGED_BELOW - FRAME_BYTES_MIN <= FRAME_BYTES_MIN / 2);
 
-/// Pads a frame to [`FRAME_BYTES_MIN`]. `last` is the position of the frame's last message, including the gRPC prefix.
+/// Pads an HTTP/2 DATA frame to [`FRAME_BYTES_MIN`] by adding an unused field to its last gRPC message. `last` is the
+/// position in the frame at which that message's gRPC prefix begins.
 ///
 /// # Panics
 /// If there is no complete prefix at `last`.

@@ -45,7 +45,8 @@ fn limits() -> ValidationLimits {
     }
 }
 
-/// Parses arbitrary bytes as a record batch. Almost no input gets past the CRC check.
+/// Fuzz target that parses arbitrary bytes as a record batch. Almost no input passes the CRC check, so this target
+/// mostly tests the checks up to that point.
 pub fn batch(data: &[u8]) {
     let _ = BatchHeader::parse(data);
     let _ = verify_crc(data);
@@ -58,8 +59,8 @@ pub fn batch(data: &[u8]) {
     }
 }
 
-/// Parses arbitrary bytes as a record batch after fixing magic byte, length and CRC, to reach the code behind these
-/// checks.
+/// Fuzz target that parses arbitrary bytes as a record batch, after correcting the magic byte, length and CRC. The
+/// correction lets the input reach the code that runs after these three checks.
 pub fn sealed_batch(data: &[u8]) {
     if data.len() < HEADER_BYTES {
         return;
@@ -166,10 +167,11 @@ pub fn messages(data: &[u8]) {
     }
 }
 
-/// Builds a batch from the bytes and reads it back: the records must be the same.
+/// Builds a batch with records derived from the fuzzer's bytes, and reads the batch back. The records read must equal
+/// those written.
 ///
-/// The first byte selects the codec. Each record then uses one byte of flags, one of key length, and two of value
-/// length.
+/// The first byte selects the codec. Each record then consumes one input byte for its flags, one for its key length,
+/// and two for its value length.
 pub fn round_trip(data: &[u8]) {
     let Some((codec, mut rest)) = data.split_first() else { return };
     let Some(codec) = Compression::from_id(codec % 5) else { return };
@@ -215,8 +217,8 @@ pub fn round_trip(data: &[u8]) {
     assert_eq!(count, expected.len());
 }
 
-/// Reads the batch to its end both as owned records and as borrowed views. Returns the number of records, or `None` if
-/// one is malformed.
+/// Reads all records of a batch in two ways, as owned records and as borrowed views, and checks that both agree.
+/// Returns the number of records, or `None` if a record is malformed.
 fn read_all(batch: &[u8]) -> Option<usize> {
     let iter = records(Bytes::copy_from_slice(batch), DECOMPRESSED_BYTES_MAX).ok()?;
     let most = iter.size_hint().1;

@@ -1,4 +1,4 @@
-//! Types for ids and positions, so that functions do not exchange plain integers.
+//! Distinct types for ids, offsets and indexes, so that these values are not passed around as plain integers.
 
 use std::fmt;
 use std::str::FromStr;
@@ -174,7 +174,7 @@ uuid_id! {
     ClusterId
 }
 
-/// Sequence number that tells a producer's transactions apart when its epoch is not bumped between them. The
+/// Sequence number that distinguishes a producer's transactions when the producer epoch is not bumped between them. The
 /// coordinator counts from 1 for each transactional id. On the wire, 0 means that the transaction has no number.
 pub type TransactionNumber = std::num::NonZeroU64;
 
@@ -238,7 +238,7 @@ impl Sequence {
     /// Sequence number in a batch without an idempotent producer.
     pub const NONE: Self = Self(-1);
 
-    /// Returns the sequence number after this many records. Wraps from `i32::MAX` to 0, as in Kafka.
+    /// Returns this sequence number advanced by `records`. Wraps from `i32::MAX` to 0, as in Kafka.
     ///
     /// Neither `records` nor `self` may be negative.
     #[must_use]

@@ -3,7 +3,7 @@
 //! The crate has the generated gRPC types ([`pb`]), typed ids ([`ids`]), and error codes with what a caller may do
 //! about them ([`error`]). It implements Kafka's record batch, format v2: header, CRC and validation ([`batch`]),
 //! records ([`record`]), codecs ([`compression`]), control batches ([`control`]), and the changes that a leader may
-//! make before it appends a batch ([`rewrite`]). It also has the smallest size of HTTP/2 frames ([`frames`]) and
+//! make before it appends a batch ([`rewrite`]). It also has the padding of small HTTP/2 frames ([`frames`]) and
 //! Kafka's key hash ([`murmur2`]).
 //!
 //! No input causes a panic, or an allocation above a documented limit: every received length is checked against the

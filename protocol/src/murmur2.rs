@@ -26,8 +26,8 @@ pub fn murmur2(key: &[u8]) -> u32 {
     hash ^ (hash >> 15)
 }
 
-/// Returns the partition of a key among `partitions`, as the default partitioner of Kafka's Java client: clears the
-/// hash's sign bit, then takes the remainder.
+/// Returns the partition for a key in a topic with `partitions` partitions. Like the default partitioner of Kafka's
+/// Java client, it clears the sign bit of the key's hash and takes the result modulo `partitions`.
 ///
 /// # Panics
 /// If `partitions` is not positive.

@@ -26,7 +26,8 @@ const BATCH_BYTES_MAX: usize = i32::MAX as usize;
 /// Maximum size of a record without its key, value and headers, in bytes: length, attributes, timestamp delta, offset
 /// delta, key length, value length (5 + 1 + 10 + 5 + 5 + 5).
 const RECORD_LEAD_BYTES_MAX: usize = 31;
-/// Minimum size of a record's header, in bytes: the lengths of key and value.
+/// Minimum encoded size of one record header (a key-value pair), in bytes: one byte each for the key length and the
+/// value length.
 const RECORD_HEADER_BYTES_MIN: usize = 2;
 /// Size in bytes of the buffer used to validate records while they are decompressed.
 const WALK_WINDOW_BYTES: usize = 32 * 1024;
@@ -99,7 +100,7 @@ pub struct RecordBatchBuilder {
     base_timestamp: i64,
     max_timestamp: i64,
     record_count: i32,
-    /// Space for the header, then the uncompressed records.
+    /// Bytes of the batch being built: space reserved for the batch header, followed by the uncompressed records.
     buffer: Vec<u8>,
 }
 
@@ -141,8 +142,8 @@ impl RecordBatchBuilder {
         self
     }
 
-    /// Sets the producer id, epoch and base sequence in place, unlike [`Self::producer`]. Useful when the sequence
-    /// number is known only after the records were added.
+    /// Sets the batch's producer id, epoch and base sequence. Unlike [`Self::producer`], this takes the builder by
+    /// reference. Useful when the sequence number is known only after the records were added.
     pub fn set_producer(&mut self, id: ProducerId, epoch: ProducerEpoch, base_sequence: Sequence) {
         self.producer_id = id;
         self.producer_epoch = epoch;
@@ -241,7 +242,7 @@ impl RecordBatchBuilder {
         Ok(())
     }
 
-    /// Returns the size of the batch without compression, in bytes. With compression it is usually smaller.
+    /// Returns the uncompressed size of the batch in bytes. The compressed batch is usually smaller.
     pub fn estimated_bytes(&self) -> usize {
         self.buffer.len()
     }
@@ -399,7 +400,8 @@ impl Source for Slice<'_> {
     }
 }
 
-/// Reader of decompressed records that buffers only a bounded window of the stream.
+/// Reader of a batch's records while they are decompressed. It holds only a fixed-size part (the window) of the
+/// decompressed stream in memory.
 struct Window<'a> {
     reader: &'a mut dyn Read,
     codec: Compression,
@@ -407,12 +409,13 @@ struct Window<'a> {
     window: Box<[u8]>,
     at: usize,
     len: usize,
-    /// Number of bytes that were read before the start of the window.
+    /// Number of decompressed bytes that precede the part of the stream that is currently buffered.
     before: usize,
 }
 
 impl Window<'_> {
-    /// Returns whether more bytes are available. Reads the next ones if all bytes in the window were used.
+    /// Refills the buffer from the decompressing stream if all buffered bytes were consumed. Returns whether more bytes
+    /// are available.
     fn fill(&mut self) -> Result<bool, SourceError> {
         if self.at < self.len {
             return Ok(true);
@@ -510,7 +513,8 @@ fn varint(source: &mut impl Source) -> Result<i32, SourceError> {
     }
 }
 
-/// Reads a length and skips that many bytes, which must end before `end`. Returns `None` for null.
+/// Reads a length-prefixed field that may be null, such as a record's key, and skips its bytes. Returns the position
+/// and length of the bytes, or `None` for null. The bytes must not extend past the position `end`.
 #[inline(always)]
 fn nullable(source: &mut impl Source, end: usize) -> Result<Option<Span>, SourceError> {
     let length = varint(source)?;
@@ -562,7 +566,8 @@ fn parts(source: &mut impl Source) -> Result<Parts, SourceError> {
     Ok(Parts { timestamp_delta, offset_delta, key, value, header_count, headers_at })
 }
 
-/// Checks every record of a produced batch against its header and the limits. Returns their maximum timestamp.
+/// Checks every record of a produced batch against the batch header and the validation limits. Returns the maximum
+/// timestamp of the records.
 pub(crate) fn walk(
     header: &BatchHeader,
     compression: Compression,
@@ -628,7 +633,8 @@ fn walk_source(
 /// Returns the records of one batch. Checks header and length, but not the CRC.
 ///
 /// `batch` must start with one whole batch; bytes after it are ignored. Compressed records are decompressed at once, to
-/// at most `max_decompressed` bytes. Control batches are returned like others; consumers skip them by their header.
+/// at most `max_decompressed` bytes. The records of a control batch are returned too. A consumer must check the batch
+/// header to skip them.
 pub fn records(batch: Bytes, max_decompressed: usize) -> Result<RecordIter, BatchError> {
     let header = BatchHeader::parse(&batch)?;
     if batch.len() < header.total_bytes() {
@@ -667,8 +673,8 @@ pub struct RecordView<'a> {
     pub value: Option<&'a [u8]>,
 }
 
-/// Positions of one record's parts within [`RecordIter::record_bytes`]. It is for readers that keep a whole batch, and
-/// read the record's parts later.
+/// Positions of one record's key, value and headers within [`RecordIter::record_bytes`]. Intended for readers that keep
+/// a whole batch in memory and access these parts later.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RecordLayout {
     /// Offset of the record in its partition.

@@ -26,8 +26,8 @@ fn limits() -> ValidationLimits {
     ValidationLimits { max_decompressed_bytes: 100_000, max_records: 50, ..ValidationLimits::new(MAX_BYTES, NOW) }
 }
 
-/// Returns a valid batch of three records with 24 bytes each: length 1, attributes 1, timestamp 1, offset 1, no key 1,
-/// value 1 + 17, headers 1.
+/// Returns a valid batch of three records. Each record takes 24 bytes: 17 for the value, and one each for the record
+/// length, attributes, timestamp delta, offset delta, key length (null key), value length and header count.
 fn good() -> Vec<u8> {
     let mut builder = RecordBatchBuilder::new(Compression::None);
     for _ in 0..3 {
@@ -50,7 +50,8 @@ fn patched(mut batch: Vec<u8>, at: usize, bytes: &[u8]) -> Vec<u8> {
     sealed(batch)
 }
 
-/// Returns a batch with the valid batch's header and other records. Its length and CRC are correct.
+/// Returns a batch that has the given record count, attributes and raw record bytes. The other header fields come from
+/// a valid batch. Length and CRC are correct.
 fn with_records(count: i32, attributes: i16, records: &[u8]) -> Vec<u8> {
     let mut batch = good();
     batch.truncate(HEADER_BYTES);

@@ -1,4 +1,5 @@
-//! Tests with a different implementation of record batches: each implementation reads the batches of the other one.
+//! Interoperability tests against an independent implementation of Kafka's record batches. Each of the two
+//! implementations must read the batches that the other writes.
 
 use bytes::{Bytes, BytesMut};
 use flowstone_protocol::batch::{BatchHeader, TimestampType, ValidationLimits, validate_produced, verify_crc};
@@ -15,8 +16,9 @@ use kafka_protocol::records as foreign;
 
 const NOW: i64 = 1_700_000_000_000;
 
-/// Key, value, headers and timestamp of a record. The timestamp is in milliseconds after the first record's. Header
-/// names differ, because the other implementation keeps only the last of equal ones.
+/// Key, value, headers and timestamp of a record. The timestamp is in milliseconds after the first record's timestamp.
+/// A record's header names are all distinct, because the third-party batch implementation in these tests keeps only the
+/// last header of each name.
 type Row = (Option<&'static [u8]>, Option<&'static [u8]>, &'static [(&'static str, Option<&'static [u8]>)], i64);
 
 const ROWS: &[Row] = &[
@@ -38,7 +40,7 @@ fn foreign_codec(codec: Compression) -> foreign::Compression {
     }
 }
 
-/// Properties of a batch that its header contains.
+/// Header fields that vary between the test batches: the producer, and the transactional and control flags.
 #[derive(Clone, Copy, Debug)]
 struct Shape {
     producer: Option<(i64, i16, i32)>,
@@ -249,7 +251,8 @@ fn lz4_with_linked_and_large_blocks_is_read() {
     }
 }
 
-/// Older Kafka clients cannot read linked blocks, or blocks above 64 KiB.
+/// The lz4 frames that Flowstone writes must have independent blocks of at most 64 KiB, because older Kafka clients
+/// cannot read other frames.
 #[test]
 fn lz4_frames_have_the_flags_kafka_requires() {
     let mut frame = Vec::new();
@@ -260,8 +263,8 @@ fn lz4_frames_have_the_flags_kafka_requires() {
     assert_eq!(block, 4 << 4, "64 KiB");
 }
 
-/// The highest zstd levels default to windows larger than RFC 8878 requires decoders to accept, so the encoder must cap
-/// the window.
+/// Data compressed at the highest zstd level must be readable. By default, the highest levels use larger windows than
+/// RFC 8878 requires decoders to accept, so the encoder must cap the window.
 #[test]
 fn zstd_of_the_highest_level_is_read() {
     let input: Vec<u8> = (0..9 << 20).map(|at: u32| (at >> 12) as u8).collect();

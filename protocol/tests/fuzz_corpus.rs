@@ -116,7 +116,8 @@ fn write_seeds() {
     }
 }
 
-/// Returns requests whose fields are set, at least one of each service except `Log`.
+/// Returns encoded gRPC requests with their fields filled in, as initial fuzzer inputs. There is at least one request
+/// for each service except `Log`.
 fn requests() -> [(&'static str, Vec<u8>); 7] {
     let topic_id = Bytes::from_static(b"0123456789abcdef");
     let owned = pb::TopicPartitions { topic_id: topic_id.clone(), partitions: vec![0, 2], topic: String::new() };

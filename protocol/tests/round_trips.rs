@@ -214,8 +214,8 @@ proptest! {
         prop_assert_eq!(header.max_timestamp, Timestamp::NONE);
     }
 
-    /// Tests that every changed bit of a control batch is detected: in the part that the CRC covers, and in the epoch
-    /// and offset, which it does not cover.
+    /// Tests that flipping any bit of a control batch is detected. This includes the bits of the epoch and the offset,
+    /// which the CRC does not cover.
     #[test]
     fn flipped_bit_in_control_batch_is_detected(
         at in any::<prop::sample::Index>(),

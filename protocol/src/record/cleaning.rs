@@ -16,11 +16,11 @@ use crate::varint::{varint_bytes, write_varint};
 /// Result of removing records from a batch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Cleaned {
-    /// All records stay, and the batch is unchanged.
+    /// No record was removed, and the batch is unchanged.
     Same,
-    /// The batch with the records that stay.
+    /// The batch lost some of its records, or its delete horizon changed. The variant holds the rewritten batch.
     Changed(Bytes),
-    /// No record stays.
+    /// All records of the batch were removed.
     Nothing,
 }
 
@@ -140,10 +140,11 @@ fn shifted(record: &[u8], shift: i64, into: &mut Vec<u8>) -> Result<(), SourceEr
     Ok(())
 }
 
-/// Creates an empty batch that covers `base_offset..next_offset`, a range whose records compaction has all removed.
+/// Creates an empty batch that covers `base_offset..next_offset`, a range from which compaction has removed all
+/// records.
 ///
 /// # Panics
-/// If the range is empty, or larger than a batch can have.
+/// If the range is empty, or has more offsets than one batch can span.
 pub fn empty_batch(base_offset: Offset, next_offset: Offset, epoch: LeaderEpoch) -> Bytes {
     let offsets = next_offset.get() - base_offset.get();
     assert!(offsets > 0, "invalid offset range for a batch: {base_offset} to {next_offset}");
