@@ -32,8 +32,8 @@ const BATCH_BYTES_MAX: usize = 64 << 20;
 /// Maximum size of the batch that one command appends, in bytes. It is far below the largest message between brokers. A
 /// larger batch would be in the leader's log, but could never be sent to other replicas.
 pub(crate) const COMMAND_BYTES_MAX: usize = 16 << 20;
-/// Size in bytes at which a state machine ends the batch of one command and continues a large change in the next
-/// command.
+/// Size in bytes at which a state machine stops adding records for one command. The rest of a larger change is left to
+/// the next command.
 pub const PIECE_BYTES: usize = 4 << 20;
 
 const _: () = assert!(PIECE_BYTES <= COMMAND_BYTES_MAX / 2 && COMMAND_BYTES_MAX <= BATCH_BYTES_MAX / 2);
@@ -51,7 +51,8 @@ pub trait LoggedRecord: Sized {
     fn from_log(key: Option<Bytes>, value: Option<Bytes>) -> Result<Self, prost::DecodeError>;
 }
 
-/// Protobuf messages are records without a key. Their topic is never compacted.
+/// Lets any protobuf message be a record in a coordinator's log. Such records have no key, so their topic is never
+/// compacted.
 impl<M: Message + Default> LoggedRecord for M {
     fn to_log(&self) -> (Option<Bytes>, Option<Bytes>) {
         (None, Some(self.encode_to_vec().into()))
@@ -156,7 +157,8 @@ impl<S> Published<S> {
 #[derive(Debug)]
 pub struct Coordinator<S: StateMachine> {
     committed: Published<S>,
-    /// State including appended entries that are not committed yet. Set only on the leader.
+    /// The leader's copy of the state, which also reflects appended entries that are not committed yet. `None` on other
+    /// replicas.
     live: Option<S>,
     /// Committed state that is being rebuilt from the log after the replica was reopened. It replaces the published
     /// state once it has caught up or contains a later forced recovery. Readers therefore see a rollback only after
@@ -173,8 +175,9 @@ impl<S: StateMachine> Coordinator<S> {
         (Self { committed: committed.clone(), live: None, replayed: None, broken: None }, committed)
     }
 
-    /// Returns a coordinator that publishes to an existing `view`, without rolling the view back. Used when a replica
-    /// is replaced while the process keeps running.
+    /// Returns a coordinator that publishes its committed state to an existing `view`. Readers of `view` do not fall
+    /// back to an older state while the log is replayed. Used when a replica is replaced while the process keeps
+    /// running.
     pub fn behind(view: &Published<S>) -> Self {
         Self { committed: view.clone(), live: None, replayed: None, broken: None }
     }
@@ -310,7 +313,8 @@ fn to_batch<R: LoggedRecord>(records: &[R], now: Timestamp) -> Result<Bytes, Err
     Ok(batch.build())
 }
 
-/// Returns a key that compares states of the same log: the newer state has the greater key.
+/// Returns a sort key for how recent a state is: its last forced recovery, then its last applied offset. Of two states
+/// of the same log, the newer one has the greater key.
 fn reach<S: StateMachine>(state: &S) -> (i64, Offset) {
     (state.recovery(), state.applied())
 }
@@ -344,7 +348,8 @@ mod tests {
 
     use super::*;
 
-    /// State machine that keeps the last value. A record with an epoch represents the recovery with that number.
+    /// State machine for tests that keeps only the value of the last record. A record with an epoch simulates the
+    /// forced recovery with that number.
     #[derive(Clone, Debug, Default)]
     struct Last {
         value: i32,

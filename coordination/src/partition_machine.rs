@@ -104,8 +104,8 @@ impl PartitionMachine {
 }
 
 impl PartitionMachine {
-    /// Returns the metadata's state machine for a replica that replaces another one. Readers of `view` continue to use
-    /// it.
+    /// Returns a new metadata state machine, for use after this broker's metadata replica was replaced. It publishes to
+    /// the existing `view`, so readers can keep their handle.
     pub fn metadata_again(view: &Published<MetadataTable>) -> Self {
         Self::Metadata(Box::new(Coordinator::behind(view)))
     }

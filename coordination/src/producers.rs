@@ -64,7 +64,8 @@ const EXPIRED_AT_ONCE_MAX: usize = 1_000;
 #[derive(Debug)]
 pub struct Producers {
     committed: Known,
-    /// State of producers with entries that are not committed yet, including these entries. Used only on the leader.
+    /// The leader's view of each producer that has uncommitted entries: the committed state with these entries applied.
+    /// Used only on the leader.
     overlay: HashMap<ProducerId, Producer>,
     /// For each producer, the Raft index of its last entry and when the leader first noticed that entry. The leader
     /// uses this to expire idle producers.
@@ -73,11 +74,12 @@ pub struct Producers {
     expiration: Duration,
 }
 
-/// Content of the last log start entry: the new log start, and the end of the records before it.
+/// Content of the last control entry that moved the log start: the new log start offset, and the offset after the last
+/// record below it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct LoggedStart {
     log_start: Offset,
-    /// Offset after the last record before the log start.
+    /// Offset that follows the last record below the log start offset.
     records_end: Offset,
 }
 
@@ -89,8 +91,8 @@ struct Known {
     idle: BTreeMap<RaftIndex, ProducerId>,
     transactions: Transactions,
     forgotten: Forgotten,
-    /// Content of the last log start entry. `None` if the log start never moved, or if the entry lacks the end of the
-    /// records.
+    /// Content of the last control entry that moved the log start. `None` if the log start never moved, or if that
+    /// entry does not say where the deleted records ended.
     logged_start: Option<LoggedStart>,
 }
 
@@ -134,9 +136,9 @@ impl Known {
         }
     }
 
-    /// Removes state about records below `log_start`. Also removes open transactions without remaining records, because
-    /// they must not hold back the last stable offset: their markers may be missing, if the log lost acknowledged
-    /// entries. If such a transaction continues, its next batch opens it again.
+    /// Forgets state about records below `log_start`, including open transactions whose records were all deleted. Such
+    /// a transaction must not hold back the last stable offset: its marker may never come if the log lost acknowledged
+    /// entries. If the transaction does continue, its next batch opens it again.
     fn trim(&mut self, log_start: Offset) {
         self.transactions.prune(log_start);
         let is_gone = |(_, id): &(Offset, ProducerId)| {
@@ -153,7 +155,8 @@ impl Known {
         }
     }
 
-    /// Stores the content of a log start entry, unless a higher log start is known.
+    /// Stores the content of a control entry that moves the log start. Does nothing unless the entry's log start is
+    /// higher than the stored one.
     fn record_log_start(&mut self, LogStart { offset: log_start, records_end }: LogStart) {
         if self.logged_start.is_none_or(|known| log_start > known.log_start) {
             self.logged_start = records_end.map(|records_end| LoggedStart { log_start, records_end });
@@ -374,7 +377,7 @@ impl Producers {
         }
     }
 
-    /// Returns the change of a producer's state that an entry contains; `None` if it contains none.
+    /// Returns how a log entry changes the state of its producer; `None` if the entry affects no producer.
     fn said(entry: &MachineEntry<'_>) -> Option<ProducerChange> {
         if let MachineBody::Records(batch) = entry.body
             && entry.header.attributes.is_control()
@@ -434,8 +437,8 @@ impl Producers {
         }
     }
 
-    /// Returns the producers that have been idle for too long, as the payload of a control batch. Only the leader calls
-    /// this.
+    /// Encodes the ids of the producers that have been idle for too long as the payload of a control batch. Returns
+    /// `None` if there are none. Only the leader calls this.
     pub fn expired(&mut self, now: Timestamp) -> Option<Bytes> {
         let (committed, overlay, expiration) = (&self.committed.producers, &self.overlay, self.expiration);
         self.idle.retain(|id, _| committed.contains_key(id));
@@ -471,7 +474,8 @@ impl Producers {
         self.committed.transactions.stable(high_watermark)
     }
 
-    /// Returns the offset after the last record below `log_start`, or `log_start` if that offset is not known.
+    /// Returns the offset that follows the last deleted record, that is, the last record below `log_start`. Returns
+    /// `log_start` if that offset is not known.
     pub fn records_end(&self, log_start: Offset) -> Offset {
         let told = self.committed.logged_start.filter(|logged_start| logged_start.log_start == log_start);
         told.map_or(log_start, |logged_start| logged_start.records_end.min(log_start))
@@ -513,7 +517,8 @@ impl Producers {
     }
 }
 
-/// Returns whether `a` comes after `b`. Sequence numbers wrap at 2^31, so the shorter distance decides.
+/// Returns whether sequence number `a` comes after `b`. Sequence numbers wrap at 2^31, so this is true if `a` is less
+/// than 2^30 steps ahead of `b`.
 fn ahead_of(a: Sequence, b: Sequence) -> bool {
     let distance = a.get().wrapping_sub(b.get()) & i32::MAX;
     distance != 0 && distance < 1 << 30

@@ -1,5 +1,6 @@
-//! Measures the processor time of one coordinator command on its shard's thread, and of assigning a group's partitions.
-//! A command is run, its records are encoded, and they are applied to the leader's state and to the committed state.
+//! Measures the processor time that a coordinator needs for one command, on its shard's thread, and the time for
+//! assigning a group's partitions. The time of a command includes encoding its records, and applying them to both the
+//! leader's state and the committed state.
 #![allow(missing_docs, reason = "criterion's macros make public items")]
 
 use std::hint::black_box;

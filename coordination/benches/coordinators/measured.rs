@@ -32,7 +32,7 @@ fn partition(number: i32) -> TopicPartition {
     TopicPartition { topic: TOPIC, partition: PartitionId::new(number) }
 }
 
-/// A leading coordinator whose records are committed at once.
+/// A coordinator that leads its partition. Its records count as committed as soon as they are appended.
 #[derive(Debug)]
 struct Leading {
     machine: PartitionMachine,
@@ -188,8 +188,8 @@ impl Transactions {
         view.with(|table| table.get(id).map(|it| read(it)))
     }
 
-    /// Runs a whole transaction in three commands: adds [`PARTITIONS`] partitions at once, commits, and reports that
-    /// the markers were written. Returns the size of the records in bytes.
+    /// Runs a whole transaction in three commands: adds all its partitions at once, commits, and reports that the
+    /// markers were written. Returns the size of the records in bytes.
     ///
     /// # Errors
     /// If the coordinator refuses a command.
@@ -223,7 +223,7 @@ impl Transactions {
     }
 }
 
-/// A group whose partitions are to be assigned.
+/// Benchmark input for the partition assignor: the topics and members of one consumer group.
 #[derive(Debug)]
 pub(crate) struct Sharing {
     topics: Vec<WantedTopic>,

@@ -47,7 +47,7 @@ impl ClusterConfig {
         &self.settings
     }
 
-    /// Returns the defaults for topics, by key without the prefix `topic.`.
+    /// Returns the cluster's default settings for topics. The keys lack the prefix `topic.`.
     pub fn topic_defaults(&self) -> &Arc<TopicOverrides> {
         &self.topic_defaults
     }
@@ -72,8 +72,8 @@ impl ClusterConfig {
         })
     }
 
-    /// Compares the section `[topic]` of a broker's own file with the cluster's configuration. Returns one message for
-    /// the operator for each setting that differs.
+    /// Compares the section `[topic]` of a broker's configuration file with the cluster's configuration. For each
+    /// setting that differs, returns a message for the operator.
     pub fn differences(&self, section: &TopicOverrides) -> Vec<String> {
         let differences = section.iter().filter_map(|(key, own)| {
             let inherited = self.topic_defaults.get(key).map(String::as_str);
@@ -100,7 +100,7 @@ fn keys() -> impl Iterator<Item = (String, &'static str)> {
 ///
 /// # Errors
 /// `INVALID_CONFIG` for an unknown key. The message names the most similar known key, or says that the key belongs in
-/// the brokers' own files. `broker_keys` are the keys of these files.
+/// the configuration file of each broker. `broker_keys` lists the keys that belong there.
 pub fn check_key(key: &str, broker_keys: &[&str]) -> Result<(), Error> {
     topic::check_length(key, "")?;
     if key == LOG_LEVEL || key == SECURITY_ACCESS || key.strip_prefix(TOPIC).is_some_and(|key| topic_key(key).is_some())

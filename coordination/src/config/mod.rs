@@ -1,4 +1,4 @@
-//! Settings of topics and of the whole cluster, and how people write their values.
+//! Settings of topics and of the whole cluster, and parsers for their values, such as `7d` or `1 GiB`.
 
 pub mod cluster;
 pub mod log_level;

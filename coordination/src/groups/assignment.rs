@@ -26,7 +26,8 @@ pub enum Assignor {
     RoundRobin,
     /// Gives all members the same number of partitions, as far as possible, and moves as few partitions as possible.
     Sticky,
-    /// Same as `Sticky`, under the name that Kafka's incremental protocol uses.
+    /// Balances partitions evenly and moves as few as possible, exactly like `Sticky`. Kafka's incremental rebalance
+    /// protocol uses this name.
     Cooperative,
 }
 
@@ -54,7 +55,7 @@ pub struct WantedTopic {
     pub id: TopicId,
     pub name: String,
     pub partitions: u32,
-    /// Racks of each partition's replicas. Empty if no member has a rack.
+    /// For each partition of the topic, the racks of its replicas. Empty if no member of the group has a rack.
     pub racks: Vec<Vec<String>>,
 }
 
@@ -77,7 +78,8 @@ pub fn assign(assignor: Assignor, topics: &[WantedTopic], members: &[Candidate])
     assign_counted(assignor, topics, members).0
 }
 
-/// Like [`assign`], and also returns the number of steps that the computation took.
+/// Computes the partitions that each member should own. Unlike [`assign`], also returns the number of steps that the
+/// computation took.
 fn assign_counted(
     assignor: Assignor,
     topics: &[WantedTopic],
@@ -163,7 +165,7 @@ fn round_robin(topics: &[WantedTopic], by_name: &[usize], subscribers: &[Vec<usi
 struct Balance<'a> {
     topics: &'a [WantedTopic],
     members: &'a [Candidate],
-    /// Position of each member in the order of sort keys.
+    /// For each member, its position when all members are sorted by instance id or member id. Used to break ties.
     rank: Vec<usize>,
     class_of: Vec<usize>,
     /// Rack of each class; empty if unknown.
@@ -286,8 +288,8 @@ impl<'a> Balance<'a> {
         !rack.is_empty() && racks.is_some_and(|racks| racks.iter().any(|known| known == rack))
     }
 
-    /// Finds the member with the fewest partitions among the topic's subscribers. Returns its number of partitions and
-    /// its index. Among equals, prefers a member whose rack has a replica of `partition`.
+    /// Finds the member with the fewest partitions among the topic's subscribers. Returns that member's number of
+    /// partitions and its index. In a tie, prefers a member whose rack has a replica of `partition`.
     fn least(&mut self, topic: usize, partition: Option<u32>) -> Option<(usize, usize)> {
         self.steps += self.takers[topic].len() as u64;
         let best = self.takers[topic].iter().filter_map(|class| {
@@ -298,8 +300,8 @@ impl<'a> Balance<'a> {
         best.min().map(|(load, _, rank)| (load, self.by_rank[rank]))
     }
 
-    /// Moves partitions from the members with the most partitions to other subscribers of the topic that have at least
-    /// two fewer. No member loses more than its surplus.
+    /// Balances the assignment. Repeatedly moves a partition from the most loaded member to a member that subscribes to
+    /// the partition's topic and has at least two partitions fewer. No member loses more than its surplus.
     fn even_out(&mut self) {
         loop {
             let loads = (0..self.members.len()).filter(|member| self.load[*member] > 1);
@@ -346,8 +348,8 @@ impl<'a> Balance<'a> {
         true
     }
 
-    /// Returns the index of the partition of `topic` that should move between the two members. Prefers a partition with
-    /// a replica in the rack of `to` and none in the rack of `from`.
+    /// Chooses which partition of `topic` to move from member `from` to member `to`, and returns its index in the list
+    /// of `from`. Prefers a partition with a replica in the rack of `to` and none in the rack of `from`.
     fn worth_moving(&mut self, from: usize, topic: usize, to: usize) -> usize {
         let partitions = &self.owned[from][&topic];
         let last = partitions.len() - 1;

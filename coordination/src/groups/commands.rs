@@ -47,7 +47,7 @@ pub enum GroupCommand {
     JoinPolling(Join),
     /// Reports the partitions that a member owns, or changes its subscription.
     Report(Report),
-    /// Ends a membership. With `keep_place`, a static member keeps its partitions until it returns.
+    /// Removes a member from its group. With `keep_place`, a static member keeps its partitions until it rejoins.
     Leave { group: Arc<str>, member: Arc<str>, keep_place: bool },
     /// Removes a member that sent nothing for too long, or did not give up a partition in time.
     Remove { group: Arc<str>, member: Arc<str> },
@@ -60,20 +60,23 @@ pub enum GroupCommand {
     /// Commits offsets of a Kafka client. Outside of a transaction, a negative offset removes the committed one.
     KafkaCommit {
         commit: Commit,
-        /// Whether to accept a commit without a member id even if the group has members. The broker sets this after
-        /// [`ClassicGroup::admit_commit`](super::classic::ClassicGroup::admit_commit), and for transactions.
+        /// Whether to accept a commit without a member id even if the group has members. The broker sets this for
+        /// transactional commits, and for commits that
+        /// [`ClassicGroup::admit_commit`](super::classic::ClassicGroup::admit_commit) has already accepted.
         is_admitted: bool,
     },
     /// Removes the committed and pending offsets of partitions, even if the group has members.
     DeleteOffsets { group: Arc<str>, partitions: Vec<TopicPartition> },
-    /// Ends a producer's transaction: commits or discards its pending offsets. A repeated command gets the same reply.
+    /// Ends a producer's transaction: commits or discards the consumer offsets that are pending in the transaction. A
+    /// repeated command gets the same reply.
     EndPending {
         producer: ProducerId,
         /// Epoch of the producer's next transaction. Pending offsets with a lower epoch are committed or discarded.
         /// Offsets with a lower epoch that arrive later are refused.
         epoch: ProducerEpoch,
-        /// Transaction number, set if the producer keeps its epoch (protocol version 1). The command then covers
-        /// offsets of `epoch` itself too, up to this transaction number.
+        /// Number of the transaction to end. Set only under transaction protocol version 1, where the producer keeps
+        /// its epoch. Pending offsets of the producer's current `epoch` are then ended too, up to this transaction
+        /// number.
         number: Option<TransactionNumber>,
         commit: bool,
     },
@@ -83,9 +86,9 @@ pub enum GroupCommand {
     Delete { group: Arc<str> },
     /// Removes the committed offsets of deleted topics.
     ForgetTopics(Vec<TopicId>),
-    /// Removes expired offsets, groups and ended transactions, writing about `records_max` records at most. A group
-    /// with members loses only the offsets of its topics in `unread`. `by` is the time of the caller's check: data that
-    /// expires later is kept, in case the clock has jumped forward since.
+    /// Removes expired offsets, groups and records of ended transactions, writing at most about `records_max` records.
+    /// A group with members loses offsets only in the topics that `unread` lists for it. Only data that had expired at
+    /// `by`, the time of the caller's check, is removed, because the clock may have jumped forward since.
     Expire { records_max: usize, unread: Arc<ExpiredTopics>, by: Timestamp },
 }
 
@@ -105,7 +108,8 @@ pub struct Join {
     pub subscription: Subscription,
     /// Assignor that the member requests; empty for any.
     pub assignor: String,
-    /// Session timeout, already within this broker's limits. The same holds for `rebalance_timeout_ms`.
+    /// Session timeout of the member. It and `rebalance_timeout_ms` have already been checked against this broker's
+    /// limits.
     pub session_timeout_ms: i32,
     pub rebalance_timeout_ms: i32,
     /// Partitions that the member still owns.
@@ -318,7 +322,8 @@ fn begin(mut draft: Draft<'_>, wanted: Join, polls: bool) -> Result<Decided, Err
     Ok((draft.into_records(), reply))
 }
 
-/// Replaces the static member `place` with a new member, which has the same instance id and inherits its partitions.
+/// Replaces a static member, whose member id is `place`, with a new member that has the same instance id. The new
+/// member inherits the partitions.
 fn take_over(mut draft: Draft<'_>, place: &Arc<str>, wanted: Join, polls: bool) -> Result<Decided, Error> {
     let Some(before) = draft.member(place).cloned() else { return begin(draft, wanted, polls) };
     draft.put(place, None);
@@ -370,8 +375,8 @@ fn newcomer(wanted: Join, epoch: i32, polls: bool) -> (Arc<str>, Member) {
     (wanted.member, member)
 }
 
-/// Handles a join by an existing member that has reconnected or restarted. `known` is its stored state, and `polls` is
-/// whether it polls for its assignment.
+/// Handles a join by an existing member that has reconnected or restarted. `known` is the member's stored state.
+/// `polls` is true if the member gets its assignment by polling with heartbeats.
 fn go_on(table: &GroupTable, wanted: &Join, known: &Member, polls: bool, now: Timestamp) -> Result<Decided, Error> {
     let Some(group) = table.group(&wanted.group) else { return Err(unknown_member(&wanted.group)) };
     if known.instance != wanted.instance {
@@ -486,8 +491,8 @@ fn leave(
     Ok((draft.into_records(), GroupReply::Done))
 }
 
-/// Sets the members' targets. Does nothing if the group has changed since they were computed: the caller then computes
-/// them again.
+/// Stores the partitions that each member should own. Does nothing if the group has changed since this assignment was
+/// computed; the caller then computes it again.
 fn install(table: &GroupTable, install: Install, now: Timestamp) -> Decided {
     let nothing = (Vec::new(), GroupReply::Done);
     let is_current = |group: &&Group| group.epoch == install.epoch && group.classic.is_none();

@@ -21,9 +21,9 @@ pub struct MemberLiveness {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
     Stays,
-    /// Removed: the member sent nothing for its session timeout.
+    /// The member must be removed, because it sent nothing during its session timeout.
     IsSilent,
-    /// Removed: the member kept a partition for longer than its rebalance timeout after it was asked to give it up.
+    /// The member must be removed, because it did not give up a revoked partition within its rebalance timeout.
     Keeps,
 }
 

@@ -123,8 +123,8 @@ pub fn wanted_topic(topic: &Topic, has_racks: bool, table: &MetadataTable) -> Wa
     }
 }
 
-/// Returns whether a change of these topics affects the group's targets: a member subscribes to a changed topic, or has
-/// a deleted one in its target.
+/// Returns whether changes to topics can affect the group's target assignment. That is the case if a member subscribes
+/// to a topic in `changed`, or should own a partition of a topic in `deleted`.
 pub fn concerns(group: &Group, changed: &[Arc<Topic>], deleted: &HashSet<TopicId>, patterns: &mut Patterns) -> bool {
     group.members.values().any(|member| {
         let is_gone = member.target.iter().any(|tp| deleted.contains(&tp.topic));

@@ -168,8 +168,8 @@ pub(super) fn show_pending(
     record(Key::PendingOffset(key), value)
 }
 
-/// Returns the record with the end of a producer's last transaction in this partition of `__consumer_offsets`; `None`
-/// removes it.
+/// Builds the `__consumer_offsets` record that stores when, and with which epoch, a producer's last transaction ended.
+/// If `ended` is `None`, builds a tombstone.
 pub(super) fn show_ended(producer: ProducerId, ended: Option<(TransactionEnd, Timestamp)>) -> GroupLogRecord {
     let value = ended.map(|(TransactionEnd { epoch, number }, at)| {
         Value::Ended(EndedTransaction {

@@ -62,24 +62,25 @@ pub struct Member {
     pub assignor: String,
     pub session_timeout_ms: i32,
     pub rebalance_timeout_ms: i32,
-    /// Grows whenever the member is given a partition. A message with an older epoch was sent before the member
-    /// received that partition.
+    /// The member epoch. It grows whenever the member is given a partition, so a message with an older epoch was sent
+    /// before the member received that partition.
     pub epoch: i32,
     pub previous_epoch: i32,
-    /// Partitions that the member is to own once their current owners have given them up. Sorted, like `owned` and
-    /// `revoking`.
+    /// Partitions that the member is to own once their current owners have given them up. The list is sorted, and so
+    /// are `owned` and `revoking`.
     pub target: Vec<TopicPartition>,
     /// Partitions that the member was given and is not asked to give up.
     pub owned: Vec<TopicPartition>,
     /// Partitions that the member was asked to give up and still holds.
     pub revoking: Vec<TopicPartition>,
-    /// Member epoch at which a polling member was given each of its partitions; `None` for other members. A polling
-    /// member learns its new epoch only with its next heartbeat, and commits under the old one until then.
+    /// For a member that polls for its assignment with heartbeats: the member epoch at which it was given each of its
+    /// partitions. `None` for other members. A polling member learns its new epoch only with its next heartbeat, and
+    /// commits under the old epoch until then.
     pub given_at: Option<BTreeMap<TopicPartition, i32>>,
     /// Whether this static member has left temporarily, keeping its partitions until it rejoins.
     pub away: bool,
-    /// Metadata that a member of a classic group sent for the group's protocol. Only the members know its format. Empty
-    /// in other groups, like `assignment`.
+    /// Metadata that a member of a classic group sent for the group's protocol. Only the members know its format. This
+    /// field and `assignment` are empty unless the group is classic.
     pub metadata: Bytes,
     /// What the leader of a classic group assigned to the member.
     pub assignment: Bytes,
@@ -126,7 +127,8 @@ impl Member {
         self.given_at.is_some()
     }
 
-    /// Returns whether the member may send requests about offsets under this epoch.
+    /// Returns whether the member may use the member epoch `epoch` in requests about offsets. The current epoch is
+    /// always valid. A member that polls for its assignment may also use an earlier one.
     pub fn may_use(&self, epoch: i32) -> bool {
         epoch == self.epoch || (self.polls() && (1..self.epoch).contains(&epoch))
     }
@@ -149,8 +151,8 @@ impl Member {
         self.revoking.is_empty() && self.owned == self.target
     }
 
-    /// Returns the total size of the member's strings ("words"), such as its client id and topic names, in bytes. Every
-    /// log record of the member repeats them.
+    /// Returns the total size in bytes of the member's strings, such as its client id and topic names. Every log record
+    /// of the member repeats these strings.
     pub fn word_bytes(&self) -> usize {
         let words = [&self.instance, &self.client_id, &self.host, &self.rack, &self.pattern, &self.assignor];
         let principals = self.identity.iter().flat_map(|identity| &identity.principals);
@@ -180,7 +182,8 @@ pub struct PendingOffset {
     pub number: Option<TransactionNumber>,
 }
 
-/// Epoch and number of a transaction's marker. Later markers of a producer compare greater.
+/// Producer epoch and transaction number of the marker that ended a transaction. Of two markers of one producer, the
+/// later one compares greater.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct TransactionEnd {
     /// Epoch of the producer's next transaction.
@@ -190,7 +193,7 @@ pub struct TransactionEnd {
 }
 
 impl TransactionEnd {
-    /// Returns whether the transaction with this epoch and number ends with this marker or before it.
+    /// Returns whether the transaction with this epoch and number was ended by this marker or by an earlier one.
     pub fn covers(self, epoch: ProducerEpoch, number: Option<TransactionNumber>) -> bool {
         epoch < self.epoch || (epoch == self.epoch && number.is_some() && number <= self.number)
     }
@@ -200,7 +203,7 @@ impl TransactionEnd {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Generation {
     pub id: i32,
-    /// Purpose of the group, such as `consumer` or `connect`. All members have the same.
+    /// Kafka's protocol type of the group, such as `consumer` or `connect`. All members use the same type.
     pub protocol_type: String,
     /// Protocol that the members use among themselves, such as the name of an assignor; empty without members.
     pub protocol: String,
@@ -213,11 +216,11 @@ pub struct Generation {
 pub struct Group {
     /// Grows whenever the members or their subscriptions change.
     pub epoch: i32,
-    /// Group epoch for which the members' targets were computed.
+    /// Group epoch for which the members' target assignments were last computed.
     pub assigned_epoch: i32,
     pub assignor: String,
-    /// Set if the group is classic, `None` if Flowstone assigns the partitions. Only a group without members changes
-    /// its kind.
+    /// Last finished generation if the group uses Kafka's classic protocol; `None` if the broker assigns the
+    /// partitions. A group can switch between the two only while it has no members.
     pub classic: Option<Generation>,
     /// When the last member left; `None` while the group has members.
     pub empty_since: Option<Timestamp>,
@@ -237,7 +240,7 @@ pub struct Group {
     instances: HashMap<String, Arc<str>>,
     /// Number of transactions in which an offset of the partition is pending.
     pending_counts: HashMap<TopicPartition, usize>,
-    /// Total size of all members' strings ("words"), such as client ids and topic names, in bytes.
+    /// Total size in bytes of all members' strings, such as client ids and topic names.
     word_bytes: usize,
 }
 
@@ -271,8 +274,8 @@ impl Group {
         self.targets.get(&tp)
     }
 
-    /// Returns the number that grows whenever the members get new assignments: the generation of a classic group, and
-    /// the group epoch of others.
+    /// Returns the epoch to show for the group: the generation id of a classic group, or the group epoch of any other
+    /// group. It grows whenever the members get new assignments.
     pub fn shown_epoch(&self) -> i32 {
         self.classic.as_ref().map_or(self.epoch, |generation| generation.id)
     }
@@ -287,14 +290,15 @@ impl Group {
         self.classic.is_some() && !self.members.is_empty()
     }
 
-    /// Returns whether the group has members and their targets are up to date. Always `false` for classic groups,
-    /// because only their members know who reads what.
+    /// Returns whether the group has members and their target assignments are up to date. Always `false` for classic
+    /// groups, because the coordinator does not compute their assignments.
     pub fn is_assigned(&self) -> bool {
         !self.members.is_empty() && self.classic.is_none() && self.assigned_epoch == self.epoch
     }
 
-    /// Returns whether the group has members, but none that owns the partition or should own it. In that case, no
-    /// member subscribes to the topic any more. Returns `false` while the members' targets are being computed.
+    /// Returns whether the group has members, but none of them owns the partition or should own it. That means that no
+    /// member subscribes to the topic any more. Returns `false` while the members' target assignments are being
+    /// computed.
     pub fn is_unread(&self, tp: TopicPartition) -> bool {
         self.is_assigned() && self.target(tp).is_none() && self.holder(tp).is_none()
     }
@@ -326,7 +330,7 @@ impl Group {
         all.into_iter().flatten().map(|(producer, _)| *producer)
     }
 
-    /// Returns the total size of all members' strings ("words"), such as client ids and topic names, in bytes.
+    /// Returns the total size in bytes of all members' strings, such as client ids and topic names.
     pub fn word_bytes(&self) -> usize {
         self.word_bytes
     }
@@ -367,14 +371,15 @@ impl Group {
 pub struct GroupTable {
     rules: Arc<GroupRules>,
     groups: HashMap<Arc<str>, Arc<Group>>,
-    /// End of each producer's last transaction in this partition, and its time.
+    /// For each producer, the marker that ended its last transaction in this partition of `__consumer_offsets`, and
+    /// when that happened.
     ended: HashMap<ProducerId, (TransactionEnd, Timestamp)>,
     /// Offset of the last applied record.
     applied: Option<Offset>,
 
     // Derived from the fields above:
-    /// Index from the offset of each group's or member's latest record to (group name, member id). The member id is
-    /// `None` for a group record.
+    /// Maps the offset of the latest log record of each group and each member to (group name, member id). The member id
+    /// is `None` for the record of a group itself.
     changed: BTreeMap<Offset, (Arc<str>, Option<Arc<str>>)>,
     /// For each producer, the consumer groups in which it has pending offsets.
     in_transactions: HashMap<ProducerId, Vec<Arc<str>>>,
@@ -436,14 +441,14 @@ impl GroupTable {
         self.in_transactions.get(&producer).map_or(&[], Vec::as_slice)
     }
 
-    /// Returns the groups and members that changed after the offset `since`, without removed ones. The second value is
-    /// `None` for a change of the group itself.
+    /// Returns the groups and members that changed after the offset `since`, as (group name, member id). The member id
+    /// is `None` for a change of the group itself. Removed groups and members are left out.
     pub fn changed_since(&self, since: Offset) -> impl Iterator<Item = (&Arc<str>, Option<&Arc<str>>)> {
         self.changed.range(since.next()..).map(|(_, (group, member))| (group, member.as_ref()))
     }
 
-    /// Returns the group, and creates it if it does not exist. In a compacted log, the last record of a group may come
-    /// after the records of its members and offsets.
+    /// Returns the group, and creates it if it does not exist. Creating it is necessary when a compacted log is
+    /// replayed, because the group's own record may come after the records of its members and offsets.
     fn group_mut(&mut self, name: &str) -> &mut Group {
         if !self.groups.contains_key(name) {
             self.groups.insert(name.into(), Arc::new(Group::new("", Timestamp::new(-1))));

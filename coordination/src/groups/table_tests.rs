@@ -39,7 +39,7 @@ struct World {
     /// Monotonic time. It advances together with `now`.
     clock: Instant,
     unread: UnreadTopics,
-    /// Number of records of the last command.
+    /// Number of log records that the last command wrote.
     records: usize,
 }
 
@@ -738,8 +738,8 @@ fn unknown_record_kind_is_refused() {
     assert!(world.table.restore(b"no checkpoint").is_err());
 }
 
-/// A member's own view: it processes the partitions that it was last assigned. Its streams may be slow, break and be
-/// replaced.
+/// A simulated group member. It processes the partitions in the last assignment that it has applied. Its stream to the
+/// coordinator may be slow, break and be replaced.
 #[derive(Clone, Debug, Default)]
 struct Believer {
     epoch: i32,
@@ -747,7 +747,7 @@ struct Believer {
     owned: BTreeSet<TopicPartition>,
     /// Assignment that was sent to the member and is not applied yet.
     told: Option<(i32, BTreeSet<TopicPartition>)>,
-    /// Report that was sent and is not received yet: epoch and owned partitions.
+    /// The member's report that is on its way to the coordinator: member epoch and owned partitions.
     said: Option<(i32, BTreeSet<TopicPartition>)>,
     instance: String,
 }
@@ -1046,8 +1046,8 @@ fn end_of_transaction_keeps_newer_commit() {
     }
 }
 
-/// Repeats a command while there is more to do. Returns the number of commands, and the size of the largest change in
-/// bytes.
+/// Repeats a command as long as the reply is `More`. Returns the number of runs, and the most bytes that one run wrote
+/// to the log.
 fn in_pieces(world: &mut World, command: &GroupCommand) -> (usize, usize) {
     let (mut steps, mut bytes_max) = (0, 0);
     loop {

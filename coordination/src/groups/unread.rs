@@ -12,7 +12,7 @@ use flowstone_protocol::TopicId;
 
 use super::state::{Group, Member};
 
-/// Topics that no member of a group has read for the whole retention of offsets, by group.
+/// For each group, the topics that no member has read for so long that their committed offsets may expire.
 pub type ExpiredTopics = HashMap<Arc<str>, HashSet<TopicId>>;
 
 /// For each group, the topics with committed offsets that no member reads, and since when.
@@ -29,15 +29,16 @@ impl UnreadTopics {
         }
     }
 
-    /// Updates the unread topics of a group. Adds no topic while the group has no members or their targets are being
-    /// computed.
+    /// Updates the set of topics for which a group has committed offsets but which no member reads. Adds no topic while
+    /// the group has no members, or while its target assignment is being computed.
     pub fn update(&mut self, name: &Arc<str>, group: &Group, now: Instant) {
         let read: HashSet<TopicId> = group.members.values().flat_map(|member| topics_of(member)).collect();
         self.set(name, group, &read, group.is_assigned(), now);
     }
 
-    /// Updates the unread topics of a classic group with members. `read` has the topics to which they subscribe. It is
-    /// `None` if their subscriptions cannot be decoded: then every topic counts as read.
+    /// Updates the set of topics that no member of a classic group reads. The group must have members. `read` has the
+    /// topics to which the members subscribe. If it is `None`, the subscriptions could not be decoded, and every topic
+    /// counts as read.
     pub fn update_classic(&mut self, name: &Arc<str>, group: &Group, read: Option<&HashSet<TopicId>>, now: Instant) {
         match read {
             Some(read) => self.set(name, group, read, true, now),
@@ -45,7 +46,8 @@ impl UnreadTopics {
         }
     }
 
-    /// Removes the topics in `read` from the group's unread topics. Adds all others if `read` is complete.
+    /// Removes the topics in `read` from the group's unread topics. If `is_complete` is set, also marks every other
+    /// topic with a committed offset as unread.
     fn set(&mut self, name: &Arc<str>, group: &Group, read: &HashSet<TopicId>, is_complete: bool, now: Instant) {
         let committed: HashSet<TopicId> = group.offsets.keys().map(|tp| tp.topic).collect();
         let unread = self.0.entry(Arc::clone(name)).or_default();

@@ -56,7 +56,8 @@ pub struct Plan {
     pub moves: Vec<PlannedMove>,
     /// Partitions whose leader is not the preferred one, each with its preferred leader.
     pub transfers: Vec<(TopicPartition, BrokerId)>,
-    /// Whether the plan is incomplete, because `moves_max` was reached.
+    /// Whether more moves are needed than the plan contains, because the planner stopped at the caller's limit
+    /// `moves_max`.
     pub more: bool,
 }
 
@@ -138,7 +139,8 @@ impl BalanceState {
         counts
     }
 
-    /// Returns how many of `brokers` are in the same rack as a broker earlier in the list.
+    /// Returns how many of `brokers` share their rack with a broker earlier in the list. The result is 0 if all are in
+    /// different racks.
     fn crowding(&self, brokers: &[BrokerId]) -> usize {
         let racks: HashSet<Option<usize>> = brokers.iter().map(|broker| self.placement.rack(*broker)).collect();
         brokers.len() - racks.len()

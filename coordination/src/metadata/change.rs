@@ -32,12 +32,12 @@ pub struct Leader {
 }
 
 impl Leader {
-    /// Stands for "no leader". `Option` would cost 8 more bytes per partition.
+    /// Placeholder that means "no leader". An `Option` would cost 8 more bytes per partition.
     const NONE: Self = Self { broker: BrokerId::new(-1), epoch: LeaderEpoch::NONE };
 }
 
-/// Outcome of recovering a partition that lost its majority: `replica` took over the log of the survivor `from`, in the
-/// same data directory, and became the only voter.
+/// Outcome of recovering a partition that lost its majority. The new replica `replica` took over the log of the
+/// surviving replica `from`, in the same data directory, and became the only voter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Recovered {
     pub replica: ReplicaId,
@@ -49,7 +49,8 @@ pub struct Recovered {
 pub enum Founders {
     /// The initial voters are the partition's current target replicas.
     Replicas,
-    /// The initial voters are the replicas with these ids, sorted. Empty once all of them have left the group.
+    /// The initial voters are listed here by replica id, in sorted order. The list is empty once all of them have left
+    /// the Raft group.
     These(Vec<ReplicaId>),
 }
 
@@ -181,8 +182,9 @@ impl PartitionEntry {
         !self.leaving().is_empty()
     }
 
-    /// Returns the controller's best guess at the Raft group's voters: the replicas that remain from before the
-    /// reassignment, since new ones are promoted last. If there are none, returns the target replicas.
+    /// Returns the controller's best guess at the Raft group's voters. During a reassignment, these are the old
+    /// replicas that are still members, because new replicas start as learners. If there are no such replicas, returns
+    /// the target replicas.
     pub fn voters(&self) -> Vec<ReplicaLocation> {
         let old: Vec<ReplicaLocation> =
             self.before().iter().filter_map(|replica| self.place(*replica).copied()).collect();
@@ -282,8 +284,8 @@ impl Assignment {
         Ok(next.normal())
     }
 
-    /// Applies the leader's progress report on a reassignment: whether old replicas may now be removed, and which have
-    /// been. Returns the new assignment, or `None` if nothing changes.
+    /// Applies a leader's progress report on a reassignment. The report says whether old replicas may now be removed
+    /// (`may_remove`), and which ones are already `removed`. Returns the new assignment, or `None` if nothing changes.
     pub fn progressed(entry: &PartitionEntry, may_remove: bool, removed: &[ReplicaId]) -> Option<Self> {
         if !entry.is_changing() {
             return None;
@@ -300,8 +302,8 @@ impl Assignment {
 
     /// Returns the assignment in which the new replica `fresh` replaces `lost`, a replica that has lost data.
     ///
-    /// If `lost` was a voter, removals are allowed immediately, so that it leaves before `fresh` is promoted. A lost
-    /// learner does not affect the majority, so the current reassignment continues as before.
+    /// If `lost` was a voter, the leader may remove it immediately, before `fresh` is promoted. A lost learner does not
+    /// affect the majority, so the current reassignment continues as before.
     #[must_use]
     pub fn replaced(entry: &PartitionEntry, lost: ReplicaLocation, fresh: ReplicaLocation) -> Self {
         let was_joining = entry.joining().any(|place| *place == lost);
@@ -330,8 +332,8 @@ impl Assignment {
         }
     }
 
-    /// Returns the partition's current assignment as the basis for a reassignment. It lists the initial voters by id,
-    /// so that they stay the same when `replicas` changes.
+    /// Returns a copy of the partition's assignment, from which a reassignment is built. The copy lists the initial
+    /// voters by id, so that changing `replicas` does not change them.
     fn of_changed(entry: &PartitionEntry) -> Self {
         let mut assignment = entry.assignment();
         assignment.founders = Founders::These(entry.founders());

@@ -94,14 +94,14 @@ pub struct Registration {
     pub version: String,
     /// Number that the broker draws at random at each start.
     pub incarnation: u64,
-    /// Incarnation of the earlier registration that this one may replace; `None` if there was none. The controller has
-    /// checked that the earlier process no longer runs at its address.
+    /// Incarnation (random process id) of the broker's earlier registration, which this registration may replace;
+    /// `None` if there was none. The controller has checked that the earlier process no longer runs at its address.
     pub replaces: Option<u64>,
     /// The newest feature level that the broker's release knows.
     pub feature_level: i32,
     /// Listeners that the broker advertises to Kafka clients.
     pub kafka_listeners: Vec<KafkaListener>,
-    /// Seed for the id of the broker's metadata replica, if it has none yet.
+    /// Random seed from which an id for the broker's metadata replica is generated, if the broker has no such id yet.
     pub seed: u64,
 }
 
@@ -185,10 +185,11 @@ pub struct MoveProgress {
     pub may_remove: bool,
     /// Replicas that have left the Raft group for good.
     pub removed: Vec<ReplicaId>,
-    /// Target replicas of the change that the leader is working on. `may_remove` is ignored if the metadata has another
-    /// target.
+    /// Target replicas of the reassignment that the leader is working on. If the metadata has a different target, the
+    /// report's field `may_remove` is ignored.
     pub wanted: Vec<ReplicaId>,
-    /// Seed for a new observer id, needed when a voter of the metadata partition leaves.
+    /// Random seed for a new replica id. A broker needs one when it stops being a voter of the metadata partition,
+    /// because it continues as an observer (a non-voting replica).
     pub seed: u64,
 }
 
@@ -205,8 +206,8 @@ pub struct Leadership {
 pub struct RecoverPartition {
     pub tp: TopicPartition,
     pub survivor: ReplicaId,
-    /// New replica id of the surviving replica, if it already uses one (metadata partition only); `None` to generate an
-    /// id.
+    /// New id under which the surviving replica continues; `None` to generate one. Set only for the metadata partition,
+    /// whose surviving replica already runs under its new id.
     pub survives_as: Option<ReplicaId>,
     /// Replicas that can never vote again although their brokers are alive, because they lost data.
     pub known_lost: Vec<ReplicaId>,
@@ -223,9 +224,9 @@ pub enum MetadataReply {
     Done,
     /// The broker is registered.
     Registered {
-        /// The broker's replica of the metadata.
+        /// Id of the broker's replica of the metadata partition.
         metadata_replica: ReplicaId,
-        /// Whether that replica is one of the metadata partition's initial voters.
+        /// Whether the broker's metadata replica is one of the initial voters of the metadata partition.
         is_founder: bool,
     },
     /// The cluster's configuration after the change, or as it would be with `validate_only`.
@@ -237,7 +238,8 @@ pub enum MetadataReply {
     /// Moves that were started or planned.
     Moves {
         moves: Vec<PlannedMove>,
-        /// Whether there are more partitions than one command covers. Repeat a `ReplaceBroker` command in this case.
+        /// Whether partitions remain because one command can cover only a limited number. If so, a `ReplaceBroker`
+        /// command must be repeated.
         more: bool,
     },
     /// Replicas that the recovery discarded, including the survivor under its old id.

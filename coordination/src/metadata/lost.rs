@@ -38,19 +38,20 @@ pub struct LogEnd {
 /// Kind of data loss that a broker reports for one of its replicas.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReportedLoss {
-    /// Unflushed entries may be lost (`flowstone.flush = relaxed`). The replica cannot vote, but the partition may be
-    /// recovered from its log.
+    /// The replica may have lost entries that it had not flushed yet (`flowstone.flush = relaxed`). The replica cannot
+    /// vote, but the partition may be recovered from its log.
     LostMemory(LogEnd),
     /// Entries or votes that the replica had confirmed as stored are gone or unreadable.
     Lost,
-    /// The replica is empty and is waiting to copy the log from other replicas. Its broker must repeat this in every
-    /// heartbeat, or the controller forgets it.
+    /// The replica is empty and is waiting to copy the log from other replicas. Its broker must repeat this report in
+    /// every heartbeat, or the controller forgets the report.
     Nothing,
 }
 
 impl ReportedLoss {
     /// Classifies a replica's data loss. `lost_memory` means that only unflushed entries were lost, and `end` is the
-    /// last remaining entry. Returns `Nothing` if `lost_memory` is set and the log is empty.
+    /// last remaining entry. Returns the variant `Nothing` (an empty replica) if `lost_memory` is set and the log is
+    /// empty.
     pub fn of(lost_memory: bool, end: LogEnd) -> Self {
         match lost_memory {
             true if end.index == RaftIndex::new(0) => Self::Nothing,
@@ -95,9 +96,9 @@ impl LostReplicas {
         told.map(|(replica, _)| *replica).collect()
     }
 
-    /// Returns the commands to run now to replace lost replicas or recover their partitions. Forgets replicas that are
-    /// no longer members. `patience` (one session timeout) is how long to wait for other restarted brokers to report
-    /// losses too.
+    /// Returns the commands to run now to replace lost replicas or recover their partitions. Forgets reports about
+    /// replicas that have left their Raft group. `patience` (one session timeout) is how long to wait for other
+    /// restarted brokers to report losses too.
     pub fn due(&mut self, table: &MetadataTable, patience: Duration, now: Instant, seed: u64) -> Vec<MetadataCommand> {
         let mut draws = SeededRandom::from_seed(seed);
         self.told.retain(|tp, told| {

@@ -19,7 +19,7 @@ use super::table::{BrokerEntry, MetadataTable, Topic};
 pub struct PlannedMove {
     pub topic: String,
     pub tp: TopicPartition,
-    /// Brokers that host the partition before the move. Here and in `to`, the preferred leader comes first.
+    /// Brokers that host the partition before the move, the preferred leader first. `to` is ordered in the same way.
     pub from: Vec<BrokerId>,
     pub to: Vec<BrokerId>,
 }
@@ -83,8 +83,9 @@ impl Placement {
         Self::over(table, |broker| broker.takes_replicas())
     }
 
-    /// Creates the placement state for new partitions. It includes fenced brokers, but chooses them last. A Raft group
-    /// works without a minority of its replicas, so creating a topic need not wait until every broker is up.
+    /// Creates the placement state for new partitions. Fenced brokers are candidates too, but are chosen last. A Raft
+    /// group works while a minority of its replicas is down, so creating a topic need not wait until every broker is
+    /// up.
     pub fn of_new(table: &MetadataTable) -> Self {
         Self::over(table, |broker| !broker.draining)
     }
@@ -162,9 +163,9 @@ impl Placement {
         places
     }
 
-    /// Chooses a broker for a new replica, and counts the replica in that broker's load. Avoids the racks of `kept`,
-    /// the brokers of the partition's other replicas. `is_preferred` is set if the replica will be the preferred
-    /// leader. Returns `None` if all candidates are in `excluded`.
+    /// Chooses a broker for a new replica, and counts the replica in that broker's load. `kept` lists the brokers of
+    /// the partition's other replicas, whose racks are avoided. `is_preferred` is set if the replica will be the
+    /// preferred leader. Returns `None` if all candidates are in `excluded`.
     pub fn choose(
         &mut self,
         kept: &[BrokerId],

@@ -86,7 +86,8 @@ impl BrokerEntry {
 pub struct BrokerLoad {
     /// Number of replicas assigned to the broker, excluding those being removed.
     pub replicas: u32,
-    /// Number of partitions for which the broker is the preferred leader. These also count in `replicas`.
+    /// Number of partitions for which the broker is the preferred leader. The field `replicas` counts these partitions
+    /// too.
     pub preferred: u32,
     /// Number of replicas that reassignments are removing from the broker.
     pub leaving: u32,
@@ -173,7 +174,8 @@ pub struct MetadataTable {
     applied: Option<Offset>,
     /// Recently deleted topics, each with the metadata offset of its deletion, oldest first.
     deletions: VecDeque<(Offset, TopicId)>,
-    /// Metadata offset up to which topic deletions have been evicted from `deletions`.
+    /// Metadata offset up to which the list `deletions` may lack topic deletions. The list is bounded, and checkpoints
+    /// do not contain it.
     deletions_forgotten: Option<Offset>,
     /// Offset of the last metadata record that changed a broker.
     brokers_changed_at: Offset,

@@ -14,7 +14,7 @@ const FORGOTTEN_MAX: usize = 10_000;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct RemovedProducer {
     pub(super) epoch: ProducerEpoch,
-    /// Whether the producer had no batches in this epoch, so that a batch with sequence 0 is still accepted.
+    /// Whether the producer had written no batch in its last epoch. If so, a batch with sequence 0 is still accepted.
     pub(super) is_unused: bool,
     /// State that lets the producer resume in the same epoch. Set only under transaction protocol version 1.
     pub(super) continuation: Option<Continuation>,

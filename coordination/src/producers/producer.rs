@@ -33,7 +33,7 @@ impl Batch {
 /// End of a producer's last transaction in this partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Ended {
-    /// Epoch of the marker: that of the producer's next transaction.
+    /// Producer epoch in the marker. The producer's next transaction uses this epoch.
     pub(super) epoch: ProducerEpoch,
     pub(super) commit: bool,
     pub(super) coordinator: LeaderEpoch,
@@ -71,16 +71,16 @@ pub struct ActiveProducer {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Producer {
     pub(super) epoch: ProducerEpoch,
-    /// Last batches of this epoch, oldest first, at most [`BATCHES_MAX`]. Empty after a marker, until the next
-    /// transaction writes.
+    /// The producer's last batches in its current epoch, oldest first, at most [`BATCHES_MAX`]. The list is empty from
+    /// a transaction marker until the next transaction writes.
     pub(super) batches: VecDeque<Batch>,
     /// Whether the producer writes only in transactions.
     pub(super) transactional: bool,
     /// First offset of the producer's open transaction; `None` if none is open.
     pub(super) open: Option<Offset>,
     pub(super) ended: Option<Ended>,
-    /// Last transaction number and next sequence. Set once a transaction has ended in this partition without an epoch
-    /// bump.
+    /// Number of the producer's last ended transaction, and the sequence number with which its next transaction begins.
+    /// Set once a transaction has ended in this partition without an epoch bump.
     pub(super) continuation: Option<Continuation>,
     /// Raft index of the producer's last entry in the log.
     pub(super) last_index: RaftIndex,
@@ -94,8 +94,8 @@ pub(super) enum ProducerChange {
 }
 
 impl ProducerChange {
-    /// Returns the batch that a producer wrote in this entry; `None` for batches without a producer id and for control
-    /// batches.
+    /// Returns the change of producer state for a log entry with a producer's batch; `None` for batches without a
+    /// producer id and for control batches.
     pub(super) fn wrote(entry: &MachineEntry<'_>) -> Option<Self> {
         let header = entry.header;
         if header.producer_id == ProducerId::NONE || header.attributes.is_control() {
@@ -112,7 +112,7 @@ impl ProducerChange {
         Some(Self::Wrote { id, epoch, transactional: header.attributes.is_transactional(), batch })
     }
 
-    /// Returns the end of the transaction that the marker in this entry describes.
+    /// Returns the change of producer state for a log entry with the transaction marker `marker`.
     pub(super) fn ended(entry: &MachineEntry<'_>, marker: &Marker) -> Self {
         let ended = Ended {
             epoch: marker.producer_epoch,
@@ -173,7 +173,8 @@ impl Producer {
         }
     }
 
-    /// Sets the epoch. Sequences of a new epoch begin at 0.
+    /// Sets the producer epoch. A change of the epoch clears the remembered batches, because sequence numbers then
+    /// restart at 0.
     fn enter(&mut self, epoch: ProducerEpoch) {
         if self.epoch != epoch {
             self.epoch = epoch;
@@ -188,7 +189,8 @@ impl Producer {
         self.last().map_or_else(after_marker, |batch| batch.last.next())
     }
 
-    /// Returns the number of the last transaction of this epoch that has ended here.
+    /// Returns the number of the producer's last transaction that ended in this partition in the current producer
+    /// epoch.
     pub(super) fn ended_number(&self) -> Option<TransactionNumber> {
         self.continuation.map(|continuation| continuation.ended)
     }

@@ -79,7 +79,8 @@ impl Partition {
         self.told(admission, header, None)
     }
 
-    /// Ends a transaction with a marker of this epoch, as coordinator 1.
+    /// Commits or aborts the transaction of producer `id`, with a marker that has this producer epoch and coordinator
+    /// epoch 1.
     fn end(&mut self, id: i64, epoch: i16, commit: bool) -> ReportedLoss {
         self.end_by(1, id, epoch, commit)
     }

@@ -11,7 +11,8 @@ pub(super) struct Aborted {
     pub(super) first: Offset,
     /// Offset of the marker.
     pub(super) last: Offset,
-    /// Last stable offset right after the marker. Every transaction that is aborted later begins at or after it.
+    /// Last stable offset right after this transaction's abort marker. Every transaction that is aborted later begins
+    /// at or after this offset.
     pub(super) stable: Offset,
 }
 
@@ -45,7 +46,7 @@ impl Transactions {
         }
     }
 
-    /// Returns the first offset of the oldest open transaction, but at most `end`.
+    /// Returns the last stable offset: the first offset of the oldest open transaction, capped at `end`.
     pub(super) fn stable(&self, end: Offset) -> Offset {
         self.open.first_key_value().map_or(end, |(first, _)| end.min(*first))
     }

@@ -41,8 +41,8 @@ pub enum TransactionCommand {
         version: TransactionVersion,
         fresh: ProducerId,
     },
-    /// Aborts a timed-out transaction, which `owner` identifies. `fresh` is the producer id to switch to if the epochs
-    /// are exhausted.
+    /// Aborts a transaction that has timed out. `owner` holds its producer id, epoch and transaction number. `fresh` is
+    /// the producer id to switch to if the epochs are exhausted.
     TimeOut { id: Arc<str>, owner: Owner, fresh: ProducerId },
     /// Aborts a transaction at an operator's request. `fresh` is the producer id to switch to if the epochs are
     /// exhausted.
@@ -65,7 +65,8 @@ pub struct Addition {
     pub kind: AdditionKind,
 }
 
-/// Who requests an [`Addition`], and what it may change.
+/// Who asks to add a partition or group to a transaction ([`Addition`]), and whether the request may change the
+/// transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AdditionKind {
     /// A broker adds the partition or group on the first write (transaction protocol version 2). Begins a transaction
@@ -89,7 +90,8 @@ impl AdditionKind {
     }
 }
 
-/// Result of an [`Addition`]: the open transaction's number under protocol version 1, and `None` under version 2.
+/// Result of adding a partition or group to a transaction. On success, holds the open transaction's number under
+/// transaction protocol version 1, and `None` under version 2.
 pub type Added = Result<Option<TransactionNumber>, Error>;
 
 /// Reply to a [`TransactionCommand`].
@@ -102,12 +104,13 @@ pub enum TransactionReply {
     },
     /// The markers of the previous transaction are still being written. Try again.
     Busy,
-    /// Result of each addition, in the same order.
+    /// Result for each partition or group that the `Add` command named, in the command's order.
     Added(Vec<Added>),
     Done,
 }
 
-/// Changed transactional ids with their new state (`None` if the id is removed), and the reply.
+/// Result of a command: the transactional ids that it changes, each with its new state (`None` if the id is removed),
+/// and the reply.
 pub(super) type Decided = (Vec<(Arc<str>, Option<Transaction>)>, TransactionReply);
 
 /// Returns the changes and the reply for a command in the current state.
@@ -267,8 +270,8 @@ const fn producer(producer: ProducerId, epoch: ProducerEpoch) -> TransactionRepl
     TransactionReply::Producer { producer, epoch }
 }
 
-/// Returns the producer id and epoch for the next transaction: `fresh` with epoch 0 if the current id has no epochs
-/// left. The last epoch is reserved for a marker.
+/// Returns the producer id and epoch for the next transaction. Normally this bumps the epoch. If the current id has no
+/// epochs left, returns the id `fresh` with epoch 0. The highest epoch is reserved for a transaction marker.
 fn next_of(transaction: &Transaction, fresh: ProducerId) -> (ProducerId, ProducerEpoch) {
     if transaction.epoch.get() < i16::MAX - 1 {
         (transaction.producer, ProducerEpoch::new(transaction.epoch.get() + 1))
@@ -517,7 +520,8 @@ fn end(
 
 /// Returns the state after `EndTxn` under transaction protocol version 1. `known` is the state before the request.
 ///
-/// A repeated request writes the unchanged state again, so that a majority confirms the answer. Otherwise:
+/// A repeated request writes the unchanged state again, so that a majority confirms the answer. Without that write,
+/// this could happen:
 ///
 /// 1. A coordinator commits a transaction, and is replaced without noticing.
 /// 2. The producer begins its next transaction at the new coordinator, and sends the commit to the old one.

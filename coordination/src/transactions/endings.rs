@@ -24,7 +24,8 @@ use super::state::Decision;
 const RETRY_MIN: Duration = Duration::from_millis(10);
 const RETRY_MAX: Duration = Duration::from_secs(1);
 
-/// One decided transaction: the coordinator's partition and leader epoch, the transactional id, and the decision.
+/// Identifies a transaction whose markers must be written. Consists of the coordinator's partition and leader epoch,
+/// the transactional id, and the decision to commit or abort.
 pub type Ending = (TopicPartition, LeaderEpoch, Arc<str>, Decision);
 
 /// One attempt to write the markers of a decided transaction.
@@ -41,10 +42,12 @@ pub struct Turn {
 #[derive(Debug)]
 pub struct Endings {
     places: usize,
-    /// Transactions whose markers are being written right now. `again` is the subset that is being retried.
+    /// Transactions whose markers are being written right now. The field `again` holds those among them that are
+    /// retries.
     working: HashSet<Ending>,
     again: HashSet<Ending>,
-    /// Transactions that wait for another attempt, by due time. The number distinguishes equal times.
+    /// Transactions that wait for another attempt to write their markers. The key is the due time, plus a counter that
+    /// breaks ties.
     waiting: BTreeMap<(Instant, u64), Turn>,
     waiting_of: HashSet<Ending>,
     next: u64,

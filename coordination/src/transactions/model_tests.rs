@@ -54,7 +54,7 @@ enum Message {
     },
     /// Batch from a producer to the leader of a partition.
     Write(Write),
-    /// Request of the partition's leader to add the partition to the transaction, and the coordinator's answer.
+    /// A partition's leader asks the coordinator to add the partition to the transaction of this write.
     Add(Write),
     Added(Write, Option<ErrorCode>),
     Wrote(Write, Result<(), ErrorCode>),
@@ -194,14 +194,14 @@ struct Client {
     wrote: Vec<u64>,
 }
 
-/// Injected faults. The test must find each of them; otherwise it does not check what it claims to.
+/// Faults that can be injected into the model. The test must detect each of them, which proves that its checks work.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Fault {
     /// The coordinator answers before its decision is committed.
     AnswersEarly,
     /// A partition acknowledges a write before it is committed.
     AcknowledgesEarly,
-    /// Partitions accept batches although they were not added to the transaction.
+    /// Partitions accept a transaction's batches without first being added to that transaction.
     AddsNothing,
     /// Markers are written before the decision is committed, so another coordinator may decide differently.
     MarksEarly,
@@ -218,7 +218,8 @@ struct Model {
     next_value: u64,
     next_producer: i64,
     marked: HashMap<Decision, BTreeSet<usize>>,
-    /// Decisions in the coordinator's committed log.
+    /// Whether each transaction was committed or aborted, according to the coordinator's committed log. Keyed by
+    /// producer id and epoch.
     decisions: BTreeMap<(i64, i16), bool>,
     /// Acknowledged writes of transactions whose commit was acknowledged.
     promised: BTreeSet<u64>,
@@ -365,7 +366,7 @@ impl Model {
         self.network.push(message);
     }
 
-    /// Returns whether the client waits for this message.
+    /// Returns whether the unanswered request of client `at` matches `is_it`. If so, marks the request as answered.
     fn awaited(&mut self, at: usize, is_it: impl Fn(&Message) -> bool) -> bool {
         self.clients[at].asked.take_if(|asked| is_it(asked)).is_some()
     }

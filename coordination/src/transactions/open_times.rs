@@ -24,7 +24,7 @@ use super::state::{Owner, Stage, Transaction, TransactionTable};
 struct Open {
     owner: Owner,
     first_seen: Instant,
-    /// How long the transaction had been open at `first_seen`, according to the wall clock.
+    /// How long the transaction had already been open when this coordinator first saw it, according to the wall clock.
     before: Duration,
     /// When to abort the transaction; `None` once it is decided.
     due: Option<Instant>,
@@ -33,7 +33,7 @@ struct Open {
 /// Start times of the open transactions in one partition of `__transaction_state`. Valid for one leader epoch.
 #[derive(Debug)]
 pub struct OpenTimes {
-    /// Offset of the last record of the table that `look` has handled.
+    /// Log offset up to which changes of the transaction table have been handled.
     seen: Offset,
     open: HashMap<Arc<str>, Open>,
     /// Undecided transactions, by the time when they are to be aborted.
@@ -47,8 +47,8 @@ impl Default for OpenTimes {
 }
 
 impl OpenTimes {
-    /// Updates the open transactions with the changes of the table since the last call. `wall` and `now` are the same
-    /// moment on two clocks.
+    /// Updates the tracked transactions with the changes in `table` since the last call. `wall` and `now` are the
+    /// current time on the wall clock and on the monotonic clock.
     pub fn look(&mut self, table: &TransactionTable, wall: Timestamp, now: Instant) {
         for (id, transaction) in table.changed_since(self.seen) {
             let known = self.open.remove(id);
@@ -121,7 +121,7 @@ mod tests {
         Timestamp::new(1_800_000_000_000)
     }
 
-    /// Returns a table with a transaction of `t` that began at `at`.
+    /// Returns a table in which the transactional id `t` has an open transaction that began at the time `at`.
     fn begun(at: Timestamp) -> TransactionTable {
         let mut table = table();
         let id = || "t".to_owned();

@@ -122,8 +122,8 @@ impl ForcedEnd {
         }
     }
 
-    /// Returns the reason with this name. An unknown reason comes from a newer release, and fences the producer like
-    /// `Operator`.
+    /// Parses the name of a reason for a transaction's forced end. An unknown name comes from a newer release. It is
+    /// treated as an abort by an operator, which fences the producer.
     pub(super) fn named(name: &str) -> Self {
         match name {
             "" => Self::None,
@@ -137,11 +137,11 @@ impl ForcedEnd {
 /// State of one transactional id, with its current or last transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Transaction {
-    /// Producer id that may write now, with `epoch`. While markers are being written, both already belong to the next
-    /// transaction.
+    /// Producer id that may write now. While markers are being written, this id and the field `epoch` already belong to
+    /// the next transaction.
     pub producer: ProducerId,
     pub epoch: ProducerEpoch,
-    /// Producer id of the previous transaction, if it was a different one.
+    /// Producer id of the previous transaction, if it differs from the current producer id.
     pub previous: Option<ProducerId>,
     pub stage: Stage,
     pub timeout: Duration,
@@ -154,11 +154,12 @@ pub struct Transaction {
     pub groups: BTreeSet<Arc<str>>,
     /// Epoch of the previous transaction, and whether it committed. Used to answer a retried `EndTxn`.
     pub last_ended: Option<(ProducerEpoch, bool)>,
-    /// Why the previous transaction ended, or why the previous producer is fenced.
+    /// What ended the previous transaction or fenced the previous producer, such as a timeout or an operator.
     pub cut: ForcedEnd,
     /// Protocol of the open or last transaction.
     pub version: TransactionVersion,
-    /// Count of transactions begun under protocol version 1. The latest one uses this count as its number.
+    /// Number of transactions begun under transaction protocol version 1. It also serves as the number that identifies
+    /// the latest of them.
     pub numbered: u64,
 }
 
@@ -169,7 +170,8 @@ pub type Owner = (ProducerId, ProducerEpoch, Option<TransactionNumber>);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Decision {
     pub producer: ProducerId,
-    /// The transaction's epoch plus one, or its own epoch if `number` is set.
+    /// Producer epoch to write in the markers: the transaction's epoch plus one. Under transaction protocol version 1,
+    /// where `number` is set, the epoch is not incremented.
     pub epoch: ProducerEpoch,
     /// Transaction number, set if ending the transaction does not bump the producer epoch (protocol version 1).
     pub number: Option<TransactionNumber>,
@@ -200,7 +202,8 @@ impl Transaction {
         })
     }
 
-    /// Returns the owner of the transaction that is open or whose markers are being written; `None` if there is none.
+    /// Returns the producer id, epoch and number of the transaction that is open or whose markers are being written;
+    /// `None` if there is no such transaction.
     pub fn open_owner(&self) -> Option<Owner> {
         match self.stage {
             Stage::Ongoing => Some((self.producer, self.epoch, self.number())),

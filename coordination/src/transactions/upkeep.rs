@@ -54,8 +54,8 @@ pub fn due_of(
     due
 }
 
-/// Starts marker writes for the newly decided transactions in `table`. Returns the started attempts, and whether the
-/// concurrency limit of `endings` left any transaction out.
+/// Starts writing markers for the transactions in `table` that were newly committed or aborted. Returns the started
+/// attempts, and whether any transaction has to wait because the queue `endings` is at its concurrency limit.
 pub fn begin_decided(
     endings: &mut Endings,
     (tp, epoch): (TopicPartition, LeaderEpoch),
@@ -85,7 +85,7 @@ pub fn marker_of(decision: Decision, coordinator: LeaderEpoch) -> Marker {
 /// What the coordinator does after a partition has refused a marker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum After {
-    /// Nothing: the transaction has already ended in this partition.
+    /// The marker needs no retry, because the transaction has already ended in this partition.
     Over,
     Again,
 }

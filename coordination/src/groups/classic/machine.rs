@@ -52,7 +52,7 @@ enum RoundState {
 /// together join the same generation.
 #[derive(Clone, Copy, Debug)]
 struct FirstRound {
-    /// Latest time to which new members can extend the initial rebalance.
+    /// Latest end of an empty group's first rebalance. New members extend that rebalance, but not beyond this time.
     ends: Instant,
     /// Whether a member has joined since the rebalance deadline was last extended.
     has_grown: bool,
@@ -175,7 +175,8 @@ impl<J, S> ClassicGroup<J, S> {
         self.take_effects()
     }
 
-    /// Handles a `SyncGroup` request. `waiting` identifies its response in the effects of this call or a later one.
+    /// Handles a `SyncGroup` request. `waiting` is the caller's handle for the request. It is returned with the
+    /// response, in the effects of this call or of a later one.
     pub fn sync(&mut self, request: SyncRequest, waiting: S, now: Instant) -> Effects<J, S> {
         if let Err(refusal) = self.check_sync(&request) {
             self.effects.syncs.push((waiting, Err(refusal)));
@@ -206,10 +207,11 @@ impl<J, S> ClassicGroup<J, S> {
         self.take_effects()
     }
 
-    /// Handles a heartbeat.
+    /// Handles a member's `Heartbeat` request, which restarts the member's session timeout.
     ///
     /// # Errors
-    /// `Rebalancing` if the member has to join again, or the reason for which it cannot go on.
+    /// `Rebalancing` if the member has to join again. Other errors if the member is unknown or fenced, or is in another
+    /// generation.
     pub fn heartbeat(&mut self, member: &str, instance: &str, generation: i32, now: Instant) -> Result<(), Refusal> {
         self.check_member(member, instance)?;
         if generation != self.generation {
@@ -226,11 +228,13 @@ impl<J, S> ClassicGroup<J, S> {
 
     /// Checks whether a member may commit offsets now. A commit outside of a transaction counts as a heartbeat.
     ///
-    /// Members may commit while the group joins: they save their positions before they give up their partitions.
+    /// Members may commit during the join phase of a rebalance, because they save their positions before they give up
+    /// their partitions.
     ///
     /// # Errors
-    /// `Rebalancing` while the members wait for their assignments, except in a transaction, whose producer could not
-    /// handle that. Otherwise as for [`Self::heartbeat`].
+    /// `Rebalancing` while the members wait for their assignments. A transactional commit never gets this error,
+    /// because producers cannot handle it. Other errors if the member is unknown or fenced, or is in another
+    /// generation.
     pub fn admit_commit(&mut self, sender: Sender<'_>, in_transaction: bool, now: Instant) -> Result<(), Refusal> {
         self.check_member(sender.member, sender.instance)?;
         if sender.generation != self.generation {
@@ -456,9 +460,9 @@ impl<J, S> ClassicGroup<J, S> {
         self.complete_if_joined(now);
     }
 
-    /// Handles `JoinGroup` from an existing member. Starts a rebalance if the member's protocols have changed, or if it
-    /// leads a stable group (topics may have changed). Otherwise the request is treated as a retry after a lost
-    /// response.
+    /// Handles `JoinGroup` from an existing member. Starts a rebalance if the member's protocols have changed, or if
+    /// the member is the leader of a stable group (topics may have changed). Outside the join phase, any other request
+    /// is treated as a retry after a lost response.
     fn join_again(&mut self, id: &Arc<str>, request: JoinRequest, waiting: J, now: Instant) {
         let is_same = self.members.get(id).is_some_and(|member| member.protocols() == request.protocols);
         let goes_on = match self.state {
@@ -481,8 +485,8 @@ impl<J, S> ClassicGroup<J, S> {
         self.complete_if_joined(now);
     }
 
-    /// Replaces the static member `before` with its restarted instance, `id`. A stable group does not rebalance unless
-    /// its protocol changes.
+    /// Replaces the static member with the old member id `before` by its restarted instance, which has the member id
+    /// `id`. A stable group does not rebalance unless its protocol changes.
     fn succeed(&mut self, before: &Arc<str>, id: &Arc<str>, request: JoinRequest, waiting: J, now: Instant) {
         let can_skip_assignment = request.can_skip_assignment;
         let was_leader = self.leader.as_ref() == Some(before);
@@ -631,7 +635,7 @@ impl<J, S> ClassicGroup<J, S> {
         }
     }
 
-    /// Requests that the current generation is stored.
+    /// Asks the caller, through the pending effects, to write the current generation to the log.
     fn store(&mut self) {
         self.is_unsaved = false;
         self.effects.store = Some(FinishedGeneration {

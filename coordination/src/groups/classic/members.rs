@@ -20,7 +20,7 @@ pub(super) struct Member<J, S> {
     pub(super) host: String,
     pub(super) session_timeout: Duration,
     pub(super) rebalance_timeout: Duration,
-    /// What the leader assigned to the member. Valid only while the group is stable.
+    /// Bytes of the assignment that the group leader sent for this member. Valid only while the group is stable.
     pub(super) assignment: Bytes,
     /// The member's pending `SyncGroup` request.
     pub(super) sync: Option<S>,
@@ -51,8 +51,9 @@ impl<J, S> Member<J, S> {
         }
     }
 
-    /// Returns the member's metadata for `protocol`, or else for its preferred protocol. During a rebalance, a new
-    /// member may not support the group's previous protocol.
+    /// Returns the member's metadata for `protocol`. If the member does not support that protocol, returns the metadata
+    /// for the one that it prefers. This can happen during a rebalance, because a new member need not support the
+    /// group's previous protocol.
     pub(super) fn metadata(&self, protocol: &str) -> Bytes {
         let found = self.protocols.iter().find(|known| known.name == protocol);
         found.or(self.protocols.first()).map(|known| known.metadata.clone()).unwrap_or_default()
@@ -212,7 +213,8 @@ impl<J, S> Members<J, S> {
         }
     }
 
-    /// Returns whether a protocol of the list is supported by all members except `except`.
+    /// Returns whether at least one of `protocols` is supported by every member. The member with the id `except` is
+    /// ignored.
     pub(super) fn have_common(&self, protocols: &[Protocol], except: Option<&str>) -> bool {
         let except = except.and_then(|id| self.all.get(id));
         let others = self.all.len() - usize::from(except.is_some());

@@ -33,7 +33,8 @@ use super::commands::FinishedGeneration;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Protocol {
     pub name: String,
-    /// What the member sends to the leader if the group uses this protocol. Only the members know its format.
+    /// Bytes that the member sends to the group leader if the group selects this protocol, such as a consumer's
+    /// subscription. Only the members know their format.
     pub metadata: Bytes,
 }
 
@@ -58,7 +59,8 @@ pub struct JoinRequest {
     /// Whether a new dynamic member first gets `MEMBER_ID_REQUIRED` and must rejoin with the id it was given. This
     /// keeps retried requests from leaving orphaned members.
     pub needs_id: bool,
-    /// Whether the client knows [`Joined::skip_assignment`].
+    /// Whether the client's `JoinGroup` version can tell a group leader to skip computing an assignment
+    /// ([`Joined::skip_assignment`]).
     pub can_skip_assignment: bool,
 }
 
@@ -92,7 +94,8 @@ pub struct SyncRequest {
     /// Instance id of a static member; empty for a dynamic one.
     pub instance: String,
     pub generation: i32,
-    /// Protocol type and protocol that the member uses; `None` if its client does not send them.
+    /// Protocol type that the member uses, such as `consumer`. This field and the name of the protocol are `None` if
+    /// the client does not send them.
     pub protocol_type: Option<String>,
     pub protocol: Option<String>,
     /// Assignments by member id.
@@ -114,7 +117,8 @@ pub struct Sender<'a> {
     pub member: &'a str,
     /// Instance id of a static member; empty for a dynamic one.
     pub instance: &'a str,
-    /// Generation id in a classic group; otherwise the member epoch. Negative if the client is not a member.
+    /// The sender's generation id if the group is classic, or its member epoch if not. Negative if the client is not a
+    /// member.
     pub generation: i32,
 }
 
@@ -161,8 +165,9 @@ impl From<Error> for Refusal {
 pub struct Effects<J, S> {
     pub joins: Vec<(J, Result<Joined, Refusal>)>,
     pub syncs: Vec<(S, Result<Synced, Refusal>)>,
-    /// Generation to store. The result has to be passed to [`ClassicGroup::stored`]. Successful answers in `joins`
-    /// have to wait for it: the next coordinator would fence a static member whose new id was not stored.
+    /// Generation that the caller must write to the log, reporting the result to [`ClassicGroup::stored`]. Successful
+    /// `JoinGroup` responses in `joins` must wait for that write: the next coordinator would fence a static member
+    /// whose new id was not stored.
     pub store: Option<FinishedGeneration>,
 }
 

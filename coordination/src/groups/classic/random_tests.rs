@@ -41,7 +41,7 @@ struct World {
     next: u32,
     clients: Vec<Client>,
     unstored: Vec<FinishedGeneration>,
-    /// Leader and protocol of each generation, as the members were told.
+    /// Leader and protocol of each generation, according to the `JoinGroup` responses.
     told: BTreeMap<i32, (Arc<str>, String)>,
     assigned: usize,
 }
@@ -130,7 +130,7 @@ impl World {
         }
     }
 
-    /// Has a client do what the protocol wants next.
+    /// Makes the client with index `of` take its next step in the group protocol, such as sending `JoinGroup`.
     fn go_on(&mut self, of: usize) {
         let client = self.clients[of].clone();
         self.next += 1;

@@ -18,7 +18,8 @@ const SESSION: Duration = Duration::from_secs(10);
 const REBALANCE: Duration = Duration::from_secs(60);
 const DELAY: Duration = Duration::from_secs(3);
 
-/// A group with a log behind it. Requests are numbered.
+/// Test fixture: a classic group, the table in which its generations are stored, and the responses to its numbered
+/// requests.
 struct World {
     group: ClassicGroup<u32, u32>,
     now: Instant,
@@ -113,13 +114,14 @@ impl World {
         &self.syncs[&request].as_ref().expect("synced").assignment
     }
 
-    /// Passes the time for which an empty group waits for members that join together.
+    /// Advances the clock past the initial delay, during which an empty group waits for more members.
     fn start(&mut self) {
         self.pass(DELAY);
         self.pass(DELAY);
     }
 
-    /// Has these members join together, and gives each its own id as assignment. Returns the generation.
+    /// Forms a stable group of the members `ids`. Each member receives its own id as its assignment. Returns the
+    /// generation.
     fn form(&mut self, ids: &[&str]) -> i32 {
         let requests: Vec<u32> = ids.iter().map(|id| self.ask(joining(id))).collect();
         self.start();
@@ -169,7 +171,7 @@ fn joining(id: &str) -> JoinRequest {
     }
 }
 
-/// Returns the request of a member that is in the group.
+/// Returns a `JoinGroup` request with which the existing member `id` rejoins.
 fn again(id: &str) -> JoinRequest {
     JoinRequest { member: id.into(), new_id: "unused".into(), ..joining(id) }
 }

@@ -14,8 +14,8 @@ use super::super::records::{GroupLogRecord, show_group, show_member};
 use super::super::state::{Group, Member};
 use super::elected;
 
-/// Maximum total size of the metadata of a group's members, mainly topic names, in bytes. A change may concern every
-/// member, and its records must fit into one command.
+/// Maximum total size of the metadata of a group's members, mainly topic names, in bytes. The limit exists because one
+/// change may rewrite the records of all members, and these must fit into one command.
 const WORD_BYTES_MAX: usize = 8 << 20;
 
 pub(super) struct Draft<'a> {
@@ -26,13 +26,15 @@ pub(super) struct Draft<'a> {
     group: Group,
     /// Changed members by id; `None` for removed ones.
     members: BTreeMap<Arc<str>, Option<Member>>,
-    /// Changed entries of the group's `holders` and `targets`.
+    /// Partitions whose holder this command has changed, each with the new holder, if any. `targets` does the same for
+    /// the member that should own the partition.
     holders: HashMap<TopicPartition, Option<Arc<str>>>,
     targets: HashMap<TopicPartition, Option<Arc<str>>>,
-    /// Partitions that may have become free. `give` assigns the free ones to their target members.
+    /// Partitions that may have lost their owner in this command. `give` passes each unowned one to the member that
+    /// should own it.
     loose: Vec<TopicPartition>,
     count: usize,
-    /// Total size of all members' strings ("words"), such as client ids and topic names, in bytes.
+    /// Total size in bytes of all members' strings, such as client ids and topic names.
     word_bytes: usize,
     now: Timestamp,
 }
@@ -71,8 +73,8 @@ impl<'a> Draft<'a> {
         self.group.epoch += 1;
     }
 
-    /// Raises the group epoch to at least `epoch`, the last epoch of a removed member. If that member returns under its
-    /// old id, it then gets an epoch that it never had.
+    /// Raises the group epoch to at least `epoch`, the last epoch of a removed member. This ensures that the member
+    /// gets an unused epoch if it rejoins under its old id.
     pub(super) fn grow_past(&mut self, epoch: i32) {
         self.group.epoch = self.group.epoch.max(epoch);
     }
@@ -103,7 +105,7 @@ impl<'a> Draft<'a> {
         Err(Error::new(ErrorCode::GroupFull, what))
     }
 
-    /// Marks the members' targets as computed for the current group epoch.
+    /// Records that the members' target assignments are up to date for the current group epoch.
     pub(super) fn assigned(&mut self) {
         self.group.assigned_epoch = self.group.epoch;
     }

@@ -21,7 +21,8 @@ const ENDED_KEPT: Duration = Duration::from_secs(86_400);
 /// How long a group without members and offsets is kept: its members may be about to restart.
 const EMPTY_KEPT: Duration = Duration::from_secs(600);
 
-/// Records of one command. A change that is larger than [`PIECE_BYTES`] is split into several commands.
+/// The records that one command writes, and their size. A change larger than [`PIECE_BYTES`] is split over several
+/// commands.
 #[derive(Default)]
 struct Piece {
     records: Vec<GroupLogRecord>,
@@ -48,7 +49,8 @@ impl Piece {
     }
 }
 
-/// Exceptions that apply to a commit, see [`GroupCommand::KafkaCommit`](super::GroupCommand::KafkaCommit).
+/// Special rules for an offset commit of a Kafka client: whether it is accepted without a member id, and whether a
+/// negative offset removes the committed one. See [`GroupCommand::KafkaCommit`](super::GroupCommand::KafkaCommit).
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct CommitRules {
     pub(super) is_admitted: bool,
@@ -317,8 +319,8 @@ pub(super) fn delete(table: &GroupTable, name: &Arc<str>) -> Result<Decided, Err
     Ok(if gone(&mut piece, name, group) { piece.done() } else { piece.more() })
 }
 
-/// Adds records to `piece` that remove a group: first its offsets and members, at last the group itself. Returns
-/// `false` if some of the records did not fit.
+/// Adds the records that delete a group to `piece`: first those for the offsets and members, then the one for the group
+/// itself. Returns `false` if some of the records did not fit.
 fn gone(piece: &mut Piece, name: &str, group: &Group) -> bool {
     let mut partitions: Vec<TopicPartition> = group.offsets.keys().copied().collect();
     partitions.sort_unstable();

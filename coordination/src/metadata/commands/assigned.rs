@@ -10,7 +10,8 @@ use super::unknown_broker;
 /// Returns `count` new partitions with `replicas` replicas each, on the `assigned` brokers.
 ///
 /// # Errors
-/// `INVALID_REPLICATION_FACTOR` if `assigned` has other numbers of partitions or replicas, or names unfit brokers.
+/// `INVALID_REPLICATION_FACTOR` if `assigned` does not have `count` lists of `replicas` brokers each, or names a broker
+/// that cannot take the replica.
 pub(super) fn place_assigned(
     table: &MetadataTable,
     assigned: &[Vec<BrokerId>],

@@ -58,8 +58,8 @@ pub(super) fn raise_feature_level(table: &MetadataTable) -> Decided {
     (raised.map(record).into_iter().collect(), MetadataReply::Done)
 }
 
-/// Returns the error for a broker at `peer_address` that may be running on a copy of the data directory of `known`, a
-/// registered broker.
+/// Returns the error for a registration from `peer_address` that uses the same data directory id as the registered
+/// broker `known`. The registering broker may be running on a copy of that directory.
 pub fn maybe_copy(known: &BrokerEntry, peer_address: &str) -> Error {
     let mut error = Error::new(
         ErrorCode::InvalidRequest,

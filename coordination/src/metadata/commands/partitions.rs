@@ -28,10 +28,12 @@ fn with_metadata_replica(broker: &BrokerEntry, metadata_replica: ReplicaId) -> V
     records
 }
 
-/// Returns a new replica of the partition on `broker`, and the records that it needs.
+/// Creates a new replica of the partition on `broker`. Returns its location, and any extra metadata records that must
+/// be written for it.
 ///
-/// For the metadata partition, the broker already has a replica, an observer. It becomes a voter under its current id.
-/// If this id is already a member of the Raft group, or the broker has none, the broker is registered with a new id.
+/// For the metadata partition, the broker already has a non-voting replica (an observer), which becomes a voter under
+/// its current id. The broker gets a new replica id if it has none, or if its current id is already in the partition's
+/// assignment.
 pub(super) fn fresh_place(
     table: &MetadataTable,
     tp: TopicPartition,
@@ -192,7 +194,7 @@ fn is_gone(table: &MetadataTable, entry: &PartitionEntry, place: &ReplicaLocatio
     is_replaced || table.broker(place.broker).is_none_or(|broker| broker.directory != place.directory)
 }
 
-/// Returns whether the Raft group can replace the replica `lost`. For this, it needs a majority without that replica.
+/// Returns whether the Raft group can replace the replica `lost`. The group needs a majority of other voters to do so.
 pub fn can_replace(table: &MetadataTable, entry: &PartitionEntry, lost: ReplicaId) -> bool {
     let is_whole = |voter: &&ReplicaLocation| voter.replica != lost && !is_gone(table, entry, voter);
     // A replica that does not vote yet counts in no majority.

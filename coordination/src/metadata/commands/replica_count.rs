@@ -13,7 +13,7 @@ pub fn default_replicas(table: &MetadataTable) -> u32 {
 }
 
 /// Returns the requested number of replicas, or the default if `asked` is 0. Fails if there are fewer brokers than
-/// replicas, or if no majority of a partition's replicas could start at once.
+/// replicas, or if too few brokers are available now to run a majority of the replicas.
 pub(super) fn check_replicas(table: &MetadataTable, asked: i32) -> Result<u32, Error> {
     let able = table.brokers().filter(|broker| broker.takes_replicas()).count() as u32;
     let staying = staying(table);
@@ -41,19 +41,19 @@ pub(super) fn check_replicas(table: &MetadataTable, asked: i32) -> Result<u32, E
     ))
 }
 
-/// Returns the number of brokers that are not draining. Fenced ones count: a broker that is down for a moment is no
-/// reason for fewer replicas.
+/// Returns the number of brokers that are not draining. Fenced brokers are included, so that a brief outage does not
+/// reduce the number of replicas of a new topic.
 fn staying(table: &MetadataTable) -> u32 {
     table.brokers().filter(|broker| !broker.draining).count() as u32
 }
 
-/// Returns the highest replication factor for which `able` available brokers still form a majority.
+/// Returns the highest replication factor for which `able` brokers are enough to run a majority of the replicas.
 fn most_begun_by(able: u32) -> u32 {
     able * 2 - 1
 }
 
-/// Returns the smallest number of replicas that any partition of the topic has. Moves may have reduced it below the
-/// topic's replication factor.
+/// Returns the smallest number of replicas that any partition of the topic has. After reassignments, this number may be
+/// below the topic's replication factor.
 pub(super) fn fewest_replicas(topic: &Topic) -> u32 {
     topic.partitions.iter().map(|entry| entry.replicas().len() as u32).min().unwrap_or_default()
 }

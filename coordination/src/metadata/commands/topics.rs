@@ -162,7 +162,8 @@ fn show_created(topic: &Topic) -> Kind {
     })
 }
 
-/// Returns the error for a name that older brokers in the cluster would take for the name of an internal topic.
+/// Returns the error for a topic name that begins with `__`, while some brokers are so old that they would mistake the
+/// topic for an internal one.
 fn underscore_name(name: &str) -> Error {
     let message = format!(
         "`{name}`: names that begin with `__` can be used once all brokers run a release that knows feature level {}; see \

@@ -129,7 +129,8 @@ impl MetadataTable {
         self.topics.insert(topic.id, Arc::new(topic));
     }
 
-    /// Adds a partition's replicas and leader to the brokers' loads, or subtracts them if `add` is not set.
+    /// Updates the brokers' counts of replicas and leaderships for one partition. Adds the partition to the counts if
+    /// `add` is set, and subtracts it if not.
     fn count(&mut self, tp: TopicPartition, entry: &PartitionEntry, add: bool) {
         if add && entry.is_changing() {
             self.changing.insert(tp);
