@@ -32,7 +32,8 @@ const IN_FLIGHT_BYTES: u64 = 16 << 20;
 const MEASURED: Duration = Duration::from_secs(3);
 const ROUND_TRIPS: usize = 20_000;
 
-/// Receives messages: a follower answers every append, and the leader counts the answers.
+/// Handles the messages that a broker receives in this benchmark: a follower answers every append, and the leader
+/// counts the answers.
 struct Taker {
     network: std::sync::Weak<PeerNetwork>,
     answered_bytes: [AtomicU64; 4],

@@ -12,10 +12,10 @@ pub(crate) fn now() -> Timestamp {
     Timestamp::new(i64::try_from(since.as_millis()).unwrap_or(i64::MAX))
 }
 
-/// Wall clock for deleting data by its age. It detects when the clock was set ahead.
+/// Wall clock for deciding which data has expired. It detects when the system clock jumps forward.
 ///
-/// All coordinators of a broker share one `ExpiryClock`: a coordinator that is elected after the clock was set ahead
-/// must know about the change.
+/// All coordinators of a broker share one `ExpiryClock`: a coordinator that is elected after such a jump must know
+/// about the jump.
 #[derive(Debug, Default)]
 pub(crate) struct ExpiryClock {
     /// Tracks jumps of the system clock. The lock is never held across an `await`.

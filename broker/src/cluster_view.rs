@@ -134,9 +134,9 @@ impl ClusterView {
     }
 }
 
-/// Follows the cluster metadata for one client. The first update contains everything, later ones contain the changes.
-/// If the client reads slowly, several changes are combined into one update. A watcher therefore stores only an offset
-/// and the leaders that it has sent.
+/// Produces metadata updates for one client. The first update contains everything, later ones contain the changes. If
+/// the client reads slowly, several changes are combined into one update. A watcher therefore queues no updates: it
+/// stores only a metadata offset and the leaders that it has sent.
 #[derive(Debug)]
 pub(crate) struct Watcher {
     node: Arc<Node>,

@@ -23,7 +23,7 @@ pub(crate) const LATENCY_BUCKETS: [f64; 18] = [
     0.204_8, 0.409_6, 0.819_2, 1.638_4, 3.276_8, 6.553_6,
 ];
 
-/// Value of the metric label `api`: the gRPC call, or the service for services with many calls.
+/// Value of the metric label `api`. It names the gRPC call, or the whole service if that service has many calls.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, EncodeLabelValue)]
 pub(crate) enum Api {
     Produce,

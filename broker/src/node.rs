@@ -41,7 +41,8 @@ pub(crate) struct Node {
     /// True while the broker is shutting down or has no session with its cluster. Open streams then end, and new
     /// requests are refused.
     pub(crate) drain: watch::Receiver<bool>,
-    /// True once the broker is shutting down. Unlike `drain`, it is not set by a lost session with the controller.
+    /// True once the broker is shutting down. Unlike the field `drain`, it stays false if the broker merely loses its
+    /// session with the controller.
     pub(crate) stops: watch::Receiver<bool>,
     pub(crate) metrics: Arc<Metrics>,
     /// Clock that coordinators use to delete expired data.

@@ -44,9 +44,9 @@ impl Readiness {
         self.reasons.read().iter().map(|(concern, reason)| format!("{concern}: {reason}")).collect()
     }
 
-    /// Returns descriptions of unhealthy replicas in two lists. The first list makes the broker unready: it has
-    /// replicas that are being recovered, and failed replicas that the broker cannot work without. The second list has
-    /// the other failed replicas.
+    /// Returns descriptions of unhealthy replicas in two lists. The first list has replicas that are being recovered,
+    /// and failed replicas that the broker cannot work without; any entry in it makes the broker unready. The second
+    /// list has the other failed replicas.
     pub(crate) fn unhealthy(&self) -> (Vec<String>, Vec<String>) {
         let (mut recovering, mut lost) = (Vec::new(), Vec::new());
         for (tp, slot) in self.replicas.all() {

@@ -29,8 +29,9 @@ impl Led {
         Self { by: told.map(|leader| leader.broker), epoch, is_heard: false }
     }
 
-    /// Returns the newer of two views of a partition's leader: that of the local replica on broker `me` (`role`,
-    /// `epoch`, `leader`), and that of the metadata (`told`). The replica's view is usually newer.
+    /// Returns the partition's leader according to the local replica or to the metadata, whichever is newer; usually
+    /// that is the replica. `role`, `epoch` and `leader` come from the replica on this broker, `me`. `told` comes from
+    /// the metadata.
     fn seen(me: BrokerId, role: Role, epoch: LeaderEpoch, leader: Option<BrokerId>, told: Self) -> Self {
         match role {
             Role::Leader => Self { by: Some(me), epoch, is_heard: true },

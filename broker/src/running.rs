@@ -27,8 +27,8 @@ use crate::tls::Certificates;
 const CUT_MAX: Duration = Duration::from_secs(2);
 /// Number of leaderships that are transferred at the same time during a shutdown.
 const HANDED_OVER_AT_ONCE: usize = 64;
-/// Maximum time for transferring leaderships during a shutdown. The remaining time is needed to finish requests and
-/// flush the logs.
+/// Maximum time for transferring leaderships during a shutdown. The rest of the shutdown deadline is needed to finish
+/// requests and flush the logs.
 const HAND_OVER_MAX: Duration = Duration::from_secs(4);
 
 /// A running broker. Dropping it stops it immediately: calls in progress are cut off, but acknowledged records are not
@@ -143,9 +143,9 @@ impl RunningBroker {
         report
     }
 
-    /// Transfers the leadership of all partitions to other brokers, so that a planned shutdown does not make them wait
-    /// for an election timeout. The metadata log goes last. Gives up after `within`; this broker then leads the
-    /// remaining partitions until it stops.
+    /// Transfers all of this broker's leaderships to other brokers, so that after a planned shutdown no partition has
+    /// to wait for an election timeout. The leadership of the metadata log is transferred last. Gives up after the
+    /// duration `within`; this broker then leads the remaining partitions until it stops.
     async fn hand_over(&self, within: Duration) {
         let led = |metadata: bool| -> Vec<Replica> {
             let open = self.replicas.all().into_iter().filter_map(|(tp, slot)| match slot {

@@ -16,8 +16,8 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Endpoint;
 
 const PATIENCE: Duration = Duration::from_secs(60);
-/// Number of open files for the process. It is enough for the test program, a broker and a topic, and small enough to
-/// be used up.
+/// Limit on the open files of the test process. It is enough for the test program, a broker and a topic, but low enough
+/// that the test can exhaust it.
 const OPEN_FILES: u64 = 256;
 
 #[tokio::test]

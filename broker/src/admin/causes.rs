@@ -109,8 +109,8 @@ impl Causes {
         self.found.entry(cause).or_default();
     }
 
-    /// Counts one leaderless or under-replicated partition under each of its `causes`. The strings are details for the
-    /// operator.
+    /// Adds one leaderless or under-replicated partition to the count of each cause in `causes`. Each cause comes with
+    /// a detail text for the operator.
     pub(super) fn concern(&mut self, causes: impl IntoIterator<Item = (Cause, String)>, is_leaderless: bool) {
         // A map, because one cause may affect two replicas of the partition and must be counted only once.
         let mut causes: BTreeMap<Cause, String> = causes.into_iter().collect();

@@ -112,7 +112,7 @@ impl Runs<calls::AddTopicPartitions> for Node {
     }
 }
 
-/// Topic whose new partitions are committed, but may have no leaders yet.
+/// A topic whose new partitions are committed to the metadata, but may have no leaders yet.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Created {
     pub(crate) id: TopicId,

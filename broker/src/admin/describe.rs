@@ -133,8 +133,8 @@ fn stale(why: String) -> pb::ErrorDetail {
         .to_detail()
 }
 
-/// Returns the ids of the brokers with an in-sync replica: a voter that has all committed entries according to
-/// `report`, the leader's status. Leaves out replicas that their own broker reports as out of service in `rows`.
+/// Returns the ids of the brokers with an in-sync replica, that is, a voter that has all committed entries. `report` is
+/// the leader's status. A follower is left out if `rows`, the reports of all brokers, shows it as out of service.
 pub(crate) fn in_sync(
     (tp, entry): (TopicPartition, &PartitionEntry),
     leader: BrokerId,

@@ -11,9 +11,10 @@ use crate::node::Node;
 /// Type of leader election that an operator requests, as in Kafka's `ElectLeaders`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Election {
-    /// The partition's first replica.
+    /// Elects the preferred leader, which is the partition's first replica.
     Preferred,
-    /// Any replica, even if it lacks committed records. Raft never elects such a replica.
+    /// Asks for any replica as leader, even one that lacks committed records. Raft never elects a replica that lacks
+    /// them.
     Unclean,
 }
 

@@ -217,7 +217,7 @@ fn partition_health(
     Some((health, causes))
 }
 
-/// Returns the replicas that are being removed from the partition and have stopped, but are still voters. Each of them
+/// Returns the voters that are being removed from the partition and are out of sync or out of service. Each of them
 /// reduces the number of broker failures that the partition tolerates.
 fn dead_leavers(
     (tp, entry): (TopicPartition, &PartitionEntry),

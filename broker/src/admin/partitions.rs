@@ -144,8 +144,8 @@ fn may_grow(entry: &PartitionEntry) -> bool {
     entry.replicas().iter().any(|place| !entry.is_founder(place.replica))
 }
 
-/// Returns the partition's replicas that are not voters yet, according to the leader's status `leader`. Returns an
-/// empty list if that status lacks the members of the Raft group.
+/// Returns the partition's replicas that are not voters yet. `leader` is the status that the partition's leader has
+/// reported. Returns an empty list if that status does not list the members of the Raft group.
 fn learning(entry: &PartitionEntry, leader: &ReplicaReport) -> Vec<ReplicaLocation> {
     if leader.members.is_empty() {
         return Vec::new();
@@ -361,8 +361,9 @@ pub(crate) async fn recover_partition(
     recovery::handle_request(&node.control, caller, request).await
 }
 
-/// Returns a reason to refuse force-recovering a partition from the replica `survivor` on broker `on`, if there is one:
-/// the replica is still receiving a snapshot transfer, or it is a learner and another replica in `all` has more data.
+/// Returns a reason not to force-recover a partition from the replica `survivor` on broker `on`, or `None` if there is
+/// no reason. The recovery is refused if the replica is still receiving a snapshot transfer. It is also refused if the
+/// replica is a learner and another replica in `all` has more data.
 fn better_than<'a>(
     survivor: &ReplicaReport,
     on: BrokerId,

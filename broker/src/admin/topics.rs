@@ -161,15 +161,16 @@ async fn followed(
     }
 }
 
-/// Waits until this broker knows the topic with at least `partitions` partitions, and each of them has a leader or has
-/// failed to open.
+/// Waits until this broker's metadata shows at least `partitions` partitions of the topic, and each partition has a
+/// leader or has failed to open.
 pub(crate) async fn reached(node: &Node, id: TopicId, partitions: usize) {
     drop(node.control.caught_up().await);
     served(node, id, partitions).await;
 }
 
-/// Waits until the topic has at least `partitions` partitions in the local metadata, and each has a leader or has
-/// failed to open. Unlike [`reached`], does not catch up with the controller first.
+/// Waits until the local metadata shows at least `partitions` partitions of the topic, and each partition has a leader
+/// or has failed to open. Unlike [`reached`], does not first wait for the local metadata to catch up with the
+/// controller.
 pub(super) async fn served(node: &Node, id: TopicId, partitions: usize) {
     let (mut replicas, mut changes) = (node.replicas.changes(), node.table.changes());
     let is_served = |tp: TopicPartition, entry: &PartitionEntry| {

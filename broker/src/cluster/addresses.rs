@@ -1,5 +1,5 @@
-//! Keeps the addresses and identities of the other brokers up to date. They come from the list of initial voters first,
-//! then from the seed brokers, then from the metadata.
+//! Keeps the addresses and identities of the other brokers up to date. This information comes first from the list of
+//! initial voters, then from the seed brokers, then from the metadata.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
@@ -17,8 +17,8 @@ use crate::peer::{PeerBook, PeerEntry, PeerIdentity, PeerNetwork};
 /// Interval at which the seed brokers are asked for the addresses of other brokers.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Adds `founder`, an initial voter of the metadata, to the address book. Its connections are then accepted even before
-/// it has registered with the controller.
+/// Adds `founder`, an initial voter of the metadata log, to the address book. That broker's connections are then
+/// accepted even before it has registered with the controller.
 pub(crate) fn enter(book: &PeerBook, founder: &MetadataMember) {
     let entry = PeerEntry { address: founder.peer_address.clone(), directory: Some(founder.directory) };
     book.set(founder.broker, entry);

@@ -174,7 +174,7 @@ pub(crate) enum Decision {
 struct Seed {
     address: String,
     asked: Option<Instant>,
-    /// Send time of the `Hello` request that produced `state`.
+    /// When the `Hello` request was sent whose result is stored for this seed broker.
     requested_at: Option<Instant>,
     state: SeedState,
 }
@@ -237,8 +237,8 @@ impl Discovery {
         }
     }
 
-    /// Records that the `Hello` request sent at `at` to the seed with index `number` failed. The seed's previous
-    /// response is discarded unless it contained a bootstrap record, which never becomes outdated.
+    /// Records the failure of a `Hello` request that was sent at the time `at` to the seed broker with index `number`.
+    /// The seed's previous response is discarded unless it contained a bootstrap record, which never becomes outdated.
     pub(crate) fn failed(&mut self, number: usize, at: Instant, reason: String) {
         if let Some(seed) = self.seeds.get_mut(number).filter(|seed| seed.is_latest(at)) {
             let is_member = matches!(&seed.state, SeedState::Answered { response, .. } if response.founding.is_some());

@@ -76,7 +76,7 @@ pub(crate) struct MetadataPosition {
     pub(crate) end: Offset,
 }
 
-/// Encoded as `recovery`, then `end`, both big-endian.
+/// Encodes a metadata position as two big-endian numbers: `recovery`, then `end`.
 impl Response for MetadataPosition {
     fn to_bytes(&self) -> Bytes {
         [self.recovery.to_be_bytes(), self.end.get().to_be_bytes()].concat().into()
@@ -176,8 +176,8 @@ forwarded! {
     DecommissionBroker(pb::DecommissionBrokerRequest) -> pb::DecommissionBrokerResponse, Harmful, "DecommissionBroker";
     ReplaceBroker(pb::ReplaceBrokerRequest) -> pb::ReplaceBrokerResponse, Harmful, "ReplaceBroker";
     MovePartition(pb::MovePartitionRequest) -> pb::MovePartitionResponse, Harmful, "MovePartition";
-    /// Starts moving a partition to other brokers. Unlike [`MovePartition`], it does not estimate the bytes to copy,
-    /// which takes a request to every broker.
+    /// Starts moving a partition to other brokers. Unlike [`MovePartition`], this call does not estimate the bytes to
+    /// copy, because an estimate needs a request to every broker.
     BeginMove(pb::MovePartitionRequest) -> (), Harmful, "BeginMove";
     CancelMove(pb::CancelMoveRequest) -> pb::CancelMoveResponse, Harmful, "CancelMove";
     Rebalance(pb::RebalanceRequest) -> pb::RebalanceResponse, Harmful, "Rebalance";
@@ -186,7 +186,8 @@ forwarded! {
     TrimPartition(pb::TrimPartitionRequest) -> pb::TrimPartitionResponse, Harmful, "TrimPartition";
     /// Looks up offsets in partitions that the called broker leads.
     ListOffsets(pb::ListOffsetsRequest) -> pb::ListOffsetsResponse, Harmless, "ListOffsets";
-    /// Like [`ListOffsets`], but waits until the end offset of a partition differs from the one in the request.
+    /// Looks up offsets like [`ListOffsets`], but first waits until the end offset of a partition differs from the one
+    /// in the request.
     ListOffsetsOnceNew(pb::ListOffsetsRequest) -> pb::ListOffsetsResponse, Harmless, "ListOffsetsOnceNew";
     AlterPrincipals(pb::AlterPrincipalsRequest) -> (), Harmful, "AlterPrincipals";
     AlterAcls(pb::AlterAclsRequest) -> (), Harmless, "AlterAcls";

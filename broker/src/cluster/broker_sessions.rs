@@ -197,8 +197,9 @@ fn metadata_replicas(table: &MetadataTable) -> Vec<MetadataMember> {
 /// and acknowledge records under the same ids. So a broker that was killed and restarted at another address must wait
 /// until its earlier session ends.
 ///
-/// Otherwise returns the incarnation of the registration that may be replaced. If another process registers before the
-/// command is committed, [`MetadataCommand::RegisterBroker`] does not replace that registration.
+/// On success, returns the incarnation of the broker's earlier registration, if any, which the new one may replace. If
+/// another process registers before the command is committed, [`MetadataCommand::RegisterBroker`] does not replace that
+/// registration.
 async fn check_not_a_copy(
     control: &ControllerClient,
     from: &PeerIdentity,

@@ -111,8 +111,8 @@ impl ControllerClient {
         *self.metadata.write() = (id, replica);
     }
 
-    /// Returns the next broker, in round-robin order, to ask who the controller is. The local metadata replica may not
-    /// know: it receives no updates once it has been removed from its Raft group.
+    /// Returns the next broker to ask for the controller's id, in round-robin order. Asking is necessary because the
+    /// local metadata replica receives no updates once it has been removed from its Raft group.
     fn next_candidate(&self) -> Option<BrokerId> {
         let known = self.book.all();
         if known.is_empty() {

@@ -18,8 +18,8 @@ use parking_lot::Mutex;
 const MOVES_AT_ONCE: usize = 8;
 /// How long a broker relays its heartbeats through other brokers before it tries the controller directly again.
 pub(crate) const UNREACHABLE_FOR: Duration = Duration::from_secs(5);
-/// How long a broker's heartbeats must have been relayed by another broker before the cluster health shows a problem. A
-/// single late response can cause relaying for a shorter time.
+/// How long a broker's heartbeats must have been relayed by another broker before the cluster health shows a problem.
+/// Shorter periods are ignored, because a single late response can cause them.
 const DETOUR_MIN: Duration = UNREACHABLE_FOR.saturating_add(Duration::from_secs(1));
 
 /// In-memory state of the controller. It is dropped when another broker becomes the controller.
@@ -101,8 +101,8 @@ impl ControllerState {
         }
     }
 
-    /// Records which replicas broker `by` reports as having lost data or being still empty. `lost` must be the full
-    /// list: a replica that is missing from it no longer counts as empty.
+    /// Records which replicas have lost data or are still empty, according to broker `by`. `lost` must be that broker's
+    /// full list: a replica that is not listed no longer counts as empty.
     pub(crate) fn lost(&self, by: BrokerId, lost: impl IntoIterator<Item = Lost>) {
         let mut state = self.state.lock();
         state.lost.heard(by);
@@ -141,8 +141,8 @@ impl ControllerState {
         (now.saturating_duration_since(*since) > DETOUR_MIN).then_some(*by)
     }
 
-    /// Returns how long a broker waits for the response to a heartbeat. This leaves enough of the session timeout to
-    /// retry through another broker.
+    /// Returns how long a broker waits for the response to a heartbeat. The wait is a third of the session timeout,
+    /// which leaves time to retry through another broker.
     pub(crate) fn answer_max(&self) -> Duration {
         self.session_timeout / 3
     }
@@ -164,8 +164,8 @@ impl ControllerState {
         meant.map(|(broker, _)| *broker).collect()
     }
 
-    /// Restarts the session timeout of all brokers if this process was suspended between `rested` and `now`. The
-    /// process could not receive heartbeats in that time, so missing ones do not mean that a broker is dead.
+    /// Restarts the session timeout of all brokers if this process was suspended between the times `rested` and `now`.
+    /// The process could not receive heartbeats in that time, so missing ones do not mean that a broker is dead.
     pub(super) fn woke(&self, rested: Instant, now: Instant) {
         if now.saturating_duration_since(rested) > self.session_timeout / 2 {
             tracing::warn!(

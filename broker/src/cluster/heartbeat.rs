@@ -41,8 +41,9 @@ const REPORT_DELAY: Duration = Duration::from_millis(20);
 const HELLO_MAX: Duration = Duration::from_secs(2);
 /// Minimum interval between log messages saying that this broker has lost its session with the controller.
 const LOG_EVERY: Duration = Duration::from_secs(10);
-/// Time after which this broker tells the controller again that it leads a partition, if the metadata still does not
-/// show that. The controller may have lost the first heartbeat, or may not have known the replica yet.
+/// Time after which this broker reports its leadership of a partition to the controller again, if the metadata still
+/// does not show that leadership. The controller may have lost the first heartbeat, or may not have known the replica
+/// yet.
 const REPORT_AGAIN_AFTER: Duration = Duration::from_secs(5);
 /// Maximum number of brokers that are asked in turn to relay a heartbeat when the controller is unreachable.
 const DETOURS_MAX: usize = 2;
@@ -56,7 +57,7 @@ struct Reported {
     leaders: HashMap<TopicPartition, (LeaderEpoch, Instant)>,
     /// Identifies the last forced recovery of the metadata log, as of the last accepted heartbeat; 0 if there was none.
     recovery: i64,
-    /// When all local replicas were last checked without finding anything to report.
+    /// When this broker last checked all its replicas and found nothing to report to the controller.
     checked_at: Option<Instant>,
     /// When an error was last logged because the controller does not know this broker's session.
     unknown_since: Option<Instant>,
@@ -275,8 +276,8 @@ impl Heartbeats {
             .collect()
     }
 
-    /// Returns the partitions that the next heartbeat must report as led by this broker: those with a new leader epoch,
-    /// and those reported a while ago that the metadata still does not show.
+    /// Returns the partitions that the next heartbeat must report as led by this broker. A leadership is reported when
+    /// its epoch is new, and again after a while if the metadata still does not show it.
     fn leads(
         &self,
         open: &[Arc<OpenPartition>],
@@ -308,8 +309,9 @@ impl Heartbeats {
     }
 }
 
-/// Returns whether the controller must be told that this broker leads a partition in the epoch in `leads`. `known` is
-/// the leader according to the local metadata. `reported` is the last reported epoch, and when it was reported.
+/// Returns whether this broker must report the leadership `leads` (broker and leader epoch) to the controller. `known`
+/// is the partition's leader according to the local metadata. `reported` holds the last epoch that was reported, and
+/// when.
 fn must_report(leads: Leader, known: Option<Leader>, reported: Option<(LeaderEpoch, Instant)>, now: Instant) -> bool {
     match reported {
         Some((epoch, at)) if epoch == leads.epoch => {

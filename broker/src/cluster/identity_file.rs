@@ -19,14 +19,14 @@ pub(crate) struct ClusterIdentity {
     /// Id of this broker's replica of the metadata log. An initial voter has one from the start; on other brokers this
     /// is `None` until their first registration.
     pub(crate) metadata_replica: Option<ReplicaId>,
-    /// Previous id of this broker's metadata replica, if a forced recovery made it the only voter under a new id.
-    /// Persisted before the recovery begins, so that a restart can complete it.
+    /// Previous id of this broker's metadata replica, if a forced recovery has made the replica the only voter under a
+    /// new id. Persisted before the recovery begins, so that a restart can complete the recovery.
     pub(crate) recovered_from: Option<ReplicaId>,
     /// Brokers that were registered when the file was written. A starting broker uses their addresses until it can read
-    /// the metadata, because the initial voters in `founding` may have been replaced.
+    /// the metadata, because the initial voters in the bootstrap record may have been replaced.
     pub(crate) brokers: Vec<MetadataMember>,
-    /// Id of the last forced recovery of the metadata log for which this broker has checked its replica folders against
-    /// the recovered metadata.
+    /// Id of the last forced recovery of the metadata log that this broker has dealt with, by comparing its replica
+    /// folders with the recovered metadata.
     pub(crate) settled_recovery: i64,
 }
 

@@ -18,7 +18,7 @@ pub(super) const ANSWER_MAX: Duration = Duration::from_secs(2);
 const LOG_AFTER: Duration = Duration::from_secs(2);
 /// Interval at which a starting broker logs again why it is waiting for the seeds, if the reason is unchanged.
 const LOG_EVERY: Duration = Duration::from_secs(60);
-/// Minimum interval between log messages about waiting for the seeds, if the reason has changed.
+/// Minimum interval between two log messages that give different reasons for waiting for the seed brokers.
 const LOG_NEWS_EVERY: Duration = Duration::from_secs(5);
 
 /// Finds the cluster, or bootstraps it. Returns the bootstrap record, which the caller must make durable before it does

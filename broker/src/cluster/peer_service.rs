@@ -47,8 +47,9 @@ impl PeerService {
         self.node.get().ok_or_else(|| self.joined.starting())
     }
 
-    /// Handles a relayed heartbeat of a broker that cannot reach the controller directly. The controller processes the
-    /// heartbeat. Any other broker forwards it to the controller, unless it has already been relayed once.
+    /// Handles a heartbeat that its sender could not deliver to the controller directly. If this broker is the
+    /// controller, it processes the heartbeat. If not, it forwards the heartbeat to the controller, unless the
+    /// heartbeat has already been relayed once.
     async fn hand_on_heartbeat(
         &self,
         from: PeerIdentity,

@@ -63,10 +63,11 @@ pub(crate) async fn handle_request(
     send(&control.peers, survivor, &RecoverMetadata(request), FORWARD_MAX).await
 }
 
-/// Recovers the metadata from the replica on this broker. The recovery continues even if the caller stops waiting.
+/// Force-recovers the metadata log from the replica on this broker. The recovery continues even if the caller stops
+/// waiting.
 ///
 /// # Errors
-/// The same as for [`handle_request`].
+/// The recovery is not necessary or not possible. The text says what to do.
 pub(crate) async fn recover(
     control: &Arc<ControllerClient>,
     request: pb::RecoverPartitionRequest,
@@ -157,8 +158,9 @@ async fn check_no_majority(control: &ControllerClient) -> Result<(), Error> {
     }
 }
 
-/// Returns a reason to refuse the recovery if the other brokers' responses show a controller or a live majority of
-/// voters. `own` is this broker's metadata replica, if it can vote.
+/// Returns a reason to refuse a forced recovery of the metadata log: the other brokers' responses show that there is a
+/// controller, or that a majority of the voters is running. Returns `None` if they show neither. `own` is this broker's
+/// metadata replica, if it can vote.
 fn majority(
     me: BrokerId,
     own: Option<ReplicaId>,

@@ -20,8 +20,8 @@ const LOG_EVERY: Duration = Duration::from_secs(30);
 /// controller, until the registration is accepted.
 ///
 /// # Errors
-/// The controller's error, if the controller has refused the registration for as long as `patience`. An earlier session
-/// of this broker can end in that time. An error that waiting cannot change is returned at once.
+/// The controller's error, if the controller keeps refusing the registration for the duration `patience`. The wait
+/// gives an earlier session of this broker time to expire. A permanent error is returned at once.
 pub(crate) async fn register<C, R, F>(
     contacts: C,
     register: R,

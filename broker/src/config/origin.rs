@@ -14,7 +14,7 @@ pub enum Origin {
     Env(String),
     /// The option `--set` on the command line.
     Set,
-    /// The program that embeds the broker, or the command `flowstone dev`.
+    /// The value was set by the program that embeds the broker, or by the command `flowstone dev`.
     Program,
 }
 

@@ -208,7 +208,7 @@ pub struct LimitsConfig {
     pub admin_request_bytes: usize,
     /// Maximum total size of all clients' messages that are being received or wait to be handled.
     pub receiving_bytes: usize,
-    /// Maximum time that a client may take to send a message, or the next MiB of it.
+    /// Maximum time that a client may take to send a message. For a large message, the limit applies to each MiB.
     pub message_timeout: Duration,
     /// Maximum size of the headers of one call, in bytes.
     pub header_bytes: u32,

@@ -111,7 +111,8 @@ impl Config {
         fixed.chain(topics).collect()
     }
 
-    /// Returns the default configuration. It parses the defaults in [`KEYS`], so they cannot differ from the reference.
+    /// Returns the default configuration. The values are parsed from the table [`KEYS`], so they cannot differ from the
+    /// documented defaults.
     pub(super) fn built_in() -> Config {
         let nothing = || Addresses { client: String::new(), peer: String::new(), admin: String::new() };
         let mut config = Config {

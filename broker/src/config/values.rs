@@ -185,8 +185,8 @@ pub(super) fn size(text: &str) -> Result<usize, String> {
     if bytes > u64::from(u32::MAX) { Err("at most 4 GiB".to_owned()) } else { Ok(bytes as usize) }
 }
 
-/// Parses the maximum decompressed size of a batch. Compaction may double the size of a batch with tiny records, and
-/// must still be able to read it. So the maximum is half of [`DECOMPRESSED_BYTES_MAX`].
+/// Parses the limit on a batch's decompressed size. The limit may be at most half of [`DECOMPRESSED_BYTES_MAX`],
+/// because compaction may double the size of a batch with tiny records and must still be able to read the result.
 pub(super) fn decompressed_size(text: &str) -> Result<usize, String> {
     match size(text)? {
         bytes if bytes > DECOMPRESSED_BYTES_MAX / 2 => {

@@ -1,10 +1,10 @@
 //! Computes the HTTP/2 flow control windows for client connections. A window limits how many bytes a client may send
 //! before the broker has read them.
 //!
-//! The HTTP/2 library counts every small unread frame as at least 256 bytes. It closes the connection when this surplus
-//! reaches half of the connection's window. Clients send each batch in its own frame, and a batch with one record has
-//! some 95 bytes. So the window of a call is at most a quarter of the connection's window. It then fills up before the
-//! library's limit is reached, and the producer waits.
+//! The HTTP/2 library counts every small unread frame as at least 256 bytes. It closes the connection when the bytes
+//! that it has counted in excess reach half of the connection's window. Clients send each batch in its own frame, and a
+//! batch with one record has some 95 bytes. So the window of a call is at most a quarter of the connection's window.
+//! The call's window then fills up before the library's limit is reached, and the producer waits.
 
 use flowstone_coordination::config::units::show_bytes;
 
@@ -12,8 +12,8 @@ use super::settings::Config;
 
 /// Minimum number of per-call flow control windows that must fit into the connection's window.
 const CALLS: u32 = 4;
-/// Minimum window of a connection, in bytes. Clients use HTTP/2's default window for a call until they receive the
-/// broker's settings.
+/// Minimum flow control window of a connection, in bytes. It must hold several call windows of HTTP/2's default size,
+/// because clients use that size until they receive the broker's settings.
 const CONNECTION_BYTES_MIN: u32 = CALLS * 65_535;
 /// Maximum window that HTTP/2 allows, in bytes.
 const BYTES_MAX: u32 = 0x7fff_ffff;
@@ -27,8 +27,8 @@ pub(crate) struct Windows {
 
 impl Config {
     /// Returns the HTTP/2 flow control windows, adjusted so that a call gets at most a quarter of its connection's
-    /// window. If the user set `limits.connection_window_bytes` to limit memory, the call's window shrinks. Otherwise,
-    /// the connection's window grows.
+    /// window. If the user set `limits.connection_window_bytes` to limit memory, the call's window shrinks. If that key
+    /// is not set, the connection's window grows instead.
     pub(crate) fn windows(&self) -> Windows {
         let (call, mut connection) = (self.limits.stream_window_bytes, self.limits.connection_window_bytes);
         if !self.is_set("limits.connection_window_bytes") {
@@ -37,7 +37,8 @@ impl Config {
         Windows { call: call.min(connection / CALLS), connection: connection.max(CONNECTION_BYTES_MIN) }
     }
 
-    /// Returns a warning if the configured window of a call is larger than the connection's window allows.
+    /// Returns a warning if `limits.stream_window_bytes` is set to more than a quarter of the connection's flow control
+    /// window.
     pub(crate) fn contradicting_windows(&self) -> Option<String> {
         let (wanted, Windows { call, connection }) = (self.limits.stream_window_bytes, self.windows());
         (self.is_set("limits.stream_window_bytes") && call < wanted).then(|| {

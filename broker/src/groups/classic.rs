@@ -166,8 +166,9 @@ impl LedGroups {
         });
     }
 
-    /// Sends the responses and stores the generation that a group's state machine returned. The state machines must be
-    /// locked, so that generations keep their order.
+    /// Carries out the effects that a classic group's state machine has returned: sends the responses, and stores the
+    /// new generation, if any. The caller must hold the lock on the state machines, so that generations are stored in
+    /// order.
     fn carry_out(self: &Arc<Self>, node: &Arc<Node>, effects: Effects<JoinSender, SyncSender>) {
         let mut waiting = Vec::new();
         for (request, answer) in effects.joins {

@@ -39,8 +39,8 @@ const TICK: Duration = Duration::from_millis(200);
 /// If a liveness check is late by more than this, the driver assumes that the process was suspended and missed
 /// heartbeats.
 const STOOD_STILL: Duration = Duration::from_secs(2);
-/// Interval between removals of expired offsets. If the retention time of offsets is shorter, that time is used
-/// instead.
+/// Interval between removals of expired offsets. If `group.offsets_retention` is shorter, that setting is used as the
+/// interval.
 const SWEEP_EVERY: Duration = Duration::from_secs(30);
 /// Pause before a failed operation is repeated.
 const AGAIN: Duration = Duration::from_millis(500);
@@ -58,7 +58,8 @@ fn removal(group: &str, is_silent: bool) -> Error {
     why
 }
 
-/// Driver task for one partition that this broker leads, and the term of the leadership.
+/// The group coordinator's background task for one partition of `__consumer_offsets` that this broker leads, and the
+/// Raft term of that leadership.
 struct Following {
     term: Term,
     partition: Arc<OpenPartition>,

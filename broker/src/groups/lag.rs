@@ -45,15 +45,15 @@ const COUNTS_AT_ONCE: usize = 32;
 const COUNTS_PER_CALL: usize = 500;
 /// Maximum time to wait until another broker has counted records.
 const COUNT_MAX: Duration = Duration::from_secs(10);
-/// Timeout of the long poll that asks another broker for new end offsets. It is longer than that broker holds an idle
-/// poll.
+/// Timeout of the long poll that asks another broker for new end offsets. The timeout is longer than the time after
+/// which that broker answers even without a change.
 const NEWS_MAX: Duration = Duration::from_secs(330);
 /// Pause before a failed request for end offsets is sent again.
 const AGAIN: Duration = Duration::from_secs(10);
 /// Pause before end offsets are requested again from a broker whose release does not support the call.
 const AGAIN_UNSUPPORTED: Duration = Duration::from_secs(600);
 
-/// End of the partition when its records were counted, and the number of records that the group has not read.
+/// A computed lag: the partition's end offset at the time, and the number of records that the group had not read.
 type Counted = (Offset, u64);
 
 /// A partition that a consumer group reads, with the group's position and its lag.
@@ -82,7 +82,7 @@ fn positions(node: &Node, group: &Group) -> BTreeMap<TopicPartition, Offset> {
 /// returns a group's positions. An entry reuses its lag from the previous result, `before`, if the position is
 /// unchanged.
 ///
-/// Returns at most `places_max` entries, and never includes just part of a group's topic.
+/// Returns at most `places_max` entries. If the limit falls within one topic of a group, that whole topic is left out.
 fn places(
     names: &[Arc<str>],
     read: impl Fn(&str) -> Option<BTreeMap<TopicPartition, Offset>>,
@@ -123,7 +123,7 @@ fn summed<'a>(
     rows.take(SERIES_MAX).collect()
 }
 
-/// The replica that can count the records of a partition: a replica on this broker, or one on another broker.
+/// Where the records of a partition can be counted: at a replica on this broker, or on another broker.
 enum Replica {
     Here(Arc<OpenPartition>),
     At(BrokerId),
@@ -131,7 +131,7 @@ enum Replica {
 
 /// Long poll to another broker, which responds when a partition that it leads has a new end offset.
 struct News {
-    /// Partitions whose ends were requested.
+    /// Partitions whose end offsets this broker has requested from the other broker.
     of: BTreeSet<TopicPartition>,
     /// Task that awaits the other broker's response; `None` if no request is in flight.
     waiting: Option<AbortHandle>,
@@ -253,8 +253,8 @@ impl Follower {
         Some((Replica::At(leader), self.ends.get(&tp).copied()))
     }
 
-    /// Sends a request to each broker in `elsewhere`, which maps brokers to the partitions that they lead. The broker
-    /// answers when the end of one of these partitions changes.
+    /// Starts a long poll for new end offsets at each broker in `elsewhere`, which maps brokers to the partitions that
+    /// they lead. A broker answers when the end offset of one of its listed partitions changes.
     fn ask_for_news(&mut self, elsewhere: HashMap<BrokerId, BTreeSet<TopicPartition>>) {
         self.news.retain(|broker, news| {
             let stays = elsewhere.contains_key(broker);
@@ -309,8 +309,8 @@ impl Follower {
         }
     }
 
-    /// Forgets the end offset and lag of each partition in `tps` that the unreachable `broker` leads, because it may
-    /// have new records. Leaderless partitions cannot grow, so they keep their values.
+    /// Forgets the end offset and lag of each partition in `tps` that the unreachable `broker` leads, because such a
+    /// partition may have grown unnoticed. Leaderless partitions cannot grow, so they keep their values.
     fn drop_counts(&mut self, broker: BrokerId, tps: &[TopicPartition]) {
         let node = &self.node;
         let unknown: HashSet<TopicPartition> =
@@ -357,7 +357,7 @@ impl Follower {
 
 /// A group's position in a partition whose lag must be recomputed.
 struct Uncounted {
-    /// Index in the list of all lag entries, across all partitions of `__consumer_offsets`.
+    /// Index of the lag entry to recompute, counted over the entries of all partitions of `__consumer_offsets`.
     at: usize,
     tp: TopicPartition,
     from: Offset,

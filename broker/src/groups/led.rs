@@ -24,7 +24,8 @@ pub(crate) struct LedGroups {
     pub(super) term: Term,
     pub(crate) view: Published<GroupTable>,
     pub(super) members: LiveMembers,
-    /// Groups whose members assign the partitions themselves. These members are not in `members`.
+    /// The groups that use Kafka's classic protocol, in which the members assign the partitions themselves. The field
+    /// `members` does not track their members.
     pub(super) classic: ClassicGroups,
 }
 
@@ -44,8 +45,8 @@ impl LedGroups {
         }
     }
 
-    /// Calls `change` on the record of which partitions a `ConsumerGroupHeartbeat` member has been sent and has
-    /// reported.
+    /// Calls `change` with the `Polled` state of a member that uses `ConsumerGroupHeartbeat`. That state tracks which
+    /// partitions the coordinator has sent to the member, and which ones the member has reported.
     pub(super) fn polled<R>(&self, group: &Arc<str>, member: &Arc<str>, change: impl FnOnce(&mut Polled) -> R) -> R {
         match self.members.lock().get_mut(&(Arc::clone(group), Arc::clone(member))) {
             Some(live) => change(&mut live.polled),
@@ -105,7 +106,8 @@ impl GroupCoordinators {
         self.led.read().get(&tp).filter(|led| led.term == led.partition.replica.status().term).cloned()
     }
 
-    /// Returns the groups of all partitions, in no particular order.
+    /// Returns the consumer groups in every partition of `__consumer_offsets` that this broker leads, in no particular
+    /// order.
     pub(crate) fn all(&self) -> Vec<Arc<LedGroups>> {
         self.led.read().values().cloned().collect()
     }

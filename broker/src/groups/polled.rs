@@ -29,8 +29,8 @@ impl Polled {
         self.in_use = Some(owned.chain(received.copied()).collect());
     }
 
-    /// Records the assignment that is being sent to the member. Returns whether it or the epoch differs from the last
-    /// one sent.
+    /// Records the assignment that is being sent to the member. Returns whether the partitions or the member epoch have
+    /// changed since the previous response.
     pub(super) fn send(&mut self, epoch: i32, partitions: &[TopicPartition]) -> bool {
         if let Some(in_use) = &mut self.in_use {
             in_use.extend(partitions);

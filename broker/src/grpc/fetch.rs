@@ -1,5 +1,5 @@
-//! The call `Fetch`: sends batches to the client as they are committed. The client limits their size by granting
-//! credit, in bytes.
+//! The call `Fetch`: sends batches to the client as they are committed. The client limits how many bytes the broker may
+//! send by granting flow control credit.
 //!
 //! ```text
 //!   shard --read--> arrivals --CRC--> ready --credit--> client
@@ -50,8 +50,8 @@ const READY_BYTES_MAX: usize = 1 << 20;
 const ARRIVED_BYTES_MAX: usize = 4 << 20;
 /// Maximum number of requests that a session handles before it sends responses again.
 const REQUESTS_PER_TURN: usize = 64;
-/// Slack in the length of a fetch stream's queues. A queue is purged of stale entries once it is longer than twice the
-/// number of partitions plus this value.
+/// Number of extra entries that a fetch stream's queue may hold before its stale entries are purged. The purge happens
+/// when the queue is longer than twice the number of partitions plus this value.
 const STALE_MAX: usize = 64;
 
 /// State of one `Fetch` call: receives the client's partitions and credit, and returns a stream of batches.
@@ -65,7 +65,8 @@ pub(crate) struct FetchSession {
     /// Partitions that the client reads, by the client's fetch id. `positions` and `failed` together have at most
     /// `limits.fetch_partitions` entries.
     positions: HashMap<u32, Position>,
-    /// Fetch id under which each partition is read. A stream reads a partition under one fetch id only.
+    /// Maps each partition to the fetch id that the client chose for it. A stream reads a partition under one fetch id
+    /// only.
     readers: HashMap<TopicPartition, u32>,
     /// Partitions whose reading failed and whose error was not sent yet, by fetch id.
     failed: HashMap<u32, Generation>,
@@ -92,7 +93,8 @@ pub(crate) struct FetchSession {
     ended: bool,
 }
 
-/// Distinguishes successive uses of the same fetch id, so that results for an earlier use are ignored.
+/// Number that distinguishes successive uses of one fetch id (the client's handle for a partition), so that results for
+/// an earlier use are ignored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Generation(u64);
 
@@ -132,7 +134,7 @@ struct Position {
 #[derive(Clone, Copy)]
 struct ReadUnderWay {
     number: u64,
-    /// Bytes of the stream's buffer space reserved for this read; 0 if it waits for new records.
+    /// Bytes of the stream's buffer space reserved for this read; 0 if the read waits for new records.
     bytes: usize,
     since: Instant,
 }
@@ -478,8 +480,8 @@ impl FetchSession {
         None
     }
 
-    /// Returns whether the session has nothing left to send. Only valid after the client has closed its sending half,
-    /// because it can then grant no more credit.
+    /// Returns whether the session can send nothing more. Call this only after the client has closed its sending half,
+    /// when no further flow control credit can arrive.
     fn is_done(&self) -> bool {
         self.credit <= 0 || (self.positions.is_empty() && self.ready.is_empty())
     }

@@ -35,8 +35,8 @@ use crate::node::Node;
 pub(crate) const PATH: &str = "/flowstone.v1.Log/Fetch";
 /// Field number of `FetchResponse.batches` in `log.proto`.
 const BATCHES_FIELD: u32 = 3;
-/// Maximum size of the batches that are copied into the same HTTP/2 frame as the response's head. For small batches, a
-/// frame of their own would cost more than the copy.
+/// Size up to which a fetch response's batches are copied into the HTTP/2 frame that holds the response's other fields.
+/// For small batches, a frame of their own would cost more than the copy.
 const COPY_BYTES_MAX: usize = 4 << 10;
 /// Initial capacity for the head of a response, without the text of an error.
 const HEAD_BYTES: usize = 96;

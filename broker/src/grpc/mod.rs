@@ -183,8 +183,8 @@ fn parse_tp(topic_id: &[u8], partition: i32) -> Result<TopicPartition, Error> {
 /// Returns the error for a stream whose next message could not be read. Returns `None` if the client has closed the
 /// connection.
 ///
-/// `carries` is the type of the stream's messages. `limit` is the configuration key for the maximum size of a message,
-/// and `bytes_max` the value of this key.
+/// The other arguments are used in the error text. `carries` names the type of the stream's messages. `limit` is the
+/// configuration key for the maximum size of a message, and `bytes_max` the value of this key.
 fn unreadable(status: &Status, carries: &str, limit: &str, bytes_max: usize) -> Option<Error> {
     match status.code() {
         Code::OutOfRange => Some(Error::new(

@@ -49,7 +49,7 @@ const LAST_RESPONSE_TIME: Duration = Duration::from_secs(1);
 /// A request that has arrived and is not handled yet.
 struct Arrived {
     header: RequestHeader,
-    /// `None` for an `ApiVersions` request in a version that the broker does not know.
+    /// Undecoded body of the request; `None` for an `ApiVersions` request in a version that the broker does not know.
     body: Option<RequestBody>,
     /// Size of the frame.
     bytes: usize,
@@ -63,7 +63,7 @@ struct Open {
     version: i16,
     arrived: Instant,
     handled: BoxFuture<'static, Handled>,
-    /// Keeps the connection from counting as idle.
+    /// Guard that keeps the connection from counting as idle while this request is being handled.
     call: CallGuard,
 }
 
@@ -72,11 +72,11 @@ struct Connection {
     server: Arc<Server>,
     session: Session,
     calls: ConnectionCalls,
-    /// Name of the client in its last request.
+    /// The `client.id` in the client's last request.
     client_id: ByteString,
     software: Software,
     producing: Producing,
-    /// Requests that are being handled, in the order in which their responses leave.
+    /// Requests that are being handled, in the order in which their responses must be sent.
     open: VecDeque<Open>,
     next: Option<Arrived>,
     /// The pause during which no request starts.
@@ -321,8 +321,9 @@ impl Connection {
         Ok(())
     }
 
-    /// Sends a response. A consumer may process records for minutes before it reads on. It gets less time if its next
-    /// request `holds_space`, because other clients may wait for that buffer space.
+    /// Sends a response. The client normally has `limits.idle_timeout` to read it, because a consumer may process
+    /// records for minutes before it reads again. `holds_space` means that the client's next request occupies buffer
+    /// space, for which other clients may be waiting. The client then has only `limits.message_timeout`.
     async fn send(
         &mut self,
         write: &mut (impl AsyncWrite + Unpin),
@@ -357,8 +358,8 @@ impl Connection {
         Ok(())
     }
 
-    /// Passes the batches that have arrived to their shards, although the client is gone. A client that wants no
-    /// acknowledgements may close the connection right after its last batch.
+    /// Passes already received batches to their shards after the client has disconnected. A producer with `acks=0` may
+    /// close the connection right after sending its last batch.
     async fn finish_writes(mut self) {
         self.open.clear();
         poll_fn(|cx| {

@@ -6,7 +6,7 @@
 use flowstone_kafka::{ApiKey, ErrorCode as Code};
 use flowstone_protocol::{Error, ErrorCode};
 
-/// Codes that errors of the broker may become in a response to `Fetch`.
+/// The only Kafka error codes to which the broker's errors may be translated in a `Fetch` response.
 const FETCH_CODES: [Code; 7] = [
     Code::OFFSET_OUT_OF_RANGE,
     Code::CORRUPT_MESSAGE,
@@ -17,17 +17,17 @@ const FETCH_CODES: [Code; 7] = [
     Code::UNKNOWN_TOPIC_ID,
 ];
 
-/// APIs whose clients handle the same codes.
+/// A group of Kafka APIs for which clients handle the same set of error codes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Family {
     Produce,
-    /// Reads records, or finds offsets.
+    /// APIs that read records or look up offsets, such as `Fetch`.
     Read,
-    /// Sent to the coordinator of a group or of a transactional id.
+    /// APIs whose requests go to the coordinator of a group or of a transactional id.
     Coordinator,
-    /// Changes or describes single partitions, at their leaders.
+    /// APIs that change or describe individual partitions at their leaders, such as `DeleteRecords`.
     Partitions,
-    /// Sent to any broker or to the controller.
+    /// APIs whose requests go to any broker or to the controller.
     Cluster,
 }
 
@@ -184,7 +184,7 @@ const fn fenced(api: ApiKey, version: i16) -> Code {
 mod tests {
     use super::*;
 
-    /// All codes that the broker has. The numbers of the protocol have gaps.
+    /// Returns all Flowstone error codes. Their numbers have gaps, so this tries every number in a range.
     fn all_codes() -> impl Iterator<Item = ErrorCode> {
         (0..2_000).filter_map(|number| ErrorCode::try_from(number).ok())
     }

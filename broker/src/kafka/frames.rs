@@ -75,8 +75,8 @@ pub(super) struct Frames<S> {
     waiting: Option<BoxFuture<'static, Reserved>>,
     /// Buffer space reserved for the frame that is being received.
     reserved: Option<Reserved>,
-    /// Deadline for the client to finish the frame or send another [`PROGRESS_BYTES_MIN`] bytes, and the length of
-    /// `buffer` when the deadline was set.
+    /// A pair of a deadline and the length of `buffer` when the deadline was set. By the deadline, the client must
+    /// finish the frame or send another [`PROGRESS_BYTES_MIN`] bytes.
     deadline: Option<(Instant, usize)>,
 }
 
@@ -129,7 +129,8 @@ impl<S: AsyncRead + Unpin> Frames<S> {
         }
     }
 
-    /// Returns whether the frame that is arriving has buffer space, or is in the queue for it.
+    /// Returns whether the frame that is being received has reserved buffer space, or is waiting for such a
+    /// reservation.
     pub(super) fn holds_space(&self) -> bool {
         self.waiting.is_some() || self.reserved.as_ref().is_some_and(|reserved| !reserved.is_empty())
     }

@@ -26,7 +26,8 @@ use crate::node::Node;
 const HANDSHAKE: Handshake =
     Handshake { bytes: 14, missing: "no request of Kafka's protocol within limits.handshake_timeout" };
 
-/// Minimum time between two warnings about closed connections. A client that is refused tries again and again.
+/// Minimum time between two warnings about closed connections. The limit is needed because a refused client keeps
+/// reconnecting.
 const WARN_EVERY: Duration = Duration::from_secs(1);
 
 /// State shared by all connections of one Kafka listener.

@@ -50,7 +50,8 @@ pub(crate) struct BrokerCollector {
     pub(crate) network: Weak<PeerNetwork>,
     pub(crate) control: Arc<ControllerClient>,
     pub(crate) groups: GroupCoordinators,
-    /// Source of the number of under-replicated partitions that this broker leads.
+    /// State shared with the task that changes Raft group members. It supplies the number of under-replicated
+    /// partitions that this broker leads.
     pub(crate) exchange: Arc<MembershipExchange>,
     /// Total buffer space of all shards, in bytes.
     pub(crate) in_flight_bytes_max: usize,

@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// Messages up to this size are exempt from the receive budget; the limit on open calls bounds their memory. So small
-/// requests continue while large unfinished ones use up the budget.
+/// Maximum size of a message that needs no reservation of buffer space. The limit on open calls bounds the memory of
+/// such messages. So small requests still get through while large unfinished ones use up all buffer space.
 pub(crate) const FREE_BYTES_MAX: u32 = 64 << 10;
 
 /// Budget of buffer space that all clients share.
@@ -16,7 +16,7 @@ pub(crate) const FREE_BYTES_MAX: u32 = 64 << 10;
 pub(crate) struct BufferSpace {
     permits: Arc<Semaphore>,
     bytes_max: u32,
-    /// Messages up to this size need no reservation: [`FREE_BYTES_MAX`], or 0 in some tests.
+    /// Maximum size of a message that needs no reservation of buffer space: [`FREE_BYTES_MAX`], or 0 in some tests.
     free_bytes_max: u32,
 }
 

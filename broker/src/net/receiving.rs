@@ -105,7 +105,7 @@ struct MeteredBody {
     is_stream: bool,
     /// Received bytes that have not been passed on yet. They begin with a message that waits for buffer space.
     pending: Bytes,
-    /// Received part of the next message's prefix. `prefix_bytes` is its size.
+    /// Bytes of the next gRPC message's prefix that have arrived so far. `prefix_bytes` is their number.
     prefix: [u8; PREFIX_BYTES],
     prefix_bytes: usize,
     /// Number of bytes of the current message that have not arrived yet.
@@ -263,8 +263,8 @@ mod tests {
         (sender, Body::new(Sent(receiver)))
     }
 
-    /// Returns limits with a buffer space of `bytes_max` bytes. Unlike in a broker, small messages need buffer space
-    /// too.
+    /// Returns receive limits for a test, with `bytes_max` bytes of buffer space. Unlike in a real broker, even small
+    /// messages must reserve space.
     fn metering(bytes_max: usize, message_timeout: Duration) -> Receiving {
         Receiving::new(BufferSpace::counting_all(bytes_max), message_timeout)
     }

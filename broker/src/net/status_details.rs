@@ -2,7 +2,7 @@
 //!
 //! `Error::to_status` creates a `google.rpc.Status`, which gRPC libraries can read. The first release of Flowstone's
 //! client and broker can read only a bare `ErrorDetail`. Later releases can read both. Therefore all Flowstone clients
-//! and all brokers get the bare form.
+//! and all brokers get the bare `ErrorDetail`.
 
 use flowstone_protocol::error::bare_details;
 use http::HeaderMap;

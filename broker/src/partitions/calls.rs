@@ -61,8 +61,8 @@ pub(crate) async fn close(shards: &Weak<Shards<PartitionMachine>>, tp: TopicPart
     drop(receiver.await);
 }
 
-/// Waits until a replica knows its role in its Raft group, or has failed. A replica without peers must become the
-/// leader first.
+/// Waits until a replica knows its role in its Raft group, or has failed. If the partition has no other replicas, waits
+/// until this one has become the leader.
 pub(crate) async fn settled(replica: &Replica, has_peers: bool) -> Result<(), Error> {
     let mut status = replica.status();
     loop {

@@ -56,8 +56,8 @@ pub(crate) struct MembershipDriver {
     in_sync_since: HashMap<TopicPartition, Instant>,
     /// Partitions whose Raft group did not match the metadata at the last check of all groups.
     mismatched: HashSet<TopicPartition>,
-    /// Quiesced (idle) Raft groups that the periodic check skips, because their members matched the metadata at offset
-    /// `settled_by`. The value is the tick at which the group was quiesced.
+    /// Idle Raft groups that the periodic membership check skips, because their members matched the metadata at the
+    /// offset in the field `settled_by`. Each value is the Raft tick at which the group became idle (quiesced).
     settled: HashMap<TopicPartition, u64>,
     settled_by: Offset,
     steps: JoinSet<()>,

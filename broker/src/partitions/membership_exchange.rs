@@ -7,8 +7,8 @@ use flowstone_protocol::{BrokerId, ReplicaId, TopicPartition};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-/// State shared by the membership task and the heartbeat task. The first stores the progress of replica moves for the
-/// controller. The second stores the controller's lists of brokers with full or slow disks.
+/// State shared by two tasks. The task that changes Raft group members stores the progress of replica moves here, to be
+/// sent to the controller. The heartbeat task stores the controller's lists of brokers with full or slow disks.
 #[derive(Debug, Default)]
 pub(crate) struct MembershipExchange {
     /// Number of Raft groups in which an assigned replica is missing or not in sync.

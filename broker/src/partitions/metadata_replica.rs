@@ -23,7 +23,7 @@ use crate::cluster::identity_file::{ClusterIdentity, IdentityFile};
 const REPLACE_RETRY_EVERY: Duration = Duration::from_secs(1);
 /// Maximum size of a batch of metadata records. A topic with very many partitions is a single record.
 const METADATA_BATCH_BYTES_MAX: usize = 64 << 20;
-/// Size up to which the metadata's log is retained. Checkpoints contain the state of older records.
+/// Retention size of the metadata log, in bytes. Older records are deleted; their effect is preserved in checkpoints.
 const METADATA_LOG_BYTES: u64 = 128 << 20;
 /// Size at which a segment of the metadata's log is closed and a new one begins.
 const METADATA_SEGMENT_BYTES: u64 = 64 << 20;

@@ -51,8 +51,8 @@ pub(crate) struct Reconciler {
     /// Id of the last forced recovery of the metadata log that the reconciler has seen. When the id changes, all
     /// replicas are reconciled from scratch.
     recovery: i64,
-    /// Tasks that open replicas. When a task ends, its replica is compared with the metadata again, because a change
-    /// could not be applied while the replica was being opened.
+    /// Tasks that open replicas. When a task ends, its replica is compared with the metadata again, because metadata
+    /// changes cannot be applied while the replica was being opened.
     openings: JoinSet<(TopicPartition, LocalReplica)>,
     /// Handle of the task that opens the replica of each partition. Removing the replica aborts the task.
     opening: HashMap<TopicPartition, AbortHandle>,
@@ -65,7 +65,8 @@ pub(crate) struct Reconciler {
     /// Replaces this broker's metadata replica when the controller assigns a new one. `None` if the reconciler does not
     /// manage that replica.
     replacement: Option<MetadataReplacement>,
-    /// Whether the controller assigned another metadata replica while one was being opened.
+    /// Whether the controller assigned a new metadata replica to this broker while the previous one was still being
+    /// opened.
     replacement_pending: bool,
     recoveries: Option<mpsc::Receiver<MetadataRecovery>>,
 }

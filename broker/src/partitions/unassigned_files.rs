@@ -19,8 +19,8 @@ pub(crate) const SET_ASIDE: &str = "set-aside";
 /// Removes folders of replicas that the metadata does not assign to this data directory. Such folders remain if the
 /// broker crashed during a deletion, or if the replica was removed while the broker was down.
 ///
-/// The folders are set aside instead if the metadata was recovered with possible data loss since the last comparison.
-/// The recovered metadata may have lost the topic or the assignment. In this case a folder is also set aside if it
+/// If the metadata log was force-recovered since the last check, it may have lost the topic or the assignment. The
+/// folders are then moved to `set-aside` instead of being deleted. After such a recovery, a folder is also moved if it
 /// belongs to a different replica than the one assigned here.
 pub(super) async fn remove_unassigned(
     table: &Published<MetadataTable>,
@@ -104,8 +104,8 @@ fn held(data_dir: &DataDir, tp: TopicPartition) -> Option<ReplicaId> {
     ReplicaIdentity::read(data_dir.disk(), &data_dir.replica_dir(tp)).ok().map(|identity| identity.replica)
 }
 
-/// Returns whether the assigned replica `wanted` may use the files of replica `held`: both are the same, or `wanted`
-/// was recovered from `held`.
+/// Returns whether the assigned replica `wanted` may use the files on disk, which belong to replica `held`. That is the
+/// case if the ids are equal, or if a forced recovery created `wanted` from `held`.
 pub(super) fn may_use_files(entry: &PartitionEntry, wanted: ReplicaId, held: ReplicaId) -> bool {
     let from = entry.recovered().filter(|recovered| recovered.replica == wanted).map(|recovered| recovered.from);
     held == wanted || from == Some(held)

@@ -80,8 +80,8 @@ impl PeerBook {
         });
     }
 
-    /// Stores the address that a broker has announced for itself. `directory` is stored only if none is known yet,
-    /// because the registered directory takes precedence.
+    /// Stores the address that a broker has announced for itself. The announced data directory id is stored only if
+    /// none is known yet, because the id in the broker's registration takes precedence.
     pub fn introduce(&self, broker: BrokerId, address: &str, directory: DirectoryId) {
         self.change(|entries| {
             let entry = entries.entry(broker).or_insert_with(|| PeerEntry { address: String::new(), directory: None });
@@ -104,8 +104,8 @@ impl PeerBook {
         });
     }
 
-    /// Resets the address of `broker` to its registered address, if `incarnation` is its registered process. Called
-    /// when that broker opens a Raft stream to this one.
+    /// Resets the stored address of `broker` to the address in its registration, provided that `incarnation` identifies
+    /// the registered process. Called when that broker opens a Raft stream to this one.
     ///
     /// Why the address may be wrong:
     ///

@@ -134,8 +134,8 @@ impl PeerClient {
         self.heard(to, Lane::Ranges, &address, answer).await
     }
 
-    /// Returns the address of broker `to` and a gRPC client for it. `lane` selects the connection: one is for snapshot
-    /// transfers, the other for all other calls.
+    /// Returns the address of broker `to` and a gRPC client for it. `lane` selects one of two connections: the one for
+    /// snapshot transfers, or the one for all remaining calls.
     fn to(&self, to: BrokerId, lane: Lane) -> Result<(String, GrpcClient<Channel>), Error> {
         let address = match self.shared.book.get(to) {
             Some(entry) if !entry.address.is_empty() => entry.address,
@@ -157,11 +157,12 @@ impl PeerClient {
         Ok((address, grpc(channel)))
     }
 
-    /// Passes on `answer`, the result of a call to broker `to`. If the call was refused, first checks whether a
-    /// different broker has taken over `address`.
+    /// Returns `answer`, the result of a call to broker `to`. If the call was refused with `PERMISSION_DENIED`, first
+    /// checks whether a different broker has taken over `address`.
     ///
     /// The address may have led to another broker when the connection was opened. So after a refusal, the next call
-    /// opens a new connection. If the refusal came from another broker, it is replaced by a retriable error.
+    /// opens a new connection. If a different broker now listens at the address, a retriable error is returned instead
+    /// of the refusal.
     async fn heard<T>(&self, to: BrokerId, lane: Lane, address: &str, answer: Result<T, Error>) -> Result<T, Error> {
         if !answer.as_ref().is_err_and(|error| error.code == ErrorCode::PermissionDenied) {
             return answer;

@@ -53,7 +53,8 @@ pub struct QueueLimits {
 /// Maximum size of a response from another broker. It must be enough for the metadata checkpoint of a huge cluster, a
 /// log range with one very large batch, or the status of very many replicas.
 pub(crate) const RESPONSE_BYTES_MAX: usize = 256 << 20;
-/// Maximum number of connections from other brokers. Each broker has four, two of which are for streams.
+/// Connection limit of the peer listener, unless the limit for clients is higher. Each other broker opens four
+/// connections, two of them for Raft streams.
 const CONNECTIONS_MAX: usize = 4096;
 /// Maximum number of open calls on one connection.
 const STREAMS_PER_CONNECTION: u32 = 64;

@@ -100,7 +100,8 @@ impl PeerNetwork {
     }
 
     /// Refuses the caller `from` if another process is registered under the same broker id and is still connected to
-    /// this broker. One of the two then runs on a copied data directory, and both would vote with the same replica ids.
+    /// this broker. One of the two processes then runs on a copied data directory, and both would vote with the same
+    /// replica ids.
     ///
     /// # Errors
     /// The registered process has open streams to this broker.

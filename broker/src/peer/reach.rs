@@ -11,13 +11,15 @@ const LOG_AFTER: Duration = Duration::from_secs(5);
 /// Interval at which the warning is repeated while connections with another broker keep failing.
 const LOG_AGAIN_AFTER: Duration = Duration::from_mins(5);
 
-/// Maximum time between two refused calls or streams for both to count as the same ongoing problem.
+/// Maximum gap between two refusals of another broker's calls or streams. After a longer gap, a refusal counts as a new
+/// problem for the purpose of logging.
 const REFUSED_AGAIN_WITHIN: Duration = Duration::from_secs(15);
 
 /// Tracks for how long another broker has been unreachable, to limit warnings about it.
 #[derive(Debug, Default)]
 pub(crate) struct Reachability {
-    /// Times since which the vote stream and the append stream have been failing. `None` for a stream that works.
+    /// When the vote stream and the append stream to the other broker each began to fail. `None` for a stream that
+    /// works.
     broken: [Option<Instant>; 2],
     reported_at: Option<Instant>,
 }
@@ -54,7 +56,7 @@ impl Reachability {
 /// Tracks for how long this broker has been refusing streams and calls of other brokers, to limit warnings about it.
 #[derive(Debug, Default)]
 pub(crate) struct Refusals {
-    /// Times of the first and the latest refused call or stream in the current run of refusals.
+    /// Times of the first and the latest refusal in the current series of refused calls or streams.
     run: Option<(Instant, Instant)>,
     reported_at: Option<Instant>,
 }

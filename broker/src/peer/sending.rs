@@ -135,7 +135,7 @@ impl Link {
         end
     }
 
-    /// Returns whether a different broker uses the address that this broker knows for `self.to`.
+    /// Returns whether a different broker now answers at the address of this stream's target broker.
     async fn is_address_reused(&self, shared: &Arc<NetworkState>) -> bool {
         let Some(entry) = shared.book.get(self.to).filter(|entry| !entry.address.is_empty()) else { return false };
         PeerClient::new(Arc::clone(shared)).other_broker(self.to, &entry.address).await.is_some()

@@ -35,8 +35,8 @@ use crate::net::receiving::Receiving;
 const FRAME_BYTES: u32 = MESSAGE_BYTES_AIM as u32 + (64 << 10);
 /// HTTP/2 window of a stream: the number of bytes that another broker may send before this one has read them.
 const STREAM_WINDOW_BYTES: u32 = 8 << 20;
-/// Lower bound for the request size limit between brokers, even if the limit for clients is lower. A heartbeat lists
-/// every lost replica of its broker; 20 000 of them take about 4 MB.
+/// Minimum for the limit on the size of a request from another broker. It applies even if the limit for clients is
+/// lower, because a heartbeat lists every lost replica of its broker: 20 000 of them take about 4 MB.
 const REQUEST_BYTES_MIN: usize = 16 << 20;
 /// HTTP/2 window of a connection, which all its streams and calls share.
 const CONNECTION_WINDOW_BYTES: u32 = 12 << 20;
@@ -198,8 +198,8 @@ impl Peer for PeerService {
     type VotesStream = stream::Empty<Result<pb::StreamAnswer, Status>>;
     type AppendsStream = stream::Empty<Result<pb::StreamAnswer, Status>>;
 
-    /// `votes` and `appends` are never called, because [`Dispatch`] handles these streams before they reach the
-    /// generated service.
+    /// Never called, and neither is `appends`: [`Dispatch`] handles both Raft streams before they reach the generated
+    /// service.
     async fn votes(
         &self,
         _request: Request<Streaming<pb::StreamMessage>>,

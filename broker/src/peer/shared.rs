@@ -26,8 +26,8 @@ use crate::net::connections::ConnectionCalls;
 /// State of the peer network that all of its tasks use.
 pub(crate) struct NetworkState {
     pub(crate) config: PeerConfig,
-    /// Identity of this broker. Like all locks here, this one is held for single reads and changes only, never while
-    /// waiting.
+    /// Identity of this broker. Like every lock in this struct, the lock is held for single reads and changes only,
+    /// never while waiting.
     pub(super) identity: RwLock<PeerIdentity>,
     pub(crate) book: PeerBook,
     pub(super) runtime: Handle,
@@ -66,8 +66,8 @@ pub(crate) struct Peer {
 pub(super) struct Accepted {
     /// Identifies the process of the other broker that opened the stream.
     incarnation: u64,
-    /// Tied to the lifetime of the incoming Raft stream: dropping this sender ends the stream, and the channel closes
-    /// when the stream ends.
+    /// Handle that keeps the incoming Raft stream open: dropping it ends the stream. Its channel is closed once the
+    /// stream has ended for any reason.
     until: oneshot::Sender<()>,
 }
 

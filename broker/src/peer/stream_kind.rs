@@ -7,7 +7,7 @@ use flowstone_replication::PeerBody;
 pub(crate) enum StreamKind {
     /// For votes, heartbeats, and other small messages, which must never wait behind a batch.
     Votes,
-    /// For appends, offers of snapshot transfers, and the answers to both.
+    /// The stream for Raft appends and offers of snapshot transfers, and for the responses to both.
     Appends,
 }
 
@@ -26,7 +26,8 @@ impl StreamKind {
         }
     }
 
-    /// Returns the kind of stream that carries a message. Messages that must arrive in order have the same kind.
+    /// Returns the kind of stream on which a Raft message is sent. Messages that must arrive in order use the same
+    /// stream.
     pub(crate) const fn of(body: &PeerBody) -> Self {
         match body {
             PeerBody::Append { .. }

@@ -91,15 +91,16 @@ struct Sender {
     identity: PeerIdentity,
     /// Version of the address book when the sender's identity was last verified. A new version triggers another check.
     book_version: u64,
-    /// Registered incarnation of the sending broker at the time of the last identity check.
+    /// Incarnation (random process id) under which the sending broker was registered when its identity was last
+    /// checked.
     registered: Option<u64>,
     /// Completes when the same broker has opened a newer stream of this kind.
     superseded: oneshot::Receiver<()>,
 }
 
 impl Session {
-    /// Processes incoming messages. Returns `Ready` when the sending broker must be told that its stream is accepted,
-    /// or that it ends with an error.
+    /// Processes incoming messages. Returns `Ready` when the sending broker must be told that the stream is accepted,
+    /// or that the stream ends with an error.
     fn poll_read(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Error>> {
         if self.drained.as_mut().poll(cx).is_ready() {
             return Poll::Ready(Err(Error::new(ErrorCode::ShuttingDown, "this broker is shutting down")));

@@ -140,7 +140,8 @@ impl PeerEvents for Events {
     }
 }
 
-/// Answers each call with a value that proves that the call reached this broker.
+/// Fake handler for calls from other brokers. It answers each call with a value from which the test can tell that the
+/// call arrived here.
 struct Calls(PeerIdentity);
 
 fn refused_by_calls() -> Error {

@@ -64,8 +64,8 @@ mod field {
         pub(in super::super) const ENDED: u32 = 19;
         pub(in super::super) const BEAT: u32 = 20;
         pub(in super::super) const BEAT_ANSWER: u32 = 21;
-        /// Field number of the commit index in `HeartbeatRow`. Apart from this field and `ROW_LANE`, that message uses
-        /// the field numbers of `GroupMessage`.
+        /// Field number of the commit index in `HeartbeatRow`. All fields of `HeartbeatRow` except this one and
+        /// `ROW_LANE` have the same numbers as in `GroupMessage`.
         pub(in super::super) const ROW_COMMIT: u32 = 7;
         pub(in super::super) const ROW_LANE: u32 = 8;
     }
@@ -76,7 +76,7 @@ mod field {
         pub(in super::super) const SUM: u32 = 4;
         pub(in super::super) const JOINS: u32 = 5;
         pub(in super::super) const LEAVES: u32 = 6;
-        /// This field number and `LEFT` are used only in responses to group heartbeats.
+        /// Number of a protobuf field that occurs only in responses to group heartbeats, as does `LEFT`.
         pub(in super::super) const IS_KNOWN: u32 = 4;
         pub(in super::super) const LEFT: u32 = 5;
     }
@@ -163,7 +163,8 @@ pub(crate) fn framed(mut chunks: Chunks) -> Chunks {
 }
 
 struct Out {
-    /// Encoded bytes that have not been moved to `chunks` yet.
+    /// Buffer into which fields are encoded. Its content is later moved to `chunks`, the finished pieces of the
+    /// message.
     head: BytesMut,
     chunks: Chunks,
 }
@@ -268,7 +269,7 @@ impl Out {
         }
     }
 
-    /// Encodes an `Append` and its `entries`. `fields` has the other fields of the `Append`.
+    /// Encodes a Raft `Append` message with its log entries. `fields` has all fields of the `Append` except `entries`.
     fn append(&mut self, message: &pb::GroupMessage, fields: &pb::Append, entries: &[LogEntry]) {
         let entry_bytes = |entry: &LogEntry| {
             let (fields, data) = entry_parts(entry);
@@ -617,7 +618,8 @@ fn decode_entry(wire: WireType, buf: &mut impl Buf) -> Result<LogEntry, Malforme
     Ok(LogEntry { index: RaftIndex::new(index), term: Term::new(term), body })
 }
 
-/// Decodes the fields of a nested message. Returns an error if they do not end where the message's length says.
+/// Decodes a nested protobuf message by calling `field` for each of its fields. Returns an error if the last field does
+/// not end exactly at the message's declared length.
 fn nested<B: Buf>(
     wire: WireType,
     buf: &mut B,

@@ -22,7 +22,7 @@ impl From<Error> for Refusal {
 }
 
 /// Checks that a replica may serve a read, and that the client's leader epoch `known`, if given, matches the replica's.
-/// A follower qualifies only if `any_replica` is set and it is healthy and has a leader.
+/// A follower may serve the read only if `any_replica` is set, and if the follower is healthy and knows its leader.
 pub(crate) fn check(status: &ReplicaStatus, known: Option<LeaderEpoch>, any_replica: bool) -> Result<(), Refusal> {
     if let Health::Failed { message } | Health::Quarantined { message } = &status.health {
         return Err(Error::new(ErrorCode::StorageFailed, message.clone()).into());

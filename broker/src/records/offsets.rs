@@ -74,11 +74,11 @@ pub(crate) async fn look_up(
     })
 }
 
-/// Looks up an offset after checking that this broker leads `tp`, in `leader_epoch` if given. Returns `None` if there
-/// is no such offset or no `query`.
+/// Looks up an offset in `tp`. First checks that this broker leads the partition and, if `leader_epoch` is given, that
+/// the epoch matches. Returns `None` if there is no such offset, or if `query` is `None`.
 ///
-/// With `committed` (`read_committed`), the log is treated as ending at the last stable offset. Lookups of the end of
-/// the log or of an epoch are linearizable, so their results never decrease after an election.
+/// With `committed` (`read_committed`), the log is treated as ending at the last stable offset. Lookups of the log's
+/// end offset or of an epoch's end offset are linearizable, so their results never decrease after an election.
 pub(crate) async fn look_up_at_leader(
     node: &Node,
     caller: &Caller,

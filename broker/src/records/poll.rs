@@ -26,9 +26,11 @@ use crate::node::{Node, shutting_down};
 
 /// Maximum total size of the batches in one fetch response. The first batch is returned even if it is larger.
 const BYTES_MAX: usize = 16 << 20;
-/// Maximum time that a poll waits. Meanwhile its request occupies buffer space.
+/// Upper limit on how long a fetch waits for records. The limit exists because the request occupies buffer space while
+/// it waits.
 const WAIT_MAX: Duration = Duration::from_secs(30);
-/// Maximum number of reads that one poll runs at the same time. Each may exceed its share of the bytes by one batch.
+/// Maximum number of partition reads that one fetch runs at the same time. Each read may exceed its byte limit by one
+/// batch.
 const READS_AT_ONCE: usize = 32;
 
 /// Settings of a poll that apply to all its partitions.
@@ -36,7 +38,8 @@ const READS_AT_ONCE: usize = 32;
 pub(crate) struct PollSettings {
     /// The poll stops waiting once it has read this many bytes.
     pub(crate) bytes_min: usize,
-    /// Maximum size of all batches. The first batch is returned even if it is larger.
+    /// Maximum total size of the batches returned for all partitions, in bytes. The first batch is returned even if it
+    /// is larger.
     pub(crate) bytes_max: usize,
     pub(crate) wait_max: Duration,
     /// Whether to read only up to the last stable offset, and to list aborted transactions.
@@ -47,10 +50,12 @@ pub(crate) struct PollSettings {
     pub(crate) nearer: Vec<BrokerId>,
 }
 
-/// Reads partitions, and returns one result for each, in the same order. Earlier partitions get their share of
-/// `bytes_max` first. An error in `positions` becomes the result of that partition.
+/// Reads records from the partitions in `positions`, waiting for new ones if necessary. Returns one result per entry,
+/// in the order of `positions`. Earlier partitions get their share of `bytes_max` first. An entry that is already an
+/// error is returned as that partition's result.
 ///
-/// Stops waiting as soon as a partition fails or has more records than one read returns, or the broker shuts down.
+/// Stops waiting early if a partition fails, if a partition has more records than one read returns, or if the broker
+/// shuts down.
 pub(crate) async fn poll(
     node: &Node,
     caller: &Caller,
@@ -85,8 +90,8 @@ struct LongPoll<'a> {
 }
 
 impl LongPoll<'_> {
-    /// Checks the partitions that this broker leads for a diverged client position or a replica in the client's rack.
-    /// Most polls need neither check.
+    /// For each partition that this broker leads, checks whether the client must be redirected: its position may have
+    /// diverged from the log, or a replica in its rack may be able to serve it. Most polls need neither check.
     async fn ask_leaders(&mut self) {
         let (node, nearer) = (self.node, &self.settings.nearer);
         let mut checks = FuturesUnordered::new();

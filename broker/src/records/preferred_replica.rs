@@ -9,7 +9,8 @@ use tokio::sync::oneshot;
 use crate::node::Node;
 use crate::partitions::open::OpenPartition;
 
-/// Returns the live brokers in `rack` that the client can reach. Returns none if this broker is in that rack itself.
+/// Returns the live brokers in the client's `rack` that the client can reach. Returns an empty list if this broker is
+/// in that rack itself.
 pub(crate) fn nearer_brokers(node: &Node, rack: &str, is_reachable: impl Fn(&BrokerEntry) -> bool) -> Vec<BrokerId> {
     if rack.is_empty() {
         return Vec::new();

@@ -35,7 +35,7 @@ pub(crate) struct PartitionReader {
     /// Position of the next read. Its `last_epoch` is cleared once records have been read, because divergence needs
     /// checking only once.
     from: ReadFrom,
-    /// Marks the reader as alive. When it is dropped with the reader, a read that waits for new records is cancelled.
+    /// Token that lives as long as the reader. Dropping it cancels a read that is waiting for new records.
     alive: Arc<()>,
     one_by_one: bool,
 }

@@ -37,21 +37,21 @@ use crate::partitions::open::OpenPartition;
 use crate::routing::find;
 use crate::transactions::add_partitions;
 
-/// Minimum buffer space that a batch reserves in its shard. It covers bookkeeping. Without this minimum, the number of
-/// small batches in a shard would be unlimited.
+/// Minimum buffer space that a batch reserves in its shard. It accounts for the memory that tracking a batch needs.
+/// Without this minimum, the number of small batches in a shard would be unlimited.
 pub(crate) const REQUEST_BYTES_MIN: usize = 1 << 10;
 /// Maximum decompressed size of a batch that is checked on the thread of its connection. A larger batch is checked on a
 /// separate thread, so that it does not delay other connections. The limit applies to the decompressed size, because a
 /// few KiB may decompress to many MiB.
 const CHECK_INLINE_BYTES_MAX: usize = 64 << 10;
-/// Maximum number of batches of one writer that wait until their partition has been added to a transaction.
+/// Maximum number of batches on one client connection that may wait for their partition to be added to a transaction.
 const ADDING_MAX: usize = 1_000;
 
-/// A partition, and the result of adding it to the transaction of a batch.
+/// A partition, and the result of asking the coordinator to add that partition to a transaction.
 type Added = (Arc<OpenPartition>, Result<(), Error>);
 type Pending<T> = Pin<Box<dyn Future<Output = T> + Send>>;
-/// Function that receives the result of writing one batch. Its first argument is [`Write::sender`] of that batch. It is
-/// called on any thread, and must not block.
+/// Function that receives the result of writing one batch. Its first argument is the tag that identifies the batch
+/// ([`Write::sender`]). It is called on any thread, and must not block.
 type Answer<T> = fn(T, Result<Produced, Error>);
 
 /// Writes the batches of one client connection. Batches for the same partition are appended in the order in which they
@@ -93,7 +93,8 @@ pub(crate) struct Write<T> {
 
 /// What the most recently received batch is waiting for before it can be appended.
 enum Preparing<T> {
-    /// The batch is being checked on another thread. On failure, the error comes with the batch's `sender`.
+    /// The batch is being validated on another thread. If validation fails, the error is returned together with the tag
+    /// that identifies the batch (`sender`).
     Check(Pending<Result<Checked<T>, (T, Error)>>),
     /// The batch waits for buffer space in its shard.
     BufferSpace(Pending<(Checked<T>, Permit)>),
@@ -248,8 +249,8 @@ impl<T: Send + 'static> Writer<T> {
         if id.is_empty() { Ok(()) } else { self.caller.check(Operation::Write, Resource::TransactionalId(id)) }
     }
 
-    /// Appends a batch. The batch waits if its partition must first be added to the batch's transaction, or if earlier
-    /// batches of the same partition wait for that.
+    /// Appends a batch to its partition. The batch is queued instead if the partition must first be added to the
+    /// batch's transaction, or if earlier batches of the partition are still queued for that reason.
     fn append(&mut self, checked: Checked<T>, permit: Permit) {
         let tp = checked.partition.tp;
         if let Some(waiting) = self.adding.get_mut(&tp) {
@@ -284,7 +285,8 @@ impl<T: Send + 'static> Writer<T> {
         self.adding_count += 1;
     }
 
-    /// Handles the result of adding a partition to a transaction: appends or refuses the batches that wait for it.
+    /// Handles the result of adding a partition to a transaction: appends or refuses the batches that were waiting for
+    /// this result.
     fn added(&mut self, partition: &OpenPartition, added: Result<(), Error>) {
         let waiting = self.adding.remove(&partition.tp).unwrap_or_default();
         self.adding_count -= waiting.len();

@@ -105,7 +105,7 @@ impl Joining {
     }
 
     /// Registers this broker with the controller. Pass `control` if the local metadata replica is already open, so that
-    /// its leader is tried first.
+    /// the controller known to that replica is tried first.
     pub(super) async fn register(
         &self,
         control: Option<&Arc<ControllerClient>>,

@@ -31,7 +31,7 @@ use crate::partitions::open::{OpenPartition, Replica};
 
 /// Interval at which a starting broker asks the controller to replace a local metadata replica that has lost data.
 const TELL_EVERY: Duration = Duration::from_millis(200);
-/// Time without new metadata after which a starting broker registers again. It doubles with each registration.
+/// Time without new metadata after which a starting broker registers again. The time doubles after each registration.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
 
 /// The metadata replica that a starting broker has opened.
@@ -44,7 +44,8 @@ pub(super) struct OpenMetadata {
 
 impl Joining {
     /// Opens the metadata replica and registers the broker. Returns when the local metadata contains the new
-    /// registration. The returned task does the background work of the controller.
+    /// registration. Also returns a task that does the controller's background work whenever this broker is the
+    /// controller.
     pub(super) async fn enter(
         &self,
         shards: &Arc<Shards<PartitionMachine>>,
@@ -328,9 +329,10 @@ impl Joining {
     }
 }
 
-/// Returns whether Raft's control batches take up offsets in new topics. By default they do not if a Kafka listener is
-/// configured, because Kafka's tools need offsets without gaps. Otherwise they do, as in release 0.1.0, whose
-/// applications may expect the first record at offset 1.
+/// Returns whether Raft's control batches take up offsets in new topics. `cluster.dense_offsets` decides, if it is set.
+/// If not, they take up no offsets on a broker with a Kafka listener, because Kafka's tools need offsets without gaps.
+/// Without such a listener they do take up offsets, because applications written for release 0.1.0 may expect the first
+/// record at offset 1.
 fn control_format_of_new_topics(config: &Config) -> ControlFormat {
     if config.cluster.dense_offsets.unwrap_or(!config.kafka.listen.is_empty()) {
         ControlFormat::WithoutOffset

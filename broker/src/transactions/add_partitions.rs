@@ -1,9 +1,10 @@
 //! Adds partitions to transactions. Before writing a transactional batch, a broker asks the coordinator to add the
-//! batch's partition. In transaction protocol version 1 the producer adds it, and the coordinator just verifies that.
+//! batch's partition. In transaction protocol version 1 the producer adds the partition itself, and the broker's
+//! request only verifies that it has done so.
 //!
 //! Requests that arrive during a call to the same broker are batched into the next call, so even a large burst needs
-//! few calls. The coordinator never waits on one request, which would delay the whole call. A request that cannot
-//! succeed yet is retried later.
+//! few calls. The coordinator never waits for a single request to become possible, because that would delay the whole
+//! call. A request that cannot succeed yet is retried later.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -26,16 +27,18 @@ use crate::partitions::open::OpenPartition;
 
 /// How long adding a partition to a transaction is retried. Long enough for about two coordinator elections.
 const ADD_MAX: Duration = Duration::from_secs(10);
-/// Maximum time that a batch waits for its partition to be added to a transaction. It is short because the batch holds
-/// buffer space. It still lets the previous transaction end on a busy disk, so producers rarely have to resend.
+/// Maximum time that a batch waits for its partition to be added to a transaction. The time is short because the batch
+/// holds buffer space. But it is long enough for the producer's previous transaction to end even on a busy disk, so
+/// producers rarely have to resend.
 const ADD_BATCH_MAX: Duration = Duration::from_secs(1);
 /// Maximum duration of a call to a transaction coordinator.
 const CALL_MAX: Duration = Duration::from_secs(5);
 /// Pause between attempts to reach a coordinator. It doubles with each attempt, up to [`RETRY_MAX`].
 const RETRY_MIN: Duration = Duration::from_millis(2);
 const RETRY_MAX: Duration = Duration::from_millis(200);
-/// Retry interval while the markers of the producer's previous transaction are being written. That takes just a few
-/// flushes and the producer is blocked, so backoff begins only after [`ENDING_SOON`].
+/// Interval between attempts to add a partition while the markers of the producer's previous transaction are being
+/// written. Writing them takes just a few flushes and blocks the producer, so backoff begins only after the time
+/// [`ENDING_SOON`].
 const ENDING_RETRY: Duration = Duration::from_millis(1);
 const ENDING_SOON: Duration = Duration::from_millis(100);
 
@@ -86,7 +89,8 @@ pub(crate) async fn add(node: &Arc<Node>, addition: Addition) -> Added {
     }
 }
 
-/// Adds a partition to the transaction of a batch that waits to be written. Gives up after [`ADD_BATCH_MAX`].
+/// Adds a batch's partition to the batch's transaction, while the batch waits to be written. Gives up after
+/// [`ADD_BATCH_MAX`].
 ///
 /// # Errors
 /// The errors of [`add`], but all retriable errors are replaced by `CONCURRENT_TRANSACTIONS`. This error tells the

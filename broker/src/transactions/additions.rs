@@ -25,7 +25,8 @@ pub(crate) struct WaitingAdditions {
 #[derive(Debug, Default)]
 struct Queue {
     waiting: Vec<Waiting>,
-    /// Whether a call to the broker is in progress. When it returns, the next call takes the queued requests.
+    /// Whether a call to the coordinating broker is in progress. Requests that are queued meanwhile go into the next
+    /// call.
     is_busy: bool,
 }
 

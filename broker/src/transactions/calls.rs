@@ -56,7 +56,8 @@ pub(crate) async fn init(
     after_ending(node, id, INIT_MAX, || init_at_once(node, caller, id, timeout, None)).await
 }
 
-/// Repeats `attempt` while it fails because the previous transaction of `id` is being ended, for at most `wait`.
+/// Calls `attempt` repeatedly while it fails with `CONCURRENT_TRANSACTIONS`, which means that the previous transaction
+/// of the transactional id `id` is still being ended. Gives up after the duration `wait`.
 pub(super) async fn after_ending<T, F: Future<Output = Result<T, Error>>>(
     node: &Node,
     id: &str,
@@ -261,8 +262,8 @@ pub(super) fn odd_answer() -> Error {
     Error::new(ErrorCode::Internal, "unexpected reply from the transaction coordinator; report this bug")
 }
 
-/// Start times of transactions, and the current time. Changes of the wall clock do not affect how long a transaction
-/// counts as open.
+/// The start times of open transactions, together with the current time on the wall clock and on the monotonic clock.
+/// Used to compute how long a transaction has been open, regardless of changes to the wall clock.
 struct Clocks<'a> {
     times: &'a OpenTimes,
     wall: Timestamp,

@@ -28,8 +28,8 @@ use crate::producer_ids::fresh_producer;
 /// Interval at which the task looks for transactions that exceed their timeout. Such a transaction is aborted at most
 /// this long after its timeout.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
-/// Interval between removals of unused transactional ids. If ids expire sooner than that, their expiration time is used
-/// instead.
+/// Interval between removals of unused transactional ids. If `transaction.id_expiration` is shorter, that setting is
+/// used as the interval.
 const FORGET_EVERY: Duration = Duration::from_secs(60);
 /// Maximum number of transactions whose markers are written at the same time. Others wait.
 const ENDING_MAX: usize = 1_000;

@@ -26,7 +26,7 @@ use crate::routing::local_replica;
 const CALL_MAX: Duration = Duration::from_secs(5);
 
 /// Refreshes this broker's metadata, and returns the partitions in `unknown` that are still missing and so must have
-/// been deleted. Returns none if the refresh fails.
+/// been deleted. Returns an empty list if the refresh fails.
 pub(super) async fn gone(node: &Node, unknown: Vec<TopicPartition>) -> Vec<TopicPartition> {
     if unknown.is_empty() || node.control.caught_up().await.is_err() {
         return Vec::new();

@@ -248,7 +248,7 @@ async fn restarted_broker_that_missed_nothing_is_in_sync() {
     }
 }
 
-/// Returns the broker that relays broker 4's heartbeats to this controller.
+/// Returns the id of the broker that is expected to relay the heartbeats of broker 4 if `controller` is the controller.
 fn relaying_broker(controller: i32) -> i32 {
     if controller == 1 { 2 } else { 1 }
 }

@@ -53,8 +53,8 @@ async fn commit(world: &World, commit: &pb::CommitOffsetsRequest) {
     .await;
 }
 
-/// Checks the lag of a topic with this many replicas in a cluster of three brokers. The group's coordinator leads some
-/// of the partitions and must ask other brokers for the rest.
+/// Checks the consumer lag that a cluster of three brokers reports for a topic with the replication factor `replicas`.
+/// The group's coordinator leads some of the partitions, and must ask other brokers for the end offsets of the rest.
 async fn check_lag(replicas: i32) {
     let mut world = World::places(3).await;
     for id in 1..=3 {

@@ -16,8 +16,8 @@ fn recovery(topic: &str, from: i32) -> pb::RecoverPartitionRequest {
     pb::RecoverPartitionRequest { topic: topic.to_owned(), partition: 0, from_broker_id: from, validate_only: false }
 }
 
-/// Starts three brokers and produces one record. Waits until broker 3 has the record too, because brokers 1 and 2 form
-/// a majority without it.
+/// Starts three brokers and produces one record. Then waits until broker 3 has the record too, which the
+/// acknowledgement alone does not guarantee.
 async fn three_with_one_value() -> (World, Topic) {
     let world = World::of(3).await;
     let topic = world.any().create("orders", 1, 3).await.expect("created");
@@ -37,8 +37,8 @@ async fn only_the_third_disk_is_left() -> (World, Topic) {
     (world, topic)
 }
 
-/// Recovers the partition from the data of broker 3, which already serves requests. Then starts the lost brokers again
-/// with empty data directories.
+/// Force-recovers the partition of the topic `orders` from broker 3, which must already be serving requests. Then
+/// restarts brokers 1 and 2, whose data was wiped, and checks that the record survives.
 async fn goes_on(mut world: World, topic: Topic) {
     until("the partition is recovered", async || {
         let answered = soon("recover", world.client(3).admin.recover_partition(recovery("orders", 3))).await;

@@ -14,7 +14,7 @@ async fn configure(client: &mut Client, set: &[(&str, &str)]) -> Result<Vec<pb::
 }
 
 /// Transfers the topic's leadership to each broker in turn. Checks that each leader accepts batches of up to
-/// `bytes_max` bytes, and reports this limit as a setting of the cluster.
+/// `bytes_max` bytes, and that it describes this limit as coming from the cluster's configuration.
 async fn all_take(world: &World, topic: &Topic, bytes_max: usize) {
     for id in world.ids() {
         until("the leader follows", async || {

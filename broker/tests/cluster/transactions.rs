@@ -222,7 +222,8 @@ impl Leaves {
     }
 }
 
-/// Runs several transactions, one after another. In each, the coordinator stops coordinating at a different step.
+/// Runs several transactions, one after another. In each of them, the coordinating broker loses its role at a different
+/// step of the transaction.
 async fn a_coordinator_leaves_at_every_step(how: Leaves) {
     let mut world = World::places(3).await;
     for id in 1..=3 {
@@ -308,8 +309,8 @@ async fn coordinator_handover_at_every_step_keeps_transactions() {
     a_coordinator_leaves_at_every_step(Leaves::HandsOver).await;
 }
 
-/// Waits until the transaction's current coordinator reports it as committed, and only the marker of partition 0 as
-/// missing.
+/// Waits until the coordinator reports the transaction as `PrepareCommit`, with only the marker of partition 0 still to
+/// be written.
 async fn one_marker_is_missing(world: &World, id: &str) {
     until("a marker that is missing", async || {
         let request = pb::DescribeTransactionRequest { transactional_id: id.to_owned() };

@@ -34,7 +34,8 @@ pub(crate) async fn soon<T>(what: &str, future: impl Future<Output = T>) -> T {
     }
 }
 
-/// Calls `look` repeatedly until it succeeds. Fails with its last error after [`PATIENCE`].
+/// Calls `look` repeatedly until it succeeds. Panics with the last error if the tests' time limit, [`PATIENCE`],
+/// expires first.
 pub(crate) async fn until<T>(what: &str, mut look: impl AsyncFnMut() -> Result<T, String>) -> T {
     let began = Instant::now();
     loop {
@@ -295,7 +296,7 @@ impl World {
     }
 }
 
-/// Returns an unused local address. Where possible it has a loopback IP of its own, so that no other listener or
+/// Returns an unused local address. Where possible, each address gets its own loopback IP, so that no other listener or
 /// outgoing connection can take the port.
 pub(crate) async fn free_address() -> String {
     static ASKED: AtomicU8 = AtomicU8::new(0);
@@ -429,8 +430,8 @@ impl Client {
         self.read(topic, partition, end, false).await
     }
 
-    /// Returns the values of a partition from offset 0 up to `end`. If `any` is set, every replica answers; otherwise
-    /// only the leader does.
+    /// Returns the values of a partition from offset 0 up to `end`. Unless `any` is set, the read fails if this broker
+    /// is not the leader.
     async fn read(&mut self, topic: &Topic, partition: i32, end: i64, any: bool) -> Result<Vec<String>, Error> {
         let set = pb::FetchPartition {
             fetch_id: 1,
@@ -463,8 +464,8 @@ impl Client {
         Ok(values)
     }
 
-    /// Fetches from one partition until `take` returns `end` or a higher offset. `take` is called with each response,
-    /// and returns the offset after it.
+    /// Fetches from one partition up to the offset `end`. Calls `take` with each response; `take` must return the
+    /// offset that follows the response's last batch.
     pub(crate) async fn fetch(
         &mut self,
         set: pb::FetchPartition,

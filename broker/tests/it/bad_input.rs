@@ -9,7 +9,7 @@ use tonic::codegen::http;
 
 use crate::world::*;
 
-/// Returns the batch with the bytes from position `at` replaced, and with a valid CRC.
+/// Returns a copy of the batch with `bytes` written at position `at`, and with its CRC recomputed.
 fn forged(batch: &Bytes, at: usize, bytes: &[u8]) -> Bytes {
     let mut forged = BytesMut::from(&batch[..]);
     forged[at..at + bytes.len()].copy_from_slice(bytes);

@@ -8,7 +8,7 @@ use flowstone_protocol::{Compression, RecordBatchBuilder, Timestamp};
 use crate::world::*;
 
 const KEYS: usize = 10;
-/// Number of records. It is enough for several segments.
+/// Number of records that a test produces. They fill several segments.
 const RECORDS: usize = 300;
 const VALUE_BYTES: usize = 2_000;
 

@@ -116,7 +116,8 @@ impl Member {
         told.expect("the stream goes on").response.expect("something")
     }
 
-    /// Applies an assignment: gives up revoked partitions immediately, and reports the others as owned.
+    /// Applies an assignment: gives up revoked partitions immediately, and reports the assigned partitions to the
+    /// coordinator as owned.
     async fn apply_assignment(&mut self, assignment: &pb::Assignment) {
         self.epoch = assignment.member_epoch;
         self.owned = flat(&assignment.partitions);

@@ -147,8 +147,8 @@ async fn late_frames_of_ended_calls_do_not_count_as_cancelled_calls() {
     world.stop().await;
 }
 
-/// The client sends each batch in its own HTTP/2 frame, as released clients do, and at first does not read its
-/// responses.
+/// A client sends very many small batches, each in its own HTTP/2 frame as released clients do, and at first reads no
+/// responses. The broker must make the client wait instead of closing the connection.
 #[tokio::test]
 async fn very_many_small_batches_wait_instead_of_ending_their_connection() {
     const BATCHES: u64 = 6_000;

@@ -19,7 +19,7 @@ struct Wire {
     connection: tokio::task::JoinHandle<()>,
 }
 
-/// A gRPC call on a [`Wire`], whose bytes the test writes itself.
+/// A gRPC call on a raw HTTP/2 connection ([`Wire`]). The test writes the bytes of the request itself.
 struct Call {
     body: SendStream<Bytes>,
     response: ResponseFuture,

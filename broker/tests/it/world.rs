@@ -37,7 +37,7 @@ pub(crate) async fn soon<T>(what: &str, future: impl Future<Output = T>) -> T {
     }
 }
 
-/// Calls `look` repeatedly until it returns a value. Fails after [`PATIENCE`].
+/// Calls `look` repeatedly until it returns a value. Panics if the tests' time limit, [`PATIENCE`], expires first.
 pub(crate) async fn until<T>(what: &str, mut look: impl AsyncFnMut() -> Option<T>) -> T {
     soon(what, async {
         loop {

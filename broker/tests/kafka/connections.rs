@@ -1,4 +1,4 @@
-//! Connections: the first request, the order of responses, and clients that misbehave.
+//! Tests of Kafka connections: the first request, the order of responses, and clients that misbehave.
 
 use flowstone_kafka::messages::{
     ApiVersionsRequest, ApiVersionsResponse, MetadataRequest, MetadataResponse, ProduceResponse,
@@ -11,7 +11,7 @@ use crate::world::{World, batch, get, soon, until};
 
 const CLOSED: &str = "flowstone_kafka_connections_closed_total";
 
-/// Returns a request with a header of the oldest form, correlation id 7 and no client id.
+/// Encodes a request frame by hand. It has the oldest header format, correlation id 7 and no client id.
 fn raw(key: i16, version: i16, body: &[u8]) -> Vec<u8> {
     let length = 10 + body.len() as u32;
     [&length.to_be_bytes()[..], &key.to_be_bytes(), &version.to_be_bytes(), b"\0\0\0\x07\xff\xff", body].concat()

@@ -26,13 +26,13 @@ fn at(partition: i32, fetch_offset: i64) -> FetchPartition {
     FetchPartition { partition, fetch_offset, partition_max_bytes: 1 << 20, ..Default::default() }
 }
 
-/// Returns a request that does not wait.
+/// Returns a `Fetch` request that the broker answers at once, even if there are no records.
 fn request(partitions: impl IntoIterator<Item = FetchPartition>) -> FetchRequest {
     let topic = FetchTopic { topic: "orders".into(), topic_id: Uuid::nil(), partitions: Vec::from_iter(partitions) };
     FetchRequest { topics: vec![topic], min_bytes: 1, ..Default::default() }
 }
 
-/// Returns a request that waits as long as the broker allows.
+/// Returns a `Fetch` request that waits for records as long as the broker allows.
 fn waiting(partitions: impl IntoIterator<Item = FetchPartition>) -> FetchRequest {
     FetchRequest { max_wait_ms: i32::MAX, ..request(partitions) }
 }
@@ -61,7 +61,7 @@ fn counts(answers: &[Answer]) -> Vec<usize> {
     answers.iter().map(|answer| values(answer).len()).collect()
 }
 
-/// Waits until exactly `count` requests wait for records.
+/// Waits until exactly `count` fetch requests are waiting in the broker for new records.
 async fn parked(world: &World, count: i64) {
     until("waiting requests", async || (world.metric("flowstone_reads_parked").await == count).then_some(())).await;
 }

@@ -1,4 +1,4 @@
-//! Coordinators, committed offsets, and the calls that show and delete groups.
+//! Tests of the Kafka APIs that find coordinators, commit and fetch offsets, and describe and delete groups.
 
 use flowstone_kafka::ErrorCode as Code;
 use flowstone_kafka::messages::*;
@@ -45,7 +45,8 @@ async fn commit(client: &mut Client, sender: (&str, i32), topic: &str, offset: i
     codes(&client.call(9, &commit_request(sender, topic, &[(0, offset)])).await)[0]
 }
 
-/// Returns a request that is valid in every version.
+/// Returns an `OffsetFetch` request with the fields of both old and new versions filled in, so that it is valid in
+/// every version.
 fn fetch_request(topic: &str, topic_id: Uuid, partitions: &[i32]) -> OffsetFetchRequest {
     let topics =
         Some(vec![OffsetFetchRequestTopics { name: topic.into(), topic_id, partition_indexes: partitions.to_vec() }]);

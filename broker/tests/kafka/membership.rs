@@ -29,7 +29,7 @@ async fn serves(client: &mut Client, group: &str) -> bool {
     client.call(4, &request).await.error_code == ErrorCode::UNKNOWN_MEMBER_ID
 }
 
-/// Waits until the only broker coordinates the group.
+/// Waits until the broker of a single-broker cluster is ready to coordinate `group`.
 pub(crate) async fn coordinator(client: &mut Client, group: &str) {
     until("a coordinator", async || {
         (found(client, group).await.is_some() && serves(client, group).await).then_some(())
@@ -37,7 +37,7 @@ pub(crate) async fn coordinator(client: &mut Client, group: &str) {
     .await;
 }
 
-/// Waits until a running broker coordinates [`GROUP`]. Returns its id and a connection to it.
+/// Waits until a running broker coordinates the tests' consumer group. Returns that broker's id and a connection to it.
 pub(crate) async fn coordinator_in(world: &cluster::World) -> (i32, Client) {
     let mut any = Client::of_broker(world, world.ids()[0]).await;
     until("a coordinator", async || {
@@ -48,7 +48,8 @@ pub(crate) async fn coordinator_in(world: &cluster::World) -> (i32, Client) {
     .await
 }
 
-/// Starts a broker that coordinates [`GROUP`] and has the topic `orders` with four partitions.
+/// Starts a broker, creates the topic `orders` with four partitions, and waits until the broker coordinates the tests'
+/// consumer group.
 pub(crate) async fn started(sets: &[(&str, &str)]) -> (World, Topic, Client) {
     let mut world = start(&[&[("group.initial_delay", "0")], sets].concat()).await;
     let topic = world.create("orders", 4).await;
@@ -57,7 +58,7 @@ pub(crate) async fn started(sets: &[(&str, &str)]) -> (World, Topic, Client) {
     (world, topic, client)
 }
 
-/// Sends heartbeats of a member until one gets `code`.
+/// Sends heartbeats for a member until the broker answers one with the error code `code`.
 pub(crate) async fn heartbeat_gets(client: &mut Client, member: &JoinGroupResponse, code: ErrorCode) {
     until("another answer to heartbeats", async || {
         (client.call(4, &heartbeat(member)).await.error_code == code).then_some(())
@@ -392,8 +393,8 @@ async fn protocol_of_16_mb_is_stored_and_more_is_refused() {
     assert_eq!(client.call(5, &sync(&leader, &[])).await.assignment, &b"all"[..]);
 }
 
-/// Sends `request`, then heartbeats that report no change, until the member is assigned `count` partitions of one
-/// topic.
+/// Sends the heartbeat `request`, followed by further heartbeats without changes, until the member is assigned `count`
+/// partitions of one topic.
 pub(crate) async fn owning(
     client: &mut Client,
     mut request: ConsumerGroupHeartbeatRequest,

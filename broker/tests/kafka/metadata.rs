@@ -1,4 +1,4 @@
-//! What clients learn about brokers, topics and leaders.
+//! Tests of the metadata that Kafka clients receive about brokers, topics and leaders.
 
 use flowstone_kafka::messages::{
     DescribeClusterRequest, DescribeTopicPartitionsRequest, FindCoordinatorRequest, MetadataRequest,

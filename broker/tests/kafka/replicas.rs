@@ -1,4 +1,4 @@
-//! Assigning and moving replicas, electing leaders, and describing the data directory.
+//! Tests of the Kafka APIs that assign and move replicas, elect leaders, and describe the data directory.
 
 use flowstone_kafka::ErrorCode as Code;
 use flowstone_kafka::messages::*;

@@ -1,4 +1,4 @@
-//! Creating, growing, trimming and deleting topics.
+//! Tests of the Kafka APIs that create topics, add partitions, delete records and delete topics.
 
 use flowstone_kafka::ErrorCode as Code;
 use flowstone_kafka::messages::*;

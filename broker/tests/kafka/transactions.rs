@@ -1,4 +1,4 @@
-//! Idempotent producers, and transactions in both versions of Kafka's protocol.
+//! Tests of idempotent producers, and of transactions under both versions of Kafka's transaction protocol.
 
 use bytes::Bytes;
 use flowstone_kafka::ErrorCode as Code;
@@ -28,7 +28,8 @@ pub(crate) fn settled(code: Code) -> Option<Code> {
     (!retriable.contains(&code)).then_some(code)
 }
 
-/// Returns the broker that coordinates a group (`key_type` 0) or a transactional id (1).
+/// Returns the id of the broker that coordinates `key`. The key is a group name if `key_type` is 0, and a transactional
+/// id if it is 1.
 async fn coordinator(client: &mut Client, key_type: i8, key: &str) -> i32 {
     let request = FindCoordinatorRequest { key: key.into(), key_type, ..Default::default() };
     until("a coordinator", async || {
@@ -46,7 +47,7 @@ async fn produce(client: &mut Client, version: i16, request: &ProduceRequest) ->
     .await
 }
 
-/// Reads partition 0 as a reader of committed records, once its last stable offset is `stable`.
+/// Fetches partition 0 with `read_committed` until its last stable offset equals `stable`, and returns that response.
 async fn read_at(client: &mut Client, stable: i64) -> FetchablePartitionResponse {
     let partitions = vec![FetchPartition { partition_max_bytes: 1 << 20, ..Default::default() }];
     let topics = vec![FetchTopic { topic: TOPIC.into(), partitions, ..Default::default() }];

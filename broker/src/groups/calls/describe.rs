@@ -52,7 +52,7 @@ impl GroupActivity {
     }
 }
 
-/// Who assigns a group's partitions. An empty group keeps the kind it had when its last member left.
+/// Who assigns a group's partitions. The value does not change when the group's last member leaves.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum GroupKind {
     /// The group never had members, and only stores offsets.

@@ -91,8 +91,8 @@ pub(crate) async fn join(node: &Arc<Node>, caller: &Caller, join: Join) -> Resul
     join_with(node, caller, join, GroupCommand::Join).await
 }
 
-/// Adds a member to its group and starts its session. `command` builds the coordinator's join command, which differs
-/// for streaming and polling members.
+/// Adds a member to its group and starts its session. `command` builds the coordinator's join command, which depends on
+/// whether the member uses a gRPC stream or Kafka's `ConsumerGroupHeartbeat`.
 pub(super) async fn join_with(
     node: &Arc<Node>,
     caller: &Caller,
@@ -148,7 +148,7 @@ impl Membership {
     /// is the last member epoch that the member has applied. Returns the current member epoch.
     ///
     /// # Errors
-    /// The reason for which the membership has ended.
+    /// The reason why the membership has ended.
     pub(crate) async fn heartbeat(
         &self,
         node: &Node,

@@ -21,8 +21,8 @@ use crate::partitions::open::OpenPartition;
 use crate::transactions::add_partitions;
 use crate::transactions::calls::OpenTransaction;
 
-/// Maximum time that a request for stable offsets waits for transactions to end. It is short, so that clients with
-/// short timeouts get the reason instead of a timeout.
+/// Maximum time that a request for committed offsets waits for open transactions that contain those offsets. The wait
+/// is short, so that a client with a short timeout gets an error that explains the delay, rather than timing out.
 const STABLE_MAX: Duration = Duration::from_millis(250);
 
 /// Partitions whose offsets were not accepted, each with the error. The offsets of all other partitions in the request
@@ -195,8 +195,8 @@ fn finished(node: &Node, reply: GroupReply, count: usize, mut refused: Refused) 
 #[derive(Clone, Debug)]
 pub(crate) struct OffsetFetch {
     pub(crate) group: String,
-    /// Member that requests the offsets; `None` for a client outside the group. The request fails if the member is
-    /// unknown or its epoch is stale, except in classic groups.
+    /// Member that requests the offsets; `None` for a client outside the group. Unless the group is classic, the
+    /// request fails if the member is unknown or its epoch is stale.
     pub(crate) member: Option<MemberEpoch>,
     /// Partitions whose offsets are returned. `None` for all partitions that have a committed offset, or one in an open
     /// transaction.
@@ -209,7 +209,8 @@ pub(crate) struct OffsetFetch {
 pub(crate) enum IfPending {
     /// Returns the last committed offset.
     Ignore,
-    /// Returns an error at once. On a Kafka connection, a waiting request would delay the member's heartbeats.
+    /// Returns an error at once. Used for Kafka clients, because a waiting request would delay the heartbeats on the
+    /// same connection.
     Refuse,
     /// Waits briefly for the transaction's end, then returns an error.
     Wait,

@@ -12,8 +12,8 @@ use super::members::{Joined, Membership, heartbeat_interval, join_with, led_grou
 use crate::access::{Caller, Operation};
 use crate::node::Node;
 
-/// Maximum time that a join waits for the member's first assignment. A member that gets none must wait a whole
-/// heartbeat interval.
+/// Maximum time that a join waits for the member's first assignment. Without this wait, the member would get its
+/// partitions only a whole heartbeat interval later.
 const FIRST_MAX: Duration = Duration::from_millis(500);
 
 /// Response to a member's join or heartbeat.
@@ -40,7 +40,7 @@ pub(crate) struct Heartbeat {
     pub(crate) wants_all: bool,
 }
 
-/// Adds a member to its group.
+/// Adds a member that uses `ConsumerGroupHeartbeat` to its group, and waits briefly for the member's first assignment.
 ///
 /// # Errors
 /// As for [`members::join`](super::members::join).

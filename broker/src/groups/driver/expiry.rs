@@ -20,8 +20,8 @@ const SWEEP_RECORDS_MAX: usize = 1_000;
 impl Driver {
     /// Returns deleted topics for which groups still have committed offsets.
     ///
-    /// The committed offsets are read before the metadata. So a topic that the metadata does not contain was deleted,
-    /// and not created in between.
+    /// The committed offsets are read before the metadata. So a topic that is missing from the metadata was really
+    /// deleted: it cannot be one that was created between the two reads.
     pub(super) fn unknown_topics(&self) -> Vec<TopicId> {
         let committed: HashSet<TopicId> = self
             .led

@@ -8,8 +8,8 @@ use flowstone_coordination::groups::plan::{AssignmentInput, wanted_topic};
 
 use super::{AGAIN, Driver};
 
-/// Pause between two computations of a group's assignment, per member of the group. Members that join during the pause
-/// share one rebalance.
+/// Pause between two computations of a group's assignment, to be multiplied by the number of members. Members that join
+/// during the pause share one rebalance.
 const PAUSE_PER_MEMBER: Duration = Duration::from_micros(200);
 
 impl Driver {

@@ -72,7 +72,8 @@ struct Session<'a> {
     answers: &'a Answers,
     /// Last assignment that was sent to the member; `None` before the first one.
     told: Option<pb::Assignment>,
-    /// Version of the last complete assignment sent to the member, as an offset in `__consumer_offsets`.
+    /// Identifies the last complete assignment that was sent to the member: the offset of the member's record in
+    /// `__consumer_offsets` at that time.
     seen: Option<Offset>,
     commits: FuturesUnordered<BoxFuture<'a, pb::Committed>>,
 }
@@ -81,7 +82,8 @@ struct Session<'a> {
 enum End {
     /// The client closed the stream, or the member left the group.
     Gone,
-    /// The membership has ended, or the member must continue it on another stream or at another broker.
+    /// The session ends with this error. Either the membership has ended, or the member must reconnect on a new stream,
+    /// possibly to another broker.
     Over(Error),
 }
 

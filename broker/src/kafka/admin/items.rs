@@ -25,8 +25,8 @@ const TIMEOUT_MIN: Duration = Duration::from_secs(30);
 pub(super) struct Items<K, T>(Vec<(K, Result<T, Refusal>)>);
 
 impl<K: Clone + Eq + Hash, T> Items<K, T> {
-    /// Collects a request's items, and marks those with a duplicate key as refused. If there are more than
-    /// [`ITEMS_MAX`], refuses that many and drops the rest to keep the response small.
+    /// Collects a request's items, and marks those with a duplicate key as refused. If the request has more than
+    /// [`ITEMS_MAX`] items, all are refused, and those beyond the limit are dropped to keep the response small.
     pub(super) fn new(mut asked: impl Iterator<Item = (K, T)>) -> Self {
         let (mut items, mut positions) = (Vec::<(K, Result<T, Refusal>)>::new(), HashMap::new());
         for (key, item) in asked.by_ref().take(ITEMS_MAX) {
@@ -89,7 +89,7 @@ pub(super) fn timeout(ms: i32) -> Duration {
     Duration::from_millis(u64::try_from(ms).unwrap_or_default())
 }
 
-/// Groups neighbouring rows that have the same topic.
+/// Groups (topic, result) pairs by topic, for a response. Only consecutive pairs with the same topic are merged.
 pub(super) fn by_topic<R>(rows: impl Iterator<Item = (ByteString, R)>) -> impl Iterator<Item = (ByteString, Vec<R>)> {
     let mut topics: Vec<(ByteString, Vec<R>)> = Vec::new();
     for (topic, row) in rows {

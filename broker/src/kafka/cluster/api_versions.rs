@@ -9,8 +9,8 @@ use flowstone_kafka::{ApiKey, ErrorCode};
 use crate::kafka::call::Call;
 use crate::kafka::dispatch::is_served;
 
-/// Kafka features as (name, level, required API). A feature is advertised only if the broker serves its API. From
-/// `transaction.version` 2 on, the first write to a partition adds it to the transaction, and ending a transaction
+/// Kafka features as (name, level, required API). A feature is advertised only if the broker serves the required API.
+/// From `transaction.version` 2 on, the first write to a partition adds it to the transaction, and ending a transaction
 /// bumps the producer epoch.
 const FEATURES: [(&str, i16, ApiKey); 2] =
     [("group.version", 1, ApiKey::ConsumerGroupHeartbeat), ("transaction.version", 2, ApiKey::EndTxn)];
@@ -29,8 +29,8 @@ pub(in crate::kafka) fn api_versions(call: &Call, request: &ApiVersionsRequest) 
     ApiVersionsResponse { finalized_features_epoch: i64::from(level), ..versions() }
 }
 
-/// Returns the response to a client that asked in a version that the broker does not know. It contains the supported
-/// versions, so that the client can ask again.
+/// Returns the response to an `ApiVersions` request whose version the broker does not know. The response lists the
+/// supported versions, so that the client can ask again.
 pub(in crate::kafka) fn unknown_version() -> ApiVersionsResponse {
     ApiVersionsResponse { error_code: ErrorCode::UNSUPPORTED_VERSION, ..versions() }
 }

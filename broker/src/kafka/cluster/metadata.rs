@@ -72,7 +72,8 @@ pub(super) async fn metadata(call: &Call, request: MetadataRequest) -> MetadataR
     }
 }
 
-/// Returns the topics of a request without repetitions. A small request could otherwise ask for a huge response.
+/// Returns the topics that a request names, without duplicates. With duplicates, a small request could cause a huge
+/// response.
 fn distinct(topics: Vec<MetadataRequestTopic>) -> Vec<TopicName> {
     let mut seen: HashSet<(ByteString, Uuid)> = HashSet::with_capacity(topics.len());
     // A name beside an id has no meaning.

@@ -40,7 +40,7 @@ pub(super) async fn each_group<T, F: Future>(
 }
 
 /// Refreshes this broker's metadata if any of `topics` is unknown. Returns `false` if the refresh failed, in which case
-/// an unknown topic may still exist.
+/// a topic may exist although this broker does not know it.
 pub(super) async fn learn_topics(node: &Node, topics: &[TopicName]) -> bool {
     topics.iter().all(|topic| topic_id(node, topic).is_ok())
         || matches!(tokio::time::timeout(CATCH_UP_MAX, node.control.caught_up()).await, Ok(Ok(())))

@@ -20,7 +20,7 @@ use crate::named_partitions::by_topic;
 
 /// Value of `member_type` for a member that uses the consumer protocol of KIP-848.
 const CONSUMER_MEMBER: i8 = 1;
-/// Epoch that is shown for a static member that has left and will return.
+/// Member epoch that is reported for a static member that has left temporarily.
 const AWAY_EPOCH: i32 = -2;
 
 pub(super) async fn consumer_group_describe(

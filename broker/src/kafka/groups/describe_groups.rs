@@ -18,7 +18,8 @@ use crate::kafka::call::Call;
 use crate::kafka::cluster::allowed_operations;
 use crate::named_partitions::by_topic;
 
-/// First version in which an unknown group is an error.
+/// First `DescribeGroups` version that returns an error for an unknown group. Earlier versions describe such a group as
+/// dead.
 const NOT_FOUND: i16 = 6;
 
 pub(super) async fn describe_groups(call: &Call, request: DescribeGroupsRequest) -> DescribeGroupsResponse {

@@ -45,7 +45,7 @@ pub(super) async fn consumer_group_heartbeat(
     }
 }
 
-/// Code and text of an error.
+/// Kafka error code and message with which a heartbeat is refused.
 type Refused = (Code, String);
 
 async fn handled(
@@ -178,7 +178,7 @@ fn parse_partitions(topics: &[TopicIdPartitions]) -> Vec<TopicPartition> {
     partitions.collect()
 }
 
-/// Groups sorted partitions by topic.
+/// Converts a sorted list of partitions to one entry per topic.
 fn by_topic(partitions: &[TopicPartition]) -> Vec<TopicIdPartitions> {
     let topics = partitions.chunk_by(|a, b| a.topic == b.topic).map(|chunk| TopicIdPartitions {
         topic_id: Uuid::from_bytes(chunk[0].topic.to_bytes()),

@@ -64,7 +64,8 @@ fn parse(call: &Call, request: &JoinGroupRequest) -> JoinRequest {
     }
 }
 
-/// Returns the protocols of the member. The metadata are copied, because slices would keep the whole request in memory.
+/// Returns the group protocols that a `JoinGroup` request offers. Each protocol's metadata is copied, because a slice
+/// would keep the whole request in memory.
 fn parse_protocols(request: &JoinGroupRequest) -> Vec<Protocol> {
     let mut protocols: Vec<Protocol> = Vec::with_capacity(request.protocols.len());
     let mut names = std::collections::HashSet::new();

@@ -1,8 +1,8 @@
 //! Prepares stored batches for a `Fetch` response.
 //!
-//! Nearly all batches leave as they are stored, without a copy. The exceptions are offsets without a record. The log
-//! covers them by its own control batches, in topics without dense offsets, and by empty batches after compaction.
-//! Neither form suits all clients:
+//! Nearly all batches are sent as they are stored, without a copy. The exceptions are batches that use up offsets but
+//! have no record for the client. These are Flowstone's own control batches, in topics without dense offsets, and
+//! batches that compaction has emptied. Neither kind suits all clients:
 //!
 //! - kafkajs never moves past a response that has only empty batches, and librdkafka takes it for a sign that its fetch
 //!   size is too small. Both skip control batches.
@@ -18,8 +18,8 @@ use flowstone_protocol::{BatchHeader, ControlFormat, ControlType, RaftIndex};
 /// First version of `Fetch` in which offsets without a record are sent as control batches.
 const CONTROL_BATCHES_SINCE: i16 = 11;
 
-/// Builds the `records` field of a `Fetch` response from stored batches. Offsets without a record are represented in
-/// the form that clients of this `version` can skip.
+/// Builds the `records` field of a `Fetch` response from stored batches. Offsets that have no record are sent as empty
+/// batches or as control batches, whichever clients of this `Fetch` version can skip.
 pub(super) fn records(mut chunks: Vec<Bytes>, version: i16) -> Bytes {
     // There are several chunks only where a control batch without an offset was removed, as after an election.
     let stored = if chunks.len() > 1 { chunks.concat().into() } else { chunks.pop().unwrap_or_default() };

@@ -34,23 +34,26 @@ use crate::net::buffer_space::Reserved;
 use crate::partitions::open::LocalReplica;
 use crate::records::write::{Write, Writer};
 
-/// Minimum time for which the broker waits for a majority. Clients that ask for less only want to be answered soon.
+/// Lower bound on the timeout of a `Produce` request, that is, on how long the broker waits for a majority to have the
+/// batches. A shorter timeout from a client is raised to this value.
 const TIMEOUT_MIN: Duration = Duration::from_millis(100);
 /// First version in which batches may be compressed with zstd.
 const ZSTD_SINCE: i16 = 7;
 
-/// Writes the batches of one connection.
+/// State for handling the `Produce` requests of one Kafka connection: the writer, and the batches that wait for it.
 pub(in crate::kafka) struct Producing {
     writer: Writer<Sender>,
     /// Batches that the writer has not received yet, each with the buffer space of its request.
     waiting: VecDeque<(Write<Sender>, Arc<Reserved>)>,
-    /// Buffer space of the request whose batch the writer is checking, or for which the shard has no space yet.
+    /// Buffer space reserved for the request whose batch the writer is still preparing. The batch is being validated,
+    /// or waits for space in its shard.
     preparing: Option<Arc<Reserved>>,
-    /// Shared with the open requests, which the connection completes in order.
+    /// Recent retriable errors of each partition on this connection. Shared with the unanswered requests, which the
+    /// connection completes in order.
     refusals: Arc<Mutex<Refusals>>,
 }
 
-/// Identifies a batch by its request and its position in it.
+/// Identifies a produced batch by its `Produce` request and its index among that request's batches.
 pub(in crate::kafka) struct Sender {
     batches: Arc<Batches>,
     at: usize,
@@ -86,7 +89,7 @@ impl Batches {
 /// Result of a `Produce` request.
 pub(in crate::kafka) struct Written {
     pub(in crate::kafka) response: ProduceResponse,
-    /// The first error of a batch.
+    /// Error of the first batch in the request that failed, if any.
     pub(in crate::kafka) error: Option<Error>,
 }
 
@@ -124,7 +127,8 @@ impl Producing {
         }
     }
 
-    /// Returns whether batches wait for the writer. The connection then begins no further request.
+    /// Returns whether any batches are queued that the writer has not taken yet. The connection starts no further
+    /// request until that queue is empty.
     pub(in crate::kafka) fn is_backed_up(&self) -> bool {
         !self.waiting.is_empty()
     }
@@ -212,7 +216,8 @@ fn acks(acks: i16) -> Result<Acks, Error> {
     }
 }
 
-/// Returns the batch of a partition, if this version of the request may contain it.
+/// Extracts one partition's batch from a `Produce` request. Fails if the batch is missing, or if it uses zstd in a
+/// request version that does not allow zstd.
 fn batch(call: &Call, records: Option<Bytes>) -> Result<Bytes, Error> {
     let missing = || Error::new(Problem::InvalidRecord, "the request has no records for this partition; send a batch");
     let batch = records.ok_or_else(missing)?;
@@ -224,7 +229,8 @@ fn batch(call: &Call, records: Option<Bytes>) -> Result<Bytes, Error> {
     Ok(batch)
 }
 
-/// A topic of a request, and its partitions with their numbers. The second value is `None` for a refused partition.
+/// A topic in a `Produce` request, with a (partition number, resolved partition) pair for each of its partitions. The
+/// resolved partition is `None` if the partition was refused.
 type Topic = (TopicName, Vec<(i32, Option<TopicPartition>)>);
 
 /// Builds the response from the results of the batches. `common_code` is the error code of all batches, if the request

@@ -15,7 +15,8 @@ use flowstone_protocol::ProducerId;
 use crate::kafka::call::Call;
 use crate::transactions::calls::{self, Described, Filter};
 
-/// Maximum number of transactions that one request describes. Clients ask again for the others.
+/// Maximum number of transactions that one request describes. Clients must ask again for the transactions beyond this
+/// limit.
 const DESCRIBED_MAX: usize = 1_000;
 const STAGES: [Stage; 6] = [
     Stage::Empty,

@@ -13,11 +13,11 @@ use super::*;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Way {
     Pass,
-    /// Drops the bytes to the server, like a network that is broken in one direction.
+    /// Drops the bytes that travel towards the server, like a network that is broken in one direction.
     LostThere,
     /// Drops the bytes in both directions. Neither side notices when the other one closes the connection.
     LostBoth,
-    /// Stops reading the bytes to the server, as if the server was slow.
+    /// Stops forwarding the bytes that travel towards the server, as if the server were slow to read.
     Held,
 }
 

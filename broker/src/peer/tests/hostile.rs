@@ -69,7 +69,8 @@ fn framed(message: &[u8]) -> Bytes {
     framed.freeze()
 }
 
-/// Starts broker 1. It knows broker 2, and has a short time limit for the first message of a stream.
+/// Starts broker 1, to which the tests send invalid bytes. The broker has broker 2 in its address book, and a short
+/// time limit for the first message of a stream.
 async fn victim() -> Node {
     let config = PeerConfig { hello_timeout: Duration::from_millis(100), ..config() };
     let node = Node::start(identity(1), config).await;
@@ -171,8 +172,8 @@ async fn invalid_http2_and_calls_are_refused() {
     assert_still_serves(&mut victim).await;
 }
 
-/// Several senders begin large messages and stop in the middle. All brokers share one budget of buffer space, and these
-/// senders must not occupy it for ever.
+/// Several senders begin large messages and stop in the middle. The receiving broker has one budget of buffer space for
+/// all other brokers, and these senders must not occupy it for ever.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn stalled_messages_time_out() {
     let mut config = config();

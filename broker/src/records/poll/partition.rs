@@ -20,7 +20,7 @@ use crate::routing::find;
 pub(crate) struct PollFrom {
     pub(crate) tp: TopicPartition,
     pub(crate) offset: Offset,
-    /// Maximum size of the partition's batches. The first batch may be larger.
+    /// Maximum total size of the batches to return for this partition, in bytes. The first batch may exceed it.
     pub(crate) bytes_max: usize,
     /// Epoch of the leader, according to the client's metadata.
     pub(crate) leader_epoch: Option<LeaderEpoch>,
@@ -61,7 +61,7 @@ pub(super) struct PolledPartition {
     status: ReplicaStatus,
     /// Result of the last read. Its checksums have not been verified yet.
     answer: Option<Box<ReadAnswer>>,
-    /// Result that replaces the records, if the client must continue at another offset or broker.
+    /// Result to return instead of records, if the client must continue at another offset or at another broker.
     redirect: Option<Box<Content>>,
 }
 
@@ -84,8 +84,9 @@ impl PolledPartition {
         self.status.is_ready() && (self.is_beyond_end() || self.doubtful_epoch().is_some() || !nearer.is_empty())
     }
 
-    /// Returns the leader epoch of the last record that the client read, or `None` if no check for log divergence is
-    /// needed.
+    /// Returns the leader epoch of the client's last record if the client may have diverged from this log. That is
+    /// possible if the epoch is not the current one, or if the client's offset is past the end of the log. Returns
+    /// `None` otherwise.
     fn doubtful_epoch(&self) -> Option<LeaderEpoch> {
         self.from.last_epoch.filter(|epoch| *epoch != self.status.leader_epoch() || self.is_beyond_end())
     }
@@ -135,8 +136,8 @@ impl PolledPartition {
         check(&self.status, self.from.leader_epoch, any_replica)
     }
 
-    /// Returns whether the partition should be read: it has new batches, or the client's offset is past the end and the
-    /// read will report that.
+    /// Returns whether the partition should be read. That is the case if it has new batches, or if the client's offset
+    /// is past the end of the log, so that the read can report this error.
     pub(super) fn has_news(&self) -> bool {
         let readable = if self.committed { self.status.last_stable_offset } else { self.status.high_watermark };
         let next = self.answer.as_ref().map_or(self.from.offset, |answer| answer.bytes.next);
@@ -153,7 +154,8 @@ impl PolledPartition {
         self.from.bytes_max.saturating_sub(self.bytes())
     }
 
-    /// Starts a read from the client's offset, for up to `more` bytes in addition to those of the last read.
+    /// Starts reading again from the client's offset. The byte limit is the size of the previous read's result plus
+    /// `more`.
     pub(super) fn read(&self, more: usize) -> impl Future<Output = Result<ReadAnswer, Error>> + Send + use<> {
         self.reader.read_now(self.bytes() + more)
     }

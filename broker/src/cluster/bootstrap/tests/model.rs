@@ -81,7 +81,8 @@ struct Model {
     /// Scheduled events, keyed by their time and a sequence number that breaks ties.
     events: BTreeMap<(Duration, u64), Event>,
     brokers: Vec<Broker>,
-    /// Next unused number for events, incarnations, directories, clusters and replicas.
+    /// Counter from which the simulation draws unique numbers for events, incarnations, directories, clusters and
+    /// replicas.
     next: u64,
     foundings: u32,
     /// The broker that lost its disk. Only one broker may lose it, because a majority of the voters must remain.
@@ -286,7 +287,8 @@ impl Model {
     }
 
     /// Returns the `Hello` response of the broker with index `place`. Returns `None` if the broker is down or is
-    /// writing its bootstrap record. In the second case it must not answer that it has no cluster.
+    /// writing its bootstrap record. A broker that is writing the record stays silent, because it must not answer that
+    /// it has no cluster.
     fn answer(&self, place: SeedIndex) -> Option<SeedResponse> {
         let broker = &self.brokers[place];
         let process = broker.process.as_ref().filter(|process| !matches!(process.state, State::Persisting(_)))?;

@@ -28,7 +28,8 @@ type ResourceName = (i8, ByteString);
 
 #[derive(Clone, Copy)]
 struct Options {
-    /// Whether settings that the request does not name return to their defaults.
+    /// Whether the request replaces all settings of the resource, so that settings which it omits return to their
+    /// defaults.
     replaces: bool,
     validate_only: bool,
 }
@@ -106,7 +107,8 @@ fn in_cluster(node: &Node, name: &str) -> Result<Meaning, Refusal> {
     with_default_named(name).map(Meaning::Stored).or_else(ignored).ok_or_else(|| broker_keys::unchangeable(node, name))
 }
 
-/// Looks up the broker setting `name` for a change to a single broker. Accepts only settings that Flowstone ignores.
+/// Looks up the broker setting `name` for a change to a single broker. Fails for any setting that has an effect in
+/// Flowstone, because those cannot be changed for a single broker.
 fn in_broker(node: &Node, name: &str) -> Result<Meaning, Refusal> {
     match in_cluster(node, name)? {
         Meaning::Stored(_) => Err(Refusal::invalid_config(format!(

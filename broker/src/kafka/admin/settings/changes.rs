@@ -49,8 +49,9 @@ pub(in crate::kafka::admin) fn of_new_topic(configs: Vec<CreatableTopicConfig>) 
     Ok(translate(&edits, in_topic, &[])?.set)
 }
 
-/// Translates Kafka's config operations into keys to set and unset. `meaning` looks up a setting's name. `APPEND` and
-/// `SUBTRACT` modify the first value found in `current`, or else the default.
+/// Translates Kafka's config operations into keys to set and unset. `meaning` returns how Flowstone treats the setting
+/// with a given name. `APPEND` and `SUBTRACT` start from the setting's value in the first map of `current` that has
+/// one, or else from the default.
 pub(super) fn translate(
     edits: &[Edit],
     meaning: impl Fn(&str) -> Result<Meaning, Refusal>,
@@ -87,7 +88,7 @@ pub(super) fn translate(
     Ok(changes)
 }
 
-/// Makes `changes` unset every setting that it does not set.
+/// Extends `changes` so that every topic setting without a new value is reset to its default.
 pub(super) fn unset_others(changes: &mut Changes) {
     let others = TOPIC_KEYS.iter().filter(|key| !changes.set.contains_key(key.name));
     changes.unset = others.map(|key| key.name.to_owned()).collect();

@@ -30,7 +30,8 @@ impl ValueType {
         }
     }
 
-    /// Caps a number at this type's maximum, because clients would fail to parse a larger one.
+    /// Caps `value` at the maximum of this Kafka type (int or long), because clients would fail to parse a larger
+    /// number.
     fn fit(self, value: &str) -> ByteString {
         match (self, value.parse::<u128>()) {
             (Self::Int, Ok(number)) if i32::try_from(number).is_err() => i32::MAX.to_string().into(),

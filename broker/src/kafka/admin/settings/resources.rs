@@ -23,7 +23,7 @@ pub(super) enum Owner {
     /// The cluster-wide defaults for all brokers.
     Cluster,
     ThisBroker,
-    /// A group, a logger or a subscription to client metrics. These have no settings here.
+    /// The resource is a group, a logger or a client metrics subscription. Flowstone has no settings for these.
     Other,
 }
 

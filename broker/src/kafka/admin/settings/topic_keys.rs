@@ -26,7 +26,8 @@ pub(super) fn in_kafka(key: &TopicKey) -> (&'static str, ValueType) {
     }
 }
 
-/// Returns the topic setting whose default is the broker setting `name`.
+/// Returns the topic setting that takes its default from the Kafka broker setting `name`, such as `retention.ms` for
+/// `log.retention.ms`.
 pub(super) fn with_default_named(name: &str) -> Option<&'static TopicKey> {
     TOPIC_KEYS.iter().find(|key| in_kafka(key).0 == name)
 }

@@ -12,18 +12,21 @@ use std::hash::{BuildHasher, Hash};
 
 use flowstone_protocol::{Error, ErrorCode};
 
-/// An idempotent producer has at most five batches of a partition in flight. A gap after those is a real one.
+/// Maximum number of batches after a refused one that get the same error. An idempotent producer has at most five
+/// batches of a partition in flight, so a sequence gap after these four is a real one.
 const FOLLOWING_MAX: u8 = 4;
 /// Maximum number of partitions whose refusals a connection remembers.
 const PARTITIONS_MAX: usize = 4096;
 
-/// The last transient refusal of each partition on one connection, and the number of batches that may still get it.
-/// The key is a hash of how the client names the partition, because this broker may not know the topic yet.
+/// For each partition on one connection, the last retriable error, and how many following batches may still be answered
+/// with that error. The key is a hash of the partition as the client names it, because this broker may not know the
+/// topic yet.
 #[derive(Default)]
 pub(super) struct Refusals(HashMap<u64, (ErrorCode, u8)>);
 
 impl Refusals {
-    /// Returns the result to send for a batch. Must be called in the order in which the batches arrived.
+    /// Returns the result to send to the client for a batch. A sequence error that follows a retriable error in the
+    /// same partition is replaced by that retriable error. Must be called in the order in which the batches arrived.
     pub(super) fn answer<T>(&mut self, partition: impl Hash, result: Result<T, Error>) -> Result<T, Error> {
         if self.0.is_empty() && result.is_ok() {
             return result;
