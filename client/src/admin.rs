@@ -341,8 +341,9 @@ impl Admin {
         }
     }
 
-    /// Returns the topic if an earlier attempt of `request` created it and the response was lost. This is assumed if
-    /// the topic matches `request` and its id differs from `before`, the id seen before the first attempt.
+    /// Returns the topic if an earlier attempt of `request` created it, but the response was lost. The client assumes
+    /// so if the existing topic matches `request` and has another id than `before`, the topic id seen before the first
+    /// attempt.
     async fn created_before(
         &self,
         request: &pb::CreateTopicRequest,

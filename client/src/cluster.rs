@@ -441,8 +441,8 @@ impl MetadataChanges {
     }
 }
 
-/// Keeps the metadata cache up to date by streaming updates from a broker. Holds `cluster` weakly so that it can be
-/// dropped, which closes `alive` and ends this task.
+/// Keeps the metadata cache up to date by streaming updates from a broker. The task holds only a weak reference to
+/// `cluster`. Dropping the cluster closes the channel `alive`, which ends the task.
 async fn watch_metadata(cluster: Weak<Cluster>, stale_topics: Arc<StaleTopics>, mut alive: watch::Receiver<Watched>) {
     let mut backoff = Backoff::new(BackoffPolicy::CONNECT);
     loop {
@@ -523,8 +523,8 @@ async fn follow(
     }
 }
 
-/// Fetches fresh metadata for topics marked as stale, until `cluster` is dropped. Starts with the broker that streams
-/// metadata updates to this client, which reveals whether that broker hangs.
+/// Fetches fresh metadata for topics marked as stale, until `cluster` is dropped. The broker that streams metadata
+/// updates to this client is asked first, so that the client notices if that broker hangs.
 async fn refresh_stale_topics(
     cluster: Weak<Cluster>,
     stale_topics: Arc<StaleTopics>,

@@ -154,7 +154,7 @@ error_codes! {
     Internal = 49,
     /// Earlier batches of this idempotent producer are missing in the partition.
     OutOfOrderSequence = 50,
-    /// The partition has no record of this idempotent producer's id.
+    /// The partition does not know this idempotent producer's id.
     UnknownProducer = 51,
     /// Another producer took over the transactional id, or an operator aborted its transaction.
     ProducerFenced = 52,

@@ -41,7 +41,8 @@ const WINDOW_BYTES: u32 = 64 << 20;
 /// HTTP/2 receive window per connection; [`WINDOW_BYTES`] is the window per stream.
 ///
 /// The `h2` crate adds up how far each unread frame falls short of 256 bytes, and closes the connection when the sum
-/// exceeds half of this window. A consumer's prefetch limit does not allow that many small responses.
+/// exceeds half of this window. The window is so large that a consumer reaches its prefetch limit before this can
+/// happen.
 const CONNECTION_WINDOW_BYTES: u32 = 4 * WINDOW_BYTES;
 
 /// Upper limit for a consumer's `prefetch_bytes`. It stays below the HTTP/2 stream window, which would otherwise cap

@@ -86,7 +86,8 @@ pub struct Consumer {
     lookups: FuturesUnordered<BoxFuture<'static, Lookup>>,
     wake_at: Option<(Instant, Pin<Box<Sleep>>)>,
     changed: BoxFuture<'static, MetadataChanges>,
-    /// Whether a partition may have to be added to a fetch stream, or moved to another broker's stream.
+    /// Whether the partitions must be checked again, because one may have to be added to a fetch stream or moved to
+    /// another broker's stream.
     dirty: bool,
     /// Notifies the application when a partition stays unreadable for long, and gives the reason.
     waiting: Waiting,
@@ -126,7 +127,8 @@ impl Consumer {
         std::future::poll_fn(|context| self.poll_next_record(context)).await
     }
 
-    /// As [`next_batch`](Self::next_batch), for code that polls instead of awaiting.
+    /// Polls for the next batch of records. This is [`next_batch`](Self::next_batch) for code that polls instead of
+    /// awaiting.
     pub fn poll_next_batch(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<RecordBatch>>> {
         if let Some((index, mut batch, next)) = self.current.take() {
             batch.skip_to(next);
@@ -286,8 +288,8 @@ impl Consumer {
         self.index(topic, partition).map_or(-1, |index| self.partitions[index].last_epoch)
     }
 
-    /// Returns the partitions whose position has advanced without a record being returned since the last call, for
-    /// example past control records.
+    /// Returns the partitions whose position has advanced since the last call although the consumer returned no record,
+    /// for example because it skipped control records.
     pub(crate) fn take_passed_over(&mut self) -> Vec<(Bytes, i32, LogPosition)> {
         let moved = std::mem::take(&mut self.passed_over);
         let place = |index: usize| {
@@ -347,8 +349,8 @@ impl Consumer {
         self.partitions.iter().map(position).collect()
     }
 
-    /// Returns the partition's high watermark as reported by the brokers; `None` if none was reported yet. It does not
-    /// decrease when the consumer switches replicas, but it may after a recovery with data loss.
+    /// Returns the partition's high watermark as reported by the brokers; `None` if none was reported yet. The value
+    /// does not decrease when the consumer switches replicas. It may decrease after a recovery with data loss.
     ///
     /// # Errors
     /// `UNKNOWN_PARTITION` if this consumer does not read the partition.
@@ -390,7 +392,8 @@ impl Consumer {
         self.dirty = true;
     }
 
-    /// Removes a partition from its fetch stream. Responses that are still in flight for it are ignored.
+    /// Removes a partition from its fetch stream. Fetch responses for the partition that are still in flight will be
+    /// ignored.
     fn unset(&mut self, index: usize) {
         let partition = &mut self.partitions[index];
         if let Fetching::Set(broker) = partition.state {
@@ -662,7 +665,8 @@ impl Consumer {
     }
 
     /// Handles a fetch error for the partition at `index`: retries after a backoff, resets an out-of-range position, or
-    /// stops the partition. The broker sends no more data for the partition until it is requested again.
+    /// stops the partition. After an error, the broker sends nothing for the partition until the consumer requests the
+    /// partition again.
     fn refused(&mut self, index: usize, error: Error) {
         let snapshot = self.settings.cluster.snapshot();
         let partition = &mut self.partitions[index];

@@ -125,7 +125,8 @@ impl Coordinator {
         }
     }
 
-    /// Translates a retriable coordinator error into the reason for the delay that is reported to the application.
+    /// Returns what the client is waiting for after a retriable error of the coordinator. The result is reported to the
+    /// application.
     fn awaited(&self, error: &Error) -> WaitFor {
         let key = self.key.clone();
         match (self.kind, error.code()) {

@@ -57,7 +57,7 @@ impl TopicInfo {
         info
     }
 
-    /// Returns whether `other` names a leader of a later epoch for any partition.
+    /// Returns whether `other`, another view of the same topic, has a higher leader epoch for any partition.
     fn is_behind(&self, other: &Self) -> bool {
         self.id == other.id && self.epochs.iter().zip(&other.epochs).any(|(ours, theirs)| theirs > ours)
     }
@@ -100,8 +100,9 @@ pub(crate) struct Snapshot {
     topics: HashMap<Arc<str>, Arc<TopicInfo>>,
     metadata_offset: i64,
     metadata_recovery: i64,
-    /// Topics that were fetched directly and are newer than the streamed metadata, each with the metadata offset at
-    /// which it was seen. Streamed updates below that offset may still lack the topic.
+    /// Topics that the client has requested individually, and knows in a newer state than the metadata stream has
+    /// delivered. Each has the metadata offset of that state. Streamed updates below that offset may still lack the
+    /// topic.
     ahead: HashMap<Arc<str>, i64>,
 }
 
@@ -143,7 +144,7 @@ impl Snapshot {
 
     /// Applies a streamed metadata update. With `whole`, the update replaces all topics.
     ///
-    /// If the update is older than the snapshot, only its leaders with a later epoch are used.
+    /// An update that is older than this snapshot is ignored, except for partition leaders with a higher epoch.
     pub(crate) fn apply(&mut self, update: &pb::MetadataResponse, deleted: &[Bytes], whole: bool) {
         let same_cluster = self.cluster_id == update.cluster_id;
         if same_cluster && reach(update) < (self.metadata_recovery, self.metadata_offset) {
@@ -252,8 +253,8 @@ impl Snapshot {
         self.topics.insert(info.name.clone(), Arc::new(info));
     }
 
-    /// Adopts the partition leaders with a higher epoch from an otherwise outdated metadata response. Returns whether
-    /// there were any.
+    /// Takes from an outdated metadata response only the partition leaders whose epoch is higher than the known one.
+    /// Returns whether there were any.
     fn apply_leaders(&mut self, answer: &pb::MetadataResponse) -> bool {
         let mut heeded = false;
         for topic in answer.topics.iter().filter(|topic| topic.error.is_none()) {
@@ -266,8 +267,8 @@ impl Snapshot {
         heeded
     }
 
-    /// Returns the leader that an error names for a partition. Returns `None` if that leader is known already, or its
-    /// address is not known.
+    /// Returns the new leader that `error` names for a partition. Returns `None` if the snapshot already has that
+    /// broker as the leader, or if the broker's address is not known.
     pub(crate) fn usable_hint(&self, topic: &str, partition: i32, error: &Error) -> Option<Hint> {
         let (broker, address) = error.leader_hint().filter(|(broker, _)| *broker >= 0)?;
         let leaders = &self.topics.get(topic)?.leaders;

@@ -131,8 +131,8 @@ impl ProducerBuilder {
         self
     }
 
-    /// Sets how long a batch waits for more records; 5 ms by default. A full batch is sent at once. So is a batch with
-    /// a record whose [`Ack`] is awaited.
+    /// Sets how long a batch waits for more records; 5 ms by default. A batch is sent at once if it is full, or if the
+    /// program awaits the [`Ack`] of one of its records.
     pub fn linger(mut self, linger: Duration) -> Self {
         self.linger = linger.min(FOREVER);
         self
@@ -293,7 +293,7 @@ pub struct Producer {
     handle: Arc<Handle>,
 }
 
-/// Shared by all clones of a [`Producer`]. Dropping it closes the producer.
+/// Value that all clones of a [`Producer`] share. When the last clone drops it, the producer closes.
 struct Handle {
     core: Arc<ProducerCore>,
 }

@@ -150,8 +150,8 @@ impl TransactionalId {
         }
     }
 
-    /// Aborts the transaction of `identity`, and returns the producer id and epoch for the next transaction. The flag
-    /// is true if the abort came too late: an earlier commit had succeeded, but its response was lost.
+    /// Aborts the transaction of `identity`, and returns the producer id and epoch for the next transaction. The
+    /// returned `bool` is true if the abort came too late: an earlier commit had succeeded, but its response was lost.
     async fn abort(&self, identity: Identity) -> Result<(Identity, bool)> {
         let next = match self.end(identity, false).await {
             // The transaction is already committed. Repeating the commit returns the next identity.
@@ -209,13 +209,14 @@ impl<E: Into<Box<dyn std::error::Error + Send + Sync>>> From<E> for BodyError {
 pub struct TransactionalProducer {
     producer: Producer,
     id: TransactionalId,
-    /// Producer id and epoch of the open transaction, or of the next one. The coordinator uses them to detect a fenced
-    /// producer, so they are kept until it assigns new ones, even after an unanswered commit or abort.
+    /// Producer id and epoch of the open transaction, or of the next one. The coordinator uses these values to detect a
+    /// fenced producer. So they are kept, even after an unanswered commit or abort, until the coordinator assigns new
+    /// ones.
     identity: Identity,
     /// Whether a transaction has begun and is not known to have ended.
     open: bool,
-    /// Whether records or offsets were sent in the current transaction. If not, it can end without contacting the
-    /// coordinator.
+    /// Whether records or offsets were sent in the current transaction. If not, the transaction can end without
+    /// contacting the coordinator.
     begun: AtomicBool,
     retry_for: Duration,
 }
@@ -307,7 +308,8 @@ impl TransactionalProducer {
         Ok(Transaction { producer: self, consumed: Mutex::default() })
     }
 
-    /// Aborts the open transaction. Returns an error if it was already committed, by a request whose answer was lost.
+    /// Aborts the open transaction. Returns an error if the transaction turns out to be committed already, because the
+    /// response to an earlier commit request was lost.
     async fn roll_back(&mut self) -> Result<()> {
         self.producer.core().give_up_transaction();
         // Records in flight are reported as failed. They cannot be committed after the epoch increases.
@@ -362,7 +364,7 @@ pub struct Transaction<'a> {
     consumed: Mutex<Consumed>,
 }
 
-/// Maps each consumed partition to the offset to commit and the serial number of the partition's assignment to the
+/// For each consumed partition: the offset to commit, and the number that identifies the partition's assignment to the
 /// group member.
 type Offsets = BTreeMap<Part, (i64, u64)>;
 

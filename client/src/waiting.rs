@@ -205,8 +205,8 @@ struct Entry {
     since: Instant,
     what: WaitFor,
     cause: Option<Error>,
-    /// When the application last went from waiting to processing records; `None` while it is waiting. After a second of
-    /// processing, this wait is no longer reported.
+    /// When the application stopped waiting and began to process other records; `None` while it is waiting. Once it has
+    /// been processing for a second, this wait is no longer reported.
     set_aside: Option<Instant>,
 }
 
@@ -222,7 +222,8 @@ impl Waits {
         self.on_wait.is_some() || tracing::enabled!(tracing::Level::INFO)
     }
 
-    /// Starts timing a wait now. It is reported only after [`Waiting::note`] has recorded what the client waits for.
+    /// Returns a handle for a wait whose timing starts now. The wait is reported only after [`Waiting::note`] has
+    /// recorded what the client waits for.
     pub(crate) fn begin(self: &Arc<Self>) -> Waiting {
         Waiting { waits: self.clone(), id: None, since: Some(Instant::now()) }
     }
@@ -307,7 +308,7 @@ pub(crate) struct Waiting {
     waits: Arc<Waits>,
     /// Key of this operation's entry in `Waits`; `None` until the operation has recorded what it is waiting for.
     id: Option<u64>,
-    /// Start of the wait, if timing began before its reason was known.
+    /// When the wait began. Set only if timing started before the operation recorded what it is waiting for.
     since: Option<Instant>,
 }
 
@@ -346,7 +347,8 @@ impl Waiting {
         }
     }
 
-    /// Suspends or resumes the reporting of this wait. It is suspended while the application has records to process.
+    /// Suspends the reporting of this wait if `is_set_aside` is true, and resumes it if not. Reporting is suspended
+    /// while the application has records to process.
     pub(crate) fn set_aside(&self, is_set_aside: bool) {
         let Some(id) = self.id else { return };
         if let Some(entry) = locked(&self.waits.noted).entries.get_mut(&id) {

@@ -61,7 +61,8 @@ impl Outgoing {
         Self { head, payload: Bytes::new() }
     }
 
-    /// Appends the message to `frame`. Returns the payload if that must be sent in its own frame.
+    /// Appends this gRPC message to the HTTP/2 frame that is being built. A large payload is not appended but returned,
+    /// and must be sent in a frame of its own.
     fn write(self, frame: &mut BytesMut) -> Option<Bytes> {
         let Self { mut head, payload } = self;
         // A batch is shorter than 2 GiB, because its length is an `i32`.

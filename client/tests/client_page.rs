@@ -262,8 +262,8 @@ async fn not_run(client: Client, group: GroupConsumer, _: TransactionalProducer)
     operating(&client).await
 }
 
-/// Returns the text with each run of white space replaced by one space. So line breaks and indentation by rustfmt do
-/// not matter.
+/// Returns the text with each run of white space replaced by one space, so that comparisons ignore rustfmt's line
+/// breaks and indentation.
 fn squeezed(text: &str) -> String {
     text.split_whitespace().collect::<Vec<_>>().join(" ")
 }

@@ -16,7 +16,7 @@ async fn client(broker: &FakeBroker) -> Client {
     Client::connect(broker.address.to_string()).await.unwrap()
 }
 
-/// Produces the numbers in `range` as records, to each partition in turn. Flushes after every `per_batch` numbers.
+/// Produces one record for each number in `range`, to each partition in turn. Flushes after every `per_batch` records.
 async fn fill(client: &Client, partitions: i32, range: std::ops::Range<i32>, per_batch: i32) {
     let producer = client.producer().linger(Duration::from_secs(30)).build().await.unwrap();
     for number in range {

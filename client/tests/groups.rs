@@ -74,7 +74,7 @@ async fn settle(member: &mut GroupConsumer, partitions: usize) {
     .await;
 }
 
-/// Seeks as soon as the member has the partition, before it reads a record of it.
+/// Seeks to `offset` as soon as the partition is assigned to the member, before the member reads any record from it.
 async fn seek_first(member: &mut GroupConsumer, partition: i32, offset: i64) {
     within("the partition", async {
         while member.seek("t", partition, offset).is_err() {

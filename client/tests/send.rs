@@ -1,5 +1,5 @@
-//! Checks that every public future of this crate can be awaited inside `tokio::spawn`. The compiler checks this, so
-//! these functions never run. One test checks that this file uses all public futures.
+//! Checks that every public future of the client can be awaited inside `tokio::spawn`. The compiler does the checking,
+//! so the functions in this file never run. The only test checks that the file covers all public futures.
 
 #![allow(clippy::print_stdout, reason = "examples talk on stdout")]
 

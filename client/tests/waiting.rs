@@ -38,7 +38,8 @@ impl ReportedWaits {
     }
 }
 
-/// Returns an address that refuses connections until the socket listens. The socket reserves the address meanwhile.
+/// Returns a bound socket and its address. Connections to the address are refused until the caller makes the socket
+/// listen. No other socket can take the address meanwhile.
 fn refusing_address() -> (TcpSocket, SocketAddr) {
     let socket = TcpSocket::new_v4().unwrap();
     socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();

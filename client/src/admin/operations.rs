@@ -341,8 +341,8 @@ impl Admin {
         told(answer.await.map_err(|error| error.at(topic, partition))?.r#move)
     }
 
-    /// Cancels a move and restores the old replicas. This is possible until the removal of the old replicas starts. The
-    /// result describes the move back.
+    /// Cancels the move of a partition and restores its old replicas. This is possible until the removal of the old
+    /// replicas starts. Returns the reverse move, from the cancelled target back to the old brokers.
     ///
     /// # Errors
     /// `UNKNOWN_TOPIC`, `UNKNOWN_PARTITION`; `INVALID_REQUEST` if no move is in progress, or the old replicas are being

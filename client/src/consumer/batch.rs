@@ -110,8 +110,8 @@ impl RecordBatch {
         self.high_watermark
     }
 
-    /// Returns the offset at which this batch was fetched. The first record may have a higher offset, but no record
-    /// visible to this consumer lies in between.
+    /// Returns the offset from which the consumer fetched this batch. The batch's first record may have a higher
+    /// offset, but no record visible to this consumer lies in between.
     pub fn start_offset(&self) -> i64 {
         self.start_offset
     }
@@ -269,8 +269,8 @@ pub(crate) struct WantedOffsets {
     pub(crate) decompressed_bytes_max: usize,
 }
 
-/// Tracks aborted transactions while a fetch response is decoded, so that their batches can be skipped. Each extends
-/// from the first offset listed by the broker to its producer's next abort marker.
+/// Tracks aborted transactions while a fetch response is decoded, so that their batches can be skipped. An aborted
+/// transaction begins at the offset that the broker lists for it, and ends at the next abort marker of its producer.
 #[derive(Debug, Default)]
 pub(crate) struct Aborted {
     /// Aborted transactions that decoding has not reached yet, as (first offset, producer id), in descending order.

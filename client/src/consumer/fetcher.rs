@@ -24,7 +24,8 @@ pub(crate) struct BrokerStream {
     backoff: Backoff,
     /// Largest number of bytes that the broker may have in flight to this consumer.
     window_bytes: usize,
-    /// Bytes delivered to the application that have not been returned to the broker as flow-control credit yet.
+    /// Number of bytes that the application has consumed, and for which the broker has not been granted new
+    /// flow-control credit yet.
     owed_bytes: usize,
     /// Error that ended the last fetch stream or connection attempt; `None` while connected.
     trouble: Option<Error>,
@@ -115,8 +116,8 @@ impl BrokerStream {
         }
     }
 
-    /// Allows the broker to send `bytes` more, because the application has consumed that many. Grants are batched to
-    /// save messages.
+    /// Grants the broker flow-control credit for `bytes` more bytes, because the application has consumed that many.
+    /// Small grants are collected and sent together, to save messages.
     pub(crate) fn taken(&mut self, bytes: usize) {
         self.owed_bytes += bytes;
         if self.owed_bytes >= self.window_bytes / 4 {

@@ -19,8 +19,8 @@ const LOOKS: BackoffPolicy = BackoffPolicy { first: Duration::from_secs(1), most
 /// Maximum number of partitions in one check for open transactions.
 const LOOK_PARTITIONS_MAX: usize = 100;
 
-/// One partition's result in a check for open transactions: its index in the consumer, its `session` counter when the
-/// check began, and the offsets reported by its leader.
+/// Result of checking one partition for an open transaction. It consists of the partition's index in the consumer, the
+/// partition's count of fetch restarts (`session`) when the check began, and the offsets that the leader reported.
 type CheckedPartition = (usize, u32, OffsetInfo);
 
 /// Periodic check for open transactions that block a caught-up consumer. Fetch responses do not reveal such
@@ -99,7 +99,8 @@ impl Consumer {
         }
     }
 
-    /// Returns what this partition waits for, and the error that caused it; `None` if the partition can be read.
+    /// Returns what keeps the consumer from reading this partition, and the underlying error, if any. Returns `None` if
+    /// nothing does.
     fn obstacle(&self, partition: &Partition) -> Option<(WaitFor, Option<Error>)> {
         let place = || (partition.topic.to_string(), partition.partition);
         match partition.state {

@@ -32,8 +32,8 @@ pub(super) struct Partition {
     pub(super) high_watermark: Option<i64>,
     /// Whether an open transaction at the fetch position blocks committed records after it.
     pub(super) is_held_up: bool,
-    /// A broker from which fetching this partition failed, and the time until which rack-aware replica selection skips
-    /// it.
+    /// A broker from which fetching this partition failed, and the time until which that broker is skipped when
+    /// choosing a replica in the consumer's rack.
     pub(super) avoided: Option<(i32, Instant)>,
     pub(super) state: Fetching,
 }
@@ -87,8 +87,8 @@ impl Partition {
         partition
     }
 
-    /// Returns whether the metadata has this partition's topic with the same id. A topic that is deleted and created
-    /// again has a new id.
+    /// Returns whether the metadata still has this partition's topic under the topic id that the consumer knows. A
+    /// topic that was deleted and created again has a new id.
     pub(super) fn is_known(&self, snapshot: &Snapshot) -> bool {
         snapshot.topic(&self.topic).is_some_and(|topic| topic.id == self.topic_id)
     }

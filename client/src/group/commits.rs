@@ -17,8 +17,8 @@ use super::membership::Part;
 use crate::error::{Error, Result};
 use crate::offsets::LogPosition;
 
-/// Maximum number of offset commits in flight; the broker allows 64. At the limit, further commits are merged into one
-/// that waits for a free slot.
+/// Maximum number of offset commits in flight; the broker allows 64. At the limit, further commits are merged into a
+/// single queued commit, which is sent once an earlier one is answered.
 pub(super) const COMMITS_IN_FLIGHT_MAX: usize = 16;
 
 /// Positions to commit, by partition.
@@ -57,13 +57,14 @@ enum Attempt {
     Waiting,
     /// The commit was sent with this request id and member epoch.
     Sent { request_id: u64, epoch: i32 },
-    /// The coordinator refused the commit because this member epoch is old. The commit is sent again with the next
-    /// epoch.
+    /// The coordinator refused the commit because it was sent under `epoch`, an outdated member epoch. The commit is
+    /// sent again once the member has a newer epoch.
     Stale { epoch: i32 },
 }
 
-/// A caller awaiting the result of an offset commit. If a later commit supersedes some of the caller's partitions, the
-/// caller awaits both commits. A failure of any of the caller's partitions in either commit is an error.
+/// A caller awaiting the result of an offset commit. If a later commit has newer offsets for some of the caller's
+/// partitions, the caller awaits both commits. The caller gets an error if one of its partitions fails in either
+/// commit.
 #[derive(Debug)]
 struct Reply {
     sender: ReplySender,
@@ -77,8 +78,8 @@ impl Reply {
         Arc::new(Self { sender, parts, failure: OnceLock::new() })
     }
 
-    /// Records the result of one of the offset commits that the caller awaits. Replies to the caller after the last
-    /// one.
+    /// Records the result of one of the offset commits that the caller awaits. Replies to the caller once all those
+    /// commits have a result.
     fn settle(self: Arc<Self>, failures: &Failures) {
         if let Some((_, failure)) = failures.iter().find(|(part, _)| self.parts.contains(part)) {
             self.failure.get_or_init(|| failure.clone());
@@ -119,7 +120,7 @@ pub(super) enum Answer {
     Ended(Ended),
 }
 
-/// A commit that was answered, but whose callers do not know the result yet.
+/// An offset commit that the coordinator has answered. The callers that await it have not been notified yet.
 #[derive(Debug)]
 pub(super) struct Ended {
     commit: Commit,
@@ -192,9 +193,9 @@ impl Commits {
         unasked
     }
 
-    /// Requeues the commit at index `at` for a retry. Partitions superseded by a later commit are dropped from it, and
-    /// its callers wait for that later commit too. If no partition remains, returns false and adds any error that no
-    /// caller awaits to `unasked`.
+    /// Requeues the commit at index `at` for a retry. If a later commit contains some of the same partitions, those
+    /// partitions are dropped from the requeued commit, whose callers then wait for the later commit too. Returns false
+    /// if no partition remains; any error that no caller awaits is then added to `unasked`.
     fn wait_again(&mut self, at: usize, unasked: &mut Vec<Error>) -> bool {
         let Some(mut commit) = self.queue.remove(at) else { return false };
         for later in self.queue.range_mut(at..) {
@@ -273,7 +274,7 @@ impl Commits {
         failed.collect()
     }
 
-    /// Returns the error because of which a pending offset commit is being retried, if any.
+    /// Returns the error that is causing a pending offset commit to be retried, if any.
     pub(super) fn trouble(&self) -> Option<&Error> {
         self.queue.iter().find_map(|commit| commit.trouble.as_ref())
     }

@@ -49,21 +49,22 @@ pub struct GroupConsumer {
     current: Option<Current>,
 }
 
-/// Offsets to commit that the application has named explicitly or set by a seek.
+/// Offsets to commit that the application has chosen itself, by passing them to `commit_positions` or by seeking.
 #[derive(Debug, Default)]
 struct ExplicitPositions {
-    /// For each partition: the topic name, the serial number of its assignment to this member, and the position to
-    /// commit.
+    /// For each partition: the topic name, the number that identifies the partition's current assignment to this
+    /// member, and the position to commit.
     owned: BTreeMap<Part, (String, u64, LogPosition)>,
     /// Positions beyond the last known high watermark. They are validated with the partition leaders before the commit.
     unseen: Vec<Position>,
-    /// Whether these positions are seek targets rather than arguments of `commit_positions`. A seek target is skipped
-    /// if its partition has been committed since the seek.
+    /// Whether the application chose these positions by seeking, rather than by passing them to `commit_positions`. A
+    /// position from a seek is not committed if another offset was committed for its partition after the seek.
     is_seek: bool,
 }
 
 impl ExplicitPositions {
-    /// Returns the seek targets that lie beyond all fetched records, and so must be validated before a commit.
+    /// Returns the positions to which the application has seeked beyond all fetched records. They may lie beyond the
+    /// end of the log, so they must be validated before a commit.
     fn unseen(state: &MemberState) -> Self {
         let owned = state.unseen();
         let position = |((_, partition), (topic, _, place)): (&Part, &(String, u64, LogPosition))| {
@@ -110,8 +111,8 @@ struct Current {
     batch: RecordBatch,
     /// Index of the next record to return.
     next: usize,
-    /// Identifies the assignment under which the batch was fetched. It changes each time the partition is assigned to
-    /// this member.
+    /// Number of the partition's assignment to this member at the time the batch was fetched. The partition gets a new
+    /// number each time it is assigned to this member.
     serial: u64,
     /// Leader epoch of the batch's records.
     epoch: i32,
@@ -177,7 +178,8 @@ impl GroupConsumer {
         Poll::Pending
     }
 
-    /// As [`next_batch`](Self::next_batch), for code that polls instead of awaiting.
+    /// Polls for the next batch of records. This is [`next_batch`](Self::next_batch) for code that polls instead of
+    /// awaiting.
     pub fn poll_next_batch(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<RecordBatch>>> {
         if let Some(current) = self.current.take() {
             let part = current.part();
@@ -397,9 +399,9 @@ impl GroupConsumer {
         self.shared.state().is_settled()
     }
 
-    /// Returns the given positions that the group has not reached yet. For partitions of this member, the member's own
-    /// position counts; for other partitions, the committed offset. A position counts as reached if there is no record
-    /// before it, or if its topic was deleted.
+    /// Returns the entries of `positions` that the consumer group has not read up to yet. In a partition of this
+    /// member, an entry is compared with the member's own position. In any other partition, it is compared with the
+    /// committed offset. An entry counts as reached if there is no record before it, or if its topic was deleted.
     ///
     /// A program can use this to read up to the ends that partitions had when the program started. This works even if
     /// other members crash: their partitions then move to the remaining members.
@@ -457,11 +459,11 @@ impl GroupConsumer {
     }
 
     /// Moves the position in a partition, as [`Consumer::seek`]. Records before the new position count as processed, so
-    /// the next commit contains it.
+    /// the next commit stores the new position.
     ///
-    /// A position after all fetched records must be checked first. [`commit`](Self::commit) and [`close`](Self::close)
-    /// do that, and fail if the log does not reach the position. Automatic commits skip the position until a record
-    /// after it arrives.
+    /// A position beyond all fetched records must be validated before it is committed. [`commit`](Self::commit) and
+    /// [`close`](Self::close) do that, and fail if the log does not reach the position. Automatic commits skip the
+    /// position until a record after it arrives.
     ///
     /// # Errors
     /// As [`Consumer::seek`].

@@ -61,8 +61,8 @@ impl Drop for LeaveWhenDropped {
 }
 
 /// Time that exiting group members have spent waiting for unresponsive coordinators. Members that leave in direct
-/// succession share one timeout, so a dead cluster delays the program's exit only once. A member that leaves later, or
-/// after members that got a response, has the full timeout.
+/// succession share one timeout, so a dead cluster delays the program's exit only once. A member gets the full timeout
+/// again after a pause, or if the earlier members got a response.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct LeaveWait {
     spent: Duration,

@@ -57,8 +57,8 @@ impl Life {
         }
     }
 
-    /// Starts leaving the group. If the member is already leaving, just records the new `closing`; this happens when
-    /// the application abandons `close` and the consumer is dropped.
+    /// Starts leaving the group. `closing` says whether the consumer was closed or dropped. If the member is already
+    /// leaving, only that value is updated; this happens when the application abandons `close` and drops the consumer.
     pub(crate) fn leave(&mut self, closing: Closing) {
         match self {
             Self::Active { .. } => *self = Self::Leaving { how: closing, is_committing: false, failure: None },

@@ -11,8 +11,8 @@ use crate::coordinator::Coordinator;
 pub(crate) struct Member {
     shared: Arc<SharedMember>,
     coordinator: Arc<Coordinator>,
-    /// Identifies the assignment under which the batch was fetched. It changes each time the partition is assigned to
-    /// this member.
+    /// Number of the partition's assignment to this member at the time the batch was fetched. The partition gets a new
+    /// number each time it is assigned to this member.
     serial: u64,
 }
 
@@ -41,8 +41,9 @@ impl Member {
         self.serial
     }
 
-    /// Returns the member's id and epoch if it still holds each of `parts` under the given assignment serial number.
-    /// Returns `None` if any partition was lost in the meantime, even if it was later assigned back.
+    /// Returns the member's id and epoch if the member still owns all of `parts`. Each partition comes with the number
+    /// that identifies one assignment of it to this member. Returns `None` if any partition was lost since that
+    /// assignment, even if it was later assigned back.
     pub(crate) fn owner<'a>(&self, parts: impl IntoIterator<Item = (&'a Part, u64)>) -> Option<(String, i32)> {
         let state = self.shared.state();
         let owned = parts.into_iter().all(|(part, serial)| state.owns(part, serial));

@@ -66,8 +66,8 @@ pub(crate) struct Membership {
     phase: Phase,
     /// The member epoch that the coordinator assigned; 0 until the first is assigned.
     epoch: i32,
-    /// Epoch of a static member whose session timed out; 0 otherwise. The member rejoins with this epoch. If it joined
-    /// as a new member, it would fence a newer consumer with the same instance id.
+    /// The member epoch that this static member had when its session timed out; 0 if that has not happened. The member
+    /// rejoins with this epoch, because joining as a new member would fence a newer consumer with the same instance id.
     epoch_before: i32,
     /// Partitions that the coordinator assigned to the member.
     assigned: BTreeSet<Part>,
@@ -80,8 +80,8 @@ pub(crate) struct Membership {
     revoking: BTreeSet<Part>,
     session_timeout: Duration,
     heartbeat_interval: Duration,
-    /// When the last message from the coordinator arrived. The member measures its session timeout from this time; the
-    /// coordinator's timer started no later.
+    /// When the last message from the coordinator arrived. The member measures its session timeout from this time. The
+    /// coordinator started measuring the timeout at this time or earlier.
     heard: Instant,
     /// Time of the last message to the coordinator.
     said: Instant,
@@ -310,7 +310,8 @@ impl Membership {
     }
 
     /// Returns the time at which the stream to the coordinator counts as broken if nothing arrives; `None` while
-    /// disconnected. Allows three heartbeat intervals, capped at half the session timeout, or longer during a join.
+    /// disconnected. The allowed silence is three heartbeat intervals, but at most half the session timeout. It may be
+    /// longer while a join request is unanswered.
     pub(crate) fn stream_deadline(&self) -> Option<Instant> {
         let patience = (self.heartbeat_interval * 3).min(self.session_timeout / 2).max(Duration::from_millis(100));
         match self.phase {

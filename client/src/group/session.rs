@@ -185,8 +185,8 @@ impl Session {
         !state.life.is_ended() && state.membership.epoch() > 0
     }
 
-    /// Handles the session timeout and start-offset lookups while the coordinator is disconnected. Returns once the
-    /// member is closing and no longer needs the coordinator.
+    /// Handles the session timeout and start-offset lookups while the member has no stream to its coordinator. Returns
+    /// once the member is closing and no longer needs the coordinator.
     async fn without_stream(&self, lookups: &mut Lookups) {
         loop {
             let next = {

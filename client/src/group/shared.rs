@@ -52,19 +52,20 @@ pub(crate) struct OwnedPartition {
     pub(crate) serial: u64,
     /// Position up to which the program has processed all records.
     pub(crate) processed: LogPosition,
-    /// Offset most recently submitted for commit, used to skip redundant commits. Initially the start offset, or -1 if
-    /// that was looked up at the leader. A seek resets it to -1 to force the next commit.
+    /// Offset most recently submitted for commit, used to skip redundant commits. It begins as the start offset, or as
+    /// -1 if the start offset was looked up at the leader. A seek resets it to -1 to force the next commit.
     committed: i64,
-    /// Last committed offset that the coordinator confirmed. Initially the start offset, or -1 if that was looked up at
-    /// the leader.
+    /// Last committed offset that the coordinator confirmed. It begins as the start offset, or as -1 if the start
+    /// offset was looked up at the leader.
     acknowledged: i64,
     /// Position after the last record returned to the program.
     pub(crate) returned: LogPosition,
-    /// Seek target that may lie beyond the end of the log. It is not committed until a fetched record or the leader
-    /// confirms that it exists. Otherwise the group could skip records later written below this offset.
+    /// Offset of the application's last seek, as long as it may lie beyond the end of the log. It is committed only
+    /// after a fetched record or the leader has confirmed that the log reaches it. Committing it earlier could make the
+    /// group skip records that are later written below this offset.
     unseen: Option<i64>,
     /// Whether the partition is being revoked. Its records are then no longer returned. The partition is released once
-    /// its returned records are processed and the program holds no revocation for it.
+    /// the application has processed the records it received, and has dropped every `Revocation` for the partition.
     pub(crate) revoking: bool,
     /// Number of `Revocation` values for this partition that the application has not dropped yet. Each delays the
     /// release.
@@ -104,7 +105,7 @@ impl OwnedPartition {
 /// Maximum number of unread events. If the program reads events more slowly, the stream of events ends.
 const EVENTS_MAX: usize = 1024;
 
-/// A partition whose start position must be looked up, with the topic's name and the serial number of the lookup.
+/// A partition whose start position must be looked up, with its topic's name and a number that identifies this lookup.
 pub(crate) type StartLookup = (Part, String, u64);
 
 /// An event about the member's partitions, for the program. Partitions are given as topic and partition number.
@@ -148,10 +149,11 @@ pub(crate) struct MemberState {
     processing: Option<Part>,
     /// Revoked partitions that are released as soon as their offset commits are answered.
     leaving: BTreeSet<Part>,
-    /// Owned partitions whose start position is not known yet, with the serial number of the lookup for each.
+    /// Owned partitions whose start position is not known yet, each with the number that identifies its pending lookup.
     beginning: HashMap<Part, u64>,
     last_serial: u64,
-    /// Last error of looking up the start positions of new partitions, and the time of the first failure.
+    /// Last error from looking up the start positions of newly assigned partitions, and the time at which these lookups
+    /// began to fail.
     delay: Option<(Error, Instant)>,
     /// Whether offsets are committed automatically.
     pub(crate) auto_commit: bool,
@@ -164,8 +166,8 @@ pub(crate) struct MemberState {
     /// Partitions whose start position must be looked up next.
     pub(crate) to_begin: Vec<StartLookup>,
     commits: Commits,
-    /// Error for a partition that was lost before all its returned records were committed. The next explicit commit
-    /// returns the error.
+    /// Error that is stored when this member loses a partition before committing all records that the application
+    /// received from it. The next explicit commit returns the error.
     forfeited: Option<Error>,
     pub(crate) life: Life,
     /// Waker of the task that polls the consumer.
@@ -333,8 +335,8 @@ impl SharedMember {
         });
     }
 
-    /// Waits until the member has no pending offset commit for this partition. Once transactions commit the partition's
-    /// offsets, the member starts no further commit for it.
+    /// Waits until the member has no pending offset commit for this partition. No new commit can start meanwhile if
+    /// transactions have taken over committing the partition's offsets.
     pub(crate) async fn commits_answered(&self, part: &Part) {
         loop {
             let answered = self.answered.notified();
@@ -525,8 +527,8 @@ impl MemberState {
         }
     }
 
-    /// Auto-commits the processed position of the partition `of`, or of all partitions if it is `None`. Skips unchanged
-    /// positions, and does nothing if automatic commits are off.
+    /// Commits the processed position of one partition, given in `of`, or of all partitions if `of` is `None`. Skips
+    /// unchanged positions, and does nothing if automatic commits are off.
     pub(crate) fn commit_processed(&mut self, of: Option<&Part>) {
         if !self.auto_commit {
             return;
@@ -581,8 +583,9 @@ impl MemberState {
         self.commit(offsets, Some(reply));
     }
 
-    /// Returns the seek targets that may lie beyond the end of the log, and so must be validated before a commit. Each
-    /// value is (topic name, assignment serial number, seek target).
+    /// Returns the positions from seeks that may lie beyond the end of the log, and so must be validated before a
+    /// commit. Each value holds the topic name, the number that identifies the partition's assignment to this member,
+    /// and the position.
     pub(crate) fn unseen(&self) -> BTreeMap<Part, (String, u64, LogPosition)> {
         let unseen = self.held.iter().filter(|(_, held)| !held.in_transactions && held.is_unseen(held.returned));
         unseen.map(|(part, held)| (part.clone(), (held.topic.to_string(), held.serial, held.returned))).collect()
@@ -655,7 +658,7 @@ impl MemberState {
         }
     }
 
-    /// Returns the error because of which a pending offset commit is being retried, if any.
+    /// Returns the error that is causing a pending offset commit to be retried, if any.
     pub(crate) fn trouble(&self) -> Option<&Error> {
         self.commits.trouble()
     }
@@ -686,9 +689,9 @@ impl MemberState {
         revoking
     }
 
-    /// Notes that the partition's records before `next` are being handed to the application. Returns the serial number
-    /// of the partition's assignment, or `None` if it was revoked. To continue a batch, pass the number returned
-    /// earlier as `serial`.
+    /// Records that the partition's records before `next` are being handed to the application. Returns the number that
+    /// identifies the partition's assignment to this member, or `None` if the partition was revoked. For further
+    /// records of the same batch, pass that number as `serial`.
     pub(crate) fn begin_processing(&mut self, part: &Part, next: LogPosition, serial: Option<u64>) -> Option<u64> {
         if self.changes.contains_key(part) {
             return None;
@@ -709,8 +712,8 @@ impl MemberState {
         Some(serial)
     }
 
-    /// Rewinds the partition's `returned` position to `offset`, the start of a batch that is about to be handed to the
-    /// application record by record.
+    /// Resets the position up to which the partition's records count as returned to the application. `offset` is the
+    /// start of a batch whose records are about to be returned one by one.
     pub(crate) fn hold_at(&mut self, part: &Part, offset: i64) {
         self.processing.take_if(|known| known == part);
         if let Some(held) = self.held.get_mut(part) {
@@ -742,7 +745,7 @@ impl MemberState {
         }
     }
 
-    /// Returns whether nothing was committed for this partition since the last seek, neither by this member nor by a
+    /// Returns whether the partition has had no offset commit since the last seek, either from this member or from a
     /// transaction.
     pub(crate) fn is_uncommitted(&self, part: &Part) -> bool {
         self.held.get(part).is_some_and(|held| held.committed < 0 && !held.in_transactions)

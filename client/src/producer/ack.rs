@@ -16,7 +16,8 @@ pub(crate) enum Outcome {
     Stored { base_offset: i64, log_append_time: Option<i64> },
     /// The batch failed. None of its records is known to be stored.
     Failed(Error),
-    /// The batch was split and is sent again as two batches: the records before index `at`, and the others.
+    /// The batch was split and is sent again as two batches: one with the records before index `at`, and one with the
+    /// remaining records.
     Split { at: i32, halves: [Arc<Delivery>; 2] },
 }
 
@@ -68,7 +69,8 @@ impl Delivery {
         self.wanted.load(Ordering::Acquire)
     }
 
-    /// Marks the batch's outcome as awaited, which ends its linger. Returns true on the first call.
+    /// Records that the application awaits the batch's outcome, so that the batch no longer waits for more records.
+    /// Returns true on the first call.
     pub(crate) fn want(&self) -> bool {
         !self.wanted.swap(true, Ordering::AcqRel)
     }

@@ -31,7 +31,7 @@ use crate::record::Record;
 use crate::retry::BackoffPolicy;
 
 /// Size of the steps in which a busy partition reserves space in the producer's buffer. A step covers several typical
-/// records, which avoids updating the shared counter for each.
+/// records, so the buffer's shared counter need not be updated for each record.
 const RESERVE_STEP_BYTES: usize = 16 << 10;
 
 #[derive(Clone, Debug)]
@@ -45,8 +45,9 @@ pub(crate) struct BatchSettings {
     pub(crate) idempotent: bool,
     /// Whether the broker answers requests; false with `acks=none`.
     pub(crate) answered: bool,
-    /// Whether the producer is transactional. It cannot bump its epoch within a transaction, so a permanently failed
-    /// batch fails the whole transaction. Sequence numbers restart only in [`PartitionBatches::begin_transaction`].
+    /// Whether the producer is transactional. Such a producer cannot bump its epoch within a transaction, so a
+    /// permanently failed batch fails the whole transaction. Sequence numbers restart only in
+    /// [`PartitionBatches::begin_transaction`].
     pub(crate) transactional: bool,
 }
 
@@ -154,7 +155,7 @@ pub(crate) enum Next {
     NewProducerId,
 }
 
-/// Where a new record was added, and whether that opened or closed a batch.
+/// Result of adding a record: its batch and its index in that batch, and whether a batch was opened or closed.
 #[derive(Debug)]
 pub(crate) struct Added {
     pub(crate) delivery: Arc<Delivery>,
@@ -178,10 +179,10 @@ pub(crate) struct PartitionBatches {
     ready: VecDeque<Unbuilt>,
     sent: VecDeque<Sent>,
     /// Pending result of the batch that is being compressed outside the partition's lock. Only one batch is compressed
-    /// at a time, to preserve their order.
+    /// at a time, so that the batches keep their order.
     building: Option<Arc<Delivery>>,
-    /// Error passed to `fail_all`, if it was called. Kept so that a batch that was being compressed at the time fails
-    /// with the same error.
+    /// Error with which all batches of the partition were failed (`fail_all`), if that has happened. It is kept so that
+    /// a batch that was being compressed at the time fails with the same error.
     closed: Option<Error>,
     /// Whether sending is paused after a failed request, until all requests in flight have been answered.
     draining: bool,
@@ -383,8 +384,8 @@ impl PartitionBatches {
         self.sent.iter().filter(|sent| sent.state != SentState::Unsent).count()
     }
 
-    /// Queues a batch for sending once the caller has compressed it, as requested by [`Next::Build`]. Returns the batch
-    /// as failed instead if `fail_all` was called in the meantime.
+    /// Queues a batch for sending once the caller has compressed it, as requested by [`Next::Build`]. If all batches of
+    /// the partition were failed in the meantime (`fail_all`), returns this batch as failed instead.
     pub(crate) fn built(&mut self, built: Built) -> Ended {
         self.building = None;
         let Built { batch, bytes } = built;
@@ -515,8 +516,8 @@ impl PartitionBatches {
         self.sent.remove(at).map(|sent| (sent.batch, outcome)).into_iter().collect()
     }
 
-    /// Splits a batch that was refused because of one of its records. The halves replace the batch and are sent
-    /// separately, so that the other records are stored.
+    /// Splits a batch that the broker refused because of one of its records. The two halves replace the batch and are
+    /// sent separately, so that the valid records are still stored.
     fn split(&mut self, at: usize, error: Error) -> Ended {
         let Some(sent) = self.sent.remove(at) else { return Vec::new() };
         let Some((first, second)) = halves(&sent.bytes, &self.settings) else {
@@ -684,7 +685,7 @@ impl PartitionBatches {
     }
 }
 
-/// Returns the same batch with a different producer id, epoch and base sequence.
+/// Returns a copy of an encoded batch with the given producer id, epoch and base sequence.
 fn under(bytes: &Bytes, identity: Identity, base_sequence: Sequence) -> Bytes {
     rewrite::with_producer(bytes, identity.producer_id, identity.epoch, base_sequence)
         .unwrap_or_else(|error| unreachable!("a batch built by this producer is valid: {error}"))
@@ -1205,7 +1206,8 @@ mod tests {
     }
 
     /// Sets up two batches that were resent after a broken connection. The leader rejected the first with a retriable
-    /// error, and the second as out of order, which proves that it is not stored. The second batch has two records.
+    /// error. It rejected the second as out of order, which proves that the second is not stored. The second batch has
+    /// two records.
     fn with_batch_behind_gap() -> (Bench, Arc<Delivery>) {
         let mut bench = Bench::new(settings());
         bench.add_batches(1);

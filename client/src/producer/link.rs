@@ -57,8 +57,8 @@ struct LinkState {
     last_request: u64,
     /// Maps the id of each unanswered produce request to its partition's queue.
     pending: HashMap<u64, Arc<PartitionQueue>>,
-    /// Id of the last request at the previous check for stalled requests. A request up to this id that is still pending
-    /// has been unanswered for a whole check interval.
+    /// Highest request id that had been sent when stalled requests were last checked for. A pending request with this
+    /// id or a lower one has been unanswered for a whole check interval.
     looked_at: u64,
     /// Time until which a quota explains missing answers; `None` if the broker has not throttled this stream.
     throttled_until: Option<Instant>,

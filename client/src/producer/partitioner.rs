@@ -94,8 +94,8 @@ impl StickyPartition {
         self.0.fetch_add(1, Ordering::Relaxed).rem_euclid(partitions)
     }
 
-    /// Moves the sticky partition from `from` to the next partition that has a leader. Called when a batch for `from`
-    /// is closed. Does nothing if another thread has already moved it.
+    /// Switches the partition that receives keyless records from the partition `from` to the next one that has a
+    /// leader. Called when a batch for `from` is closed. Does nothing if another thread has already switched.
     pub(crate) fn move_on(&self, from: i32, leaders: &[Option<i32>]) {
         let partitions = i32::try_from(leaders.len()).unwrap_or(i32::MAX);
         let now = self.0.load(Ordering::Relaxed);

@@ -70,8 +70,8 @@ pub(crate) struct ProducerCore {
     /// One batch queue for each partition of every topic that this producer has used.
     queues: RwLock<Vec<Arc<PartitionQueue>>>,
     links: Mutex<HashMap<i32, Arc<Link>>>,
-    /// Number of produce requests, from which request ids are derived. The streams to all brokers share one counter, so
-    /// that a late answer of an old leader cannot match a request to the new leader.
+    /// Counter from which the ids of produce requests are drawn. The streams to all brokers share this counter, so that
+    /// a late answer of an old leader cannot match a request to the new leader.
     requests: AtomicU64,
     /// Free buffer space, in bytes.
     buffer_space: Semaphore,
@@ -226,7 +226,7 @@ impl ProducerCore {
         Attempt::Added(Ack::new(delivery, index, timestamp))
     }
 
-    /// Moves the topic's sticky partition, which receives keyless records, away from `queue` after its batch was
+    /// Makes the topic's keyless records go to another partition than that of `queue`, whose batch has just been
     /// closed.
     fn move_on(&self, queue: &PartitionQueue) {
         let topics = self.topics.read().unwrap_or_else(PoisonError::into_inner);
@@ -488,8 +488,8 @@ impl ProducerCore {
         }
     }
 
-    /// Runs `end` under the partition's lock, then reports the outcomes of the batches that `end` returns. Returns
-    /// whether there were any.
+    /// Calls `end` under the partition's lock to remove finished batches, then reports the outcome of each batch that
+    /// `end` returns. Returns whether there was any such batch.
     fn end_batches(&self, queue: &PartitionQueue, end: impl FnOnce(&mut PartitionBatches) -> Ended) -> bool {
         let ended = {
             let mut state = locked(&queue.state);

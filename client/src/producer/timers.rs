@@ -13,7 +13,7 @@ use crate::producer::link::PartitionQueue;
 #[derive(Debug, Default)]
 pub(super) struct Timers {
     state: Mutex<TimerState>,
-    /// Wakes the producer's timer task when a deadline is added that is earlier than the one it sleeps until.
+    /// Wakes the producer's timer task when a new deadline is earlier than the task's planned wake-up time.
     pub(super) changed: Notify,
 }
 
@@ -43,7 +43,8 @@ impl Timers {
         self.arm(&mut state, at);
     }
 
-    /// Wakes the timer task if it sleeps without a deadline, so that it watches the delivery timeout of a new batch.
+    /// Called for a new batch. Wakes the timer task if that task sleeps without a deadline, so that the batch's
+    /// delivery timeout is watched.
     pub(super) fn touch(&self) {
         let state = locked(&self.state);
         if state.armed.is_none() {
@@ -51,7 +52,7 @@ impl Timers {
         }
     }
 
-    /// Records that the timer task is running. Any deadline added from now on wakes it again.
+    /// Records that the timer task is running. Any deadline that is added from now on triggers another wake-up.
     pub(super) fn disarm(&self) {
         locked(&self.state).armed = None;
     }

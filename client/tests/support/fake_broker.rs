@@ -1,5 +1,6 @@
 //! A broker in memory that follows the produce and fetch rules of a real broker. It refuses requests, deletes state or
-//! stalls on command. Several fake brokers can share one log and its metadata, each with its own view of both.
+//! stalls on command. Several fake brokers can share one log and its metadata, but each broker can be made to lag
+//! behind the shared state.
 
 use std::collections::{HashMap, VecDeque};
 use std::net::SocketAddr;
@@ -79,7 +80,7 @@ struct Known {
 /// State that all brokers of a fake cluster share. Appended records are committed at once.
 struct State {
     topics: Vec<(String, Bytes, Vec<Part>)>,
-    /// Byte that is repeated to make the id of the next topic.
+    /// Number of the next topic to create. The topic's id is this byte repeated 16 times.
     next_topic: u8,
     next_producer: i64,
     controller: i32,
@@ -853,8 +854,8 @@ fn part_of<'state>(state: &'state mut State, topic: &str, partition: i32) -> Res
     state.part(&id, partition)
 }
 
-/// Defines the calls that a fake broker does not support. They are written in the expanded form of `async_trait`,
-/// because that macro does not process macros within it.
+/// Defines the calls that a fake broker does not support. The methods are written as `async_trait` would expand them,
+/// because `async_trait` cannot rewrite code that another macro generates.
 macro_rules! not_done {
     ($($call:ident: $request:ident -> $response:ident),* $(,)?) => {
         $(fn $call<'broker, 'call>(
