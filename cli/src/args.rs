@@ -95,7 +95,8 @@ impl FlagSource {
     }
 }
 
-/// Origin (command line, environment or default) of each flag that a profile can also set.
+/// Where the values of `--server`, `--profile` and `--timeout` came from: the command line, the environment or the
+/// default.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Given {
     pub(crate) server: FlagSource,

@@ -230,9 +230,10 @@ async fn build(client: &Client, args: &ConsumeArgs, topics: &Topics) -> Outcome<
     Ok((reader, Ends::look_up(client, args, places).await?))
 }
 
-/// Validates `--from OFFSET` against the partitions in `places`, and returns the high watermarks of those that end
-/// before `offset`. The outer result fails if the lookup fails. The inner result fails if `offset` is beyond the end of
-/// every partition or below the log start of any, because reading would then hang or end at once.
+/// Validates `--from OFFSET` against the partitions in `places`. Returns the high watermarks of the partitions that end
+/// before `offset`. The outer `Result` is an error if the offset lookup fails. The inner one is an error if `offset` is
+/// beyond the end of every partition, or below the log start of any partition, because reading would then hang or end
+/// at once.
 async fn shorter_than(client: &Client, offset: i64, places: &[(String, i32)]) -> Outcome<Outcome<Vec<Position>>> {
     let queries: Vec<_> = places.iter().map(|(topic, number)| (topic.as_str(), *number, OffsetSpec::Start)).collect();
     let found = client.admin().list_offsets(&queries).await?;
@@ -250,8 +251,8 @@ async fn shorter_than(client: &Client, offset: i64, places: &[(String, i32)]) ->
 
 /// Prints records until the limit set by `-n`, `-e` or `--until` is reached.
 ///
-/// If the remaining records are known to exist, fails when none arrives within `--timeout`. Otherwise keeps waiting,
-/// because the topic may simply be idle.
+/// If the offsets at which to stop are known, the records before them exist, so the command fails when none arrives
+/// within `--timeout`. Without such offsets it keeps waiting, because the topic may simply be idle.
 async fn print_all(mut reader: Reader, mut ends: Ends, printing: &mut Printing, common: &Common) -> Outcome {
     let mut waiting_since = None;
     let mut is_wait_reported = false;

@@ -23,7 +23,7 @@ use std::time::Instant;
 const PORT: u16 = 7070;
 /// Highest allowed client port. The two ports after it are needed for peers and admin HTTP.
 const PORT_MAX: u16 = u16::MAX - 2;
-/// Difference between the ports of one broker and the ports of the next broker.
+/// Distance between the port numbers of consecutive brokers in a development cluster.
 const PORTS_APART: u16 = 100;
 const PORT_VARIABLE: &str = "FLOWSTONE_DEV_PORT";
 
@@ -130,8 +130,8 @@ fn host(text: &str) -> Result<String, String> {
     }
 }
 
-/// Parses the port of `FLOWSTONE_DEV_PORT`. Kubernetes also sets a variable with this name if there is a service
-/// `flowstone-dev`. Its value is the service's URL, which is ignored.
+/// Parses the value of `FLOWSTONE_DEV_PORT` as a port. A URL is ignored, because Kubernetes sets a variable of this
+/// name to the URL of any service called `flowstone-dev`.
 fn port_of_variable(value: Option<&str>) -> Outcome<Option<u16>> {
     match value {
         None | Some("") => Ok(None),

@@ -197,8 +197,8 @@ struct Progress {
     /// Number of records from the committed offset to the end, without control records. `None` if the partition did not
     /// answer.
     lag: Option<u64>,
-    /// `Some(false)` if the group has members but none subscribes to this topic. Otherwise `None`, which is not
-    /// serialized.
+    /// `Some(false)` if the group has members but none subscribes to this topic. In all other cases the field is `None`
+    /// and is left out of the serialized output.
     #[serde(skip_serializing_if = "Option::is_none")]
     subscribed: Option<bool>,
 }
@@ -290,8 +290,8 @@ struct LagRow {
     committed: Option<i64>,
     end: i64,
     lag: u64,
-    /// `Some(false)` if the group has members but none subscribes to this topic. Otherwise `None`, which is not
-    /// serialized.
+    /// `Some(false)` if the group has members but none subscribes to this topic. In all other cases the field is `None`
+    /// and is left out of the serialized output.
     #[serde(skip_serializing_if = "Option::is_none")]
     subscribed: Option<bool>,
 }
@@ -359,8 +359,8 @@ fn unread_topics(described: &GroupDescription) -> BTreeSet<String> {
     topics.filter(|topic| !described.subscribes_to(topic)).cloned().collect()
 }
 
-/// Prints a note that no group member subscribes to `topics` any more. Their lag is hidden, because it would keep
-/// growing although no consumer is behind.
+/// Prints a note that no group member subscribes to `topics` any more. The command hides the lag of such topics, which
+/// would keep growing although no consumer is behind.
 fn remark_unread(topics: &BTreeSet<String>) {
     if !topics.is_empty() {
         let topics = topics.iter().map(String::as_str).collect::<Vec<_>>().join(", ");

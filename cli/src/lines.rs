@@ -12,8 +12,8 @@ pub(crate) enum LineEnds {
     Newline,
     /// Both `\n` and `\r\n` end a line.
     Any,
-    /// `\n` ends a line, and so does `\r\n` if the first line ends that way. Later lines are not considered, so that
-    /// the result does not depend on how much input has arrived.
+    /// `\n` ends a line, and so does `\r\n` if the first line ends that way. Only the first line decides, so that the
+    /// choice does not depend on how much input has arrived.
     LikeFirst,
 }
 

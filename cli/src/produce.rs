@@ -25,8 +25,8 @@ use sent::{End, Pending, Sent};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-/// Interval at which acknowledgements are polled while the input is idle. They are not awaited, because that would make
-/// the producer send a batch before it is full.
+/// Interval at which acknowledgements are polled while the input is idle. The command polls because awaiting an
+/// acknowledgement would make the producer send its batch before the batch is full.
 const LOOK_INTERVAL: Duration = Duration::from_millis(5);
 /// Maximum wait, after a transaction has committed, for its markers to reach all partitions. Only a leaderless
 /// partition makes this slow, and a timeout does not undo the commit.
@@ -265,8 +265,8 @@ async fn message_bytes_max(client: &Client, topic: &str) -> Option<usize> {
     described.configs.iter().find(|config| config.key == "max.message.bytes")?.value.parse().ok()
 }
 
-/// Raises the producer's size limits, leaving it to the broker to reject oversized records. A record larger than the
-/// topic's `message_bytes_max` may still fit once compressed.
+/// Raises the producer's size limits so that the broker, not the producer, rejects oversized records. A record larger
+/// than the topic's limit, `message_bytes_max`, may still fit once compressed.
 fn with_size_limits(producer: ProducerBuilder, message_bytes_max: usize) -> ProducerBuilder {
     // The buffer has space for two of the largest records, so that one can be sent while the next is read.
     let buffer_bytes = BUFFER_BYTES.max(message_bytes_max.saturating_mul(2)).min(u32::MAX as usize);
@@ -285,7 +285,7 @@ async fn wait_for_markers(client: &Client, id: &str) {
     let _ = tokio::time::timeout(MARKERS_TIMEOUT, told).await;
 }
 
-/// What records are sent through: a producer, or an open transaction.
+/// The destination to which the command passes records: a producer, or an open transaction.
 enum Sink<'a> {
     Plain(&'a Producer),
     Transaction(&'a Transaction<'a>),

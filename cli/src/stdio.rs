@@ -8,8 +8,8 @@ use std::io::{self, BufRead, IsTerminal, Write};
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// Waits until the program that reads stdout has closed it. So `consume | head -1` ends even if no more records arrive.
-/// Never returns if stdout is a file.
+/// Waits until the program that reads stdout has closed it. This lets `consume | head -1` end even if no more records
+/// arrive. Never returns if stdout is a file.
 pub(crate) async fn stdout_closed() {
     let (closed, is_closed) = oneshot::channel();
     // Use a thread, because the runtime's polling would make stdout non-blocking for every process that shares it. The

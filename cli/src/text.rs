@@ -56,8 +56,8 @@ enum End {
 
 impl<R: Read> Text<R> {
     /// Creates the reader and detects the input's encoding and line endings. For a regular file, `again` is a second
-    /// reader of that file, used to scan ahead. For a pipe or terminal it is `None`, and only the byte order mark is
-    /// read, to avoid blocking on further input.
+    /// reader of that file, used to scan ahead. For a pipe or terminal, `again` is `None`, and only the byte order mark
+    /// is read, to avoid blocking on further input.
     ///
     /// # Errors
     /// An error of the input, or an error for UTF-32.

@@ -13,7 +13,8 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Sampling interval for latency when `--rate` is not set: one record in this many is timed and represents the rest.
+/// Without `--rate` or a limit on records in flight, the latency of only one record in this many is measured. That
+/// measurement also counts for the records in between.
 const SAMPLE: u64 = 64;
 
 /// Number of records if `--records` is not given.
@@ -158,7 +159,7 @@ fn done(timed: &mut VecDeque<Timed>, latencies: &mut Latencies) {
     }
 }
 
-/// Waits for the oldest acknowledgement and records its latency, even if the record failed.
+/// Waits for the result of the oldest timed record, and adds its latency to the histogram even if the record failed.
 async fn oldest(timed: &mut VecDeque<Timed>, latencies: &mut Latencies) {
     if let Some(front) = timed.front_mut() {
         let _ = (&mut front.ack).await;

@@ -41,8 +41,8 @@ impl Goal {
         }
     }
 
-    /// Given each partition's current end offset, returns the offset at which to stop reading it. Returns `None` if
-    /// reading never stops, or must wait for a partition to grow to the `--until` offset.
+    /// Computes the offset at which to stop reading each partition, from the partitions' current end offsets. Returns
+    /// `None` if reading never stops, or if no partition has grown to the `--until` offset yet.
     fn cut(self, ends: impl Iterator<Item = i64> + Clone) -> Option<Vec<i64>> {
         match self {
             Goal::Never => None,
@@ -59,7 +59,8 @@ impl Goal {
 pub(super) struct Ends {
     admin: Admin,
     goal: Goal,
-    /// Whether the isolation level is `read_committed`. If so, reading stops at the last stable offset at the latest.
+    /// Whether the isolation level is `read_committed`. If so, the offset at which reading stops is capped at the last
+    /// stable offset.
     committed: bool,
     places: Vec<(String, i32)>,
     known: Option<HashMap<String, HashMap<i32, i64>>>,
@@ -130,8 +131,9 @@ impl Ends {
         }
     }
 
-    /// Returns the offset at which to stop in each partition, or `None` while those offsets are unknown. In that case
-    /// it periodically restarts the lookup in the background, so that a leaderless partition does not delay the others.
+    /// Returns the offset at which to stop in each partition, or `None` while those offsets are unknown. While they are
+    /// unknown, the lookup is repeated periodically. It runs in the background, so that a leaderless partition does not
+    /// delay reading the others.
     pub(super) fn positions(&mut self) -> Option<Vec<Position>> {
         if let Some(answer) = self.asking.as_mut().and_then(FutureExt::now_or_never) {
             self.asking = None;

@@ -92,7 +92,7 @@ pub(super) async fn run(
     reading.finish(done, common.timeout).await
 }
 
-/// Returns how long the group may stall before the command fails. Unless `--timeout` is set, this is longer than
+/// Returns how long the group may stall before the command fails. Unless `--timeout` is set, the result exceeds
 /// `session_timeout`, so that a dead member's partitions can be reassigned first.
 fn patience(common: &Common, session_timeout: Duration) -> Duration {
     let timeout = match common.given.timeout {
@@ -139,13 +139,14 @@ struct Reading {
     waiting_since: Option<Instant>,
     /// Whether the command has printed what it is waiting for.
     is_wait_reported: bool,
-    /// Time and result of the last check of the group's progress. The result lists the stop offsets not yet reached.
+    /// When the group's progress was last checked, and the offsets of `-e` or `--until` that the group had not reached
+    /// then.
     asked: Option<(Instant, Vec<Position>)>,
     admin: Admin,
     /// Committed offsets last seen for the partitions that the group is still reading. A change counts as progress.
     committed: Vec<i64>,
-    /// Positions that this member last committed explicitly because of `--from OFFSET`. Kept to avoid repeating the
-    /// commit.
+    /// Positions that this member last committed in order to record the start offset of `--from OFFSET`. They are kept
+    /// so that the same commit is not repeated.
     committed_starts: Vec<Position>,
     /// When any member of the group last made progress.
     progress_at: Instant,
@@ -267,8 +268,8 @@ impl Reading {
         is_done
     }
 
-    /// Commits this member's positions if `--from OFFSET` was given. A start offset is not committed automatically, so
-    /// other members would keep waiting for a partition in which there is nothing to read.
+    /// Commits this member's positions if `--from OFFSET` was given. Start offsets are not committed automatically.
+    /// Without this commit, other members would keep waiting for progress in a partition that has nothing to read.
     async fn commit_start(&mut self, ends: &[Position]) {
         let own = |end: &Position| {
             let position = self.group.position(&end.topic, end.partition).ok()?;

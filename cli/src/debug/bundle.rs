@@ -28,7 +28,8 @@ const DESCRIBED_MAX: usize = 2_000;
 const AT_A_TIME: usize = 16;
 /// Time limit of one request. It is short, because many requests may go to dead brokers.
 const ANSWER_MAX: Duration = Duration::from_secs(5);
-/// Total time allowed for fetching topic descriptions. Consumer groups get the same time again.
+/// Total time allowed for describing all topics. Describing all consumer groups has a separate limit of the same
+/// length.
 const DESCRIBING_MAX: Duration = Duration::from_secs(30);
 
 const EXAMPLES: &str = "\

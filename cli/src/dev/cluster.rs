@@ -285,8 +285,9 @@ fn start(planned: &Planned) -> Outcome<Child> {
     command.spawn().map_err(|error| Failure::failed(format!("cannot start broker {}: {error}", planned.id)))
 }
 
-/// Waits until every broker is ready. Fails if a new broker exits first, because a new cluster needs all its seeds. The
-/// exit of a broker that has data from an earlier run is tolerated, because that broker may have been decommissioned.
+/// Waits until every broker is ready. Fails if a broker without earlier data exits before it is ready, because a new
+/// cluster can form only if all its brokers run. The exit of a broker that has data from an earlier run is tolerated,
+/// because that broker may have been decommissioned.
 async fn all_ready(processes: &mut Processes) -> Outcome {
     let began = Instant::now();
     let mut told = false;

@@ -31,7 +31,7 @@ pub(super) struct Address {
     pub(super) socket: Option<String>,
 }
 
-/// The part of the greeting that is known before the brokers are ready.
+/// The facts for the startup message of `flowstone dev` that are known before the brokers are ready.
 #[derive(Debug)]
 pub(super) struct Greeting {
     data_dir: PathBuf,

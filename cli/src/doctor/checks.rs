@@ -12,8 +12,8 @@ const CLOCK_AHEAD_MAX: i64 = 1_000;
 const DISK_FREE_MIN: f64 = 0.1;
 /// Maximum share of its open files limit that a broker should use.
 const FILES_MAX: f64 = 0.8;
-/// A broker is reported as restarted if its uptime is below this, in milliseconds, while another broker has run for at
-/// least [`LONG`]. It may have crashed.
+/// Uptime in milliseconds below which a broker is reported as recently restarted, because it may have crashed. It is
+/// reported only if another broker has been up for a long time ([`LONG`]).
 const RECENT_START_MS: i64 = 5 * 60 * 1_000;
 const LONG: i64 = 60 * 60 * 1_000;
 /// A certificate that expires within this many milliseconds is reported.

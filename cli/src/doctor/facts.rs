@@ -36,8 +36,8 @@ pub(crate) struct Facts {
     pub(crate) brokers: Vec<Broker>,
     /// The controller's view of the cluster, or the reason why it is missing.
     pub(crate) health: Result<Health, String>,
-    /// Transactional ids whose transaction has been open for longer than [`HANGING`], or the error if listing them
-    /// failed.
+    /// Transactional ids whose transaction has been open for so long that it counts as hanging ([`HANGING`]), or the
+    /// error if listing them failed.
     pub(crate) hanging: Result<Vec<String>, String>,
     /// The certificates of the brokers and of this client, as far as they are known. Empty without TLS.
     pub(crate) certificates: Vec<Expiry>,

@@ -58,8 +58,8 @@ pub(super) fn stuck(bench: &Workbench, log: &Log, what: &str) {
     bench.history().report(Kind::Stuck, log.id, None, format!("the partition {what}"));
 }
 
-/// Writes records to a partition until one is acknowledged, and returns its offset. All earlier records of this run are
-/// before that offset.
+/// Writes records to a partition until one is acknowledged, and returns that record's offset. All records that the
+/// workload wrote earlier have lower offsets.
 ///
 /// # Errors
 /// The last error, if no record was acknowledged before the deadline.
@@ -79,10 +79,11 @@ async fn healed(bench: &Arc<Workbench>, log: &Log, deadline: Instant) -> Result<
     }
 }
 
-/// Reads each partition from the beginning of this run, up to and including the offset in `ends`.
+/// Reads each partition from the offset at which the workload began, up to and including the partition's offset in
+/// `ends`.
 ///
 /// # Errors
-/// The reason why reading stopped, if no record arrived for `patience`.
+/// The reason why reading stopped, if no record arrived within the timeout `patience`.
 async fn read_all(bench: &Arc<Workbench>, patience: Duration, ends: &[(Log, i64)]) -> Result<(), String> {
     let mut deadline = Instant::now() + patience;
     let mut reading = loop {

@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 impl Workbench {
-    /// Creates a workbench with one partition whose first offset is 0.
+    /// Creates the shared state of a workload without a cluster. Its topic has one partition, whose first offset is 0.
     pub(super) fn forged(topic: &str, history: &Arc<Mutex<History>>) -> Arc<Workbench> {
         let id = history.lock().expect("no panic").log(topic, 0.into());
         Arc::new(Workbench {
@@ -27,14 +27,16 @@ impl Workbench {
         })
     }
 
-    /// Records a made-up send by a new producer in the history. Returns the id of the sent value.
+    /// Adds a made-up send by a new producer to the history of events that `flowstone verify` checks. Returns the id of
+    /// the sent value.
     pub(super) fn send(&self) -> ValueId {
         let mut history = self.history();
         let sender = history.sender(SenderKind::IDEMPOTENT);
         history.send(sender, self.logs[0].id, Duration::ZERO)
     }
 
-    /// Records a made-up send in the history, followed by a `read_committed` read of the same value at `offset`.
+    /// Adds two made-up events to the history that `flowstone verify` checks: the send of a value, and a
+    /// `read_committed` read of that value at `offset`.
     pub(super) fn put(&self, offset: i64) -> ValueId {
         let value = self.send();
         let (log, offset) = (self.logs[0].id, Offset::new(offset));

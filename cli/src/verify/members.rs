@@ -64,8 +64,8 @@ pub(super) async fn start(bench: &Arc<Workbench>, client: &Client) -> Outcome<Me
 }
 
 impl Members {
-    /// Waits at most `heal` for the group to read each partition up to its offset in `ends`. Then stops the members and
-    /// checks that they skipped no record.
+    /// Waits until the consumer group has read each partition up to its offset in `ends`, or until the timeout `heal`
+    /// expires. Then stops the members and checks that they skipped no record.
     pub(super) async fn finish(&mut self, heal: Duration, ends: &[(Log, i64)]) {
         let committed = self.group.wait(heal, ends).await;
         let _ = self.stop.send(true);
@@ -265,8 +265,8 @@ impl Current {
         }
     }
 
-    /// Records in the history that a group member received `batch`, and advances the member's position. The first batch
-    /// from a partition is also recorded as an assignment.
+    /// Records in the history that a group member received `batch`, and advances the member's position. For the first
+    /// batch from a partition, also records that the partition was assigned to the member.
     pub(super) fn note(&mut self, group: &Group, reader: ReaderId, batch: &RecordBatch) {
         let bench = &*group.bench;
         let Some(log) = bench.log(batch.partition()) else { return };
@@ -322,7 +322,8 @@ async fn ask(group: Arc<Group>, client: Client, mut stop: Stop) {
 
 #[cfg(test)]
 impl Group {
-    /// Creates a consumer group without a cluster. The test records what its members did.
+    /// Creates the state of a consumer group for a test without a cluster. The test then makes up what the members have
+    /// read.
     pub(super) fn forged(bench: &Arc<Workbench>) -> Arc<Group> {
         let mark = bench.history().group();
         let passed = Mutex::new(vec![Vec::new(); bench.logs.len()]);
@@ -334,8 +335,9 @@ impl Group {
 mod tests {
     use super::*;
 
-    /// Returns the anomalies reported for a ten-record partition if the group consumed the offset ranges `passed`, in
-    /// order, and committed the offset `committed`.
+    /// Returns the anomalies that `flowstone verify` reports for a made-up consumer group on a partition with ten
+    /// records. The group has consumed the offset ranges in `passed`, in that order, and has committed the offset
+    /// `committed`.
     fn found(passed: &[(i64, i64)], committed: i64) -> Vec<Kind> {
         let bench = Workbench::forged("in", &Arc::default());
         for offset in 0..10 {

@@ -129,7 +129,7 @@ struct Workbench {
 struct Log {
     id: LogId,
     partition: i32,
-    /// Offset of the partition at which this run began.
+    /// Offset in the partition at which this run of `flowstone verify` began to write.
     base: i64,
 }
 
@@ -284,15 +284,16 @@ async fn show_acknowledged(bench: &Workbench) {
     }
 }
 
-/// Clients that run in addition to the producers and readers.
+/// The optional part of the workload that runs beside the producers and readers: members of a consumer group, or
+/// workers that copy records in transactions.
 enum Beside {
     Nothing,
     Members(members::Members),
     Workers(workers::Workers),
 }
 
-/// Returns the first failure of a producer or reader. They fail only if they cannot continue, for example if the topic
-/// was deleted.
+/// Waits until a producer or reader fails, and returns that failure. These tasks fail only if they cannot continue, for
+/// example because the topic was deleted.
 async fn first_failure(producers: &mut JoinSet<Outcome>, readers: &mut JoinSet<Outcome>) -> Failure {
     loop {
         let ended = tokio::select! {

@@ -98,7 +98,8 @@ impl Line {
         }
     }
 
-    /// Records in the history whether `value` was acknowledged or has an unknown outcome. `told` is the send's result.
+    /// Records the result of sending `value` in the workload's history. `told` is the producer's result: success is
+    /// recorded as acknowledged, and any error as an unknown outcome.
     fn settle(&self, value: ValueId, told: flowstone_client::Result<RecordMetadata>) {
         match told {
             Ok(at) => {

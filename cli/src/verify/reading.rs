@@ -99,8 +99,8 @@ impl Reading {
         history.told(asked, Offset::new(batch.high_watermark()));
     }
 
-    /// Reports `error` as an anomaly if it shows that the log lost records. In either case, resumes reading the
-    /// partition at the same position.
+    /// Handles an error of the consumer. Reports it as an anomaly if it shows that the log lost records. Whatever the
+    /// error, the consumer then resumes the partition at the same position.
     fn note_error(&mut self, error: &flowstone_client::Error) {
         let bench = self.bench.clone();
         let Some(log) = error.partition().and_then(|partition| bench.log(partition)) else { return };
@@ -155,7 +155,7 @@ async fn follow(bench: Arc<Workbench>, client: Client, isolation: Isolation, mut
     Ok(())
 }
 
-/// Repeatedly reads from random offsets of the run.
+/// Repeatedly reads some records from a random offset within the range that the workload has written.
 async fn reread(bench: Arc<Workbench>, client: Client, mut stop: Stop) -> Outcome {
     let mut random = bench.run.0;
     let reading = async {

@@ -89,8 +89,8 @@ async fn start_into(
 }
 
 impl Workers {
-    /// Waits at most `heal` for the workers to copy each partition up to its offset in `ends`. Then checks that every
-    /// record was copied exactly once.
+    /// Waits until the workers have copied each partition up to its offset in `ends`, or until the timeout `heal`
+    /// expires. Then checks that every record was copied exactly once.
     pub(super) async fn finish(&mut self, heal: Duration, ends: &[(Log, i64)]) {
         self.pipe.group.wait(heal, ends).await;
         let _ = self.stop.send(true);
@@ -149,8 +149,8 @@ impl Pipe {
     }
 }
 
-/// Runs one worker after the other with the same transactional id. After any error, the next worker continues from the
-/// committed state.
+/// Runs a succession of workers that share one transactional id, each starting when the previous one ends. After any
+/// error, the next worker continues from the committed offsets.
 async fn be_workers(pipe: Arc<Pipe>, client: Client, number: usize, mut stop: Stop) {
     let id = format!("verify-{:016x}-{number}", pipe.out.run.0);
     let mut dice = Dice(pipe.out.run.0 ^ (number as u64 + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15));
@@ -264,7 +264,8 @@ impl Worker<'_> {
     }
 
     /// Tests fencing: starts a second producer with the same transactional id in the middle of a transaction, then
-    /// tries to continue and commit that transaction, which must fail. Returns the second producer's id in the history.
+    /// tries to continue and commit that transaction, which must fail. Returns the id under which the workload's
+    /// history knows the second producer.
     async fn be_fenced(mut self) -> Option<SenderId> {
         let batch = tokio::time::timeout(PAUSE * 5, self.consumer.next_batch()).await.ok()??.ok()?;
         let transaction = self.producer.begin().await.ok()?;
@@ -340,8 +341,8 @@ fn settle(pipe: &Pipe, sent: Sent) {
 mod tests {
     use super::*;
 
-    /// Returns the anomalies reported if the input topic has four records and the output topic has copies of those at
-    /// the offsets `came_out`.
+    /// Returns the anomalies that `flowstone verify` reports for a made-up run. The input topic has four records, and
+    /// `came_out` lists the input offset of each copy in the output topic.
     fn found(came_out: &[i64]) -> Vec<Kind> {
         let history = Arc::default();
         let (bench, out) = (Workbench::forged("in", &history), Workbench::forged("out", &history));

@@ -13,8 +13,8 @@ fn line(number: usize) -> String {
     format!("{number:08} {}\n", "abcdefghijklmnopqrstuvwxyz".repeat(number % 4))
 }
 
-/// Produces numbered lines to the topic `lines`, and calls `hit` to inject a fault once a tenth are acknowledged.
-/// Checks that every line is acknowledged in the end.
+/// Produces numbered lines to the topic `lines`, and calls `hit` to inject a fault when a tenth of the lines have been
+/// acknowledged. Checks that every line is acknowledged in the end.
 fn produce_while(cluster: &DevCluster, hit: impl FnOnce()) {
     let mut produce = cluster.begin(&["produce", "lines", "-o", "json", "--timeout", "100s"]);
     let mut stdin = produce.child.stdin.take().expect("stdin is piped");

@@ -11,7 +11,8 @@ fn kills() -> usize {
     std::env::var("FLOWSTONE_KILLS").ok().and_then(|count| count.parse().ok()).unwrap_or(3)
 }
 
-/// Returns the input line with this number. Its content makes truncation detectable.
+/// Returns the input line with this number. The line begins and ends with the number, so that a truncated line can be
+/// detected.
 fn line(number: usize) -> String {
     let filling = "abcdefghijklmnopqrstuvwxyz".repeat(1 + number % 7);
     format!("{number:09} {filling} {number:09}\n")
