@@ -24,7 +24,8 @@ pub trait Response: Fields {
 ///
 /// `key Name(Request, Response) first-last flexible from+;`
 ///
-/// The broker supports these versions. Kafka 4 has removed the earlier ones.
+/// `first-last` is the range of versions that the broker supports; Kafka 4 has removed the earlier ones. `from` is the
+/// first version with the flexible encoding.
 macro_rules! all_apis {
     ($then:ident) => {
         $then! {
@@ -121,7 +122,8 @@ macro_rules! define_apis {
                 match self { $(Self::$name => $first..=$last,)* }
             }
 
-            /// Returns whether messages of this version have the flexible encoding.
+            /// Returns whether this version of the API uses Kafka's flexible encoding, with varint lengths and tagged
+            /// fields.
             pub const fn is_flexible(self, version: i16) -> bool {
                 match self { $(Self::$name => false $(|| version >= $flexible)?,)* }
             }

@@ -50,8 +50,8 @@ pub fn frame_length(prefix: [u8; 4], max: usize) -> Result<usize, FrameLengthErr
     }
 }
 
-/// A complete frame that is ready to be sent, including its length. As a [`Buf`], it offers all parts to a vectored
-/// write, so that records are sent without copying them.
+/// A complete frame that is ready to be sent, including its length prefix. The frame consists of several buffers. Its
+/// [`Buf`] implementation passes all of them to a vectored write, so that records are sent without being copied.
 #[derive(Clone, Debug, Default)]
 pub struct Frame {
     /// Parts of the frame, in order; none of them is empty.

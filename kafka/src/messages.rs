@@ -75,7 +75,8 @@ macro_rules! tag_number {
     };
 }
 
-/// Expands to the minimum size of a field in bytes: 0 if it has a tag, because it may be absent.
+/// Expands to the minimum encoded size of a field, in bytes. The size of a tagged field is 0, because such a field may
+/// be absent.
 macro_rules! field_bytes_min {
     ([tag $($place:tt)+] $type:ty) => {
         0

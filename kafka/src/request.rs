@@ -4,8 +4,8 @@
 //! API key i16 | version i16 | correlation id i32 | client id | tagged fields | message
 //! ```
 //!
-//! The client id always has the old encoding, so that it can be read in unknown versions. Tagged fields are present
-//! only if the message has the flexible encoding.
+//! The client id never uses the flexible encoding, so that it can be read even if the request's version is unknown.
+//! Tagged fields are present only if the message has the flexible encoding.
 
 use bytes::Bytes;
 use bytestring::ByteString;

@@ -2,7 +2,7 @@
 //! SyncGroup, and returns them in DescribeGroups.
 //!
 //! A message begins with two bytes for its version. Later versions add fields at the end. A reader can therefore decode
-//! a message of an unknown version as one of the last version that it knows.
+//! a message of an unknown version by using the newest version that the reader knows.
 
 use bytes::Buf;
 

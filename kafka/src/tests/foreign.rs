@@ -1,5 +1,5 @@
-//! Round-trips messages through an independent implementation of Kafka's protocol. Versions that it lacks are
-//! round-tripped through this crate alone.
+//! Round-trips messages through an independent implementation of Kafka's protocol. Versions that the other
+//! implementation lacks are round-tripped through this crate alone.
 
 use std::collections::HashSet;
 use std::fmt::Debug;
@@ -76,8 +76,9 @@ fn check_message<F: Encodable + Decodable + Debug>(ours: &str, bytes: Bytes, ver
     assert_eq!(again, bytes);
 }
 
-/// Checks that both debug texts have the same values in the same order. A field that only one of them has belongs to a
-/// version that the other implementation lacks, and must have its default value.
+/// Compares a message's `Debug` output from this crate and from the other Kafka implementation. Both must have the same
+/// values in the same order. A field that appears in only one output belongs to a version that the other side lacks,
+/// and must have its default value.
 fn check_fields(ours: &str, theirs: &str) {
     let (ours, theirs) = (fields(ours), fields(theirs));
     assert_eq!(without_extra(&ours, &theirs), without_extra(&theirs, &ours));
@@ -88,7 +89,7 @@ fn fields(text: &str) -> Vec<(&str, &str)> {
     text.split(',').map(|field| field.rsplit_once(':').unwrap_or((field, ""))).collect()
 }
 
-/// Returns `fields`, omitting each field that has a default value and is missing from `other`.
+/// Returns `fields` without the entries that both have a default value and are missing from `other`.
 fn without_extra<'a>(fields: &[(&'a str, &'a str)], other: &[(&str, &str)]) -> Vec<(&'a str, &'a str)> {
     let nil = Uuid::nil().to_string();
     let names: HashSet<&str> = other.iter().map(|(name, _)| *name).collect();

@@ -13,7 +13,8 @@ use crate::{
     decode_response, encode_request, encode_response, frame_length, parse_request,
 };
 
-/// Maximum size of random values in bytes. Messages are short, because the tests cut them at every byte.
+/// Maximum size of a random field value, in bytes. It keeps messages short, because the tests truncate each message at
+/// every byte.
 const BYTES_MAX: usize = 20;
 
 fn parse<R: Request>(frame: Bytes) -> Result<R, RequestError> {

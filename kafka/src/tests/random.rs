@@ -15,7 +15,7 @@ pub(crate) struct Source {
     version: i16,
     /// Whether the current field may be null in this version.
     nullable: bool,
-    /// Maximum length of random bytes. Strings have at most a tenth of it.
+    /// Maximum length of a random byte array. Random strings are at most a tenth as long.
     bytes_max: usize,
 }
 

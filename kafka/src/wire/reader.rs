@@ -11,20 +11,21 @@ pub const FREE_BYTES: usize = 64 << 10;
 /// Memory that a decoded message may take for each byte of its frame, in bytes, in addition to [`FREE_BYTES`].
 const BYTES_PER_FRAME_BYTE: usize = 8;
 
-/// Placeholder field that errors name if the count, tag or length of tagged fields is malformed.
+/// Placeholder for the field name in errors about a malformed count, tag or length of tagged fields.
 const TAGS: &Field = &Field { name: "tagged fields", versions: Versions::ALL, nullable: Versions::ALL };
 
 /// Error for a frame that does not contain a valid message of its API and version.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("`{field}`: {reason}")]
 pub struct DecodeError {
-    /// Structure and field, as in `FetchPartition.fetch_offset`.
+    /// Name of the field that could not be decoded, with its structure, as in `FetchPartition.fetch_offset`.
     pub field: &'static str,
     /// What is wrong with the field.
     pub reason: DecodeReason,
 }
 
-/// Maximum number of array elements in a request. An element of a few bytes can cost hundreds in the response.
+/// Maximum total number of array elements in a request. The limit is needed because an element of a few bytes can cause
+/// hundreds of bytes in the response.
 const REQUEST_ELEMENTS_MAX: usize = 250_000;
 
 /// What is wrong with a field that cannot be decoded.
@@ -54,7 +55,7 @@ pub enum DecodeReason {
     /// The decoded message would take too much memory for the length of its frame.
     #[error("the message would take more than 8 times the memory of its frame")]
     TooLarge,
-    /// The arrays of a request have too many elements together.
+    /// The total number of elements in all arrays of the request exceeds the limit.
     #[error("the request has more than {REQUEST_ELEMENTS_MAX} topics, partitions or other items; send several")]
     TooManyElements,
     /// The value of the tagged field with this number does not end where its length says.
@@ -98,7 +99,8 @@ impl Reader {
         (self.version, self.flexible) = (version, flexible);
     }
 
-    /// Reads `field` into `slot`, which keeps its value if the version lacks the field.
+    /// Reads the value of `field` into `slot`. Leaves `slot` unchanged if the message's version does not have the
+    /// field.
     pub fn field<T: Value>(&mut self, slot: &mut T, field: &'static Field) -> Result<(), DecodeError> {
         if field.versions.contains(self.version) {
             self.field = field;
@@ -107,8 +109,8 @@ impl Reader {
         Ok(())
     }
 
-    /// Reads the tagged fields at the end of a structure, and calls `known` with each tag. `known` reads the value if
-    /// the structure has a field with this tag, and otherwise reads nothing: the value is then skipped.
+    /// Reads the tagged fields at the end of a structure, and calls `known` with each tag. The callback must read the
+    /// value if the structure has a field with this tag. If the callback reads nothing, the value is skipped.
     pub fn tags(
         &mut self,
         known: &mut dyn FnMut(&mut Self, u32) -> Result<(), DecodeError>,

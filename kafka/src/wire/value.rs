@@ -14,10 +14,10 @@ pub trait Fields: Sized {
     /// Minimum size of the structure in bytes, in any version that has it.
     const BYTES_MIN: usize;
 
-    /// Reads the fields that the reader's version has. All other fields get their default values.
+    /// Reads the fields that exist in the message version set on `reader`. All other fields get their default values.
     fn read_fields(reader: &mut Reader) -> Result<Self, DecodeError>;
 
-    /// Writes the fields that the writer's version has.
+    /// Writes the fields that exist in the message version set on `writer`.
     fn write_fields(&self, writer: &mut Writer);
 }
 
@@ -219,7 +219,7 @@ impl<T: Fields> Value for T {
     }
 }
 
-/// A structure that may be null begins with an additional byte: 1, or -1 for null.
+/// Encodes a nullable structure with an additional first byte: 1 if the structure follows, or -1 for null.
 impl<T: Fields> Nullable for T {
     fn read_nullable(reader: &mut Reader) -> Result<Option<Self>, DecodeError> {
         if i8::read(reader)? < 0 { Ok(None) } else { T::read_fields(reader).map(Some) }

@@ -13,14 +13,14 @@ const BUFFER_BYTES: usize = 256;
 /// Size of a frame's length prefix, in bytes.
 const LENGTH_BYTES: usize = 4;
 
-/// Placeholder field that errors name if they concern the whole frame.
+/// Placeholder for the field name in errors that concern the whole frame.
 const FRAME: &Field = &Field { name: "frame", versions: Versions::ALL, nullable: Versions::ALL };
 
 /// Error for a message that cannot be expressed in the requested version.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("`{field}`: {reason}")]
 pub struct EncodeError {
-    /// Structure and field, as in `FetchPartition.fetch_offset`.
+    /// Name of the field that could not be encoded, with its structure, as in `FetchPartition.fetch_offset`.
     pub field: &'static str,
     /// What is wrong with the field.
     pub reason: EncodeReason,
