@@ -41,8 +41,7 @@ pub(crate) struct HardStateWriter {
 pub(crate) struct Written {
     /// Flush of the file, to run on a thread pool.
     pub(crate) flush: Option<HardStateFlushJob>,
-    /// Replicas whose hard states need no further flush, because this write replaced the whole hard-state file and
-    /// flushed it.
+    /// Replicas whose hard states are already durable, because the hard-state file had nothing left to flush.
     pub(crate) durable: Vec<Waiter>,
 }
 
@@ -122,8 +121,8 @@ impl HardStateWriter {
         if self.in_flight.is_some() || self.failed.is_some() { None } else { self.unflushed_since }
     }
 
-    /// Appends the queued hard states to the file. Returns a flush job to run if a replica waits for a flush, or if
-    /// `sync_flushed_indexes` is set.
+    /// Appends the queued hard states to the file. Returns a flush job to run if a replica waits for a flush, if
+    /// `sync_flushed_indexes` is set, or if the file is almost full. Returns no job while another flush is running.
     pub(crate) fn write(&mut self, sync_flushed_indexes: bool) -> Result<Written, StorageError> {
         if self.failed.is_some() {
             return Ok(Written::default());

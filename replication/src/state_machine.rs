@@ -58,8 +58,9 @@ pub trait Machine: Debug + Send + 'static {
         high_watermark
     }
 
-    /// Returns the offset after the last committed data record. Only control batches follow that record, so a reader at
-    /// or beyond this offset has missed no records. Returns `log_start` if the offset is unknown or below `log_start`.
+    /// Returns the offset that follows the last deleted data record, that is, the last one below `log_start`. Only
+    /// control batches lay between that offset and `log_start`, so a reader at or beyond it has missed no records.
+    /// Returns `log_start` if the offset is unknown. Based on committed entries only.
     fn records_end(&self, log_start: Offset) -> Offset {
         log_start
     }

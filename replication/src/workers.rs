@@ -11,7 +11,7 @@ use flowstone_storage::flush::Job;
 /// Kind of a background job. Jobs of one kind must not wait for jobs of another kind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum JobKind {
-    /// Flushes of logs and hard-state files. Writes are acknowledged only after these jobs finish.
+    /// Flushes of logs and hard-state files. Acknowledgements that require durability wait for these jobs.
     Flush,
     /// Reads of old data from the disk.
     Read,

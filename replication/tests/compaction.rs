@@ -104,9 +104,9 @@ impl World {
     }
 
     /// Asserts that a background task obeys its rate limit. `bytes` selects the metric that counts the task's bytes.
-    /// Advances the clock until the metric exceeds the limit for one second, and checks along the way that enough time
-    /// has passed. The newest chunk of work is left out of each check, because the pause that follows it has not passed
-    /// yet.
+    /// Advances the clock until the metric exceeds the number of bytes allowed per second, and checks along the way
+    /// that enough time has passed. The newest chunk of work is left out of each check, because the pause that follows
+    /// it has not passed yet.
     fn keeps_to_the_rate(&mut self, bytes: impl Fn(&ShardMetrics) -> u64) {
         let began = self.now;
         let (mut first, mut done) = (None, 0);

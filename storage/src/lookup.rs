@@ -48,7 +48,7 @@ impl Log {
     /// `below`.
     ///
     /// # Errors
-    /// Fails in the same cases as [`Log::read`]. `below` has no influence on errors.
+    /// Fails in the same cases as [`Log::read`]. An offset `from` that is out of range is an error whatever `below` is.
     pub fn read_below(&mut self, from: Offset, max_bytes: usize, below: Offset) -> Result<Read, ReadError> {
         if from < self.log_start || from > self.high_watermark {
             return Err(ReadError::OutOfRange {

@@ -562,8 +562,8 @@ struct LogWalk<'a> {
 }
 
 impl LogWalk<'_> {
-    /// Checks every segment of the log during recovery. Returns whether the last segment that recovery keeps has
-    /// invalid bytes at its end and must be truncated.
+    /// Checks every segment of the log during recovery. Returns whether the last segment that recovery keeps must be
+    /// truncated, because it ends in invalid bytes or the next segment does not continue it.
     fn walk(&mut self, names: &[SegmentName]) -> Result<bool, OpenError> {
         let mut names = names.iter().copied().peekable();
         while let Some(name) = names.next() {

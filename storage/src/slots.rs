@@ -357,8 +357,8 @@ struct FilesState {
     /// Position, offset and description of the corruption that made an index rebuild fail. Cached so that later lookups
     /// do not scan the segment again.
     rot: Option<(u64, Offset, String)>,
-    /// Whether this sealed segment was deleted, or a truncation has made it the active segment again. If so, background
-    /// reads must no longer write its files.
+    /// Whether this sealed segment was deleted, or a truncation has made it the active segment again. If so, a rebuilt
+    /// index must no longer be written to the segment's files.
     is_retired: bool,
 }
 

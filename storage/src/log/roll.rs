@@ -39,9 +39,9 @@ impl Log {
         self.roll_unless_it_fails(0)
     }
 
-    /// Rolls the active segment regardless of its size, unless it is empty. Used before a repair, because only sealed
-    /// segments can be repaired. Returns whether the segment was closed. After a failure, for example on a full disk,
-    /// this can be called again.
+    /// Rolls the active segment regardless of its size, unless it is empty. Used before a repair or a requested
+    /// compaction, because both work only on sealed segments. Returns whether the segment was closed. After a failure,
+    /// for example on a full disk, this can be called again.
     pub fn seal(&mut self) -> Result<bool, StorageError> {
         self.check_writable()?;
         if self.active.slots.is_empty() {

@@ -18,9 +18,9 @@ use super::world::World;
 
 /// How long a tombstone is kept after the first compaction pass over it.
 pub(crate) const TOMBSTONES_KEPT: Duration = Duration::from_secs(4);
-/// Time limit within which a scan of the compacted topic must see every tombstone. Only a scan that takes longer may
-/// miss one. The limit is shorter than the time for which tombstones are kept ([`TOMBSTONES_KEPT`]), to allow for
-/// inaccurate broker clocks.
+/// Maximum duration of a scan of the compacted topic for which the simulator requires that no tombstone is missed. The
+/// duration is shorter than the time for which tombstones are kept ([`TOMBSTONES_KEPT`]), to allow for inaccurate
+/// broker clocks.
 const TOLD_WITHIN: Duration = Duration::from_secs(3);
 /// Number of keys that the two writers of the compacted topic share and keep overwriting. Each writer also has keys of
 /// its own, which are written only a few times.

@@ -138,8 +138,8 @@ pub(crate) struct Transacting {
     looks_at: Option<Duration>,
 }
 
-/// Returns whether a request that failed with this error may succeed later or at another broker. That is the case if
-/// the error shows that the broker is no longer the leader, or that the broker's disk failed.
+/// Returns whether a request that failed with this error may succeed later or at another broker. That is the case for
+/// any retriable error, such as a lost leadership, and for a failed or quarantined replica.
 pub(crate) fn may_pass(error: &Error) -> bool {
     error.is_retriable() || matches!(error.code, ErrorCode::Quarantined | ErrorCode::StorageFailed)
 }

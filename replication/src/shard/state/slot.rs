@@ -27,8 +27,8 @@ pub(crate) struct ReplicaSlot<M: Machine> {
     /// Events queued for the next call of `Replica::step`.
     pub(crate) events: Vec<Event<M>>,
     pub(crate) touched: bool,
-    /// Whether the replica is in the shard's queue for a periodic flush. The field `awaits_disk_space` is true if the
-    /// replica is in the queue for a check of free disk space.
+    /// Whether the replica is in the shard's queue for a delayed flush, which only the relaxed flush mode uses. The
+    /// field `awaits_disk_space` is true if the replica is in the queue for a check of free disk space.
     pub(crate) awaits_flush: bool,
     pub(crate) awaits_disk_space: bool,
     /// Number of the replica's jobs in progress, such as flushes, checkpoints and openings. Flushes of its hard states
