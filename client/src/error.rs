@@ -292,7 +292,8 @@ fn innermost<'a>(error: &'a (dyn std::error::Error + 'static)) -> &'a (dyn std::
     reason
 }
 
-/// Kept for compatibility with earlier releases, whose public API contained the protocol's error type.
+/// Converts the protocol crate's error type. Kept for compatibility with earlier releases, whose public API contained
+/// that type.
 #[doc(hidden)]
 impl From<flowstone_protocol::Error> for Error {
     fn from(detail: flowstone_protocol::Error) -> Self {

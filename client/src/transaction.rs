@@ -380,16 +380,16 @@ impl Consumed {
     }
 }
 
-/// Returns the member id and epoch with which these offsets may be committed. Returns `None` if the member has lost one
-/// of the partitions since it read the records.
+/// Returns the member id and epoch with which a consumer group member may commit `offsets`. Returns `None` if the
+/// member has lost one of the partitions since it read the records.
 fn owner(member: &Member, offsets: &Offsets) -> Option<(String, i32)> {
     member.owner(offsets.iter().map(|(part, (_, serial))| (part, *serial)))
 }
 
 /// The reason why a transaction did not commit.
 enum Unfinished {
-    /// The transaction was aborted and may be repeated. `owned` is true if the member still owns all consumed
-    /// partitions.
+    /// The transaction was aborted and may be repeated. `owned` is true if the consumer group member still owns all
+    /// partitions whose records the transaction consumed.
     Aborted { error: Error, owned: bool },
     /// Another attempt would not help, or it is unknown whether the transaction is committed.
     Fatal(Error),
@@ -442,7 +442,8 @@ impl Transaction<'_> {
         *serial = member.serial().min(*serial);
     }
 
-    /// Returns whether the member still owns the partitions of all consumed batches.
+    /// Returns whether every batch that this transaction consumed is from a partition that is still assigned to the
+    /// consumer group member that read the batch.
     fn is_owned(&self) -> bool {
         locked(&self.consumed).is_owned()
     }

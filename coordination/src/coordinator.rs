@@ -65,7 +65,7 @@ impl<M: Message + Default> LoggedRecord for M {
 
 /// Pure state machine of a coordinator. Replicas that apply the same records have the same state.
 pub trait StateMachine: Clone + Debug + Send + Sync + 'static {
-    /// Request to change the state.
+    /// Request to change the state machine's state.
     type Command: Debug + Send + 'static;
     /// Reply to a command.
     type Reply: Debug + Send + 'static;
@@ -182,7 +182,7 @@ impl<S: StateMachine> Coordinator<S> {
         Self { committed: view.clone(), live: None, replayed: None, broken: None }
     }
 
-    /// Refuses batches of clients: only the coordinator writes to its log.
+    /// Rejects every batch that a client tries to produce, because only the coordinator may write to its log.
     pub fn admit(&self, _batch: &BatchHeader) -> Admission {
         Admission::Refuse(Error::new(
             ErrorCode::InternalTopic,
@@ -220,7 +220,7 @@ impl<S: StateMachine> Coordinator<S> {
         }
     }
 
-    /// Makes the replayed state visible to readers.
+    /// Replaces the state that readers see by the state that was rebuilt from the log after the replica was reopened.
     fn publish(&mut self) {
         let Some(replayed) = self.replayed.take() else { return };
         let (recovery, end) = (replayed.recovery(), replayed.applied().next());
@@ -313,8 +313,8 @@ fn to_batch<R: LoggedRecord>(records: &[R], now: Timestamp) -> Result<Bytes, Err
     Ok(batch.build())
 }
 
-/// Returns a sort key for how recent a state is: its last forced recovery, then its last applied offset. Of two states
-/// of the same log, the newer one has the greater key.
+/// Returns a key that orders states of one log from older to newer. It consists of the sequence number of the last
+/// forced recovery (which may have discarded records), and then the last applied offset.
 fn reach<S: StateMachine>(state: &S) -> (i64, Offset) {
     (state.recovery(), state.applied())
 }
@@ -348,8 +348,8 @@ mod tests {
 
     use super::*;
 
-    /// State machine for tests that keeps only the value of the last record. A record with an epoch simulates the
-    /// forced recovery with that number.
+    /// State machine for tests that keeps only the value of the last record. A record that carries an epoch simulates a
+    /// forced recovery of the log, with the epoch as the recovery's sequence number.
     #[derive(Clone, Debug, Default)]
     struct Last {
         value: i32,
@@ -461,7 +461,7 @@ mod tests {
         assert_eq!(seen(&view), (30, 9, 4));
     }
 
-    /// State machine whose command writes the requested number of bytes.
+    /// State machine for tests of large commands. Each command specifies how many bytes it writes to the log.
     #[derive(Clone, Debug, Default)]
     struct Large(i64);
 

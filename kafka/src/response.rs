@@ -15,7 +15,7 @@ use crate::wire::{DecodeError, DecodeReason, EncodeError, EncodeReason, Field, R
 
 const CORRELATION_ID: &Field =
     &Field { name: "ResponseHeader.correlation_id", versions: Versions::ALL, nullable: Versions::ALL };
-/// Placeholder for the field name in an "unsupported version" error.
+/// Text that encoding and decoding errors show in place of a field name when the response's version is unsupported.
 const VERSION: &str = "response version";
 
 /// Returns whether the header contains tagged fields after the correlation id.

@@ -33,7 +33,7 @@ impl Versions {
     }
 }
 
-/// Name and versions of a structure's field.
+/// Describes one field of a Kafka message: its name, and the message versions in which it exists or may be null.
 #[derive(Clone, Copy, Debug)]
 pub struct Field {
     /// Names of the structure and the field, as in `FetchPartition.fetch_offset`.

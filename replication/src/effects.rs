@@ -120,7 +120,7 @@ pub enum Event<M: Machine> {
     CheckpointNow,
     /// Count the log's records again, because some log files were replaced.
     Recount,
-    /// Drop the waiting reads that their callers have abandoned.
+    /// Drop the reads that wait for new records although their callers no longer wait for a response.
     DropAbandoned,
 }
 
@@ -299,14 +299,14 @@ pub enum Answer<M: Machine> {
     Marker {
         /// Channel for the response.
         reply: Reply<Result<(), Error>>,
-        /// Success, or the error.
+        /// `Ok` if the transaction marker was appended, or else the error.
         result: Result<(), Error>,
     },
     /// Response to a change of members or to a leadership transfer.
     ChangeMembership {
         /// Channel for the response.
         reply: Reply<Result<(), Error>>,
-        /// Success, or the error.
+        /// `Ok` if the membership change or leadership transfer succeeded, or else the error.
         result: Result<(), Error>,
     },
     /// Response to a request for the Raft group's status.
@@ -364,7 +364,7 @@ pub struct ReadOrder {
     pub ticket: ReadTicket,
     /// Channel for the batches.
     pub reply: Reply<Result<ReadAnswer, Error>>,
-    /// Log start to include in the response.
+    /// Log start offset to include in the response to the read.
     pub log_start: Offset,
     /// High watermark to include in the response.
     pub high_watermark: Offset,
@@ -388,7 +388,7 @@ impl ReadOrder {
     }
 }
 
-/// An offset lookup that needs the disk or takes long.
+/// An offset lookup that is run on a thread pool, because it reads the disk or is slow.
 #[derive(Debug)]
 pub struct LookupOrder {
     /// Offset lookup to run on a thread pool.
@@ -449,7 +449,7 @@ pub enum LookupWork {
     Count {
         /// Offset of the first record to count.
         from: Offset,
-        /// Number of records from the offset `from` onwards, including the records of aborted transactions.
+        /// Count of all records from the start offset onwards, before those of aborted transactions are subtracted.
         records: RecordCount,
         /// Records of aborted transactions, which are subtracted from the count.
         aborted_records: AbortedRecords,
@@ -463,11 +463,11 @@ pub struct SnapshotRequest {
     pub leader: ReplicaId,
     /// Index of the last entry to copy.
     pub index: RaftIndex,
-    /// Term of the last entry to copy.
+    /// Term of the last entry that the follower must copy in the snapshot transfer.
     pub index_term: Term,
 }
 
-/// Request to read entries from the disk that a leader wants to send to a follower.
+/// Request to read log entries from the disk, so that the leader can send them to a follower.
 #[derive(Debug)]
 pub struct FetchOrder {
     /// Index of the first entry to read.
@@ -509,7 +509,7 @@ impl CountOrder {
     }
 }
 
-/// Result of a [`CountOrder`]: the exact number of records, which replaces an estimate.
+/// Result of a background job that counts a log's records ([`CountOrder`]). The exact count replaces an estimate.
 #[derive(Debug)]
 pub struct Counted {
     pub(crate) number: u64,
@@ -528,7 +528,7 @@ pub struct Fetched {
 /// Committed batches that were copied from another replica's log.
 #[derive(Debug, Clone)]
 pub struct Pulled {
-    /// Index of the first copied entry.
+    /// Raft index of the first entry that was copied from the other replica.
     pub first: RaftIndex,
     /// Index after the last copied entry.
     pub next: RaftIndex,

@@ -121,9 +121,9 @@ pub struct ReadRequest {
     pub wait: bool,
     /// Whether a follower may answer with the records that it knows to be committed.
     pub any_replica: bool,
-    /// Largest high watermark that the consumer has seen on any replica. It shows a lagging replica that the requested
-    /// offset exists. That replica then waits (if `wait` is set) or returns a retriable error, instead of "offset out
-    /// of range".
+    /// Largest high watermark that the consumer has seen on any replica. From this value, a lagging replica can tell
+    /// that the requested offset exists. That replica then waits (if `wait` is set) or returns a retriable error,
+    /// instead of "offset out of range".
     pub known_high_watermark: Option<Offset>,
     /// Whether the isolation level is `read_committed`. If so, the read stops at the last stable offset instead of the
     /// high watermark, and the response lists the aborted transactions.
@@ -251,7 +251,8 @@ pub enum Health {
     Lost {
         /// Which data is missing or unreadable.
         message: String,
-        /// Whether the log is intact but may lack data that was only in memory when an earlier broker process ended.
+        /// Whether the only possible loss is unflushed data that was in memory when an earlier broker process ended.
+        /// The log on disk is then intact.
         lost_memory: bool,
         /// Term of the last entry in the log.
         last_term: Term,

@@ -72,9 +72,9 @@ pub enum PullWhat {
         to: Offset,
         /// Maximum number of bytes to return. The first batch is returned whole even if it is longer.
         max_bytes: u32,
-        /// Compaction progress of the data that the requesting replica already has. If combining that data with the
-        /// serving replica's data could resurrect deleted records, the request fails with `OFFSET_OUT_OF_RANGE` and the
-        /// copy must start over.
+        /// Offsets up to which compaction has removed records from the data that the requesting replica already has. If
+        /// combining that data with the serving replica's data could resurrect deleted records, the request fails with
+        /// `OFFSET_OUT_OF_RANGE` and the snapshot transfer must start over.
         held: Cleanness,
     },
 }
@@ -91,8 +91,8 @@ pub enum PullAnswer {
         first_index: RaftIndex,
         /// Offset of the entry at `first_index`.
         first_offset: Offset,
-        /// Offset and Raft index at which the source replica's log files begin. Any data between here and
-        /// `first_offset` is compacted, and must be requested as a range of offsets.
+        /// Offset and Raft index at which the source replica's log files begin. Any data from this offset up to the
+        /// field `first_offset` is compacted, and must be requested by offset instead of by Raft index.
         local_start: (Offset, RaftIndex),
     },
     /// Response to a request for a range of Raft indexes: consecutive batches in their on-disk format.
@@ -110,7 +110,8 @@ pub enum PullAnswer {
         bytes: Bytes,
         /// Offset after the last copied record.
         next: Offset,
-        /// How far the answering replica's log is compacted.
+        /// Offsets up to which compaction has removed superseded records and old tombstones from the answering
+        /// replica's log.
         cleanness: Cleanness,
     },
 }

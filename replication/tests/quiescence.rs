@@ -32,7 +32,7 @@ const PATIENCE: usize = 300;
 /// Upper bound on a failover, in ticks: the longest election timeout plus the election itself.
 const FAILED_OVER_WITHIN: usize = 7 + 1 + 2 * 3 + 4;
 
-/// Transport that keeps the messages of the current round.
+/// Test transport that collects a broker's outgoing messages until the test delivers them.
 #[derive(Debug, Default)]
 struct Outbox(Mutex<Vec<(BrokerId, Vec<GroupMessage>)>>);
 

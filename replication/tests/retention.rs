@@ -10,7 +10,7 @@ use shell::{Place, Shell, answered, config, reply};
 
 const SECOND: std::time::Duration = std::time::Duration::from_secs(1);
 
-/// Opens the replica with a retention time of one second, and elects it.
+/// Opens a test replica with a retention time of one second, and makes it the leader.
 fn leads(place: &Place<Ledger>, before: Option<Shell<Ledger>>) -> Shell<Ledger> {
     let (hard_state, now) = before.map_or((None, None), |before| (before.hard_state, Some(before.now)));
     let mut config = config(1);

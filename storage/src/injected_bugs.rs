@@ -80,7 +80,7 @@ pub enum Bug {
     CutValues,
     /// Makes followers return the records of a batch in a different order than the leader does.
     SwapValues,
-    /// Never returns records above a certain offset.
+    /// Injected bug: simulated consumers never receive batches that begin above offset 100.
     HideNewRecords,
     /// Writes a producer's records of one batch in the wrong order.
     SendBackwards,

@@ -54,8 +54,8 @@ pub struct Install {
     /// Temporary log that holds the entries received so far. It is opened from a synthetic checkpoint at the end of the
     /// flushed entries.
     log: Log,
-    /// Transfer state if the sender's log is compacted. Data is then requested by offset instead of by Raft index, and
-    /// `log` stays empty.
+    /// Progress of the snapshot transfer if the sender's log is compacted; `None` otherwise. A compacted log is
+    /// requested by offset instead of by Raft index, and the field `log` then stays empty.
     copying: Option<Copying>,
 }
 
@@ -73,7 +73,7 @@ struct Progress {
     /// Applied index of the checkpoint that is installed.
     applied: RaftIndex,
     first: EntryStart,
-    /// Index and offset of the entry after the last flushed one.
+    /// Raft index and offset of the first entry that the snapshot install has not flushed yet.
     flushed_to: EntryStart,
 }
 
@@ -236,7 +236,7 @@ impl Install {
         Self::open(disk, dir, progress, target, copying, config)
     }
 
-    /// Opens the received entries as a log, beginning with the flushed part.
+    /// Opens the staging directory of a snapshot install as a log, starting from the entries that were already flushed.
     fn open(
         disk: &Arc<dyn Disk>,
         dir: &Path,
@@ -306,17 +306,18 @@ impl Install {
         self.copying.as_ref()?.wanted()
     }
 
-    /// Returns the compaction progress of the data received so far, or `None` if this install copies uncompacted Raft
-    /// entries. The sending replica uses this value to check that further data cannot resurrect deleted records.
+    /// Returns the offsets up to which compaction has removed records from the data received so far. Returns `None` if
+    /// this snapshot install copies uncompacted Raft entries. The sending replica uses these offsets to check that
+    /// further data cannot resurrect deleted records.
     pub fn held_offsets(&self) -> Option<Cleanness> {
         self.copying.as_ref().map(Copying::held)
     }
 
-    /// Writes batches received from another replica, which must start at the first missing offset. `cleanness` is the
-    /// compaction progress of that replica's log. Fails like [`Self::append`].
+    /// Writes batches received from another replica's compacted log, which must start at the first missing offset.
+    /// `cleanness` has the offsets up to which that log is compacted. Fails like [`Self::append`].
     ///
     /// # Panics
-    /// Panics if the install is not waiting for an offset range.
+    /// Panics if the snapshot install is not waiting for an offset range.
     pub fn append_offsets(&mut self, batches: Bytes, cleanness: Cleanness) -> Result<(), StorageError> {
         let headroom_bytes = self.log.config().headroom_on(&*self.disk);
         check_disk_space(&*self.disk, &self.incoming, batches.len() as u64, headroom_bytes)?;
@@ -437,8 +438,8 @@ fn check_start(target: &Checkpoint, first: EntryStart) -> Result<(), String> {
     }
 }
 
-/// Builds a synthetic checkpoint for opening a partly received log, using the leader epochs of `target`. The log begins
-/// at `first`, and its flushed part ends at `flushed_to`.
+/// Builds a synthetic checkpoint for opening a partly received log. The leader epochs come from `target`, the
+/// checkpoint that is being installed. The log begins at `first`, and its flushed part ends at `flushed_to`.
 fn checkpoint_before(target: &Checkpoint, first: EntryStart, flushed_to: EntryStart) -> Checkpoint {
     let applied = RaftIndex::new(flushed_to.index.get() - 1);
     let epochs: Vec<EpochStart> = target.epochs.iter().copied().filter(|start| start.index <= applied).collect();

@@ -60,7 +60,7 @@ pub struct Log {
     pub(crate) dir: Arc<Path>,
     pub(crate) identity: ReplicaIdentity,
     pub(crate) config: LogConfig,
-    /// Feature level of the cluster, which decides what may be stored.
+    /// Cluster-wide feature level (like Kafka's `metadata.version`), which determines what the log may store.
     pub(crate) feature_level: u32,
     /// Newest durable checkpoint.
     pub(crate) checkpoint: Checkpoint,
@@ -82,7 +82,7 @@ pub struct Log {
     pub(crate) flushes: Flushes,
     /// The most recently used index blocks of sealed segments.
     pub(crate) index_blocks: VecDeque<IndexBlock>,
-    /// Token of which a running segment repair holds a clone. The reference count shows whether a repair is running.
+    /// Reference count that shows whether a segment is being repaired: a running repair holds a clone of this `Arc`.
     pub(crate) repairing: Arc<()>,
     /// Number of bytes that were reserved with [`Log::reserve`] and not appended yet.
     pub(crate) reserved_bytes: u64,
@@ -192,7 +192,8 @@ impl Log {
         self.config = config;
     }
 
-    /// Sets the cluster's feature level, on which retention depends. A log begins with level 1.
+    /// Sets the cluster-wide feature level (like Kafka's `metadata.version`), initially 1. The level determines whether
+    /// retention may delete all of the log's records.
     pub fn set_feature_level(&mut self, level: u32) {
         self.feature_level = level;
     }

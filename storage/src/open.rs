@@ -38,7 +38,8 @@ use crate::walk::{Step, Walker};
 
 /// Chunk size in bytes for rewriting possibly unflushed batches when a log is opened.
 const REWRITE_BYTES: u64 = 1 << 20;
-/// Allowed clock skew: how far in the future a record's timestamp may be. Equals the default limit for topics.
+/// How far in the future a segment's first timestamp may lie and still be used for the segment's age when the log is
+/// opened. Equals the default limit that topics put on future timestamps.
 const AHEAD_TOLERATED: Duration = Duration::from_secs(60 * 60);
 
 impl Log {
@@ -201,7 +202,7 @@ impl Log {
 pub(crate) struct FoundFiles {
     /// Segments of the Raft log, in ascending order.
     segments: Vec<SegmentName>,
-    /// List of the compacted segments that are in use.
+    /// List of the compacted segments that currently belong to the log.
     cleaning: Cleaning,
     /// Obsolete segments to delete: those that compaction replaced, and compaction output that was never put to use.
     superseded: Vec<SegmentName>,
@@ -551,13 +552,14 @@ struct LogWalk<'a> {
     disk: &'a Arc<dyn Disk>,
     dir: &'a Path,
     durable: RaftIndex,
-    /// Whether the replica acknowledged entries before flushing them; see [`Answered::written`].
+    /// Whether log recovery must find the unflushed entries too, because the replica acknowledged entries before
+    /// flushing them; see [`Answered::written`].
     written: bool,
     checkpoint: &'a Checkpoint,
-    /// Leader epochs found so far, beginning with those of the checkpoint.
+    /// Leader epochs that log recovery has found so far, beginning with those stored in the checkpoint.
     epochs: Epochs,
     segments: Vec<WalkedSegment>,
-    /// Segments that must be removed.
+    /// Segments that log recovery does not keep, and that must be deleted.
     dropped: Vec<SegmentName>,
 }
 
@@ -642,8 +644,8 @@ impl LogWalk<'_> {
         }))
     }
 
-    /// Scans a segment's batches, starting at the last trusted index entry. Returns the segment, how the scan ended,
-    /// and a description for error messages.
+    /// Scans a segment's batches during log recovery, skipping ahead as far as the segment's index file can be trusted.
+    /// Returns the scanned segment, the reason why the scan ended, and a description for error messages.
     fn walk_segment(
         &mut self,
         name: SegmentName,

@@ -58,8 +58,8 @@ struct RangeExtent {
 }
 
 impl RangeExtent {
-    /// Locates the batches `numbers` (counted from the segment's start) in the file. Includes as many as fit in
-    /// `bytes_max`, but at least one.
+    /// Finds the byte range of consecutive batches in a segment file. `numbers` selects the batches by their ordinal
+    /// within the segment. Includes as many as fit in `bytes_max`, but at least one.
     fn find(
         slots: &mut dyn Slots,
         view: &View,

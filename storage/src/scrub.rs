@@ -74,8 +74,8 @@ pub struct ScrubJob {
     view: View,
     from: From,
     bytes_max: u64,
-    /// Raft index of the first entry in the segment after the one that this job checks. `None` unless that segment can
-    /// be scrubbed too.
+    /// Raft index at which the next segment begins. `None` unless that segment can be scrubbed (checked for damage)
+    /// too.
     behind: Option<RaftIndex>,
     /// Follow-up job that checks the next segment, and runs only if this job finds no damage. Set if a read reported
     /// damage at an offset on the boundary between the two segments.
@@ -315,8 +315,8 @@ impl ScrubJob {
         Ok(Scrubbed { bytes: self.view.end, next, rotten: None })
     }
 
-    /// Returns the scrub position after the segment's first `number` batches. `None` if no more segments can be
-    /// scrubbed.
+    /// Returns the position at which scrubbing continues after this segment's first `number` batches. Returns `None` if
+    /// these are all of its batches and the next segment cannot be scrubbed.
     fn position_of(&self, number: usize) -> Option<ScrubPosition> {
         if number < self.view.batches {
             return Some(ScrubPosition(self.files.name.first_index.plus(number as u64)));

@@ -148,8 +148,8 @@ pub(crate) enum Wrong {
 }
 
 impl Wrong {
-    /// Converts a failed batch check into a result. A damaged batch gives `Err` with a description of the damage. An
-    /// intact batch that a newer release wrote gives `Ok`.
+    /// Decides whether a batch that failed validation is damaged. Returns `Err` with a description of the damage if it
+    /// is, and `Ok` if the batch is intact but was written by a newer release.
     pub(crate) fn unless_newer(self) -> Result<(), String> {
         match self {
             Self::Bad(detail) => Err(detail),

@@ -38,7 +38,7 @@ struct Written {
     /// Offset after the last record of the batch that contains this record. A compaction pass that covers only part of
     /// a batch leaves the whole batch for the next pass.
     batch_end: i64,
-    /// Position in `transactions` of the record's transaction.
+    /// The record's transaction, as an index into the test's list of transactions. `None` if it is not transactional.
     transaction: Option<usize>,
 }
 

@@ -29,7 +29,7 @@ fn resume(disk: &Arc<dyn Disk>) -> Result<Option<Install>, StorageError> {
     Install::resume(disk, Path::new(DIR), config(2_000))
 }
 
-/// Copies the next piece of the log.
+/// Copies the next entries from the source `log` into the snapshot install, up to about `max_bytes`.
 fn pull(install: &mut Install, log: &Log, max_bytes: usize) -> Result<(), StorageError> {
     let found = range(log, install.next_index(), install.target().applied, max_bytes).expect("readable");
     install.append(found.bytes)
@@ -39,7 +39,8 @@ fn incoming() -> PathBuf {
     PathBuf::from(format!("{DIR}.incoming"))
 }
 
-/// Checks that the copy equals the source up to its checkpoint, and that no files of the install are left.
+/// Checks that the replica created by a snapshot install equals the source `log` up to the checkpoint of `log`, and
+/// that the install left no temporary files.
 fn check_copy(disk: &Arc<dyn Disk>, log: &mut Log, replica: u64) {
     let mut copy = open(disk, 2_000, RaftIndex::new(1));
     assert_eq!(copy.identity(), &identity(replica));

@@ -60,7 +60,7 @@ pub(crate) struct BootstrapRecord {
 }
 
 impl BootstrapRecord {
-    /// Returns the initial voter with this broker id and data directory.
+    /// Looks up an initial voter of the metadata log by its broker id and data directory id.
     pub(crate) fn founder(&self, broker: BrokerId, directory: DirectoryId) -> Option<&MetadataMember> {
         self.voters.iter().find(|founder| founder.broker == broker && founder.directory == directory)
     }
@@ -157,9 +157,10 @@ impl SeedResponse {
 /// What a broker that looks for its cluster must do next.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Decision {
-    /// Bootstrap the cluster by calling [`Discovery::found`].
+    /// Bootstrap a new cluster: the caller must create the cluster's bootstrap record with [`Discovery::found`].
     Bootstrap,
-    /// Join the existing cluster as one of its initial voters: the bootstrap record lists this data directory.
+    /// Join the existing cluster as an initial voter of its metadata log. Contains the cluster's bootstrap record,
+    /// whose list of initial voters includes this broker's data directory.
     Follow(BootstrapRecord),
     /// Join the existing cluster by registering with it.
     Join(BootstrapRecord),
@@ -174,7 +175,7 @@ pub(crate) enum Decision {
 struct Seed {
     address: String,
     asked: Option<Instant>,
-    /// When the `Hello` request was sent whose result is stored for this seed broker.
+    /// Send time of the `Hello` request that produced this seed broker's stored response or failure.
     requested_at: Option<Instant>,
     state: SeedState,
 }

@@ -37,7 +37,8 @@ use crate::partitions::calls::group;
 const RECOVERY_MAX: Duration = Duration::from_secs(30);
 /// Timeout of the `Hello` calls that find out, before a forced recovery, which brokers are still running.
 const HELLO_MAX: Duration = Duration::from_secs(2);
-/// Timeout of a metadata recovery request that is forwarded to the surviving broker.
+/// Timeout for forwarding an operator's request to force-recover the metadata log. The request goes to the broker that
+/// has the surviving replica of that log.
 const FORWARD_MAX: Duration = Duration::from_secs(60);
 
 fn refused(text: String) -> Error {

@@ -209,8 +209,8 @@ impl Rows<'_> {
         self.rows.get(&(place.broker, tp, place.replica.get())).copied()
     }
 
-    /// Returns whether the replica at `place` is out of service according to its own broker: it is missing, is being
-    /// opened, is receiving a snapshot transfer, or has failed. The partition's leader may not have noticed yet.
+    /// Returns whether the given replica is out of service according to its own broker: the replica is missing, is
+    /// being opened, is receiving a snapshot transfer, or has failed. The partition's leader may not have noticed yet.
     /// Returns `false` if the broker did not answer.
     pub(crate) fn is_away(&self, tp: TopicPartition, place: &ReplicaLocation) -> bool {
         let takes_part = |row: &ReplicaReport| !matches!(row.role.as_str(), OPENING | PULLING | FAILED);

@@ -36,8 +36,8 @@ use crate::partitions::open::OpenPartition;
 
 /// Interval at which a coordinator checks for members that have stopped sending heartbeats.
 const TICK: Duration = Duration::from_millis(200);
-/// If a liveness check is late by more than this, the driver assumes that the process was suspended and missed
-/// heartbeats.
+/// If the periodic check of group members' heartbeats runs late by more than this, the coordinator assumes that its own
+/// process was suspended and missed heartbeats. It then restarts all session timeouts.
 const STOOD_STILL: Duration = Duration::from_secs(2);
 /// Interval between removals of expired offsets. If `group.offsets_retention` is shorter, that setting is used as the
 /// interval.
@@ -110,7 +110,8 @@ pub(crate) async fn run(node: Arc<Node>) {
     }
 }
 
-/// Group coordinator for one partition of `__consumer_offsets`, during one leadership.
+/// Background task of the group coordinator for one partition of `__consumer_offsets`. It lasts for one term of this
+/// broker's leadership of that partition.
 struct Driver {
     node: Arc<Node>,
     led: Arc<LedGroups>,
@@ -122,7 +123,7 @@ struct Driver {
     unread: UnreadTopics,
     /// Deleted topics for which groups may still have committed offsets.
     deleted_topics: HashSet<TopicId>,
-    /// Offset in the group log up to which changes of groups were handled.
+    /// Offset in this partition of `__consumer_offsets` up to which changes of consumer groups were handled.
     seen: Offset,
     /// Offset in the metadata log up to which changes of topics were handled.
     topics_seen: Offset,

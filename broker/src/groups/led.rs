@@ -20,7 +20,7 @@ use crate::partitions::open::OpenPartition;
 #[derive(Debug)]
 pub(crate) struct LedGroups {
     pub(crate) partition: Arc<OpenPartition>,
-    /// Raft term in which this broker leads the partition.
+    /// Raft term in which this broker leads the groups' partition of `__consumer_offsets`.
     pub(super) term: Term,
     pub(crate) view: Published<GroupTable>,
     pub(super) members: LiveMembers,
@@ -33,7 +33,7 @@ impl LedGroups {
     /// Starts a new session for a group member, and ends the member's previous session.
     ///
     /// # Errors
-    /// `NOT_COORDINATOR` if this broker no longer leads the partition.
+    /// `NOT_COORDINATOR` if this broker no longer leads the group's partition of `__consumer_offsets`.
     pub(crate) fn begin_session(&self, group: &Arc<str>, member: &Arc<str>) -> Result<Arc<MemberSession>, Error> {
         self.members.begin_session(group, member)
     }
@@ -45,8 +45,9 @@ impl LedGroups {
         }
     }
 
-    /// Calls `change` with the `Polled` state of a member that uses `ConsumerGroupHeartbeat`. That state tracks which
-    /// partitions the coordinator has sent to the member, and which ones the member has reported.
+    /// Calls the closure `change` with the in-memory state of a group member that uses Kafka's
+    /// `ConsumerGroupHeartbeat`. That state tracks which partitions the coordinator has sent to the member, and which
+    /// ones the member has reported.
     pub(super) fn polled<R>(&self, group: &Arc<str>, member: &Arc<str>, change: impl FnOnce(&mut Polled) -> R) -> R {
         match self.members.lock().get_mut(&(Arc::clone(group), Arc::clone(member))) {
             Some(live) => change(&mut live.polled),
@@ -91,7 +92,8 @@ impl LedGroups {
 /// The consumer groups that this broker coordinates, by partition of `__consumer_offsets`.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct GroupCoordinators {
-    /// Partitions that this broker leads. Only the group coordinator's driver changes the map.
+    /// Consumer groups of each `__consumer_offsets` partition that this broker leads. Only the group coordinator's
+    /// background task changes the map.
     pub(super) led: Arc<RwLock<HashMap<TopicPartition, Arc<LedGroups>>>>,
     /// Lag of the groups, as last computed.
     pub(super) lag: Arc<ShownLag>,

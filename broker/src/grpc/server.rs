@@ -58,13 +58,13 @@ const SERVICES: [&str; 8] = [
     "flowstone.v1.Security",
 ];
 
-/// Keeps client calls from the gRPC services until the broker has joined its cluster. Earlier calls get a retriable
-/// error that explains why.
+/// Prevents client calls from reaching the gRPC services until the broker has joined its cluster. Until then, calls get
+/// a retriable error that explains why.
 #[derive(Debug)]
 pub(crate) struct Gate {
     routes: OnceLock<Routes>,
-    /// Serves only `RecoverPartition` while the broker has not joined its cluster. Without this, a cluster whose
-    /// metadata log lost its majority could not start.
+    /// Admin service for the time before the broker has joined its cluster. It serves only `RecoverPartition`, without
+    /// which a cluster whose metadata log lost its majority could not start.
     early: OnceLock<AdminServer<EarlyAdmin>>,
     session: Arc<ClusterSession>,
     readiness: Readiness,

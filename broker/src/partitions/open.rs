@@ -30,9 +30,9 @@ pub(crate) struct OpenPartition {
     /// Committed state of the replica's state machine.
     pub(crate) view: MachineView,
     pub(crate) added: AddedTransactions,
-    /// Replicas of the partition's Raft group, with their brokers. The reconciler updates them.
+    /// Replicas of the partition's Raft group, with their brokers. Updated when the cluster metadata changes.
     peers: RwLock<Peers>,
-    /// Settings of the topic. The reconciler replaces them when they change; readers clone them.
+    /// Settings of the topic. They are replaced when the cluster metadata changes them; readers clone the `Arc`.
     config: RwLock<Arc<TopicConfig>>,
 }
 
@@ -58,7 +58,7 @@ impl OpenPartition {
         }
     }
 
-    /// Sets `view`, through which the committed state of the replica's state machine is read.
+    /// Attaches a handle for reading the committed state of the replica's state machine.
     #[must_use]
     pub(crate) fn viewed(self, view: MachineView) -> Self {
         Self { view, ..self }

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use super::config::QueueLimits;
 use super::wire::{bytes_of, items_of};
 
-/// Capacity that an empty queue keeps. Memory beyond it is freed after a burst of messages.
+/// Number of messages for which an empty queue keeps memory allocated. Memory beyond that is freed after a burst.
 const MESSAGES_KEPT: usize = 256;
 
 /// Bounded queue of messages to one broker. Any thread adds messages, and the task that sends them removes them in the

@@ -16,7 +16,7 @@ const PEER_PATHS: &str = "/flowstone.peer.";
 /// Which calls a listener serves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Port {
-    /// All calls except those between brokers.
+    /// The client listener, which serves all calls except those between brokers.
     Client,
     /// Only calls between brokers.
     Peer,

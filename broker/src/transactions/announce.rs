@@ -24,7 +24,7 @@ const ENDING_MAX: Duration = Duration::from_secs(1);
 /// Why partitions could not be added to a transaction.
 #[derive(Debug)]
 pub(crate) enum NotAdded {
-    /// The error concerns the whole request.
+    /// The whole request was refused with this error, as opposed to individual partitions.
     Request(Error),
     /// Some partitions are invalid, so none was added. Holds each partition's error in request order, or `None` if it
     /// is valid.

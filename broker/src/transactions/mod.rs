@@ -3,8 +3,8 @@
 //!
 //! [`calls`] has the functions that producers and operators call. [`add_partitions`] adds a partition to a transaction
 //! before the first write to it. The [`driver`] aborts transactions that exceed their timeout. It uses [`markers`] to
-//! end transactions in all their partitions. Producers of version 1 add their partitions themselves, with
-//! [`announce`].
+//! end transactions in all their partitions. Producers that use transaction protocol version 1 (before KIP-890) add
+//! their partitions themselves, with [`announce`].
 
 pub(crate) mod add_partitions;
 mod additions;

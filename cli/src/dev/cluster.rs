@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 
 /// Number of ports of each broker: for clients, peers, admin HTTP and Kafka clients.
 const PORTS_EACH: usize = 4;
-/// Index of the port for Kafka clients among a broker's ports.
+/// Position of the Kafka listener's port in each broker's list of ports, counted from 0.
 const KAFKA: u16 = 3;
 /// Time between two checks of the brokers' processes.
 const LOOK_EVERY: Duration = Duration::from_millis(50);

@@ -41,7 +41,7 @@ pub(super) struct Greeting {
     began: Instant,
 }
 
-/// The whole greeting, as it is printed.
+/// Content of the startup message that `flowstone dev` prints once its brokers are ready.
 #[derive(Serialize)]
 struct Ready<'a> {
     /// The brokers' addresses, as a value for `--server`.

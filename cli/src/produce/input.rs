@@ -99,15 +99,15 @@ pub(super) struct ReadAhead {
     pub(super) chunks: mpsc::Receiver<Result<Chunk, String>>,
 }
 
-/// An independent reader of an already open file. It starts at the file's current position and never moves that
-/// position.
+/// An independent reader of an already open file. It starts at the open file's current position, but tracks its own
+/// position, so that the file's first reader is not affected.
 struct SecondReader {
     file: File,
     at: u64,
 }
 
 impl SecondReader {
-    /// Creates the reader. Returns `None` if the descriptor does not refer to a regular file.
+    /// Creates an independent reader of the open file `descriptor`. Returns `None` if that is not a regular file.
     fn of(descriptor: &impl AsFd) -> Option<Self> {
         let mut file = descriptor.as_fd().try_clone_to_owned().map(File::from).ok()?;
         let is_file = file.metadata().is_ok_and(|metadata| metadata.is_file());

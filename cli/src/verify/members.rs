@@ -17,7 +17,7 @@ use tokio::task::JoinSet;
 
 /// Number of members that run at the same time.
 const MEMBERS: usize = 3;
-/// Maximum lifetime of a member. Each member has a random lifetime.
+/// Maximum time that a consumer of `flowstone verify` stays in the consumer group. The actual time is random.
 const LIFE_MAX: Duration = Duration::from_secs(12);
 /// Time without heartbeats after which the group removes a member.
 const SESSION_TIMEOUT: Duration = Duration::from_secs(6);
@@ -25,10 +25,10 @@ const SESSION_TIMEOUT: Duration = Duration::from_secs(6);
 const COMMIT_EVERY: Duration = Duration::from_millis(200);
 /// Time between two requests for the committed offsets.
 const ASK_INTERVAL: Duration = Duration::from_millis(100);
-/// Pause of a member after an error.
+/// How long a consumer group member of `flowstone verify` pauses after an error.
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// The consumer group and the tasks that run its members.
+/// The consumer group that `flowstone verify` reads with, and the tasks that run the group's members.
 pub(super) struct Members {
     group: Arc<Group>,
     tasks: JoinSet<()>,
@@ -80,7 +80,8 @@ impl Members {
 }
 
 impl Group {
-    /// Creates a new consumer group whose positions are at the beginning of this run.
+    /// Creates a new consumer group, and commits for each partition the offset at which this `flowstone verify` run
+    /// began.
     pub(super) async fn begin(bench: &Arc<Workbench>, client: &Client) -> Outcome<Arc<Group>> {
         let name = format!("verify-{:016x}", bench.run.0);
         let positions: Vec<_> =
@@ -131,8 +132,8 @@ impl Group {
         Ok(committed)
     }
 
-    /// Waits at most `heal` for the group to commit past each partition's offset in `ends`. Returns the last known
-    /// committed offsets.
+    /// Waits until the consumer group has committed past each partition's offset in `ends`, or until the timeout `heal`
+    /// expires. Returns the last known committed offsets.
     pub(super) async fn wait(&self, heal: Duration, ends: &[(Log, i64)]) -> HashMap<i32, i64> {
         self.bench.progress.show(|| "waiting for the group to read everything".to_owned());
         let deadline = Instant::now() + heal;

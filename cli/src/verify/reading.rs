@@ -42,7 +42,7 @@ pub(super) struct Reading {
 }
 
 impl Reading {
-    /// Starts to read every partition at the offset that `from` returns.
+    /// Starts a consumer of all partitions. The closure `from` returns the start offset for each partition.
     pub(super) async fn begin(
         bench: &Arc<Workbench>,
         client: &Client,

@@ -36,7 +36,8 @@ const NO_PROFILE: &str = "not-on-this-machine";
 /// Text that ends every clap usage error, by which the test recognizes rejected arguments.
 const REFUSAL: &str = "For more information, try '--help'";
 
-/// Replaces a placeholder such as `ID` or `[--to ID]` by a valid value.
+/// Makes one word of a documented command runnable: strips the brackets around optional arguments, and replaces a
+/// placeholder such as `ID` by `1`. Returns `None` if nothing is left of the word.
 fn filled_in(word: &str) -> Option<String> {
     let word = word.trim_start_matches('[').trim_end_matches("...").trim_end_matches(']');
     let is_placeholder = !word.is_empty() && word.chars().all(|c| c.is_ascii_uppercase() || c == '_');

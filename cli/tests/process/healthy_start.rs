@@ -6,7 +6,7 @@ use rustix::process::Signal;
 
 /// Substrings of the warnings that the test ignores, because a slow machine can cause them.
 const OF_THE_MACHINE: [&str; 2] = ["was paused for a while", "a flush takes too long"];
-/// Maximum number of messages that one broker logs from its start to its end.
+/// Maximum number of log messages that a healthy broker may write between startup and shutdown.
 const LINES_MAX: usize = 6;
 
 fn warnings(messages: &str) -> Vec<&str> {

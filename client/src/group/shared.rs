@@ -26,7 +26,7 @@ use crate::offsets::LogPosition;
 /// An assignment change that the consumer must apply before it returns more records.
 #[derive(Debug)]
 pub(crate) enum Change {
-    /// Read this partition, starting at `place`.
+    /// Start reading a partition of `topic`. The field `place` has the start offset and its leader epoch.
     Begin { topic: Arc<crate::metadata::TopicInfo>, place: LogPosition },
     /// Stop reading this partition.
     End,
@@ -55,8 +55,8 @@ pub(crate) struct OwnedPartition {
     /// Offset most recently submitted for commit, used to skip redundant commits. It begins as the start offset, or as
     /// -1 if the start offset was looked up at the leader. A seek resets it to -1 to force the next commit.
     committed: i64,
-    /// Last committed offset that the coordinator confirmed. It begins as the start offset, or as -1 if the start
-    /// offset was looked up at the leader.
+    /// Last committed offset that the coordinator confirmed. Initially the offset at which reading starts, or -1 if the
+    /// group had no committed offset and the start was looked up at the partition's leader.
     acknowledged: i64,
     /// Position after the last record returned to the program.
     pub(crate) returned: LogPosition,
@@ -77,7 +77,7 @@ pub(crate) struct OwnedPartition {
 }
 
 impl OwnedPartition {
-    /// Creates the state of a partition whose reading starts at `place`.
+    /// Creates the state of a newly assigned partition. `place` is the log position at which reading starts.
     pub(crate) fn new(topic: Arc<str>, serial: u64, place: LogPosition, beginning: StartOrigin) -> Self {
         // A configured start gives the same position again after a restart. It is not committed, because it may be
         // after the end of the log.
@@ -115,7 +115,7 @@ pub(crate) enum Notice {
     Assigned(Vec<(String, i32)>),
     /// These partitions are being revoked from the member. They are released when the guard is dropped.
     Revoking(Guard, Vec<(String, i32)>),
-    /// These partitions may belong to another member now.
+    /// The member has lost these partitions, which may already belong to another member.
     Lost(Vec<(String, i32)>),
 }
 
@@ -123,7 +123,7 @@ pub(crate) enum Notice {
 #[derive(Debug)]
 pub(crate) struct Guard {
     shared: Arc<SharedMember>,
-    /// Revoked partitions, each with the number that identifies its assignment to this member.
+    /// Revoked partitions, each with a serial number that changes whenever the partition is assigned to this member.
     parts: Vec<(Part, u64)>,
 }
 
@@ -464,7 +464,8 @@ impl MemberState {
         self.delay.clone().filter(|_| !self.beginning.is_empty())
     }
 
-    /// Returns whether the partition is still waiting for this start-offset lookup, and was not revoked meanwhile.
+    /// Returns whether the given lookup of a partition's start offset is still needed. It is not if the partition was
+    /// revoked after the lookup began.
     pub(crate) fn is_beginning(&self, (part, _, serial): &StartLookup) -> bool {
         self.beginning.get(part) == Some(serial)
     }
@@ -506,7 +507,8 @@ impl MemberState {
         Some(held)
     }
 
-    /// Returns and clears the error for lost partitions whose returned records were not committed.
+    /// Returns and clears the stored error, if any, that reports that this member lost a partition before committing
+    /// all records that the application had received from it.
     pub(crate) fn take_forfeited(&mut self) -> Option<Error> {
         self.forfeited.take()
     }
@@ -527,8 +529,8 @@ impl MemberState {
         }
     }
 
-    /// Commits the processed position of one partition, given in `of`, or of all partitions if `of` is `None`. Skips
-    /// unchanged positions, and does nothing if automatic commits are off.
+    /// Commits the offsets up to which the application has processed records. `of` selects one partition, or all if it
+    /// is `None`. Skips unchanged offsets, and does nothing if automatic commits are off.
     pub(crate) fn commit_processed(&mut self, of: Option<&Part>) {
         if !self.auto_commit {
             return;
@@ -712,8 +714,8 @@ impl MemberState {
         Some(serial)
     }
 
-    /// Resets the position up to which the partition's records count as returned to the application. `offset` is the
-    /// start of a batch whose records are about to be returned one by one.
+    /// Marks the partition's records from `offset` on as not yet returned to the application. `offset` is the start of
+    /// a batch whose records are about to be returned one by one.
     pub(crate) fn hold_at(&mut self, part: &Part, offset: i64) {
         self.processing.take_if(|known| known == part);
         if let Some(held) = self.held.get_mut(part) {
@@ -722,8 +724,8 @@ impl MemberState {
         }
     }
 
-    /// Advances the processed position past control or aborted records. Does nothing while the program is still
-    /// processing earlier records of the partition.
+    /// Marks control records or aborted records as processed, although the application never receives them. Does
+    /// nothing while the application is still processing earlier records of the partition.
     pub(crate) fn passed_over(&mut self, part: &Part, place: LogPosition) {
         if self.processing.as_ref() == Some(part) || self.changes.contains_key(part) {
             return;
@@ -869,7 +871,7 @@ mod tests {
             self.shared.state().finish_processing(self.now);
         }
 
-        /// Commits these positions as the program does with an explicit commit.
+        /// Commits these (partition, offset) pairs, simulating an explicit commit by the application.
         fn commit_at(&self, offsets: &[(i32, i64)]) -> oneshot::Receiver<Result<()>> {
             let (reply, answered) = oneshot::channel();
             let offsets = offsets.iter().map(|&(partition, offset)| (part(partition), place(offset))).collect();
@@ -883,7 +885,8 @@ mod tests {
             answered
         }
 
-        /// Returns the commits and reports of owned partitions that the member has sent, in their order.
+        /// Removes and returns the member's outgoing requests, in order: offset commits, and heartbeats that list the
+        /// partitions it owns.
         fn said(&self) -> Vec<Said> {
             let requests = std::mem::take(&mut self.shared.state().outgoing);
             let said = |request: pb::SessionRequest| match request.request {

@@ -57,8 +57,8 @@ struct LinkState {
     last_request: u64,
     /// Maps the id of each unanswered produce request to its partition's queue.
     pending: HashMap<u64, Arc<PartitionQueue>>,
-    /// Highest request id that had been sent when stalled requests were last checked for. A pending request with this
-    /// id or a lower one has been unanswered for a whole check interval.
+    /// Id of the newest produce request at the time of the last periodic check for stalled requests. A pending request
+    /// with this id or a lower one has been unanswered for a whole check interval.
     looked_at: u64,
     /// Time until which a quota explains missing answers; `None` if the broker has not throttled this stream.
     throttled_until: Option<Instant>,

@@ -24,7 +24,7 @@ impl Proxy {
         Self::behind(TcpListener::bind("127.0.0.1:0").await.unwrap(), target)
     }
 
-    /// Starts a proxy that accepts connections on this listener.
+    /// Starts a proxy that accepts connections on `listener` and forwards them to `target`.
     pub fn behind(listener: TcpListener, target: SocketAddr) -> Self {
         let address = listener.local_addr().unwrap();
         let (cut, silent) = (watch::Sender::new(0), watch::Sender::new(false));

@@ -10,7 +10,8 @@ mod measured;
 
 use measured::{Groups, PARTITIONS, Sharing, Transactions};
 
-/// Number of groups, or of transactional ids, in one coordinator. Each measured command uses the next one.
+/// Number of consumer groups, or of transactional ids, in the benchmarked coordinator. The measured commands cycle
+/// through them.
 const TABLE: usize = 1_000;
 
 fn steps(c: &mut Criterion) {

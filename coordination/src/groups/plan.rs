@@ -15,7 +15,7 @@ use super::state::{Group, Member};
 use crate::access::AccessRules;
 use crate::metadata::table::{MetadataTable, Topic};
 
-/// Copy of the parts of a group that determine its members' targets.
+/// Copy of the parts of a consumer group that are needed to compute its target assignment.
 #[derive(Clone, Debug)]
 pub struct AssignmentInput {
     pub name: Arc<str>,
@@ -108,7 +108,8 @@ impl AssignmentInput {
     }
 }
 
-/// Returns a topic as the input of an assignor, with the racks of its replicas if `has_racks` is set.
+/// Converts a topic's metadata into input for a partition assignor. Includes the racks of each partition's replicas if
+/// `has_racks` is set.
 pub fn wanted_topic(topic: &Topic, has_racks: bool, table: &MetadataTable) -> WantedTopic {
     let racks = |tp: TopicPartition| {
         let places = topic.partition(tp.partition).into_iter().flat_map(|entry| entry.replicas());

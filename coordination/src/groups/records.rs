@@ -48,7 +48,8 @@ fn record(key: Key, value: Option<Value>) -> GroupLogRecord {
     GroupLogRecord(GroupRecord { key: Some(GroupRecordKey { key: Some(key) }), value })
 }
 
-/// Returns the record of a group, without its members and offsets; `None` removes the group.
+/// Builds the `__consumer_offsets` record that stores a group, without its members and offsets. If `group` is `None`,
+/// builds a tombstone.
 pub(super) fn show_group(name: &str, group: Option<&Group>) -> GroupLogRecord {
     let value = group.map(|group| {
         Value::Group(GroupValue {
@@ -76,7 +77,7 @@ pub(super) fn parse_generation(value: GenerationValue) -> Generation {
     Generation { id, protocol_type, protocol, leader: leader.into() }
 }
 
-/// Returns the record of a member; `None` removes the member.
+/// Builds the `__consumer_offsets` record that stores a group member. If `member` is `None`, builds a tombstone.
 pub(super) fn show_member(group: &str, id: &str, member: Option<&Member>) -> GroupLogRecord {
     let key = MemberKey { group: group.to_owned(), member_id: id.to_owned() };
     let value = member.map(|member| {
@@ -139,13 +140,14 @@ pub(super) fn parse_member(value: MemberValue, at: Offset) -> Result<Member, Err
     })
 }
 
-/// Returns the record of a committed offset; `None` removes it.
+/// Builds the `__consumer_offsets` record that stores a committed offset. If `offset` is `None`, builds a tombstone.
 pub(super) fn show_offset(group: &str, tp: TopicPartition, offset: Option<&CommittedOffset>) -> GroupLogRecord {
     let key = OffsetKey { group: group.to_owned(), topic_id: show_topic(tp.topic), partition: tp.partition.get() };
     record(Key::Offset(key), offset.map(|offset| Value::Offset(offset_value(offset))))
 }
 
-/// Returns the record of a pending offset in a transaction; `None` removes it.
+/// Builds the `__consumer_offsets` record that stores an offset of a transaction that is still open. If `pending` is
+/// `None`, builds a tombstone.
 pub(super) fn show_pending(
     producer: ProducerId,
     group: &str,

@@ -46,8 +46,8 @@ impl UnreadTopics {
         }
     }
 
-    /// Removes the topics in `read` from the group's unread topics. If `is_complete` is set, also marks every other
-    /// topic with a committed offset as unread.
+    /// Updates the set of topics for which a group has committed offsets but which no member consumes. Removes the
+    /// topics in `read`, which members do consume. Adds the group's other topics only if `is_complete` is set.
     fn set(&mut self, name: &Arc<str>, group: &Group, read: &HashSet<TopicId>, is_complete: bool, now: Instant) {
         let committed: HashSet<TopicId> = group.offsets.keys().map(|tp| tp.topic).collect();
         let unread = self.0.entry(Arc::clone(name)).or_default();

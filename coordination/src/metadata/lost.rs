@@ -65,7 +65,8 @@ impl ReportedLoss {
 struct LossReport {
     told: ReportedLoss,
     by: BrokerId,
-    /// When the controller first evaluated this loss report, and the partition's leader epoch at that time.
+    /// When the controller first evaluated this report of a replica's data loss, and the partition's leader epoch at
+    /// that time.
     seen: Option<(Instant, LeaderEpoch)>,
 }
 
@@ -118,7 +119,7 @@ impl LostReplicas {
     }
 }
 
-/// Returns the leader epoch of the partition's last reported leader, or `LeaderEpoch::NONE`.
+/// Returns the partition's leader epoch according to the metadata, or `LeaderEpoch::NONE` if no leader is recorded.
 fn led_in(entry: &PartitionEntry) -> LeaderEpoch {
     entry.leader().map_or(LeaderEpoch::NONE, |leader| leader.epoch)
 }
@@ -220,7 +221,7 @@ mod tests {
 
     const PATIENCE: Duration = Duration::from_secs(6);
 
-    /// Reports of lost replicas in a test, and the current time.
+    /// Test fixture: the controller's list of replicas reported as lost, and the test's current time.
     struct Story {
         lost: LostReplicas,
         now: Instant,
@@ -231,7 +232,7 @@ mod tests {
             Self { lost: LostReplicas::default(), now: Instant::now() }
         }
 
-        /// Records a loss report as if the replica's broker had sent it.
+        /// Reports to the controller that `replica` has lost data, as if the replica's broker had sent the report.
         fn tell(&mut self, cluster: &Cluster, tp: TopicPartition, replica: ReplicaId, told: ReportedLoss) {
             let entry = cluster.table().partition(tp).expect("there");
             let by = entry.place(replica).expect("a member").broker;

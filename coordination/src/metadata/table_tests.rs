@@ -20,7 +20,7 @@ use super::table::{METADATA_TOPIC, MetadataTable, ReplicaLocation, Topic};
 use super::testing::{Cluster, registration, rules};
 use crate::coordinator::{Coordinator, Published, StateMachine};
 
-/// One replica of the metadata, with its log in memory.
+/// Test fixture: one replica of the cluster metadata's state machine, with its log in memory.
 struct Controller {
     machine: Coordinator<MetadataTable>,
     view: Published<MetadataTable>,
@@ -388,7 +388,8 @@ fn any_command(cluster: &Cluster, draws: &mut SeededRandom) -> MetadataCommand {
     }
 }
 
-/// Checks that the derived fields match the entries of the table.
+/// Recomputes the metadata table's derived data, such as replica counts per broker, from its partitions. Checks that
+/// the stored values match.
 fn check_counts(table: &MetadataTable, seed: u64) {
     let mut partitions = 0;
     let mut changing = Vec::new();

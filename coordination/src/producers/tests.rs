@@ -43,7 +43,7 @@ fn transactional() -> flowstone_protocol::Attributes {
     BatchHeader::parse(&batch.build()).expect("built here").attributes
 }
 
-/// Result of a refused batch.
+/// Returns the result that a test expects when a batch is refused with the error `code`.
 fn refused(code: ErrorCode) -> ReportedLoss {
     Err(Err(code))
 }

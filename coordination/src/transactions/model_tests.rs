@@ -85,7 +85,7 @@ struct Entry {
     header: BatchHeader,
     offset: i64,
     index: u64,
-    /// Bytes of a transaction marker; `None` if the entry is a value.
+    /// Bytes of a transaction marker; `None` if this log entry holds a producer's data instead.
     marker: Option<Bytes>,
     value: u64,
 }
@@ -188,7 +188,7 @@ struct Coordinator {
 struct Client {
     owner: Option<Owner>,
     sequences: HashMap<usize, i32>,
-    /// Request that was not answered yet. It is sent again after a while.
+    /// Request for which this simulated client awaits a response. The client resends it after a while.
     asked: Option<Message>,
     /// Values acknowledged in the open transaction.
     wrote: Vec<u64>,
@@ -221,7 +221,8 @@ struct Model {
     /// Whether each transaction was committed or aborted, according to the coordinator's committed log. Keyed by
     /// producer id and epoch.
     decisions: BTreeMap<(i64, i16), bool>,
-    /// Acknowledged writes of transactions whose commit was acknowledged.
+    /// Values that must not be lost: the producer got an acknowledgement for both the write and its transaction's
+    /// commit.
     promised: BTreeSet<u64>,
     answered: usize,
 }
@@ -366,7 +367,8 @@ impl Model {
         self.network.push(message);
     }
 
-    /// Returns whether the unanswered request of client `at` matches `is_it`. If so, marks the request as answered.
+    /// Returns whether the client with index `at` has an unanswered request that satisfies the predicate `is_it`. If
+    /// so, marks the request as answered.
     fn awaited(&mut self, at: usize, is_it: impl Fn(&Message) -> bool) -> bool {
         self.clients[at].asked.take_if(|asked| is_it(asked)).is_some()
     }

@@ -35,7 +35,7 @@ impl LoggedRecord for TransactionRecord {
     }
 }
 
-/// Returns the log value of a transaction.
+/// Converts a transaction's state into the value of a `__transaction_state` record.
 pub(super) fn to_value(transaction: &Transaction) -> TransactionValue {
     let mut partitions: Vec<TransactionPartitions> = Vec::new();
     for tp in &transaction.partitions {
@@ -63,7 +63,7 @@ pub(super) fn to_value(transaction: &Transaction) -> TransactionValue {
     }
 }
 
-/// Reads a transaction from its log value.
+/// Parses a transaction's state from the value of a `__transaction_state` record.
 ///
 /// # Errors
 /// `UNSUPPORTED` if the value is malformed, or from a newer release.

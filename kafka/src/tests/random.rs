@@ -9,7 +9,7 @@ use uuid::Uuid;
 use crate::ErrorCode;
 use crate::wire::Field;
 
-/// Creates random values for the fields of one version.
+/// Generates random field values for one version of a Kafka message.
 pub(crate) struct Source {
     rng: StdRng,
     version: i16,

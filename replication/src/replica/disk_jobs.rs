@@ -77,7 +77,8 @@ impl<M: Machine> Replica<M> {
         }
     }
 
-    /// Requests a write of the hard state through `fx`. Returns the sequence number of the write.
+    /// Adds a write of the Raft hard state to `fx`, the I/O actions that the caller will perform. Returns the sequence
+    /// number of the write.
     pub(super) fn put_hard_state(&mut self, state: HardState, fx: &mut Effects<M>) -> HardStateNumber {
         let number = self.hard_states.put(state);
         fx.hard_state = Some((number, state));

@@ -1,4 +1,4 @@
-//! Reads of log data that need the disk, which run on a thread pool.
+//! Runs those reads of log data that need disk I/O on a thread pool.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

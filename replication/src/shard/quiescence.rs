@@ -44,8 +44,8 @@ use crate::raft_adapter::{ELECTION_TICKS, HEARTBEAT_TICKS, QUIESCED_FOLLOWERS_MA
 use crate::state_machine::Machine;
 use crate::transport::GroupMessage;
 
-/// Number of idle ticks after which a Raft group switches from its own heartbeats to the shared group heartbeat. Groups
-/// with occasional writes would otherwise switch back and forth all the time.
+/// Number of idle ticks after which a Raft group stops sending its own heartbeats and shares one combined heartbeat
+/// with other idle groups. Without this delay, groups with occasional writes would switch back and forth all the time.
 const JOIN_AFTER_TICKS: u64 = 10;
 /// Maximum number of additions, and of removals, that one message can make to the set of idle Raft groups that share a
 /// heartbeat. Further additions wait for the next message. If there are more removals, the heartbeat session between
@@ -452,7 +452,7 @@ impl<M: Machine> Shard<M> {
         (heard.sum == beat.sum && heard.left.len() <= ROWS_MAX, heard.left.clone())
     }
 
-    /// Ends the session in which this shard receives group heartbeats from the remote shard `lane`.
+    /// Stops expecting combined heartbeats (each covers many idle Raft groups) from the remote shard `lane`.
     fn end_follower_session(&mut self, lane: Lane) {
         self.end(lane, false);
         self.resting.heard.remove(&lane);
@@ -480,7 +480,8 @@ impl<M: Machine> Shard<M> {
         }
     }
 
-    /// Stops using group heartbeats with remote shards that have been silent for too long.
+    /// Stops exchanging combined heartbeats (each covers many idle Raft groups) with remote shards that have been
+    /// silent for too long.
     pub(super) fn end_silent(&mut self) {
         let is_silent = |at: u64| self.ticks >= at + SILENCE_TICKS;
         let resting = &self.resting;
@@ -496,7 +497,8 @@ impl<M: Machine> Shard<M> {
         }
     }
 
-    /// Stops sending group heartbeats to `broker`, because messages to it may have been lost.
+    /// Stops sending combined heartbeats (each covers many idle Raft groups) to `broker`, because messages to it may
+    /// have been lost.
     pub(super) fn end_leader_sessions(&mut self, broker: BrokerId) {
         let lanes: Vec<_> = self.resting.told.keys().copied().filter(|lane| lane.broker == broker).collect();
         for lane in lanes {

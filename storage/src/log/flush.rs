@@ -58,7 +58,7 @@ impl FlushDone {
     }
 }
 
-/// Which entries and files of a log are flushed.
+/// Tracks which entries and files of a log are flushed, and whether a flush is running.
 #[derive(Debug)]
 pub(crate) struct Flushes {
     /// Index of the last entry that is known to be durable.

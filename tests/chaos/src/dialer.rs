@@ -1,5 +1,5 @@
-//! Determines which process has opened a local connection. All brokers connect to the same address of a proxy, so only
-//! the operating system knows which broker is at the other end.
+//! Determines which process has opened a local TCP connection. The test's proxy needs this because all brokers connect
+//! to the same proxy address, so only the operating system knows which broker is at the other end.
 
 use std::fs;
 use std::net::SocketAddr;

@@ -71,10 +71,10 @@ pub(crate) struct Assignment {
     pub(crate) is_whole: bool,
 }
 
-/// Returns the groups in this partition of `__consumer_offsets`.
+/// Returns the consumer groups stored in partition `tp` of `__consumer_offsets`.
 ///
 /// # Errors
-/// `LEADER_NOT_READY` if this broker has only begun to lead the partition.
+/// `LEADER_NOT_READY` if this broker has only begun to lead the partition and is still loading its groups.
 pub(super) fn led_groups(node: &Node, tp: TopicPartition) -> Result<Arc<LedGroups>, Error> {
     node.groups.get(tp).ok_or_else(|| {
         let what = "the group's coordinator on this broker is still loading; try again in a moment";

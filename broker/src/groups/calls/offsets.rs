@@ -77,7 +77,7 @@ pub(super) fn check_partition(node: &Node, caller: &Caller, tp: TopicPartition) 
     Err(Error::new(ErrorCode::UnknownPartition, what).with_topic(name).with_partition(tp.partition))
 }
 
-/// Adds the names of the topics to errors that came from the group coordinator.
+/// Adds the topic name to each per-partition error in `refused`, which came from the group coordinator.
 pub(super) fn with_topics(node: &Node, refused: Refused) -> impl Iterator<Item = (TopicPartition, Error)> {
     refused.into_iter().map(|(tp, error)| {
         let topic = node.table.with(|table| table.topic(tp.topic).map(|topic| topic.name.clone()));
@@ -89,7 +89,7 @@ pub(super) fn with_topics(node: &Node, refused: Refused) -> impl Iterator<Item =
     })
 }
 
-/// Request to commit offsets outside a member's session.
+/// Standalone request to commit a consumer group's offsets, as opposed to a commit on a group member's stream.
 #[derive(Clone, Debug)]
 pub(crate) struct OffsetCommit {
     pub(crate) group: String,
@@ -182,8 +182,8 @@ async fn prepared(
     Ok((partition, Commit { group, member, offsets, transaction: owner }, refused))
 }
 
-/// Handles the coordinator's reply to a commit of `count` offsets. Updates the metrics, and returns `refused` plus the
-/// partitions that the coordinator refused.
+/// Handles the group coordinator's reply to a commit of `count` offsets, and updates the metrics. Returns all
+/// partitions whose offsets were rejected: those already in `refused`, plus those that the coordinator rejected.
 fn finished(node: &Node, reply: GroupReply, count: usize, mut refused: Refused) -> Result<Refused, Error> {
     let GroupReply::Offsets(not_taken) = reply else { return Err(odd_answer()) };
     node.metrics.group_commits.inc_by((count - not_taken.len()) as u64);

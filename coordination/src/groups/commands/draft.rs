@@ -1,7 +1,8 @@
-//! `Draft`: working copy of a group, which a command changes before it returns records. Only changed members are
-//! copied, so a report of one member costs the same in a group of a thousand members.
+//! `Draft`: working copy of a consumer group. A coordinator command edits the draft, which then yields the log records
+//! for those edits. Only changed members are copied, so changing one member is cheap even in a group of a thousand.
 //!
-//! The changed group is never classic: these commands are refused while a classic group has members.
+//! Drafts are never used for groups with Kafka's classic protocol: the commands that use a draft are refused while such
+//! a group has members.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -15,7 +16,7 @@ use super::super::state::{Group, Member};
 use super::elected;
 
 /// Maximum total size of the metadata of a group's members, mainly topic names, in bytes. The limit exists because one
-/// change may rewrite the records of all members, and these must fit into one command.
+/// command may rewrite the log records of all members, and the size of a command's records is limited.
 const WORD_BYTES_MAX: usize = 8 << 20;
 
 pub(super) struct Draft<'a> {
@@ -26,12 +27,12 @@ pub(super) struct Draft<'a> {
     group: Group,
     /// Changed members by id; `None` for removed ones.
     members: BTreeMap<Arc<str>, Option<Member>>,
-    /// Partitions whose holder this command has changed, each with the new holder, if any. `targets` does the same for
-    /// the member that should own the partition.
+    /// Partitions whose current owner was changed in this draft, each with the new owner's member id, if any. The field
+    /// `targets` tracks the intended owners in the same way.
     holders: HashMap<TopicPartition, Option<Arc<str>>>,
     targets: HashMap<TopicPartition, Option<Arc<str>>>,
-    /// Partitions that may have lost their owner in this command. `give` passes each unowned one to the member that
-    /// should own it.
+    /// Partitions that may have lost their owner in this draft. The method `give` assigns each unowned one to the
+    /// member that should own it.
     loose: Vec<TopicPartition>,
     count: usize,
     /// Total size in bytes of all members' strings, such as client ids and topic names.
@@ -131,7 +132,7 @@ impl<'a> Draft<'a> {
         }
     }
 
-    /// Replaces a member; `None` removes it.
+    /// Sets the state of the group member `id` to `after`, or removes the member if `after` is `None`.
     pub(super) fn put(&mut self, id: &Arc<str>, after: Option<Member>) {
         let before = self.member(id).cloned();
         if let Some(before) = &before {

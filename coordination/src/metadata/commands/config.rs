@@ -76,7 +76,8 @@ pub(super) fn check_config(
     config.check(replicas, table.rules().batch_bytes_max)
 }
 
-/// Returns the requested settings, with each value converted by `canonical`. Refuses keys that are given twice.
+/// Collects the requested key-value settings, normalizing each value with the closure `canonical`. Fails if a key is
+/// given twice.
 pub(super) fn canonical(
     asked: &[(String, String)],
     canonical: impl Fn(&str, &str) -> Result<String, Error>,

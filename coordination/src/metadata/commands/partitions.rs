@@ -15,10 +15,11 @@ use super::{
     unknown_partition, unknown_topic,
 };
 
-/// Maximum number of leaders in one record. It keeps the record below 40 KiB.
+/// Maximum number of partition leader changes in one `LeadersChanged` metadata record. The limit keeps the record below
+/// 40 KiB.
 const LEADERS_PER_RECORD_MAX: usize = 1_000;
 
-/// Returns records that change the id of the broker's metadata replica.
+/// Returns the records that assign a new id to `broker`'s replica of the metadata log.
 fn with_metadata_replica(broker: &BrokerEntry, metadata_replica: ReplicaId) -> Vec<Kind> {
     let mut records = vec![show_broker(&BrokerEntry { metadata_replica, ..broker.clone() })];
     if broker.fenced {

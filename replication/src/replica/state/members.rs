@@ -57,7 +57,7 @@ impl Members {
         Ok(members)
     }
 
-    /// Adds a membership change that is committed but not applied.
+    /// Records a Raft membership change that is known to be committed, but that this replica has not applied yet.
     fn know(&mut self, index: RaftIndex, change: MembershipChange) {
         self.ahead = Some(Ahead { members: self.current().after(change), up_to: index });
     }

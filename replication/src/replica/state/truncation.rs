@@ -27,7 +27,7 @@ pub(crate) enum Truncation {
     Due { from: RaftIndex },
 }
 
-/// A `Ready` of the Raft crate whose entries replace flushed entries of the log.
+/// A pending log truncation. Holds the `raft` crate's `Ready`, whose entries will overwrite already flushed entries.
 #[derive(Debug)]
 pub(crate) struct WaitingTruncation {
     ready: Ready,
@@ -48,7 +48,8 @@ impl Truncation {
         matches!(self, Self::Waiting(_))
     }
 
-    /// Returns the `Ready` to process if the log may be truncated now.
+    /// Returns the `raft` crate's `Ready` that was held back for a log truncation, once the flushes that must precede
+    /// the truncation are done. Returns `None` otherwise.
     pub(crate) fn take_ready(&mut self, hard_states: &HardStates, is_flush_in_flight: bool) -> Option<Ready> {
         match std::mem::replace(self, Self::None) {
             Self::Waiting(waiting) if !is_flush_in_flight && hard_states.is_flushed(waiting.number) => {

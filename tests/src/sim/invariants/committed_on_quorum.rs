@@ -29,7 +29,7 @@ impl Flushed {
     }
 }
 
-/// Number of earlier voter sets that are remembered for each replica.
+/// Number of recent sets of Raft voters that this invariant check remembers for each replica.
 const VOTERS_KEPT: usize = 3;
 
 #[derive(Debug, Default)]
