@@ -29,9 +29,9 @@ impl Led {
         Self { by: told.map(|leader| leader.broker), epoch, is_heard: false }
     }
 
-    /// Returns the partition's leader according to the local replica or to the metadata, whichever is newer; usually
-    /// that is the replica. `role`, `epoch` and `leader` come from the replica on this broker, `me`. `told` comes from
-    /// the metadata.
+    /// Returns the partition's leader according to this broker's replica or to the cluster metadata, whichever is
+    /// newer. Usually the replica is newer. `me` is this broker's id. `role`, `epoch` and `leader` are the replica's
+    /// view, and `told` is the leader according to the metadata.
     fn seen(me: BrokerId, role: Role, epoch: LeaderEpoch, leader: Option<BrokerId>, told: Self) -> Self {
         match role {
             Role::Leader => Self { by: Some(me), epoch, is_heard: true },
@@ -45,8 +45,8 @@ impl Led {
         }
     }
 
-    /// Returns the broker that leads the partition. Returns `None` if that broker is dead according to `is_dead`,
-    /// unless this broker still receives messages from the leader.
+    /// Returns the partition's leader, or `None` if it is unknown or dead. A leader counts as dead if the closure
+    /// `is_dead` says so and this broker no longer receives messages from that leader.
     pub(crate) fn alive(self, is_dead: impl Fn(BrokerId) -> bool) -> Option<BrokerId> {
         self.by.filter(|leader| self.is_heard || !is_dead(*leader))
     }

@@ -230,10 +230,11 @@ async fn build(client: &Client, args: &ConsumeArgs, topics: &Topics) -> Outcome<
     Ok((reader, Ends::look_up(client, args, places).await?))
 }
 
-/// Validates `--from OFFSET` against the partitions in `places`. Returns the high watermarks of the partitions that end
-/// before `offset`. The outer `Result` is an error if the offset lookup fails. The inner one is an error if `offset` is
-/// beyond the end of every partition, or below the log start of any partition, because reading would then hang or end
-/// at once.
+/// Checks the offset given with `--from` against a list of partitions (`places`). Returns the high watermarks of the
+/// partitions that end before `offset`.
+///
+/// The outer `Result` is an error if the offset lookup fails. The inner one is an error if `offset` is beyond the end
+/// of every partition, or below the log start of any partition. Reading would then hang or end at once.
 async fn shorter_than(client: &Client, offset: i64, places: &[(String, i32)]) -> Outcome<Outcome<Vec<Position>>> {
     let queries: Vec<_> = places.iter().map(|(topic, number)| (topic.as_str(), *number, OffsetSpec::Start)).collect();
     let found = client.admin().list_offsets(&queries).await?;

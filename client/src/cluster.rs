@@ -128,7 +128,7 @@ impl Cluster {
         }
     }
 
-    /// Returns whether a broker has sent the cluster's metadata.
+    /// Returns whether this client has received the cluster's metadata from any broker yet.
     pub(crate) fn is_reached(&self) -> bool {
         self.watched.borrow().snapshot.as_ref().is_some_and(|snapshot| !snapshot.cluster_id.is_empty())
     }
@@ -274,9 +274,9 @@ impl Cluster {
         list
     }
 
-    /// Runs `attempt` against one broker after another, starting with `first`, until it succeeds, fails with a
-    /// non-retriable error or times out. Follows leader hints in errors. Sets `retried` if a failed attempt may have
-    /// taken effect.
+    /// Sends a request to one broker after another, starting with `first`, until it succeeds, fails with a
+    /// non-retriable error or times out. The closure `attempt` sends the request to one address. If an error names the
+    /// leader, that broker is tried next. Sets `retried` if a failed attempt may have taken effect.
     async fn call<T, F: Future<Output = Answered<T>>>(
         &self,
         first: Option<&ServerAddress>,

@@ -1,4 +1,4 @@
-//! Error codes and kinds: the protocol's codes as types of this crate.
+//! The client's own types for the protocol's error codes, and for error kinds, which say how to handle an error.
 
 use std::fmt;
 

@@ -53,8 +53,8 @@ pub(crate) const CREDIT_BYTES_MAX: usize = WINDOW_BYTES as usize / 2;
 /// frames.
 const FRAME_BYTES: u32 = 1 << 20;
 
-/// Idle time after which the shared connection to a broker is pinged. Metadata comes over this connection, so a broker
-/// that hangs must be detected quickly.
+/// Idle time after which the client pings the connection that its metadata and admin requests to a broker share. The
+/// time is short because metadata updates stop if that broker hangs.
 const CONTROL_PING_AFTER: Duration = Duration::from_secs(2);
 const CONTROL_PONG_MAX: Duration = Duration::from_secs(3);
 

@@ -125,8 +125,8 @@ impl Coordinator {
         }
     }
 
-    /// Returns what the client is waiting for after a retriable error of the coordinator. The result is reported to the
-    /// application.
+    /// Translates a coordinator's retriable error into what the client is waiting for, such as the end of the previous
+    /// transaction. The application is told this reason.
     fn awaited(&self, error: &Error) -> WaitFor {
         let key = self.key.clone();
         match (self.kind, error.code()) {

@@ -87,7 +87,7 @@ impl Frame {
         self.first_error
     }
 
-    /// Returns the parts that are not sent yet.
+    /// Returns the byte buffers of this frame that are not sent yet.
     pub fn into_parts(self) -> VecDeque<Bytes> {
         self.parts
     }

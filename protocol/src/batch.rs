@@ -341,7 +341,7 @@ pub struct ValidationLimits {
 }
 
 impl ValidationLimits {
-    /// Default limit for timestamps in the future.
+    /// Default for how far a record's timestamp may be ahead of the current time.
     pub const TIMESTAMP_AHEAD: Duration = Duration::from_secs(60 * 60);
 
     /// Returns the default limits for a topic whose `max.message.bytes` is `max_bytes`. A batch may decompress to 64
@@ -507,7 +507,7 @@ pub enum BatchError {
         /// Name of the attribute.
         what: &'static str,
     },
-    /// Producer id, epoch and sequence are inconsistent.
+    /// The batch has a producer id other than -1, but its producer id, producer epoch or base sequence is negative.
     #[error("record batch has producer id {id}, epoch {epoch}, sequence {sequence}: set all three, or none (-1)")]
     Producer {
         /// Producer id in the header.

@@ -40,7 +40,7 @@ const ELECTION_TICKS_MORE: usize = 1;
 const ELECTION_TICKS_APART: usize = 2;
 /// Upper limit for the Raft crate's election timeout. It is above every timeout that the adapter sets.
 const ELECTION_TICKS_MAX: usize = ELECTION_TICKS + ELECTION_TICKS_MORE + (ELECTION_TICKS + 1) * ELECTION_TICKS_APART;
-/// Ticks between two snapshot offers to the same follower.
+/// Ticks after which a leader again tells a lagging follower to copy a snapshot.
 const SNAPSHOT_RETRY_TICKS: u64 = 10;
 /// Ticks without a message after which a member no longer counts as active.
 const ACTIVE_TICKS: u64 = 2 * ELECTION_TICKS as u64;
@@ -95,7 +95,8 @@ pub(crate) struct RaftAdapter {
 /// Maximum number of followers that a Raft group may have and still be quiesced, which means treated as idle.
 pub(crate) const QUIESCED_FOLLOWERS_MAX: usize = 4;
 
-/// Summary of an idle replica's Raft state, with which the shard handles heartbeats without waking the replica.
+/// Summary of an idle replica's Raft state. The shard (the thread that runs the replica) uses the summary to handle
+/// heartbeats without calling the replica.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct QuiescedGroup {
     pub(crate) leads: bool,
@@ -107,7 +108,7 @@ pub(crate) struct QuiescedGroup {
     pub(crate) timeout: u64,
 }
 
-/// Result of handling a message to an idle Raft group on the fast path, without `Replica::step`.
+/// Result of the fast path that handles a message to an idle Raft group without running the full `Replica::step`.
 #[derive(Debug)]
 pub(crate) enum Quick {
     /// The fast path cannot handle the message: `Replica::step` must.
@@ -121,7 +122,7 @@ pub(crate) enum Quick {
 /// Result of handling clock ticks on the fast path, without `Replica::step`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Ticked {
-    /// The ticks are handled, and nothing else is due.
+    /// The clock ticks were handled, and they left no work for `Replica::step`.
     Done,
     /// The ticks caused work that needs a call of `Replica::step`.
     Step,
@@ -523,9 +524,10 @@ impl RaftAdapter {
         }
     }
 
-    /// Advances a leader's clock to tick `until`, after an idle period in which the shard exchanged heartbeats on the
-    /// leader's behalf. All followers are caught up. `heard` has the tick of each follower's last response. The oldest
-    /// tick in `heard` counts as the leader's last contact with a majority.
+    /// Advances a leader's clock to tick `until` after an idle period. During that period all followers were caught up,
+    /// and the shard (the thread that runs the replica) exchanged the heartbeats on the leader's behalf. `heard` has
+    /// the tick of each follower's last response. The oldest of these ticks counts as the leader's last contact with a
+    /// majority.
     pub(crate) fn rested(&mut self, until: u64, heard: &[(ReplicaId, u64)]) {
         self.pass(until.saturating_sub(self.ticks));
         let oldest = heard.iter().map(|&(_, at)| at).min().unwrap_or(self.ticks);
@@ -551,7 +553,8 @@ impl RaftAdapter {
         self.log_mut().shrink_memory();
     }
 
-    /// Returns the snapshot offers that the leader should resend to lagging followers, in case a message was lost.
+    /// Returns the messages that tell lagging followers to copy a snapshot. The leader repeats these messages
+    /// periodically, in case one was lost.
     fn offers(&mut self) -> Vec<PeerMessage> {
         if !self.is_leader() || self.ticks < self.offered_at + SNAPSHOT_RETRY_TICKS {
             return Vec::new();
@@ -674,7 +677,8 @@ impl RaftAdapter {
         self.best_successor_beyond(RaftIndex::new(0))
     }
 
-    /// Returns the most suitable new leader among the voters that have flushed entries above `index`.
+    /// Chooses a replica to transfer leadership to: the active voter with the longest log, among the other voters that
+    /// have flushed entries above `index`.
     pub(crate) fn best_successor_beyond(&self, index: RaftIndex) -> Option<ReplicaId> {
         let members = self.members();
         let fit = members.into_iter().filter(|member| !member.is_learner && member.replica.get() != self.id);

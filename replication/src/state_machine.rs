@@ -58,9 +58,9 @@ pub trait Machine: Debug + Send + 'static {
         high_watermark
     }
 
-    /// Returns the offset that follows the last deleted data record, that is, the last one below `log_start`. Only
-    /// control batches lay between that offset and `log_start`, so a reader at or beyond it has missed no records.
-    /// Returns `log_start` if the offset is unknown. Based on committed entries only.
+    /// Returns the offset after the last data record that was deleted, that is, the last one below `log_start`. A
+    /// reader positioned between the returned offset and `log_start` has missed no records, because that range held
+    /// only control batches. Returns `log_start` if the offset is unknown. Based on committed entries only.
     fn records_end(&self, log_start: Offset) -> Offset {
         log_start
     }
@@ -79,8 +79,8 @@ pub trait Machine: Debug + Send + 'static {
         Vec::new()
     }
 
-    /// Leader only: handles an entry that was appended and is not committed yet. Called in log order, in the step that
-    /// proposes the entry.
+    /// Leader only: called for each entry when the leader proposes and appends it, before it is committed. The calls
+    /// come in log order.
     fn appended(&mut self, entry: &MachineEntry<'_>);
 
     /// Handles a committed entry. Called on all replicas, in log order. A machine that was opened from a checkpoint
@@ -141,7 +141,7 @@ pub struct Commanded<R> {
     pub reply: R,
 }
 
-/// One log entry as a machine receives it.
+/// One log entry, in the form in which it is passed to a state machine.
 #[derive(Debug, Clone, Copy)]
 pub struct MachineEntry<'a> {
     /// Raft index of the entry.
@@ -150,7 +150,7 @@ pub struct MachineEntry<'a> {
     pub term: Term,
     /// Offset of the entry's first record.
     pub base_offset: Offset,
-    /// Header of the batch, with its final base offset and leader epoch.
+    /// Header of the entry's record batch, with the base offset and leader epoch that the batch has in the log.
     pub header: &'a BatchHeader,
     /// Content of the entry.
     pub body: MachineBody<'a>,
@@ -159,7 +159,7 @@ pub struct MachineEntry<'a> {
 /// Content of a log entry as a machine receives it.
 #[derive(Debug, Clone, Copy)]
 pub enum MachineBody<'a> {
-    /// A record batch, for a machine that needs only the header.
+    /// A record batch whose records are left out, because the state machine needs only the batch's header.
     Header,
     /// A whole batch, which holds either data records or a transaction marker. Markers always arrive in this form, even
     /// for a state machine that otherwise needs only headers. The base offset and leader epoch inside the batch may not

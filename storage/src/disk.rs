@@ -188,8 +188,8 @@ struct OpenFiles {
     open_files_max: usize,
     /// Number of files that currently have an open descriptor.
     open: AtomicUsize,
-    /// Number of open files that triggers the next eviction. This is `open_files_max`, or more if the last eviction
-    /// could close only a few files.
+    /// Number of open files at which the least recently used ones are closed. This is the limit `open_files_max`, or
+    /// more if the last attempt could close only a few files.
     close_files_at: AtomicUsize,
     /// Logical clock for LRU eviction, incremented at each use of a file.
     clock: AtomicU64,

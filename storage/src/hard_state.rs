@@ -46,7 +46,8 @@ pub const HARD_STATE_FORMAT_VERSION: u32 = 1;
 const SECTOR_MAGIC: [u8; 4] = *b"FHS1";
 const CRC_AT: usize = 28;
 
-/// Minimum size of a new hard-state file: enough for 64 flushes.
+/// Minimum size of a new hard-state file in bytes. Each flush uses up at least one 4 KiB block, so this size lasts for
+/// 64 flushes.
 const FILE_BYTES_MIN: u64 = 256 << 10;
 /// A new hard-state file is preallocated to this many times the size of its initial entries.
 const FILE_GROWTH: u64 = 16;
@@ -108,7 +109,8 @@ pub struct HardStateFile {
     /// Number of sectors at the start of the hard-state file that must not be rewritten, because they are flushed or
     /// being flushed.
     closed: u64,
-    /// Entries of each sector written since the last flush began. These sectors may be rewritten to add entries.
+    /// Hard states written since the last flush began, with one list per sector of the file. These sectors may still be
+    /// rewritten to add more hard states.
     open: Vec<Vec<(ReplicaId, HardState)>>,
     /// For each replica with a hard state in the unflushed sectors (the field `open`): the sector that has the
     /// replica's newest state, and the state's position in that sector.

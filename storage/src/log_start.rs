@@ -14,14 +14,14 @@ use bytes::{BufMut, Bytes, BytesMut};
 use flowstone_protocol::control::log_start_of;
 use flowstone_protocol::{BatchError, Offset};
 
-/// Content of an entry that moves the log start: the new log start offset, and the offset at which the deleted records
-/// ended.
+/// Content of a log entry that advances the log start. It holds the new log start offset, and the offset after the last
+/// deleted record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LogStart {
     /// First offset that can be read from now on.
     pub offset: Offset,
-    /// Offset after the last record below `offset`. `None` if it is unknown, as in batches written under feature level
-    /// 1.
+    /// Offset after the last record that precedes the new log start. `None` if it is unknown, as in entries written
+    /// while the cluster was at feature level 1.
     pub records_end: Option<Offset>,
 }
 

@@ -502,8 +502,8 @@ impl Log {
         }
     }
 
-    /// Returns two record counts: the total of all segments before the segment `which`, and the count of `which`
-    /// itself. Control records are not counted.
+    /// Returns the number of records in all segments before the given segment, and the number of records in the given
+    /// segment. Control records are not counted.
     fn records_of(&self, which: Which) -> (u64, u64) {
         match which {
             Which::Active => (self.sealed_records(), self.active.records()),
@@ -610,12 +610,14 @@ impl Log {
         }
     }
 
-    /// Returns the index slot of a batch. Waits for the disk if necessary.
+    /// Returns the segment index's entry for the batch at position `number` in the given segment. Waits for the disk if
+    /// necessary.
     fn slot(&mut self, which: Which, number: usize) -> Result<Slot, StorageError> {
         Ok(self.with_slots(which, true, |slots, _| slots.slot(number))?)
     }
 
-    /// Returns all index slots of the newest sealed segment, which is about to become the active segment again.
+    /// Returns all entries of the newest sealed segment's index, one per batch. Called when that segment is about to
+    /// become the active segment again.
     pub(crate) fn all_slots_of_newest_sealed(&mut self) -> Result<Vec<Slot>, StorageError> {
         let Some(number) = self.sealed.len().checked_sub(1) else { return Ok(Vec::new()) };
         let batches = self.sealed[number].batches();

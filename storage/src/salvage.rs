@@ -69,7 +69,8 @@ impl KeptLog {
         self.open.as_mut()?.read(first, behind, bytes_max)
     }
 
-    /// Returns the next entry that may be readable after the unreadable entry `index`.
+    /// Returns the Raft index at which to continue reading a damaged log, given that the entry at `index` is
+    /// unreadable. Returns `None` if no later entry can be readable.
     pub fn resumes_after(&self, index: RaftIndex) -> Option<RaftIndex> {
         let (name, next) = self.segment_of(index).unwrap_or((*self.segments.first()?, None));
         if index < name.first_index {

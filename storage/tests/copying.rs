@@ -127,7 +127,8 @@ fn compacted_source(seed: u64, all: &mut Records) -> (SimDisk, Log, Random) {
     (sim, log, random)
 }
 
-/// Copies from `log` all offsets that the snapshot install still needs, in chunks. Calls `between` before each chunk.
+/// Copies the offset ranges that an incoming snapshot (`install`) still lacks from the source `log`, in chunks. Calls
+/// the closure `between` before each chunk.
 fn copy(log: &mut Log, install: &mut Install, mut between: impl FnMut(&mut Log, u64)) -> Result<(), StorageError> {
     let mut piece = 0;
     while let Some((from, to)) = install.wanted_offsets() {
@@ -271,7 +272,7 @@ fn wrong_or_damaged_offset_ranges_are_refused() {
     assert_eq!(install.wanted_offsets(), Some((range.next, to)));
 }
 
-/// How far the slower of two replicas has compacted its log.
+/// How much compaction has been done on the slower of the two replicas in a test.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Slow {
     Never,
@@ -438,7 +439,8 @@ fn segments(sim: &SimDisk, are_cleaned: bool) -> Vec<String> {
     names
 }
 
-/// Damages the first compacted segment. Returns the damage that scrubbing finds.
+/// Damages the log's first compacted segment. Returns the damaged range as the log's integrity check (scrub) reports
+/// it.
 fn rot(sim: &SimDisk, log: &Log) -> DamagedRange {
     damage_segment(sim, log, &segments(sim, true)[0])
 }
@@ -457,7 +459,8 @@ fn damage_segment(sim: &SimDisk, log: &Log, file: &str) -> DamagedRange {
     }
 }
 
-/// Feeds the repair `copy` with all offsets that it still needs, read from the log `source`.
+/// Runs the repair of a damaged log: reads every offset range that is still missing from the intact log `source`, and
+/// appends it to `copy`.
 fn give(source: &Log, copy: &mut OffsetCopy) -> Result<(), StorageError> {
     while let Some((from, to)) = copy.wanted() {
         assert!(source.is_compatible_with(copy.held(), from, to), "no old data is left");

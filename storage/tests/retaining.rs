@@ -294,7 +294,7 @@ fn transactional(log: &mut Log, producer: i64, count: usize) {
     append(log, EntryBody::Batch(builder.build()), NOW);
 }
 
-/// Returns the offset of the `n`th record from the end, among the records that a reader gets.
+/// Returns the offset of the `n`th record from the end of the log, not counting records of the `aborted` transactions.
 fn visible_from_end(log: &mut Log, n: u64, aborted: &[AbortedTransaction], batches_max: usize) -> i64 {
     let end = log.high_watermark();
     let search = log.find_visible_from_end(n, Offset::ZERO, end, aborted.to_vec(), batches_max).expect("begun");

@@ -15,7 +15,7 @@ pub(super) enum Cause {
     Unanswering(BrokerId),
     /// Replicas on the broker have failed.
     Failed(BrokerId),
-    /// The partition has no leader, although its brokers run.
+    /// A partition has no leader, although the brokers with its replicas are running.
     NoLeader,
     /// The broker was decommissioned, but a partition still has a replica there according to the metadata.
     Decommissioned(BrokerId),
@@ -109,8 +109,8 @@ impl Causes {
         self.found.entry(cause).or_default();
     }
 
-    /// Adds one leaderless or under-replicated partition to the count of each cause in `causes`. Each cause comes with
-    /// a detail text for the operator.
+    /// Counts one leaderless or under-replicated partition as affected by each of `causes`. Each element pairs a cause
+    /// with a detail text for the operator.
     pub(super) fn concern(&mut self, causes: impl IntoIterator<Item = (Cause, String)>, is_leaderless: bool) {
         // A map, because one cause may affect two replicas of the partition and must be counted only once.
         let mut causes: BTreeMap<Cause, String> = causes.into_iter().collect();
@@ -125,7 +125,8 @@ impl Causes {
         }
     }
 
-    /// Converts the causes to messages for clients. `controller` is the broker that reports them.
+    /// Converts the collected causes of bad cluster health to protobuf messages for clients. `controller` is the id of
+    /// the controller, which reports them.
     pub(super) fn told(self, controller: BrokerId) -> Vec<pb::HealthCause> {
         let told = self.found.into_iter().map(|(cause, (partitions, detail))| {
             let (what, remedy) = cause.explained(&detail, controller);

@@ -30,14 +30,15 @@ pub(crate) struct NewTopic {
 /// Partitions and replicas of a new topic.
 #[derive(Debug)]
 pub(crate) enum Layout {
-    /// The controller assigns the replicas to brokers. A count of 0 selects the default.
+    /// The client gives only the number of partitions and the replication factor (0 selects the default). The
+    /// controller assigns the replicas to brokers.
     Counted { partitions: i32, replicas: i32 },
     /// The client assigns the replicas: one list of brokers for each partition.
     Assigned(Vec<AssignedBrokers>),
 }
 
 /// Creates a topic, and returns the controller's description of it. Unlike [`super::topics::create`], accepts names
-/// like `__word` unless they are reserved: tools for Kafka use such names.
+/// that start with `__`, because Kafka tools use such names. The names of internal topics are still refused.
 pub(crate) async fn create_topic(node: &Node, caller: &Caller, topic: NewTopic) -> Result<pb::TopicDescription, Error> {
     well_named(&topic.name)?;
     caller.check_change(Operation::Create, Resource::Topic(&topic.name), &topic)?;

@@ -361,9 +361,9 @@ pub(crate) async fn recover_partition(
     recovery::handle_request(&node.control, caller, request).await
 }
 
-/// Returns a reason not to force-recover a partition from the replica `survivor` on broker `on`, or `None` if there is
-/// no reason. The recovery is refused if the replica is still receiving a snapshot transfer. It is also refused if the
-/// replica is a learner and another replica in `all` has more data.
+/// Returns why a partition must not be force-recovered from the replica `survivor`, or `None` if it may be. `on` is the
+/// id of that replica's broker, and `all` lists the partition's replicas. The recovery is refused if `survivor` is
+/// still receiving a snapshot, or if it is a learner and another replica has more data.
 fn better_than<'a>(
     survivor: &ReplicaReport,
     on: BrokerId,

@@ -186,8 +186,8 @@ forwarded! {
     TrimPartition(pb::TrimPartitionRequest) -> pb::TrimPartitionResponse, Harmful, "TrimPartition";
     /// Looks up offsets in partitions that the called broker leads.
     ListOffsets(pb::ListOffsetsRequest) -> pb::ListOffsetsResponse, Harmless, "ListOffsets";
-    /// Looks up offsets like [`ListOffsets`], but first waits until the end offset of a partition differs from the one
-    /// in the request.
+    /// Looks up offsets like [`ListOffsets`], but as a long poll. It first waits until a partition's end offset differs
+    /// from the end offset that the request gives for that partition.
     ListOffsetsOnceNew(pb::ListOffsetsRequest) -> pb::ListOffsetsResponse, Harmless, "ListOffsetsOnceNew";
     AlterPrincipals(pb::AlterPrincipalsRequest) -> (), Harmful, "AlterPrincipals";
     AlterAcls(pb::AlterAclsRequest) -> (), Harmless, "AlterAcls";

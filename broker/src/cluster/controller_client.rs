@@ -31,7 +31,8 @@ const ANSWER_MAX: Duration = Duration::from_secs(2);
 pub(crate) const FORWARD_MAX: Duration = Duration::from_secs(30);
 /// Maximum wait for the local metadata to catch up when a client names something unknown, such as a new topic.
 const LOOK_UP_MAX: Duration = Duration::from_secs(2);
-/// Interval at which a call looks for the controller again if the status of the metadata replica does not change.
+/// Interval at which a call retries finding the controller. It retries sooner if the status of this broker's replica of
+/// the metadata log changes.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 
 /// Request for a forced recovery of the metadata log: this broker's replica is reopened under a new id, as the only
@@ -58,7 +59,8 @@ pub(crate) struct ControllerClient {
     pub(crate) peers: PeerClient,
     /// Addresses of the other brokers, any of which may know the controller.
     pub(crate) book: PeerBook,
-    /// Channel for requesting a forced recovery, which makes this broker's metadata replica the only voter.
+    /// Channel for requesting a forced recovery of the metadata log after its majority is lost. The recovery makes this
+    /// broker's replica of that log the only voter.
     pub(crate) recover: mpsc::Sender<MetadataRecovery>,
     /// Lock that keeps two forced recoveries of the metadata log from running at the same time.
     pub(crate) recovering: tokio::sync::Mutex<()>,
@@ -199,8 +201,8 @@ impl ControllerClient {
         receiver.await.map_err(|_| shutting_down())?
     }
 
-    /// Returns the position up to which the metadata is committed, after a majority has confirmed that this broker
-    /// leads.
+    /// Returns the committed end offset of the metadata log, with the id of that log's last forced recovery. First
+    /// waits until a majority has confirmed that this broker is still the controller.
     ///
     /// # Errors
     /// This broker is not the controller.

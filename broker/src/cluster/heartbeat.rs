@@ -309,9 +309,9 @@ impl Heartbeats {
     }
 }
 
-/// Returns whether this broker must report the leadership `leads` (broker and leader epoch) to the controller. `known`
-/// is the partition's leader according to the local metadata. `reported` holds the last epoch that was reported, and
-/// when.
+/// Returns whether this broker must tell the controller that it leads a partition. `leads` holds this broker's id and
+/// its leader epoch. `known` is the partition's leader according to the local metadata. `reported` holds the leader
+/// epoch that this broker reported last, and the time of that report.
 fn must_report(leads: Leader, known: Option<Leader>, reported: Option<(LeaderEpoch, Instant)>, now: Instant) -> bool {
     match reported {
         Some((epoch, at)) if epoch == leads.epoch => {
@@ -380,8 +380,8 @@ async fn send_direct_or_relayed(
     Err(why)
 }
 
-/// Returns a heartbeat entry that asks the controller to replace this replica, if it may have lost acknowledged data.
-/// Such a replica must not vote again. Returns `None` for any other replica.
+/// Returns a request, sent in this broker's next heartbeat, that the controller replace the local replica of
+/// `partition`. Returns `None` unless the replica may have lost acknowledged data. Such a replica must not vote again.
 pub(crate) fn lost(partition: &OpenPartition) -> Option<LostReplica> {
     let Health::Lost { message, lost_memory, last_term, last_index } = partition.replica.status().health else {
         return None;

@@ -25,8 +25,8 @@ pub(crate) struct ClusterIdentity {
     /// Brokers that were registered when the file was written. A starting broker uses their addresses until it can read
     /// the metadata, because the initial voters in the bootstrap record may have been replaced.
     pub(crate) brokers: Vec<MetadataMember>,
-    /// Id of the last forced recovery of the metadata log that this broker has dealt with, by comparing its replica
-    /// folders with the recovered metadata.
+    /// Id of the last forced recovery of the metadata log after which this broker has compared its replica directories
+    /// with the recovered metadata.
     pub(crate) settled_recovery: i64,
 }
 

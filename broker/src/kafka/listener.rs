@@ -86,8 +86,9 @@ async fn all_know(server: &Server) {
     while (level() < feature_level::KAFKA_CLIENTS || !is_registered()) && changes.changed().await.is_ok() {}
 }
 
-/// Serves Kafka clients until `drain` becomes true, then waits for their connections to end. Setting `cut` closes them
-/// immediately. Accepts no connection until all brokers run a release that supports Kafka clients.
+/// Serves Kafka clients until `drain` becomes true, then waits for their connections to end. When `cut` becomes true,
+/// the connections are closed immediately. Accepts no connection until all brokers run a release that supports Kafka
+/// clients.
 pub(crate) async fn serve(
     server: Arc<Server>,
     listener: TcpListener,

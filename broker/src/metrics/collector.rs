@@ -53,13 +53,13 @@ pub(crate) struct BrokerCollector {
     /// State shared with the task that changes Raft group members. It supplies the number of under-replicated
     /// partitions that this broker leads.
     pub(crate) exchange: Arc<MembershipExchange>,
-    /// Total buffer space of all shards, in bytes.
+    /// Maximum total size of the produced batches that this broker buffers until they are acknowledged, in bytes.
     pub(crate) in_flight_bytes_max: usize,
     pub(crate) replicas: LocalReplicas,
     pub(crate) table: Published<MetadataTable>,
     pub(crate) disk_space: DiskSpace,
-    /// Directory to which replicas are moved if they are missing from the metadata after a recovery of the metadata
-    /// log.
+    /// Directory that holds set-aside replicas. The broker moves a replica's files there if a forced recovery of the
+    /// metadata log has left the cluster metadata without that replica.
     pub(crate) set_aside: PathBuf,
     /// Maximum number of partitions that `/metrics` reports individually.
     pub(crate) partitions_max: usize,

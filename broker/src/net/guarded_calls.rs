@@ -61,7 +61,7 @@ where
 #[derive(Debug)]
 pub(crate) struct CountedBody {
     inner: Body,
-    /// Encoding of the error details in the trailers.
+    /// Format in which the gRPC error details are written to this response's trailers.
     details: StatusDetails,
     // Marks the call as open until the body is dropped.
     _guard: Option<CallGuard>,

@@ -11,15 +11,15 @@ use tonic::Status;
 
 /// Start of the user agent of Flowstone's client crate.
 const CLIENT_USER_AGENT: &[u8] = b"flowstone-client/";
-/// Start of the path of every call between brokers.
+/// Prefix of the HTTP path of every gRPC call between brokers.
 const PEER_PATHS: &str = "/flowstone.peer.";
 
 /// Encoding of the header `grpc-status-details-bin`, which contains the details of an error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum StatusDetails {
-    /// The details are a `google.rpc.Status`.
+    /// The error details are encoded as a `google.rpc.Status`, as gRPC libraries expect.
     Standard,
-    /// The details are a `flowstone.v1.ErrorDetail`.
+    /// The error details are encoded as a bare `flowstone.v1.ErrorDetail`, not wrapped in a `google.rpc.Status`.
     Bare,
 }
 

@@ -11,7 +11,7 @@ use tokio::sync::Notify;
 /// sent to the controller. The heartbeat task stores the controller's lists of brokers with full or slow disks.
 #[derive(Debug, Default)]
 pub(crate) struct MembershipExchange {
-    /// Number of Raft groups in which an assigned replica is missing or not in sync.
+    /// Number of partitions led by this broker in which an assigned replica is missing or not in sync.
     pub(super) under_replicated: AtomicUsize,
     /// Progress of each partition's replica move, waiting to be sent to the controller. The lock is never held across
     /// an `await`.
@@ -67,7 +67,8 @@ impl MembershipExchange {
         *self.slow.lock() = slow;
     }
 
-    /// Returns the brokers with a full or slow disk. They are not restored as preferred leaders.
+    /// Returns the brokers with a full or slow disk. Leadership is not moved back to such a broker, even if it is a
+    /// partition's preferred leader.
     pub(super) fn unfit(&self) -> HashSet<BrokerId> {
         &self.full() | &*self.slow.lock()
     }

@@ -1,4 +1,4 @@
-//! The peer listener: its limits, and the check of each caller before its call is answered.
+//! The gRPC server for calls from other brokers. It applies limits, and checks each caller's identity before answering.
 
 use std::convert::Infallible;
 use std::future::{Future, ready};
@@ -35,8 +35,8 @@ use crate::net::receiving::Receiving;
 const FRAME_BYTES: u32 = MESSAGE_BYTES_AIM as u32 + (64 << 10);
 /// HTTP/2 window of a stream: the number of bytes that another broker may send before this one has read them.
 const STREAM_WINDOW_BYTES: u32 = 8 << 20;
-/// Minimum for the limit on the size of a request from another broker. It applies even if the limit for clients is
-/// lower, because a heartbeat lists every lost replica of its broker: 20 000 of them take about 4 MB.
+/// Size up to which requests from other brokers are always accepted, even if the limit for clients is lower. A broker's
+/// heartbeat can be large because it lists every replica that has lost data: 20 000 of them take about 4 MB.
 const REQUEST_BYTES_MIN: usize = 16 << 20;
 /// HTTP/2 window of a connection, which all its streams and calls share.
 const CONNECTION_WINDOW_BYTES: u32 = 12 << 20;

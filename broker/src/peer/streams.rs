@@ -89,12 +89,14 @@ struct Session {
 /// The broker that opened a stream, after its identity was verified.
 struct Sender {
     identity: PeerIdentity,
-    /// Version of the address book when the sender's identity was last verified. A new version triggers another check.
+    /// Version that this broker's list of known brokers had when the sending broker's identity was last verified. When
+    /// the list changes, the identity is verified again.
     book_version: u64,
-    /// Incarnation (random process id) under which the sending broker was registered when its identity was last
-    /// checked.
+    /// Random id of the sending broker's process (its incarnation), as registered in the cluster metadata when the
+    /// sender's identity was last checked.
     registered: Option<u64>,
-    /// Completes when the same broker has opened a newer stream of this kind.
+    /// Completes when the sending broker opens a newer Raft stream of the same kind (votes or appends), which replaces
+    /// this stream.
     superseded: oneshot::Receiver<()>,
 }
 

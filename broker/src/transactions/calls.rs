@@ -31,7 +31,7 @@ const INIT_MAX: Duration = Duration::from_secs(10);
 /// limit.
 const LISTED_MAX: usize = 20_000;
 
-/// A transactional id, and the producer id and epoch with which its producer writes.
+/// Identifies a producer's open transaction: its transactional id, producer id and producer epoch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct OpenTransaction {
     pub(crate) id: Arc<str>,
@@ -155,7 +155,7 @@ pub(crate) async fn abort(node: &Node, caller: &Caller, id: &str) -> Result<(), 
 /// Conditions for the transactions that [`list`] returns.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Filter {
-    /// Stages of the transactions to return; `None` for all stages.
+    /// Transaction states to include in the listing; `None` includes all states.
     pub(crate) stages: Option<Vec<Stage>>,
     pub(crate) open_longer_than: Option<Duration>,
     /// Producer ids of the transactions to return; empty for all.

@@ -145,7 +145,7 @@ impl Member {
         }
     }
 
-    /// Commits offsets on the session's stream, and returns the codes of the errors.
+    /// Commits offsets over this group member's gRPC stream, and returns the error codes in the response.
     async fn commit(&mut self, offsets: Vec<pb::CommitOffset>) -> Vec<ErrorCode> {
         self.next += 1;
         let commit = pb::SessionCommit { request_id: self.next, member_epoch: self.epoch, offsets };

@@ -58,7 +58,7 @@ impl Raw {
         self.frame(HEADERS, END_HEADERS, stream, &block);
     }
 
-    /// Adds the frame with the call's only message, which is empty.
+    /// Queues the final `DATA` frame of the gRPC call on `stream`. The frame carries an empty request message.
     fn finish(&mut self, stream: u32) {
         self.frame(DATA, END_STREAM, stream, &[0; 5]);
     }

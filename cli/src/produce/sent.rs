@@ -43,7 +43,8 @@ pub(super) struct Sent {
     failures: Vec<Failed>,
     /// Number of records sent with a trailing `\r`, probably left over from Windows line endings.
     pub(super) carriage_returns: u64,
-    /// Number of lines that lost a trailing `\r` because Windows line endings were guessed from the first line.
+    /// Number of input lines from which a trailing `\r` was removed, because the first line suggested Windows line
+    /// endings.
     pub(super) carriage_returns_removed: u64,
     /// Whether a record failed with an error that would make all later records fail too.
     pub(super) has_fatal_error: bool,

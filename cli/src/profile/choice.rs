@@ -91,7 +91,8 @@ mod tests {
 
     const FILE: &str = "current = \"used\"\n[profiles.used]\nserver = \"used:1\"\ntimeout = \"2s\"\n[profiles.other]\nserver = \"other:1\"\n";
 
-    /// Returns the resulting server, timeout in seconds, and origin, for these values of `--server` and `--profile`.
+    /// Resolves the connection settings from the given `--server`, `--profile` and profiles file. Returns the server
+    /// address, the timeout in seconds, and where the address came from.
     fn settled(server: (&str, FlagSource), profile: (&str, FlagSource), file: &str) -> (String, u64, Origin) {
         let mut common = Common::new(server.0, Duration::from_secs(10), Format::Table);
         common.profile = (profile.1 != FlagSource::Unset).then(|| profile.0.to_owned());

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 
-/// Time limit of one attempt to write a record.
+/// Delivery timeout for the final record that `flowstone verify` writes to each partition, per attempt.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pause after a failed attempt to write or read.
 const PAUSE: Duration = Duration::from_millis(200);

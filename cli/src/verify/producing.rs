@@ -14,10 +14,10 @@ use tokio::task::JoinSet;
 
 /// Maximum number of records in flight for each producer and partition. It is enough for several batches.
 const UNDER_WAY_MAX: usize = 16;
-/// Delivery timeouts, assigned to the producers alternately. The short one makes some sends time out with an unknown
-/// outcome, which forces the producer to restart its sequence numbers.
+/// A long and a short delivery timeout; the producers use them alternately. The short timeout makes some sends end with
+/// an unknown outcome, which forces the producer to restart its sequence numbers.
 const PATIENCE: [Duration; 2] = [Duration::from_secs(30), Duration::from_secs(2)];
-/// Pause after the producer has refused a record.
+/// Time to wait before the next send after the client library's producer has refused to accept a record.
 const PAUSE: Duration = Duration::from_millis(50);
 
 /// Starts the producers. After `stop` is signalled, each one waits for its in-flight records and then exits.
@@ -111,10 +111,10 @@ impl Line {
         }
     }
 
-    /// Sends one value, waits for its acknowledgement, and returns its offset.
+    /// Sends one test record, waits for its acknowledgement, and returns its offset.
     ///
     /// # Errors
-    /// The reason why the value was not acknowledged.
+    /// The reason why the record was not acknowledged.
     pub(super) async fn probe(&self) -> flowstone_client::Result<i64> {
         let (value, ack) = self.send().await?;
         let told = ack.await;

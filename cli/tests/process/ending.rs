@@ -12,7 +12,7 @@ fn start() -> (TempDir, Daemon) {
     (folder, broker)
 }
 
-/// Writes these numbers as records to one partition, in order.
+/// Produces one record for each number in `values` to the given partition, in order.
 fn fill(broker: &Daemon, topic: &str, partition: &str, values: std::ops::Range<u32>) {
     let lines: String = values.map(|value| format!("{value}\n")).collect();
     broker.feed(&["produce", topic, "-p", partition], lines.as_bytes()).ok();

@@ -55,7 +55,8 @@ pub enum StopAt {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum OnOutOfRange {
-    /// Returns an `OFFSET_OUT_OF_RANGE` error that names the valid range. The partition then waits for a seek.
+    /// The consumer returns an `OFFSET_OUT_OF_RANGE` error that names the valid range. It reads no more from the
+    /// partition until the application seeks.
     #[default]
     Error,
     /// Continues at the first readable record of the partition.

@@ -60,9 +60,9 @@ impl Drop for LeaveWhenDropped {
     }
 }
 
-/// Time that exiting group members have spent waiting for unresponsive coordinators. Members that leave in direct
-/// succession share one timeout, so a dead cluster delays the program's exit only once. A member gets the full timeout
-/// again after a pause, or if the earlier members got a response.
+/// Time that this process has spent waiting for unresponsive coordinators while its members leave their consumer
+/// groups. Members that leave right after one another share one timeout, so a dead cluster delays the program's exit
+/// only once. The timeout starts afresh if some time passes between two members, or if a coordinator responded.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct LeaveWait {
     spent: Duration,

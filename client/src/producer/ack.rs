@@ -58,7 +58,7 @@ impl Delivery {
         Arc::new(Self { topic, partition, outcome, waiting, wanted, send_now })
     }
 
-    /// Creates the pending result for one half of this batch, after the batch was split.
+    /// Creates the pending delivery result for one of the two batches into which this batch was split.
     pub(crate) fn part(&self) -> Arc<Self> {
         let part = Self::new(self.topic.clone(), self.partition, self.send_now.clone());
         part.want();
@@ -69,8 +69,8 @@ impl Delivery {
         self.wanted.load(Ordering::Acquire)
     }
 
-    /// Records that the application awaits the batch's outcome, so that the batch no longer waits for more records.
-    /// Returns true on the first call.
+    /// Records that the application awaits the batch's outcome, so that the batch is sent without lingering. Returns
+    /// true only on the first call.
     pub(crate) fn want(&self) -> bool {
         !self.wanted.swap(true, Ordering::AcqRel)
     }
@@ -89,8 +89,8 @@ impl Delivery {
         }
     }
 
-    /// Returns the batch's outcome, or registers the waker if there is none yet. `place` remembers the caller's slot in
-    /// the waker list between polls.
+    /// Returns the batch's outcome. If there is no outcome yet, adds the task's waker to the batch's list of wakers.
+    /// The waker's index in that list is stored in `place`, so that the next poll can reuse it.
     fn poll_outcome(&self, place: &mut Option<usize>, context: &mut Context<'_>) -> Poll<&Outcome> {
         if let Some(outcome) = self.outcome.get() {
             return Poll::Ready(outcome);

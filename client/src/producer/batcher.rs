@@ -59,7 +59,7 @@ pub(crate) struct Identity {
 }
 
 impl Identity {
-    /// Creates an identity from the values that a broker sent.
+    /// Converts the producer id and epoch from a broker's response to an `Identity`.
     ///
     /// # Errors
     /// `INTERNAL` if the epoch is not a 16-bit number.

@@ -3,10 +3,10 @@
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::LevelFilter;
 
-/// Parses directives for log messages.
+/// Parses a log filter, such as `info` or `info,flowstone_broker=debug`.
 ///
 /// # Errors
-/// If the directives are malformed. The error text shows how to write them.
+/// If the filter is malformed. The error text shows how to write one.
 pub fn parse(level: &str) -> Result<EnvFilter, String> {
     // `EnvFilter` would take a misspelled level for the name of a module, and silence all other modules.
     let is_unknown = |word: &&str| !word.contains(['=', '[']) && word.parse::<LevelFilter>().is_err();

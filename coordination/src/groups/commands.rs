@@ -43,7 +43,8 @@ pub const METADATA_BYTES_MAX: usize = 4096;
 pub enum GroupCommand {
     /// Adds a member to a group, or resumes a membership.
     Join(Join),
-    /// Adds a member that polls for its assignment, see [`Member::given_at`]. Needs feature level 2.
+    /// Adds a member that gets its assignment in heartbeat responses instead of on a stream (see [`Member::given_at`]).
+    /// Requires the cluster to be at feature level 2 or higher.
     JoinPolling(Join),
     /// Reports the partitions that a member owns, or changes its subscription.
     Report(Report),
@@ -74,21 +75,23 @@ pub enum GroupCommand {
         /// Epoch of the producer's next transaction. Pending offsets with a lower epoch are committed or discarded.
         /// Offsets with a lower epoch that arrive later are refused.
         epoch: ProducerEpoch,
-        /// Number of the transaction to end. Set only under transaction protocol version 1, where the producer keeps
-        /// its epoch. Pending offsets of the producer's current `epoch` are then ended too, up to this transaction
-        /// number.
+        /// Number of the transaction to end. Set only under transaction protocol version 1, where consecutive
+        /// transactions share one producer epoch. Pending offsets with exactly the epoch `epoch` are then committed or
+        /// discarded too, if their transaction number is at most this one.
         number: Option<TransactionNumber>,
         commit: bool,
     },
-    /// Sets offsets of a group without members; `None` removes an offset.
+    /// Resets the committed offsets of a consumer group that has no members. A partition paired with `None` loses its
+    /// committed offset.
     Reset { group: Arc<str>, offsets: Vec<(TopicPartition, Option<NewOffset>)>, dry_run: bool },
-    /// Deletes a group without members.
+    /// Deletes a consumer group, provided that it has no members.
     Delete { group: Arc<str> },
     /// Removes the committed offsets of deleted topics.
     ForgetTopics(Vec<TopicId>),
-    /// Removes expired offsets, groups and records of ended transactions, writing at most about `records_max` records.
-    /// A group with members loses offsets only in the topics that `unread` lists for it. Only data that had expired at
-    /// `by`, the time of the caller's check, is removed, because the clock may have jumped forward since.
+    /// Removes expired offsets, expired groups, and expired records of ended transactions. Writes at most about
+    /// `records_max` records. A group with members loses only the offsets of topics that it has long stopped reading;
+    /// `unread` lists these topics. `by` is the time at which the caller checked for expiry. Only data that had expired
+    /// by then is removed, because the clock may have jumped forward since.
     Expire { records_max: usize, unread: Arc<ExpiredTopics>, by: Timestamp },
 }
 
@@ -140,7 +143,7 @@ pub struct Report {
 pub struct Install {
     pub group: Arc<str>,
     pub epoch: i32,
-    /// Sorted target of each member, by member id.
+    /// Each member's id, with the sorted list of partitions that the member should own.
     pub targets: Vec<(Arc<str>, Vec<TopicPartition>)>,
 }
 
@@ -149,7 +152,7 @@ pub struct Install {
 pub struct FinishedGeneration {
     pub group: Arc<str>,
     pub generation: Generation,
-    /// All members. They replace the group's stored members.
+    /// All members of the new generation. They replace the members that the group had before.
     pub members: Vec<(Arc<str>, Member)>,
 }
 
@@ -181,12 +184,12 @@ pub enum GroupReply {
     Joined {
         epoch: i32,
         session_timeout_ms: i32,
-        /// Member that the new one has replaced, because both have the same instance id.
+        /// Id of the static member that the joining member has replaced, because both have the same instance id.
         displaced: Option<Arc<str>>,
     },
     /// Partitions whose offsets were refused, each with the error. All other offsets were accepted.
     Offsets(Vec<(TopicPartition, Error)>),
-    /// Only a part of the change was made. Repeat the command for the next part.
+    /// The command was carried out only in part. The caller must submit the same command again to continue.
     More,
     /// Expired data was removed. If `more` is set, repeat the command to remove the rest.
     Expired { more: bool },
@@ -262,7 +265,8 @@ fn check_group_limit(table: &GroupTable) -> Result<(), Error> {
     Err(Error::new(ErrorCode::GroupFull, what))
 }
 
-/// Returns the error for a client that wants to join a group whose members assign the partitions themselves.
+/// Returns the error for a client that tries to join a classic Kafka group, whose members assign the partitions
+/// themselves, with another group protocol.
 pub fn is_classic(group: &str) -> Error {
     let what = format!(
         "the members of group `{group}` are Kafka clients that assign the partitions themselves; stop them first, or join \
@@ -322,8 +326,8 @@ fn begin(mut draft: Draft<'_>, wanted: Join, polls: bool) -> Result<Decided, Err
     Ok((draft.into_records(), reply))
 }
 
-/// Replaces a static member, whose member id is `place`, with a new member that has the same instance id. The new
-/// member inherits the partitions.
+/// Replaces a static group member with a joining member that has the same instance id. `place` is the member id of the
+/// replaced member. The joining member inherits the replaced member's partitions.
 fn take_over(mut draft: Draft<'_>, place: &Arc<str>, wanted: Join, polls: bool) -> Result<Decided, Error> {
     let Some(before) = draft.member(place).cloned() else { return begin(draft, wanted, polls) };
     draft.put(place, None);

@@ -62,7 +62,7 @@ impl MemberLiveness {
         }
     }
 
-    /// Returns whether the member has kept a partition for longer than `timeout`.
+    /// Returns whether the member still owns a partition that it was asked to give up more than `timeout` ago.
     fn keeps(&self, timeout: Duration, now: Instant) -> bool {
         self.revoking.values().any(|since| now.saturating_duration_since(*since) > timeout)
     }

@@ -36,7 +36,7 @@ struct World {
     topics: Vec<WantedTopic>,
     rules: Arc<AccessRules>,
     now: Timestamp,
-    /// Monotonic time. It advances together with `now`.
+    /// The test's monotonic clock. It advances together with the wall-clock time in the field `now`.
     clock: Instant,
     unread: UnreadTopics,
     /// Number of log records that the last command wrote.
@@ -121,7 +121,8 @@ impl World {
         self.run(GroupCommand::Leave { group: GROUP.into(), member: member.into(), keep_place: false }).expect("left");
     }
 
-    /// Computes the members' targets, as the broker does after a change of the group or the topics.
+    /// Computes which partitions each group member should own, as the broker does after the group or its topics have
+    /// changed.
     fn plan(&mut self) -> Option<Install> {
         let name: Arc<str> = GROUP.into();
         let group = self.table.group(GROUP)?;
@@ -242,7 +243,7 @@ impl World {
         assert_eq!(self.compacted().checkpoint(), self.table.checkpoint(), "so does that of a compacted log");
     }
 
-    /// Returns the state after replaying only the last record of each key.
+    /// Simulates log compaction: returns the group table that results from replaying only the last record of each key.
     fn compacted(&self) -> GroupTable {
         let keys: Vec<_> = self.log.iter().map(|record| record.to_log().0).collect();
         let last: HashMap<_, usize> = keys.iter().enumerate().map(|(at, key)| (key, at)).collect();
@@ -260,7 +261,8 @@ fn offset(at: i64) -> NewOffset {
     NewOffset { offset: Offset::new(at), leader_epoch: LeaderEpoch::new(1), metadata: String::new() }
 }
 
-/// Checks that no partition has two holders, and that derived fields match the members.
+/// Checks that no partition is owned by two members, and that the group's per-partition lookups agree with its members'
+/// state.
 fn check_one_owner(group: &Group) {
     let mut holders: HashMap<TopicPartition, &str> = HashMap::new();
     for (id, member) in &group.members {
@@ -745,7 +747,8 @@ struct Believer {
     epoch: i32,
     /// Partitions that the member processes now.
     owned: BTreeSet<TopicPartition>,
-    /// Assignment that was sent to the member and is not applied yet.
+    /// Member epoch and partitions that the coordinator has sent to this member, and that the member has not applied
+    /// yet.
     told: Option<(i32, BTreeSet<TopicPartition>)>,
     /// The member's report that is on its way to the coordinator: member epoch and owned partitions.
     said: Option<(i32, BTreeSet<TopicPartition>)>,

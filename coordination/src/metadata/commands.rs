@@ -28,7 +28,8 @@ pub use brokers::{feature_level_due, maybe_copy};
 pub use partitions::can_replace;
 pub use replica_count::{REPLICATION_FACTOR_DEFAULT, default_replicas};
 
-/// A requested change of the metadata. Random values are drawn by the caller or derived from the command's seed.
+/// A requested change of the cluster metadata. A command draws no random numbers itself: the caller passes either the
+/// random values or a seed for them.
 #[derive(Clone, Debug)]
 pub enum MetadataCommand {
     /// Bootstraps the cluster. Succeeds without a change if the cluster exists.
@@ -37,9 +38,11 @@ pub enum MetadataCommand {
     RaiseFeatureLevel,
     /// Registers a broker that started.
     RegisterBroker(Registration),
-    /// Fences a broker whose session has ended. Ignored if the broker has restarted since.
+    /// Fences a broker whose session with the controller has ended. Ignored if the broker has restarted, so that
+    /// `incarnation` is no longer the id of its process.
     FenceBroker { broker: BrokerId, incarnation: u64 },
-    /// Unfences a broker whose heartbeats have returned. Ignored if the broker has restarted since.
+    /// Unfences a broker that is sending heartbeats again. Ignored if the broker has restarted, so that `incarnation`
+    /// is no longer the id of its process.
     UnfenceBroker { broker: BrokerId, incarnation: u64 },
     /// Drains a broker: moves all its replicas to other brokers. With `undo`, stops the draining.
     /// [`upkeep`](super::upkeep) starts the moves, a few at a time; the reply lists the planned moves.
@@ -77,7 +80,7 @@ pub enum MetadataCommand {
     ReplaceReplica { tp: TopicPartition, replica: ReplicaId, seed: u64 },
     /// Reports the progress of a change of replicas, sent by the partition's leader. Outdated reports are ignored.
     MoveProgress(MoveProgress),
-    /// Reports partitions for which a replica on this broker has become leader. Outdated reports are ignored.
+    /// Reports the partitions whose leader is now on `broker`. Outdated reports are ignored.
     LeadersChanged { broker: BrokerId, leaders: Vec<Leadership> },
     /// Recovers a partition whose majority is lost for good: the log of one replica becomes the partition's log.
     RecoverPartition(RecoverPartition),
@@ -117,7 +120,7 @@ pub struct ReplaceBroker {
 /// Arguments of [`MetadataCommand::AlterClusterConfig`].
 #[derive(Clone, Debug)]
 pub struct AlterClusterConfig {
-    /// Keys and values as the user wrote them.
+    /// Cluster settings to set, as keys and values exactly as the user wrote them.
     pub set: Vec<(String, String)>,
     pub unset: Vec<String>,
     /// Authority of the sender. It matters only for `security.access`.
@@ -129,7 +132,7 @@ pub struct AlterClusterConfig {
 #[derive(Clone, Debug)]
 pub struct CreateTopic {
     pub name: String,
-    /// Number of partitions from the user, unchecked; 0 for the default.
+    /// Number of partitions that the client requested, not validated yet; 0 for the default.
     pub partitions: i32,
     /// Replication factor from the user, unchecked; 0 for the default.
     pub replication_factor: i32,
@@ -146,7 +149,7 @@ pub struct AlterTopic {
     pub name: String,
     pub set: Vec<(String, String)>,
     pub unset: Vec<String>,
-    /// New total number of partitions, unchecked; 0 for no change.
+    /// New total number of partitions as the client requested it, not validated yet; 0 for no change.
     pub partitions: i32,
     pub seed: u64,
     pub validate_only: bool,
@@ -156,7 +159,7 @@ pub struct AlterTopic {
 #[derive(Clone, Debug)]
 pub struct AddPartitions {
     pub name: String,
-    /// New total number of partitions, unchecked.
+    /// New total number of partitions as the client requested it, not validated yet.
     pub total: i32,
     /// Brokers of each new partition, the preferred leader first; `None` if the controller chooses them.
     pub assigned: Option<Vec<Vec<BrokerId>>>,
@@ -168,7 +171,7 @@ pub struct AddPartitions {
 #[derive(Clone, Debug)]
 pub struct MovePartition {
     pub topic: String,
-    /// Partition number from the user, unchecked.
+    /// Partition number that the client requested, not validated yet.
     pub partition: i32,
     /// Target brokers, the preferred leader first. A different number of brokers than before changes the number of
     /// replicas.
@@ -181,7 +184,7 @@ pub struct MovePartition {
 #[derive(Clone, Debug)]
 pub struct MoveProgress {
     pub tp: TopicPartition,
-    /// Whether all new replicas vote, so that the old ones may be removed.
+    /// Whether all replicas that the reassignment adds have become voters, so that the old replicas may be removed.
     pub may_remove: bool,
     /// Replicas that have left the Raft group for good.
     pub removed: Vec<ReplicaId>,
@@ -235,14 +238,15 @@ pub enum MetadataReply {
     Topic(Arc<Topic>),
     /// Id of the deleted topic.
     Deleted(TopicId),
-    /// Moves that were started or planned.
+    /// Partition reassignments that the command has started or planned.
     Moves {
         moves: Vec<PlannedMove>,
-        /// Whether partitions remain because one command can cover only a limited number. If so, a `ReplaceBroker`
-        /// command must be repeated.
+        /// Whether the command reached its limit on the number of partitions and left some unhandled. If so, a
+        /// `ReplaceBroker` command must be submitted again.
         more: bool,
     },
-    /// Replicas that the recovery discarded, including the survivor under its old id.
+    /// A partition that had lost its majority was recovered from one surviving replica. `given_up` lists the replicas
+    /// that were discarded. It includes the surviving replica's old id, since that replica continues under a new id.
     Recovered { given_up: Vec<ReplicaLocation> },
 }
 

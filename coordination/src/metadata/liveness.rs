@@ -65,8 +65,8 @@ impl Liveness {
         now.saturating_duration_since(heard) > self.session_timeout
     }
 
-    /// Returns commands that fence and unfence brokers. A broker that is shutting down is fenced at once, so that it
-    /// gets no more replicas.
+    /// Returns the commands that fence brokers whose heartbeats have stopped, and unfence brokers whose heartbeats have
+    /// resumed. A broker that is shutting down is fenced at once, so that no more replicas are assigned to it.
     pub fn due(&self, table: &MetadataTable, now: Instant) -> Vec<MetadataCommand> {
         let due = table.brokers().filter_map(|known| {
             let (broker, incarnation) = (known.id, known.incarnation);

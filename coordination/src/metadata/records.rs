@@ -138,8 +138,8 @@ impl MetadataTable {
     }
 }
 
-/// Returns the number that represents a control-batch format in metadata records. The oldest format is 0, because older
-/// releases leave the field unset.
+/// Returns the number under which metadata records store a topic's control-batch format (whether control batches take
+/// offsets). The oldest format is stored as 0, because older releases leave the field unset.
 pub(super) fn show_control_format(format: ControlFormat) -> i32 {
     match format {
         ControlFormat::WithOffset => 0,
@@ -201,7 +201,8 @@ pub(super) fn show_reassigned(tp: TopicPartition, assignment: &Assignment) -> Ki
     })
 }
 
-/// Encodes the record of a partition recovery. Omits the replica assignment, which is stored with the partition.
+/// Builds the metadata record for a forced recovery of a partition. Omits the replica assignment, which is stored with
+/// the partition.
 pub(super) fn show_recovery(recovery: &Recovery) -> PartitionRecovered {
     PartitionRecovered {
         topic_id: show_topic(recovery.tp.topic),

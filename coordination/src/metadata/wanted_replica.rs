@@ -20,8 +20,8 @@ pub struct WantedReplica {
 }
 
 impl WantedReplica {
-    /// Returns the replica of `tp` that belongs in `directory`, if any. If the directory is assigned both a leaving
-    /// replica and its replacement, returns the replacement.
+    /// Returns the replica of partition `tp` that is assigned to the data directory `directory`, if any. If both a
+    /// replica that is being removed and its replacement are assigned there, returns the replacement.
     pub fn in_directory(tp: TopicPartition, entry: &PartitionEntry, directory: DirectoryId) -> Option<Self> {
         let place = entry.places().find(|place| place.directory == directory)?;
         Some(Self::of(tp, entry, place.replica))

@@ -9,7 +9,7 @@ use flowstone_protocol::{Offset, ProducerId};
 pub(super) struct Aborted {
     pub(super) producer: ProducerId,
     pub(super) first: Offset,
-    /// Offset of the marker.
+    /// Offset of the transaction's abort marker.
     pub(super) last: Offset,
     /// Last stable offset right after this transaction's abort marker. Every transaction that is aborted later begins
     /// at or after this offset.

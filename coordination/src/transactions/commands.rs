@@ -16,7 +16,7 @@ pub const PARTITIONS_MAX: usize = 10_000;
 const GROUPS_MAX: usize = 1_000;
 /// Maximum length of a transactional id, in bytes.
 const ID_BYTES_MAX: usize = 249;
-/// Maximum size of one partition in a transaction's record, in bytes.
+/// Maximum number of bytes that one partition adds to the log record that stores a transaction's state.
 const PARTITION_BYTES: usize = 32;
 
 /// Command to the transaction coordinator. Decisions must be deterministic, so the caller draws a random producer id,
@@ -49,8 +49,8 @@ pub enum TransactionCommand {
     Abort { id: String, fresh: ProducerId },
     /// Completes a transaction, after every partition has its marker.
     Written { id: Arc<str>, decision: Decision },
-    /// Removes the given transactional ids if they are still unused and had expired at `by`, the time of the caller's
-    /// check. Using that time guards against a clock that has jumped forward since.
+    /// Removes the given transactional ids if they are still unused and have expired. Expiry is judged at `by`, the
+    /// time at which the caller selected the ids, because the clock may have jumped forward since.
     Forget { ids: Vec<Arc<str>>, by: Timestamp },
 }
 
@@ -65,8 +65,8 @@ pub struct Addition {
     pub kind: AdditionKind,
 }
 
-/// Who asks to add a partition or group to a transaction ([`Addition`]), and whether the request may change the
-/// transaction.
+/// Kind of a request to add a partition or consumer group to a transaction ([`Addition`]). The kind says whether the
+/// producer or a broker sends the request, and whether the request adds or only verifies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AdditionKind {
     /// A broker adds the partition or group on the first write (transaction protocol version 2). Begins a transaction
@@ -81,7 +81,8 @@ pub enum AdditionKind {
 }
 
 impl AdditionKind {
-    /// Returns the kind of addition that a broker requests before it writes for a producer of this version.
+    /// Returns what a broker asks the coordinator before it appends a transactional batch. Under transaction protocol
+    /// version 1, it only verifies that the partition is in the transaction. Under version 2, it adds the partition.
     pub const fn before_write(version: TransactionVersion) -> Self {
         match version {
             TransactionVersion::V1 => Self::VerifyOnly,
@@ -90,8 +91,9 @@ impl AdditionKind {
     }
 }
 
-/// Result of adding a partition or group to a transaction. On success, holds the open transaction's number under
-/// transaction protocol version 1, and `None` under version 2.
+/// Result of adding a partition or consumer group to a transaction. Under transaction protocol version 1 (KIP-890),
+/// success holds the number that tells the open transaction apart from the producer's other transactions. Under version
+/// 2, success holds `None`.
 pub type Added = Result<Option<TransactionNumber>, Error>;
 
 /// Reply to a [`TransactionCommand`].
@@ -280,9 +282,9 @@ fn next_of(transaction: &Transaction, fresh: ProducerId) -> (ProducerId, Produce
     }
 }
 
-/// Returns the state after the decision to commit or abort. A transaction without partitions needs no markers and
-/// completes at once. `cut` is the reason for a forced end. `fresh` is the producer id to switch to if the epochs are
-/// exhausted.
+/// Returns a transaction's state after the decision to commit or abort it. A transaction without partitions needs no
+/// markers and completes at once. `cut` says why the transaction was ended by force, if it was. `fresh` is the producer
+/// id to switch to if the current id has no epochs left.
 fn decided(transaction: &Transaction, commit: bool, cut: ForcedEnd, fresh: ProducerId) -> Transaction {
     decided_with(transaction, commit, cut, next_of(transaction, fresh))
 }
@@ -318,7 +320,7 @@ fn decided_with(
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum EpochAge {
     Current,
-    /// The producer id and epoch are those of the last ended transaction.
+    /// The request carries the producer id and epoch of the transaction that ended last, instead of the current ones.
     Ended,
     Older,
 }
@@ -368,8 +370,8 @@ fn timed_out(id: &str, transaction: &Transaction) -> Error {
     )
 }
 
-/// Adds partitions and consumer groups to transactions. Copies each transaction only once per command, however many
-/// additions it gets.
+/// Adds partitions and consumer groups to transactions. Each transaction's state is cloned only once, even if several
+/// elements of `additions` refer to that transaction.
 fn add(table: &TransactionTable, additions: Vec<Addition>, now: Timestamp) -> Decided {
     let mut changed: Vec<(Arc<str>, Transaction)> = Vec::new();
     let mut places: HashMap<Arc<str>, usize> = HashMap::new();
@@ -413,16 +415,17 @@ fn add(table: &TransactionTable, additions: Vec<Addition>, now: Timestamp) -> De
     (changed, TransactionReply::Added(results))
 }
 
-/// Returns the approximate size of the transaction's record, in bytes.
+/// Returns the approximate size in bytes of the log record that stores this transaction's state.
 fn bytes_of(transaction: &Transaction) -> usize {
     let groups: usize = transaction.groups.iter().map(|group| group.len() + 4).sum();
     ID_BYTES_MAX + transaction.partitions.len() * PARTITION_BYTES + groups
 }
 
-/// Returns whether the addition must be written to the log. `known` is the current state of its transactional id.
+/// Returns whether a request to add a partition or group changes the transaction, and so must be written to the
+/// coordinator's log. `known` is the transaction's current state.
 ///
 /// # Errors
-/// If the addition is refused.
+/// If the request is refused, for example because the producer was fenced.
 fn grows(known: &Transaction, addition: &Addition) -> Result<bool, Error> {
     let (id, from) = (&addition.id, (addition.producer, addition.epoch));
     match epoch_age(known, from) {

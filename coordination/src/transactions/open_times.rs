@@ -19,24 +19,24 @@ use flowstone_protocol::{Offset, Timestamp};
 
 use super::state::{Owner, Stage, Transaction, TransactionTable};
 
-/// A transaction that is open, or whose markers are being written.
+/// Timing of one unfinished transaction, which is either open or having its commit or abort markers written.
 #[derive(Clone, Copy, Debug)]
 struct Open {
     owner: Owner,
     first_seen: Instant,
     /// How long the transaction had already been open when this coordinator first saw it, according to the wall clock.
     before: Duration,
-    /// When to abort the transaction; `None` once it is decided.
+    /// Time at which the transaction times out and must be aborted; `None` once its commit or abort is decided.
     due: Option<Instant>,
 }
 
 /// Start times of the open transactions in one partition of `__transaction_state`. Valid for one leader epoch.
 #[derive(Debug)]
 pub struct OpenTimes {
-    /// Log offset up to which changes of the transaction table have been handled.
+    /// Offset in the coordinator's log up to which changes of transaction state are reflected in this struct.
     seen: Offset,
     open: HashMap<Arc<str>, Open>,
-    /// Undecided transactions, by the time when they are to be aborted.
+    /// Transactions that are neither committed nor aborted yet, ordered by the time at which they time out.
     due: BTreeSet<(Instant, Arc<str>)>,
 }
 
@@ -84,10 +84,12 @@ impl OpenTimes {
         Some(open.before + now.saturating_duration_since(open.first_seen))
     }
 
-    /// Returns when a transaction began, according to the current wall clock. This is the time in the log, unless the
-    /// clock was changed since.
+    /// Returns the wall-clock time at which a transaction began. This is normally the start time stored in the
+    /// coordinator's log. If the wall clock was changed since, it is the current time minus the time for which the
+    /// transaction has been open.
     pub fn started_at(&self, id: &str, it: &Transaction, wall: Timestamp, now: Instant) -> Timestamp {
-        /// Largest normal difference between readings of the two clocks.
+        /// Largest difference between a transaction's age by the wall clock and by the monotonic clock that does not
+        /// count as a change of the wall clock.
         const TOLERANCE: Duration = Duration::from_secs(1);
         match self.open_for(id, now) {
             Some(open_for) if open_for.abs_diff(elapsed(it.started_at, wall)) > TOLERANCE || it.started_at > wall => {

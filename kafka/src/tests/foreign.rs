@@ -65,7 +65,8 @@ where
     }
 }
 
-/// Checks that the other implementation reads the same values from `bytes`, and writes the same bytes again.
+/// Checks that an independent implementation of Kafka's protocol decodes `bytes` to the same values as this crate, and
+/// encodes those values to the same bytes. `ours` is this crate's `Debug` output of the message.
 fn check_message<F: Encodable + Decodable + Debug>(ours: &str, bytes: Bytes, version: i16) {
     let mut rest = bytes.clone();
     let theirs = F::decode(&mut rest, version).expect("their message");

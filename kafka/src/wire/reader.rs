@@ -181,7 +181,7 @@ impl Reader {
         }
     }
 
-    /// Reads the length of an array or of bytes; `None` stands for null.
+    /// Reads the length prefix of an array or a byte string; `None` stands for null.
     pub(super) fn length(&mut self) -> Result<Option<usize>, DecodeError> {
         if self.flexible {
             self.compact_length()

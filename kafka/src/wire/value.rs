@@ -21,7 +21,7 @@ pub trait Fields: Sized {
     fn write_fields(&self, writer: &mut Writer);
 }
 
-/// The value of a field.
+/// A type that a field of a Kafka message can have, with its wire encoding.
 pub trait Value: Sized {
     /// Minimum size of a value in bytes, in any version.
     const BYTES_MIN: usize;

@@ -28,8 +28,8 @@ pub enum Cleaned {
 /// removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Horizon {
-    /// Set this delete horizon if the batch keeps a tombstone and has no horizon yet. A batch without tombstones gets
-    /// none.
+    /// Set the batch's delete horizon (the time after which its tombstones may be removed) to this time, unless the
+    /// batch already has one. A batch without remaining tombstones gets no delete horizon.
     OfTombstones(Timestamp),
     /// Set this delete horizon unless the batch already has one. Used for transaction markers.
     Always(Timestamp),

@@ -42,9 +42,9 @@ impl<M: Machine> Replica<M> {
             && self.linearizable.is_empty()
     }
 
-    /// Advances an idle replica's clock by `ticks` without a full step, and adds due heartbeats to `out`. Returns
-    /// whether `Replica::step` must run afterwards. Returns `None` if the caller must deliver the ticks as an
-    /// `Event::Tick` instead.
+    /// Fast path that advances an idle replica's clock by `ticks`, and adds due heartbeats to `out`. Returns
+    /// `Some(true)` if `Replica::step` must run afterwards, and `Some(false)` if not. Returns `None` if the fast path
+    /// does not apply; the caller must then deliver the ticks as an `Event::Tick`.
     pub fn quick_ticks(&mut self, ticks: u64, out: &mut Vec<PeerMessage>) -> Option<bool> {
         // Readers that wait at a follower must get an error if the group has no leader.
         if !self.is_idle() || (!self.leadership.is_serving() && !self.reads.is_empty()) {

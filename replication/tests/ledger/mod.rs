@@ -42,8 +42,8 @@ pub struct Ledger {
     pub leads: Vec<Term>,
     /// Whether the batches of a producer must arrive in the order of their sequence numbers.
     pub demands_order: bool,
-    /// The last applied entry that moved the log start, if that entry also stored the offset at which the deleted
-    /// records ended.
+    /// Payload of the last applied entry that advanced the log start, provided that the payload includes the offset
+    /// after the last deleted record.
     pub let_go: Option<LogStart>,
 }
 
@@ -174,8 +174,8 @@ impl Machine for Ledger {
 pub struct Counter {
     total: i64,
     applied: RaftIndex,
-    /// Sum of the counter's increments in uncommitted entries. The field `appended` has the index of the last such
-    /// entry.
+    /// Sum of the increments in log entries that are appended but not committed yet. The field `appended` has the Raft
+    /// index of the last of these entries.
     in_flight: i64,
     appended: RaftIndex,
 }
@@ -215,7 +215,7 @@ impl Machine for Counter {
         }
     }
 
-    /// Adds `add` to the counter. Adding 0 returns the total without writing a record.
+    /// Increases the counter by the amount `add`, and replies with the new total. Writes no record if the amount is 0.
     fn command(&mut self, add: i64, now: Timestamp) -> Commanded<i64> {
         let reply = self.total + self.in_flight + add;
         let batch = (add != 0).then(|| {

@@ -45,10 +45,10 @@ pub(crate) struct LogCompaction {
     /// Number of compacted segments. They come first in the log's list of sealed segments.
     pub(crate) cleaned_segments: usize,
     pub(crate) cleaning: Cleaning,
-    /// State that the log shares with the running compaction pass or repair. Its reference count shows whether a pass
-    /// or repair is running.
+    /// State shared with a background job that compacts the log or repairs a compacted segment. The `Arc`'s reference
+    /// count shows whether such a job is running.
     pub(super) busy: Arc<Busy>,
-    /// Offset up to which another replica needs this log to be compacted.
+    /// Offset up to which this log must be compacted before another replica can copy from it.
     pub(super) wanted_to: Offset,
     /// Segment files that compaction has replaced, but that readers may still be using.
     pub(super) replaced: Vec<Arc<SealedFiles>>,
@@ -61,7 +61,8 @@ impl LogCompaction {
     }
 }
 
-/// State that a log shares with the compaction pass or repair that changes its compacted segments.
+/// State that a log shares with a running job that rewrites the log's compacted segments. The job is either a
+/// compaction pass or the repair of a damaged segment.
 #[derive(Debug, Default)]
 pub(crate) struct Busy {
     /// Whether the list of compacted segments on disk may differ from the list in memory. True if writing the list
@@ -70,8 +71,8 @@ pub(crate) struct Busy {
 }
 
 impl Busy {
-    /// Stores a new list of compacted segments. Afterwards the log must switch to the new state and call
-    /// [`Self::mark_applied`].
+    /// Writes a new list of the log's compacted segments to disk. Afterwards the log must switch to that list in memory
+    /// too, and call [`Self::mark_applied`].
     pub(super) fn write(&self, cleaning: &Cleaning, disk: &Arc<dyn Disk>, dir: &Path) -> Result<(), StorageError> {
         self.is_unsure.store(true, Ordering::Relaxed);
         cleaning.write(disk, dir)

@@ -18,8 +18,8 @@ pub struct LogConfig {
     /// Maximum number of bytes that the log pre-fills with zeros after a small append, for the next appends to
     /// overwrite. The log pre-fills fewer bytes in small segments, and none after large appends.
     pub zero_ahead_bytes: u64,
-    /// Disk space in bytes that `Log::reserve` leaves free for control batches, checkpoints and internal topics. The
-    /// amount applies once per 256 open logs on the disk, see [`LogConfig::headroom_on`].
+    /// Disk space in bytes that `Log::reserve` leaves free for control batches, checkpoints and internal topics. This
+    /// much is kept free for every 256 logs that are open on the disk, see [`LogConfig::headroom_on`].
     pub headroom_bytes: u64,
     /// Maximum number of batches in a segment. A segment with this many is closed, so that its index stays small (32
     /// bytes per batch).

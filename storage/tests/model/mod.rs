@@ -94,8 +94,8 @@ struct ModelEntry {
     records: Vec<(i64, i64)>,
 }
 
-/// The expected log. `entries[n]` is the entry with index `n`. Entries 0 and 1 stand for the creation of the Raft
-/// group.
+/// Model of what the log under test should contain. `entries[n]` is the entry with Raft index `n`. Entries 0 and 1
+/// stand for the creation of the Raft group.
 struct Model {
     entries: Vec<ModelEntry>,
     committed: u64,
@@ -106,12 +106,13 @@ struct Model {
     /// Checkpoints that the log may have as its newest one after a crash. There are two candidates while a checkpoint
     /// is being written.
     checkpoints: Vec<(u64, i64)>,
-    /// Earlier checkpoints, beginning with the oldest. The last one may be kept as a fallback.
+    /// Checkpoints that a newer one has superseded, oldest first. The log may keep the last of them as a fallback.
     older: Vec<(u64, i64)>,
     /// Flushed index as recorded in the simulated hard state. It may lag behind the index up to which the log is really
     /// flushed, but is never ahead.
     hard_state: u64,
-    /// Index of the first entry that the log still had when it was opened. Earlier entries are not compared.
+    /// Raft index of the first entry that the log still had when it was opened. The test does not compare earlier
+    /// entries with its model of the log.
     forgotten: u64,
 }
 
@@ -129,7 +130,7 @@ impl Model {
     }
 }
 
-/// One run of the comparison, with its log, model and disk.
+/// One randomized test run that compares a real log on a simulated disk with a simple model of the log.
 pub(crate) struct Run {
     random: Random,
     disk: SimDisk,
@@ -142,7 +143,7 @@ pub(crate) struct Run {
     flush: Option<(FlushJob, u64)>,
     now: i64,
     trace: VecDeque<(u64, u64, i64, u64, u64, u64, i64)>,
-    /// Number of simulated failures before the current operation.
+    /// Number of simulated disk failures that had occurred when the current test operation began.
     faults_before: u64,
     /// Whether the newest checkpoint was damaged since the log was last open.
     spoiled: bool,
@@ -160,7 +161,8 @@ fn identity(control_format: ControlFormat) -> ReplicaIdentity {
     }
 }
 
-/// Creates the replica while injecting crashes. Once created, it and its parent directories must survive any crash.
+/// Creates a replica's log in `dir`, retrying through injected crashes. Once the creation has succeeded, the log and
+/// its parent directories must survive any crash.
 fn create(disk: &SimDisk, dir: &Path, format: ControlFormat, random: &mut Random) {
     for _ in 0..100 {
         let power = if random.one_in(2) { Crash::Power } else { Crash::Process };
@@ -462,8 +464,8 @@ impl Run {
         }
     }
 
-    /// Starts a background flush of the log, or completes the flush that is in progress. Other random operations run
-    /// between the two calls.
+    /// Starts a background flush of the log if none is in progress; otherwise completes that flush. The test runs other
+    /// random operations between a flush's start and its completion.
     fn flush_elsewhere(&mut self) {
         match self.flush.take() {
             None => {
@@ -906,7 +908,7 @@ impl Run {
         }
     }
 
-    /// Damages or removes index files. The log must have the same content without them.
+    /// Randomly damages or removes the index files of segments. This must not change the log's content.
     fn damage_indexes(&mut self) {
         let names = self.disk.read_dir(&self.dir).expect("the folder");
         for name in names.iter().filter(|name| name.ends_with(".index")) {
@@ -925,7 +927,7 @@ impl Run {
         }
     }
 
-    /// Damages the newest checkpoint, if there is an older one.
+    /// Sometimes damages the log's newest checkpoint file, but only if an older checkpoint exists as a fallback.
     fn damage_checkpoint(&mut self) {
         if self.spoiled || !self.random.one_in(8) {
             return;
@@ -975,7 +977,8 @@ impl Run {
         self.check_opened(log);
     }
 
-    /// Checks that no flushed entry is missing. Adapts the model to the unflushed entries that were found.
+    /// Checks that a reopened log still has every flushed entry. Then removes from the test's model of the log the
+    /// unflushed entries that were lost.
     fn check_opened(&mut self, log: Log) {
         self.disk.cancel_crash();
         self.disk.cancel_faults();
@@ -1024,7 +1027,7 @@ impl Run {
 }
 
 impl Counts {
-    /// Returns the sums of the counters of both runs.
+    /// Adds the counters of another test run to these counters, and returns the sums.
     #[allow(dead_code)] // Used by the example, which shares this file.
     pub(crate) fn plus(mut self, other: &Self) -> Self {
         self.operations += other.operations;

@@ -62,10 +62,10 @@ impl Run {
         text
     }
 
-    /// Verifies a record payload and returns the value id encoded in it.
+    /// Verifies the payload of a test record, and returns the id of the test value that it encodes.
     ///
     /// # Errors
-    /// The bytes are not an intact value of this run.
+    /// The payload is damaged, or was not written by this test run.
     pub fn decode(self, bytes: &[u8]) -> Result<ValueId, NotAValue> {
         let mut prefix = Vec::with_capacity(BYTES_MIN);
         prefix.extend_from_slice(MAGIC.as_bytes());

@@ -227,7 +227,8 @@ fn ingest(folder: &Path, chunks: u64, files: u64, flush: bool) -> Result<Duratio
     Ok(took)
 }
 
-/// Sends records of this size one after the other. Returns the duration of each round trip in nanoseconds.
+/// Sends records with a value of `size` bytes, one after the other. Returns a histogram of the round-trip times in
+/// nanoseconds.
 fn pingpong(folder: &Path, round_trips: u64, size: usize, flush: bool) -> Result<Histogram<u64>, Failure> {
     let value: Vec<u8> = (0..size).map(|at| (at % 251) as u8).collect();
     let mut builder = RecordBatchBuilder::new(Compression::None);

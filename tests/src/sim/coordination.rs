@@ -279,7 +279,7 @@ impl MetadataView {
         leader.is_some_and(|leader| leader.epoch > epoch || (leader.epoch == epoch && leader.broker == broker))
     }
 
-    /// Returns the replicas of users' topics that the metadata assigns to a data directory.
+    /// Returns the replicas of non-internal topics that the cluster metadata assigns to a data directory.
     pub(crate) fn replicas_in(&self, directory: DirectoryId) -> Vec<LocalReplica> {
         self.0.with(|table| {
             let entries = table.entries().filter(|(topic, _, _)| !topic.internal);
@@ -404,9 +404,9 @@ impl Duty {
         self.lost.heard(broker);
     }
 
-    /// Records a broker's report that one of its replicas has lost data. Call [`heard`](Self::heard) first. Does
-    /// nothing unless `health` is [`Health::Lost`]. Brokers report a replica that is receiving a snapshot in the same
-    /// way: as lost, with an empty log.
+    /// Records a broker's report that one of its replicas has lost data. Does nothing unless `health` is
+    /// [`Health::Lost`]. Brokers also report a replica that is receiving a snapshot as lost, with an empty log. The
+    /// broker's heartbeat must be recorded first, with [`heard`](Self::heard).
     pub(crate) fn lost(&mut self, broker: BrokerId, tp: TopicPartition, replica: ReplicaId, health: &Health) {
         if let Health::Lost { lost_memory, last_term, last_index, .. } = health {
             let end = LogEnd { term: *last_term, index: *last_index };

@@ -36,7 +36,7 @@ const CALLS_MAX: usize = 64;
 #[derive(Debug, Default)]
 pub(crate) struct Strikes {
     pub(crate) are_armed: bool,
-    /// Vote requests that were sent, each with its sender and receiver.
+    /// Recorded Raft vote requests, each with the indexes of the sending and the receiving broker.
     calls: Vec<(usize, usize, GroupMessage)>,
     /// Broker that the simulator will crash because it has just voted, with the partition, term and candidate of that
     /// vote.
@@ -495,9 +495,9 @@ impl World {
         }
     }
 
-    /// Continues the injected fault `MoveBehind`, which moves a replica away from a disconnected broker. Called after a
-    /// Raft membership change of kind `what`. If the change removed a replica from the partition being moved, restarts
-    /// one of the partition's remaining brokers.
+    /// Continues the injected fault `MoveBehind`, which moves a replica away from a disconnected broker. Called after
+    /// each Raft membership change. If `what` is `"remove"` and the partition with index `group` is the one being
+    /// moved, restarts one of that partition's remaining brokers.
     pub(crate) fn members_changed(&mut self, group: usize, what: &str) {
         let Some(behind) = &self.behind else { return };
         if what != "remove" || behind.group != group || behind.restarted.is_some() || self.is_healing {

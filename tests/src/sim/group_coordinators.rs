@@ -49,7 +49,7 @@ impl World {
         }
     }
 
-    /// Handles a request to the coordinator of consumer groups that has arrived at a broker.
+    /// Handles a client's request to the consumer group coordinator, when the request arrives at a simulated broker.
     pub(crate) fn on_group_ask(&mut self, broker: usize, operation: u64, tp: TopicPartition, ask: &Ask) {
         let it = &mut self.brokers[broker];
         it.clock.set(self.now);

@@ -264,7 +264,7 @@ impl World {
         }
     }
 
-    /// Replaces a replica of the metadata by a new one on the same broker.
+    /// Replaces the replica `old` of the cluster metadata partition by a new replica on the same broker.
     fn replace_replica(&mut self, old: ReplicaId) {
         let group = self.metadata();
         let Some(broker) = self.groups[group].wanted.iter().find(|it| it.replica == old).map(|it| it.broker) else {
@@ -347,7 +347,7 @@ impl World {
         self.after(broker);
     }
 
-    /// Replaces a lost replica of the metadata by a new one.
+    /// Replaces a replica of the cluster metadata partition that has lost its data by a new replica.
     pub(crate) fn on_lost(&mut self, replica: ReplicaId) {
         self.replace_replica(replica);
     }
@@ -426,7 +426,8 @@ impl World {
         }
     }
 
-    /// Records that the leader of the metadata has removed these replicas from its Raft group.
+    /// Records that the leader of the cluster metadata partition has removed the replicas `removed` from that
+    /// partition's Raft group.
     pub(crate) fn on_removed(&mut self, removed: &[ReplicaId]) {
         let group = self.metadata();
         let it = &mut self.groups[group];

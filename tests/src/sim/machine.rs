@@ -21,7 +21,7 @@ const COMPARED_EVERY: u64 = 16;
 pub(crate) enum Heard {
     /// An entry was committed and applied.
     Committed(CommittedEntry),
-    /// State of the state machine after it has applied the entry with this index.
+    /// The serialized content of the state machine (`state`), right after it has applied the entry at `index`.
     State { index: RaftIndex, state: Bytes },
     /// The replica has become the leader and serves requests.
     Leads,
@@ -79,7 +79,8 @@ pub(crate) struct Listener {
     pub(crate) replica: ReplicaId,
 }
 
-/// Queue of observations of a broker's state machines that are waiting for the invariant checks.
+/// Queue of events recorded from a broker's state machines, such as applied entries. The simulator's invariant checks
+/// consume the events.
 #[derive(Debug, Default)]
 pub(crate) struct Ears(Mutex<Vec<(Listener, Heard)>>);
 

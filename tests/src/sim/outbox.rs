@@ -32,7 +32,7 @@ pub(crate) enum Out {
     Answered { operation: u64, answer: Answer },
     /// Result of appending a transactional batch. `of` identifies the partition and the producer.
     Transacted { operation: u64, of: (TopicPartition, ProducerId), result: Result<Produced, Error> },
-    /// Result of a command that the broker has submitted itself.
+    /// Result of a coordinator or controller command that the broker has submitted for its own work, not for a client.
     Commanded { result: Commanded },
     /// Response to a broker that asked to add a partition to a transaction or to write a transaction marker.
     ErrandDone { to: usize, life: u64, number: u64, result: Added },
@@ -92,7 +92,8 @@ impl Outbox {
         std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Returns a callback that converts a request's result with `out` and adds it to this outbox.
+    /// Returns a callback for the result of a request. The callback converts the result with the closure `out`, and
+    /// adds the converted value to this outbox.
     pub(crate) fn reply<T: 'static>(self: &Arc<Self>, out: impl FnOnce(T) -> Out + Send + 'static) -> Reply<T> {
         let outbox = Arc::clone(self);
         Reply::new(move |answer| outbox.put(out(answer)))

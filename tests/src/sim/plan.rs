@@ -220,7 +220,7 @@ impl Plan {
         plan
     }
 
-    /// Returns the settings for a seed, without coordinators and without a compacted topic.
+    /// Derives random simulator settings from a seed, for a run without coordinators and without a compacted topic.
     pub fn plain(seed: u64) -> Self {
         let mut random = Random::new(seed, 1);
         let brokers = [3, 3, 4, 4, 5][random.index(5)];
@@ -288,7 +288,7 @@ impl Plan {
         self.produce_gap = self.produce_gap.max(Duration::from_millis(80));
     }
 
-    /// Returns all topics of the run with their number of partitions. Topics with records of users come first.
+    /// Returns the kind and the partition count of each topic in the simulator run. Non-internal topics come first.
     pub(crate) fn topics(&self) -> Vec<(Kind, i32)> {
         let mut topics = vec![(Kind::Records, self.groups as i32)];
         topics.extend((self.plain_groups > 0).then_some((Kind::Plain, self.plain_groups as i32)));

@@ -24,8 +24,8 @@ use super::world::{Event, World};
 /// Special value for the field `Operation::sequence`, which marks the operation as a request to the transaction
 /// coordinator. For a write, that field holds the write's index within its transaction.
 const OF_COORDINATOR: i32 = -1;
-/// Special value for the field `Operation::sequence`, which marks the operation as a request whose response the
-/// producer ignores.
+/// Marks a simulated request whose response the producer ignores. The value is stored in `Operation::sequence` in place
+/// of a sequence number.
 const OF_NOBODY: i32 = -2;
 
 /// A simulated transactional producer.
@@ -104,7 +104,8 @@ pub(crate) struct Fences {
 /// Aborted transactions listed in a read response. A `ReadCommitted` reader must skip their batches.
 #[derive(Debug)]
 pub(crate) struct Aborted {
-    /// First offset and producer of each aborted transaction that the reader has not reached yet, in descending order.
+    /// First offset and producer id of each aborted transaction that the reader has not reached yet, highest offset
+    /// first.
     ahead: Vec<(Offset, ProducerId)>,
     within: Vec<ProducerId>,
 }
@@ -232,7 +233,7 @@ impl World {
         self.write_on(client, it)
     }
 
-    /// Sends the next batches of the transaction, one at a time to each partition.
+    /// Sends the next batches of the producer's open transaction. At most one batch per partition is in flight.
     fn write_on(&mut self, client: usize, it: &mut Transactor) -> Option<Duration> {
         let (id, version) = (it.id(), it.owner?.version);
         let mut again = None;

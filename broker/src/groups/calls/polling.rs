@@ -63,11 +63,11 @@ pub(crate) async fn join(node: &Arc<Node>, caller: &Caller, join: Join) -> Resul
     told(&member, heartbeat_interval, true)
 }
 
-/// Handles a member's heartbeat.
+/// Handles a consumer group member's `ConsumerGroupHeartbeat` request.
 ///
 /// # Errors
 /// - `UNKNOWN_MEMBER` if the member is not in the group;
-/// - `STALE_MEMBER_EPOCH` if the member was never told this epoch, and has to join again.
+/// - `STALE_MEMBER_EPOCH` if the coordinator never gave the member the heartbeat's epoch. The member must rejoin.
 pub(crate) async fn heartbeat(
     node: &Arc<Node>,
     caller: &Caller,

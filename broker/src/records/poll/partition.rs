@@ -1,4 +1,4 @@
-//! One partition of a poll: checks the client's position, and keeps the batches that were read.
+//! Handles one partition of a long-polling fetch: checks the client's position, and holds the batches read so far.
 
 use std::sync::Arc;
 
@@ -37,7 +37,7 @@ pub(crate) struct Polled {
     pub(crate) content: Content,
 }
 
-/// What a poll has found at the client's position.
+/// What a fetch has found in one partition at the offset that the client requested.
 #[derive(Debug)]
 pub(crate) enum Content {
     /// There are no new records, or the response has no space for them.
@@ -51,22 +51,23 @@ pub(crate) enum Content {
     Nearer(BrokerId),
 }
 
-/// State of one partition during a poll.
+/// State of one partition while a fetch request waits for enough records (a long poll).
 pub(super) struct PolledPartition {
     partition: Arc<OpenPartition>,
     reader: PartitionReader,
     from: PollFrom,
     committed: bool,
-    /// Status of the replica at the last check.
+    /// Status of the replica when this fetch last read it.
     status: ReplicaStatus,
-    /// Result of the last read. Its checksums have not been verified yet.
+    /// Batches that this fetch last read from the partition. Their checksums have not been verified yet.
     answer: Option<Box<ReadAnswer>>,
     /// Result to return instead of records, if the client must continue at another offset or at another broker.
     redirect: Option<Box<Content>>,
 }
 
 impl PolledPartition {
-    /// Finds the replica, and checks that it may serve the caller.
+    /// Starts a fetch from one partition: finds this broker's replica, and checks that the replica may serve the
+    /// client.
     pub(super) fn open(node: &Node, caller: &Caller, settings: &PollSettings, from: PollFrom) -> Result<Self, Refusal> {
         let &PollSettings { committed, any_replica, .. } = settings;
         let partition = find(node, caller, Operation::Read, from.tp)?;
@@ -78,8 +79,9 @@ impl PolledPartition {
         Ok(Self { partition, reader, from, committed, status, answer: None, redirect: None })
     }
 
-    /// Returns whether this replica is the leader and may have to redirect the client: either the client's position may
-    /// have diverged from the log, or there are brokers in the client's rack (`nearer`).
+    /// Returns whether this replica is the leader and must check for a redirect before serving the fetch. The check is
+    /// needed if the client's position may have diverged from the log, or if `nearer`, the list of brokers in the
+    /// client's rack, is not empty.
     pub(super) fn must_ask_leader(&self, nearer: &[BrokerId]) -> bool {
         self.status.is_ready() && (self.is_beyond_end() || self.doubtful_epoch().is_some() || !nearer.is_empty())
     }
@@ -96,8 +98,9 @@ impl PolledPartition {
         self.status.is_ready() && self.from.offset > self.status.end_offset
     }
 
-    /// Sets `redirect` if the client's position has diverged from the log, or if a broker in the client's rack
-    /// (`nearer`) has an in-sync replica.
+    /// Checks on the leader whether the client must be redirected, and stores the result in the field `redirect`. The
+    /// client is redirected if its position has diverged from the log, or if a broker in its rack has an in-sync
+    /// replica. `nearer` lists the brokers in that rack.
     pub(super) async fn ask_leader(&mut self, node: &Node, nearer: &[BrokerId]) -> Result<(), Refusal> {
         if self.is_beyond_end() {
             // A deposed leader must not call the offset invalid: the client would give up a position that is valid at
@@ -122,7 +125,7 @@ impl PolledPartition {
         self.redirect.is_some()
     }
 
-    /// Waits until the replica's status differs from the one at the last check.
+    /// Waits until the replica's status, such as its high watermark, differs from the status that this fetch last read.
     pub(super) fn progressed(&self) -> impl Future<Output = ()> + Send + use<> {
         let (partition, seen) = (Arc::clone(&self.partition), self.status.clone());
         async move {
@@ -130,7 +133,7 @@ impl PolledPartition {
         }
     }
 
-    /// Reads the replica's status again, and checks that it may still serve the client.
+    /// Reads the replica's status again, and checks that the replica may still serve this fetch.
     pub(super) fn refresh(&mut self, any_replica: bool) -> Result<(), Refusal> {
         self.status = self.partition.replica.status();
         check(&self.status, self.from.leader_epoch, any_replica)
@@ -154,8 +157,8 @@ impl PolledPartition {
         self.from.bytes_max.saturating_sub(self.bytes())
     }
 
-    /// Starts reading again from the client's offset. The byte limit is the size of the previous read's result plus
-    /// `more`.
+    /// Starts reading the partition again from the offset that the client requested. The read may return `more` bytes
+    /// more than the previous read returned.
     pub(super) fn read(&self, more: usize) -> impl Future<Output = Result<ReadAnswer, Error>> + Send + use<> {
         self.reader.read_now(self.bytes() + more)
     }
@@ -165,7 +168,8 @@ impl PolledPartition {
         self.answer = Some(Box::new(answer));
     }
 
-    /// Verifies the batches, and returns the partition's result.
+    /// Verifies the checksums of the batches read from this partition, and returns the partition's part of the fetch
+    /// response.
     pub(super) async fn finish(mut self, node: &Node) -> Result<Polled, Refusal> {
         let Some(answer) = self.answer else {
             let ReplicaStatus { log_start, high_watermark, last_stable_offset, .. } = self.status;

@@ -27,8 +27,8 @@ impl Admin {
         }
     }
 
-    /// Returns the positions that the group's committed offsets have not reached. Fails with `UNKNOWN_TOPIC` if a topic
-    /// was deleted.
+    /// Returns the entries of `positions` (offsets in partitions) that the group's committed offsets have not reached.
+    /// Fails with `UNKNOWN_TOPIC` if one of their topics was deleted.
     async fn not_committed_of_known(&self, group: &str, positions: Vec<Position>) -> Result<Vec<Position>> {
         if positions.is_empty() {
             return Ok(positions);

@@ -8,7 +8,8 @@ use bytes::Bytes;
 
 use super::Protocol;
 
-/// Memory that a protocol needs besides its name and metadata, in bytes.
+/// Bytes of memory counted for each assignment protocol of a group member, in addition to the protocol's name and
+/// metadata.
 const PROTOCOL_BYTES: usize = 64;
 
 /// A member of a classic group.
@@ -78,7 +79,7 @@ impl<J, S> Member<J, S> {
     }
 }
 
-/// Returns the memory that a member's protocols need, in bytes.
+/// Returns the bytes of memory needed to store the assignment protocols that a member lists in its `JoinGroup` request.
 pub(super) fn protocol_bytes(protocols: &[Protocol]) -> usize {
     protocols.iter().map(|protocol| protocol.name.len() + protocol.metadata.len() + PROTOCOL_BYTES).sum()
 }
@@ -89,9 +90,9 @@ pub(super) struct Members<J, S> {
     all: BTreeMap<Arc<str>, Member<J, S>>,
 
     // Derived from the members:
-    /// Members by instance id.
+    /// Member id of each static member, by its instance id.
     instances: HashMap<String, Arc<str>>,
-    /// Number of members that support each protocol.
+    /// For each assignment protocol named in `JoinGroup` requests, the number of members that support it.
     supporters: HashMap<String, usize>,
     /// Number of members with a pending `JoinGroup` request.
     joining: usize,
@@ -150,7 +151,7 @@ impl<J, S> Members<J, S> {
         self.joining
     }
 
-    /// Returns the memory that the protocols of all members need, in bytes.
+    /// Returns the bytes of memory needed to store the assignment protocols that all members listed in `JoinGroup`.
     pub(super) fn protocol_bytes(&self) -> usize {
         self.protocol_bytes
     }

@@ -7,7 +7,7 @@ use super::super::table::{MetadataTable, Topic};
 /// Default number of replicas of a partition, if there are enough brokers.
 pub const REPLICATION_FACTOR_DEFAULT: u32 = 3;
 
-/// Returns the number of replicas of a topic whose creator asks for no particular number.
+/// Returns the replication factor for a topic that is created without one.
 pub fn default_replicas(table: &MetadataTable) -> u32 {
     REPLICATION_FACTOR_DEFAULT.min(staying(table))
 }

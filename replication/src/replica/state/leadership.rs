@@ -44,8 +44,8 @@ impl Leadership {
         matches!(self, Self::Serving { .. })
     }
 
-    /// Stops serving requests as leader. Keeps the term of the leadership, because the state machine has yet to be told
-    /// that the leader stepped down.
+    /// Makes this replica stop serving requests as leader. The term in which it led is kept, because the state machine
+    /// must still be told that the leader has stepped down.
     pub(crate) fn stop_serving(&mut self) {
         if let Self::Serving { term, .. } = *self {
             *self = Self::Elected { term };
@@ -65,7 +65,8 @@ impl Leadership {
         first
     }
 
-    /// Returns whether retention may propose a new log start. It may propose only one at a time.
+    /// Returns whether this replica may propose a Raft entry that advances the log start for retention. It must be a
+    /// leader that serves requests, and its previous such proposal must have been applied.
     pub(crate) fn may_propose_log_start(self) -> bool {
         matches!(self, Self::Serving { is_log_start_proposed: false, .. })
     }

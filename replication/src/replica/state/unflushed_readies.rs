@@ -38,7 +38,8 @@ impl UnflushedReadies {
         self.0.shrink_to_fit();
     }
 
-    /// Returns whether any queued Raft `Ready` waits for a log write that is newer than the write numbered `flushed`.
+    /// Returns whether any queued Raft `Ready` waits for a log write that is not flushed yet. `flushed` is the sequence
+    /// number of the last flushed write.
     pub(crate) fn wait_for_more_than(&self, flushed: WriteNumber) -> bool {
         self.0.iter().any(|ready| ready.write.is_some_and(|write| write > flushed))
     }

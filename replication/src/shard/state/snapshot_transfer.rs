@@ -1,4 +1,4 @@
-//! [`Pull`]: a snapshot transfer to a local replica, with its goal and progress.
+//! [`Pull`]: state of a snapshot transfer to a replica on this broker: what must be copied, and how much is done.
 
 use flowstone_protocol::{BrokerId, RaftIndex, ReplicaId, Term};
 use flowstone_storage::{Install, KeptLog};
@@ -14,20 +14,20 @@ pub(crate) struct Pull {
     pub(crate) number: u64,
     /// Number of consecutive failed requests, which determines the backoff.
     pub(crate) failures: u32,
-    /// Time at which the other replicas began refusing this transfer's requests. They refuse data that they lack or do
-    /// not know to be committed.
+    /// Time since which the source replicas have been refusing the snapshot transfer's requests. A source refuses a
+    /// request for entries that it lacks or does not know to be committed.
     pub(crate) refused_since: Option<std::time::Instant>,
-    /// Position of the current source in the list of replicas to copy from. The transfer changes its source only after
-    /// a failure, because other replicas may lack the data that belongs to the current source's checkpoint.
+    /// Position, in the list of candidate source replicas, of the replica that the snapshot is copied from. The source
+    /// changes only after a failure, because other replicas may lack the data that goes with this source's checkpoint.
     pub(crate) turn: usize,
     /// Whether the snapshot transfer's last request was sent to the leader.
     pub(crate) asks_leader: bool,
     /// Broker and replica to which the snapshot transfer's last request was sent.
     pub(crate) asked: Option<(BrokerId, ReplicaId)>,
-    /// Number of source replicas that were known when the last request was sent.
+    /// Number of replicas that the snapshot transfer could copy from when it sent its last request.
     pub(crate) sources: usize,
-    /// Number of consecutive source replicas that refused the request because they had already deleted the requested
-    /// data.
+    /// Number of source replicas in a row that have refused the snapshot transfer's request, because they had already
+    /// deleted the requested data.
     pub(crate) trimmed: usize,
     /// Whether the snapshot transfer waits for disk space.
     pub(crate) is_disk_full: bool,
@@ -76,8 +76,8 @@ pub(crate) enum Goal {
         offered: SnapshotRequest,
         /// Index of the next entry to copy.
         next: RaftIndex,
-        /// Index of the first entry in the last copied range. The range must be flushed before another one is
-        /// requested.
+        /// Raft index of the first entry in the chunk of log entries that was copied last. That chunk must be flushed
+        /// before the next one is requested.
         last_chunk: RaftIndex,
         /// Whether the transfer should first compare the local log's uncommitted entries with the leader's entries.
         /// Entries that match need not be copied.
@@ -92,10 +92,11 @@ pub(crate) enum Goal {
         /// reaches this index covers every entry that the voter has acknowledged, except entries that diverge from the
         /// committed log.
         at_least: Option<RaftIndex>,
-        /// Broker and replica from which the checkpoint was copied.
+        /// Broker and replica from which the snapshot transfer has copied its checkpoint of the state machine.
         source: Option<(BrokerId, ReplicaId)>,
-        /// Log that was already in the replica's directory, written by this replica or an earlier one. The transfer
-        /// takes valid entries from this log instead of fetching them from other brokers.
+        /// Log files that were already in the replica's directory when the snapshot transfer began, written by this
+        /// replica or by one that it replaces. Valid entries are taken from these files instead of being fetched from
+        /// other brokers.
         kept: Option<Box<KeptLog>>,
         /// Last index of a missing or damaged range in the replica's previous log, which the snapshot transfer uses as
         /// a local source of entries. That range must be fetched from other replicas.
@@ -124,7 +125,8 @@ pub(crate) enum Step {
     Answer,
     /// The snapshot transfer waits until its job on a thread pool is done.
     Job,
-    /// The snapshot transfer waits until the replica's flushed index has been durably lowered in the hard-state file.
+    /// The snapshot transfer has lowered the replica's flushed index (the index up to which its log counts as flushed),
+    /// and waits until the new value is durable in the hard-state file.
     Mark,
     /// The snapshot transfer is paused until this time.
     Until(std::time::Instant),

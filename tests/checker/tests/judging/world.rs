@@ -65,7 +65,7 @@ struct Reader {
     positions: Vec<usize>,
 }
 
-/// State of a transaction in the cluster.
+/// True state of a transaction in the modelled cluster: open, committed or aborted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Fate {
     Open,

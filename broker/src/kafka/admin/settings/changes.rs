@@ -22,7 +22,7 @@ const SUBTRACT: i8 = 3;
 /// Maximum number of operations on one resource. Kafka's brokers have fewer settings than this.
 const EDITS_MAX: usize = 1_000;
 
-/// One operation on one setting.
+/// One operation of `IncrementalAlterConfigs` on one setting: set, delete, append or subtract.
 pub(super) type Edit = IncrementalAlterableConfig;
 
 /// How Flowstone treats a Kafka setting: it either stores the value, or accepts and ignores it.
@@ -49,9 +49,9 @@ pub(in crate::kafka::admin) fn of_new_topic(configs: Vec<CreatableTopicConfig>) 
     Ok(translate(&edits, in_topic, &[])?.set)
 }
 
-/// Translates Kafka's config operations into keys to set and unset. `meaning` returns how Flowstone treats the setting
-/// with a given name. `APPEND` and `SUBTRACT` start from the setting's value in the first map of `current` that has
-/// one, or else from the default.
+/// Translates Kafka's config operations into keys to set and unset. The closure `meaning` looks up whether Flowstone
+/// stores or ignores a setting. `APPEND` and `SUBTRACT` modify a setting's existing value. That value comes from the
+/// first map in `current` that has the setting, or else from the setting's default.
 pub(super) fn translate(
     edits: &[Edit],
     meaning: impl Fn(&str) -> Result<Meaning, Refusal>,
