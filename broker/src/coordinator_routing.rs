@@ -32,8 +32,8 @@ fn partition_of((topic, partitions): Known, key: &str) -> TopicPartition {
     TopicPartition { topic, partition: InternalTopic::partition_of(key, partitions) }
 }
 
-/// Returns the partition that coordinates `key`, and the id and client address of the broker that leads this partition.
-/// `key` is a group name or a transactional id.
+/// Finds the coordinator of `key`, a group name or a transactional id. Returns the responsible partition of the
+/// internal topic, and the id and client address of that partition's leader.
 pub(crate) fn locate(
     node: &Node,
     caller: &Caller,
@@ -188,8 +188,9 @@ pub(crate) fn submit_owned(
     async move { settled(&node, kind, &partition, receiver).await }
 }
 
-/// Waits until a majority has confirmed that this broker is the coordinator. Returns the end of the committed log.
-/// Everything that was acknowledged before this call is below that offset.
+/// Waits until a majority of `partition`'s replicas has confirmed that this broker still leads it, and so is still the
+/// coordinator. Returns the end offset of the committed log. Everything that was acknowledged before this call is below
+/// that offset.
 ///
 /// # Errors
 /// `NOT_COORDINATOR` if this broker is not the coordinator.

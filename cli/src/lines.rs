@@ -88,11 +88,11 @@ impl<R: Read> Lines<R> {
         Chunk { bytes, carriage_returns: self.ends == LineEnds::Any, like_first: self.like_first }
     }
 
-    /// Returns all complete lines as soon as there is at least one, so that interactive input is not delayed. Returns
-    /// `None` at the end of the input.
+    /// Returns the next chunk of complete lines, or `None` at the end of the input. Returns as soon as one line is
+    /// complete, so that interactive input is not delayed.
     ///
     /// # Errors
-    /// An error of the input, or an error for a line that is longer than the maximum.
+    /// Fails if reading the input fails, or if a line exceeds the length limit.
     pub(crate) fn next_chunk(&mut self) -> io::Result<Option<Chunk>> {
         while !self.ended {
             let filled = self.rest.len();

@@ -39,7 +39,8 @@ pub(crate) struct Text<R> {
     input: R,
     /// Decoder for UTF-16 input; `None` for other input.
     decoder: Option<Box<Decoder>>,
-    /// Bytes that were read ahead or decoded. The bytes from `at` on have not been returned yet.
+    /// Buffer of bytes that were read ahead or decoded. The field `at` is the index of the first byte that has not been
+    /// returned yet.
     ready: Vec<u8>,
     at: usize,
     /// Why no more text can be decoded: end of input, or invalid UTF-16. `None` until then.
@@ -60,7 +61,7 @@ impl<R: Read> Text<R> {
     /// is read, to avoid blocking on further input.
     ///
     /// # Errors
-    /// An error of the input, or an error for UTF-32.
+    /// Fails if reading the input fails, or if the input is UTF-32.
     pub(crate) fn begin(input: R, again: Option<impl Read>) -> io::Result<(Self, LineEnds)> {
         let mut text = Text::new(input);
         text.read_mark()?;

@@ -341,9 +341,9 @@ impl Admin {
         }
     }
 
-    /// Returns the topic if an earlier attempt of `request` created it, but the response was lost. The client assumes
-    /// so if the existing topic matches `request` and has another id than `before`, the topic id seen before the first
-    /// attempt.
+    /// Detects whether an earlier attempt of `request` created the topic although its response was lost, and returns
+    /// the topic if so. This is assumed if the existing topic matches `request` and is new: its id differs from
+    /// `before`, the id that the name had before the first attempt.
     async fn created_before(
         &self,
         request: &pb::CreateTopicRequest,

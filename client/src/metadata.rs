@@ -100,9 +100,9 @@ pub(crate) struct Snapshot {
     topics: HashMap<Arc<str>, Arc<TopicInfo>>,
     metadata_offset: i64,
     metadata_recovery: i64,
-    /// Topics that the client has requested individually, and knows in a newer state than the metadata stream has
-    /// delivered. Each has the metadata offset of that state. Streamed updates below that offset may still lack the
-    /// topic.
+    /// Topics for which a direct request has returned newer metadata than the metadata stream has delivered so far.
+    /// Maps each topic name to the metadata log offset of that response. Streamed updates below that offset may still
+    /// lack the topic.
     ahead: HashMap<Arc<str>, i64>,
 }
 
@@ -142,7 +142,7 @@ impl Snapshot {
         there.get(number % there.len().max(1)).copied()
     }
 
-    /// Applies a streamed metadata update. With `whole`, the update replaces all topics.
+    /// Applies an update from a broker's metadata stream. If `whole` is true, the update replaces all known topics.
     ///
     /// An update that is older than this snapshot is ignored, except for partition leaders with a higher epoch.
     pub(crate) fn apply(&mut self, update: &pb::MetadataResponse, deleted: &[Bytes], whole: bool) {
@@ -277,8 +277,8 @@ impl Snapshot {
         (leaders[number] != Some(broker)).then_some(Hint { number, broker, address })
     }
 
-    /// Sets a partition's leader to the broker in a hint. A hint has no epoch, so the next metadata update overrides
-    /// it.
+    /// Sets a partition's leader to the broker that an error response has named (`hint`). Such a hint has no leader
+    /// epoch, so the next metadata update overrides it.
     pub(crate) fn apply_hint(&mut self, topic: &str, hint: Hint) {
         let Hint { number, broker, address } = hint;
         let rack = self.brokers.get(&broker).map_or_else(|| Arc::from(""), |known| known.rack.clone());
@@ -297,8 +297,8 @@ impl Snapshot {
     }
 }
 
-/// Returns a sort key for how recent a metadata response is. Metadata from after a forced recovery is newer, whatever
-/// its offset.
+/// Returns a key that sorts metadata responses from oldest to newest: by the last forced recovery of the metadata log,
+/// and then by the offset in that log.
 fn reach(told: &pb::MetadataResponse) -> (i64, i64) {
     (told.metadata_recovery, told.metadata_offset)
 }

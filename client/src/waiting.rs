@@ -205,8 +205,8 @@ struct Entry {
     since: Instant,
     what: WaitFor,
     cause: Option<Error>,
-    /// When the application stopped waiting and began to process other records; `None` while it is waiting. Once it has
-    /// been processing for a second, this wait is no longer reported.
+    /// Time at which the application turned from this wait to processing other records; `None` while it is waiting. The
+    /// wait is no longer reported once the application has been processing for a second.
     set_aside: Option<Instant>,
 }
 
@@ -308,7 +308,8 @@ pub(crate) struct Waiting {
     waits: Arc<Waits>,
     /// Key of this operation's entry in `Waits`; `None` until the operation has recorded what it is waiting for.
     id: Option<u64>,
-    /// When the wait began. Set only if timing started before the operation recorded what it is waiting for.
+    /// Time at which the operation began to wait, if it started the timer explicitly. `None` if the timer starts only
+    /// when the operation first records what it is waiting for.
     since: Option<Instant>,
 }
 

@@ -1,4 +1,5 @@
-//! The state machine behind a partition's log: either for users' records, or for one of the coordinators.
+//! The state machine to which a partition's log entries are applied. It tracks producers in an ordinary topic, and is a
+//! coordinator (of metadata, groups or transactions) in an internal topic.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,34 +21,34 @@ use crate::producers::{ActiveProducer, Producers};
 use crate::transactions::commands::{TransactionCommand, TransactionReply};
 use crate::transactions::state::{TransactionRules, TransactionTable};
 
-/// State machine behind a replica's log.
+/// State machine to which a replica applies its log entries.
 #[derive(Debug)]
 pub enum PartitionMachine {
-    /// State machine for a topic with users' records.
+    /// State machine for a partition of an ordinary (not internal) topic. It tracks the partition's producers.
     Records(Box<Producers>),
-    /// Coordinator of the cluster's metadata, behind `__cluster_metadata-0`.
+    /// State machine of `__cluster_metadata-0`, which holds the cluster's metadata.
     Metadata(Box<Coordinator<MetadataTable>>),
-    /// Coordinator of consumer groups, behind a partition of `__consumer_offsets`.
+    /// State machine of a partition of `__consumer_offsets`, which coordinates consumer groups.
     Groups(Box<Coordinator<GroupTable>>),
-    /// Coordinator of transactions, behind a partition of `__transaction_state`.
+    /// State machine of a partition of `__transaction_state`, which coordinates transactions.
     Transactions(Box<Coordinator<TransactionTable>>),
 }
 
 /// Readers' view of the committed state of a replica's state machine.
 #[derive(Clone, Debug)]
 pub enum MachineView {
-    /// A topic with users' records has no state for readers.
+    /// Empty view, for a partition of an ordinary (not internal) topic. Its state machine publishes no state.
     Records,
     Groups(Published<GroupTable>),
     Transactions(Published<TransactionTable>),
 }
 
-/// Settings of the state machines behind partitions.
+/// Settings of the state machines to which partitions apply their log entries.
 #[derive(Clone, Debug)]
 pub struct MachineRules {
     pub groups: Arc<GroupRules>,
     pub transactions: Arc<TransactionRules>,
-    /// Idle time after which a producer is removed.
+    /// Idle time after which a partition forgets a producer's state.
     pub producer_expiration: Duration,
 }
 
@@ -63,7 +64,7 @@ pub enum PartitionCommand {
     Metadata(MetadataCommand),
     Groups(GroupCommand),
     Transactions(TransactionCommand),
-    /// Returns the producers of a partition with users' records.
+    /// Lists the producers known to a partition of an ordinary (not internal) topic.
     DescribeProducers,
 }
 
@@ -81,7 +82,8 @@ impl PartitionMachine {
         Self::Records(Box::default())
     }
 
-    /// Returns the state machine of the topic with this name, and a view of its committed state.
+    /// Creates the state machine for a partition of the topic with this name. Also returns a view for reading its
+    /// committed state.
     pub fn behind(topic: &str, rules: &MachineRules) -> (Self, MachineView) {
         match InternalTopic::named(topic) {
             Some(InternalTopic::Groups) => {

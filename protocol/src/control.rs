@@ -117,9 +117,9 @@ impl ControlType {
 pub struct ControlRecord {
     /// Type of the control record.
     pub ctype: ControlType,
-    /// Raft term of the entry.
+    /// Raft term of the log entry that holds this control record.
     pub term: Term,
-    /// Raft index of the entry.
+    /// Raft index of the log entry that holds this control record.
     pub index: RaftIndex,
     /// Offset of the control batch. If the batch occupies no offset, this is the offset of the next record.
     pub offset: Offset,

@@ -85,7 +85,7 @@ pub enum PeerBody {
         last_term: Term,
         /// Commit index of the candidate.
         commit: RaftIndex,
-        /// Term of the entry at the commit index.
+        /// Term of the entry at the candidate's commit index.
         commit_term: Term,
         /// Whether the leader requested this election to transfer leadership.
         transfer: bool,
@@ -151,8 +151,8 @@ pub enum PeerBody {
         request: u64,
         /// Commit index of the follower.
         index: RaftIndex,
-        /// Whether the follower has another leader. No broker sets this at present: a follower with another leader
-        /// answers with its higher term instead.
+        /// Whether the follower refuses to confirm the requester's leadership, because it has another leader. No broker
+        /// sets this at present: such a follower responds with its higher term instead.
         refused: bool,
     },
     /// Notice that the sending replica was closed or is being reopened, so it will not respond to messages that it
@@ -165,9 +165,9 @@ pub enum PeerBody {
 pub struct RestingGroup {
     /// Partition that the group replicates.
     pub tp: TopicPartition,
-    /// Id of the leader.
+    /// Replica id of the Raft group's leader.
     pub leader: ReplicaId,
-    /// Id of the follower.
+    /// Replica id of the follower.
     pub follower: ReplicaId,
     /// Term of the leader.
     pub term: Term,
@@ -182,28 +182,30 @@ pub struct Beat {
     /// belongs to. A new session with a larger id begins when a broker restarts, or when the two shards disagree on
     /// which Raft groups the heartbeats cover.
     pub session: u64,
-    /// Sequence number of this heartbeat, counted from 1 within the current heartbeat session between the two shards.
+    /// Sequence number of this heartbeat, counted from 1 within its session. A session is an unbroken series of
+    /// heartbeats from one shard (a thread that runs replicas) to a shard of another broker.
     pub number: u64,
-    /// Number of the sending shard, counted from 1.
+    /// Number of the sending shard (a thread that runs replicas), counted from 1.
     pub lane: u32,
     /// Checksum of the set of idle Raft groups that this heartbeat covers, after `leaves` and `joins` are applied. It
     /// is computed from each group's partition, leader, follower and term. The receiver uses it to verify that both
     /// shards have the same set.
     pub sum: u64,
-    /// Idle Raft groups to add to the set of groups that this combined heartbeat covers.
+    /// Raft groups that this heartbeat starts to cover. A single heartbeat stands in for those of many idle groups.
     pub joins: Vec<RestingGroup>,
-    /// Raft groups to remove from the set of idle groups that this combined heartbeat covers.
+    /// Raft groups that this heartbeat no longer covers. A single heartbeat stands in for those of many idle groups.
     pub leaves: Vec<RestingGroup>,
 }
 
 /// Response to a group heartbeat: a single heartbeat that covers many idle Raft groups.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BeatAnswer {
-    /// Session id of the group heartbeat that is being answered.
+    /// Session id copied from the heartbeat that is being answered. A session is an unbroken series of heartbeats from
+    /// one shard to another. Each of them covers many idle Raft groups.
     pub session: u64,
-    /// Sequence number of the group heartbeat that is being answered.
+    /// Sequence number copied from the heartbeat that is being answered. That heartbeat covers many idle Raft groups.
     pub number: u64,
-    /// Number of the answering shard, counted from 1.
+    /// Number of the answering shard (a thread that runs replicas), counted from 1.
     pub lane: u32,
     /// Whether the responding shard recognizes the heartbeat's session id and has the same checksum for the set of Raft
     /// groups that the heartbeat covers. If false, the heartbeat session between the two shards ends.

@@ -84,7 +84,7 @@ pub(crate) enum Message<M: Machine> {
         slot: SlotKey,
     },
     HardStatesFlushed {
-        /// Number of the hard-state file that was flushed.
+        /// Number that identifies the flushed file among the shard's files of Raft hard states (terms and votes).
         file: u32,
         done: HardStateFlushDone,
     },
@@ -214,17 +214,19 @@ pub(crate) struct OpenedSlot {
 pub(crate) enum RelaxedNote {
     Not,
     There,
-    /// The marker file is being created or removed on a thread pool.
+    /// A background job is creating or removing a marker file. This file shows that a replica may have acknowledged
+    /// unflushed data.
     Changing,
-    /// Creating or removing the marker file failed, so the file may or may not exist. This is checked again when the
-    /// replica is reopened.
+    /// Creating or removing a marker file failed, so it may or may not exist. This file shows that a replica may have
+    /// acknowledged unflushed data. It is checked again when the replica is reopened.
     Unknown,
 }
 
 /// Result of a background disk job that installs part of a snapshot.
 #[derive(Debug)]
 pub(crate) enum Installed {
-    /// The snapshot transfer is still in progress. Carries an error if storage rejected the last chunk.
+    /// The snapshot transfer is still in progress. Carries an error if storage rejected the most recently received
+    /// chunk of the snapshot.
     Goes(Box<Install>, Option<StorageError>),
     /// The snapshot transfer has started. Also carries the log that was already in the replica's directory, if the
     /// transfer may take entries from that log instead of fetching them.
@@ -250,11 +252,12 @@ pub(crate) struct Copied {
     /// instead of fetching them. `None` once this log has no more usable entries.
     pub(crate) kept: Option<Box<KeptLog>>,
     pub(crate) bytes: u64,
-    /// Index of the last entry of a gap in the replica's previous log, which the snapshot transfer uses as a local
-    /// source of entries. Entries up to this index must be fetched from other replicas. The previous log can be used
-    /// again after the gap.
+    /// Raft index of the last entry that the replica's existing log cannot supply. A snapshot transfer reuses entries
+    /// of that log where it can. It must fetch the entries up to this index from other replicas, and may reuse local
+    /// entries again after it.
     pub(crate) missing: Option<RaftIndex>,
-    /// The disk-full error that stopped the copying of entries. `None` if the disk is not full.
+    /// Disk-full error that stopped a snapshot transfer from copying entries out of the replica's existing log. `None`
+    /// if the disk is not full.
     pub(crate) refused: Option<StorageError>,
 }
 
@@ -266,7 +269,7 @@ pub(crate) enum Repaired {
     /// A job tried to write a chunk fetched from another replica into the file that will replace the damaged file.
     /// Carries an error if the write failed.
     Taken(Work, Option<StorageError>),
-    /// The repair is over: the new file has replaced the damaged one, or replacing it failed.
+    /// The repair of a damaged segment file is over: a repaired file has replaced it, or the replacement failed.
     Ended(RepairDone),
 }
 

@@ -45,8 +45,8 @@ struct FollowerReads {
     orders: Vec<FetchOrder>,
     /// Index of the first entry of each read in progress.
     under_way: Vec<RaftIndex>,
-    /// Result of a completed disk read: the first index and the entries. Held here until Raft asks for the entries
-    /// again.
+    /// Entries that were read from disk for a follower, with the index of the first one. They are held here until Raft
+    /// repeats its request for them.
     fetched: Option<(RaftIndex, Vec<Entry>)>,
 }
 

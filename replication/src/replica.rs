@@ -95,7 +95,8 @@ pub struct Replica<M: Machine> {
     /// Error of the last failed attempt to reserve disk space. While it is set, the replica refuses writes. It is
     /// cleared when the replica should try again.
     disk_full: Option<String>,
-    /// Read error that occurred while the replica was opened. If set, the replica fails in its first step.
+    /// Read error that occurred while the replica was being opened. If set, the first call of `Replica::step` makes the
+    /// replica fail.
     unreadable: Option<StorageError>,
     has_ended: bool,
 }
@@ -216,8 +217,8 @@ impl<M: Machine> Replica<M> {
         self.raft.damaged_tail().map_or(Ok(()), |error| Err(Ended::Storage(error)))
     }
 
-    /// Reduces the hard-state writes that the effects `fx` request to a single write of the current hard state. On disk
-    /// the last write wins, so writing a stale state could undo a vote or a truncation.
+    /// Replaces any hard state that `fx` (the replica's pending actions) would write with the current hard state. On
+    /// disk the last write wins, so writing a stale state could undo a vote or a log truncation.
     fn keep_newest_hard_state(&self, fx: &mut Effects<M>) {
         if self.has_ended {
             return;

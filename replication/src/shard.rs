@@ -137,10 +137,11 @@ pub(crate) struct Shard<M: Machine> {
     /// The shard's logical clock, in ticks. The field `wakes` has the tick at which each replica's next timer expires.
     ticks: u64,
     wakes: Vec<u64>,
-    /// Cached Raft state of each quiesced (idle) replica, indexed like `slots`; `None` for other replicas.
+    /// Cached Raft state of each quiesced (idle) replica, and `None` for every other replica. Uses the same indexes as
+    /// `slots`, the shard's table of replicas.
     quiet: Vec<Option<QuiescedState>>,
     resting: HeartbeatSessions,
-    /// Indexes in `slots` of the replicas that are receiving a snapshot.
+    /// Replicas that are receiving a snapshot, as indexes into `slots`, the shard's table of replicas.
     pulls: Vec<u32>,
     scrubbing: Scrubbing,
     repairs: Repairs,

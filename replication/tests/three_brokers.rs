@@ -743,8 +743,8 @@ fn voter_restarted_during_refused_copy_votes() {
     a_vote_is_needed_during_a_copy(true);
 }
 
-/// A three-broker cluster in which the replica on broker `at` is receiving a slow snapshot transfer. `places` maps each
-/// replica to its broker.
+/// Test fixture: a three-broker cluster in which one replica is slowly receiving a snapshot. The field `at` is the
+/// index of that replica's broker. The field `places` lists the broker of every replica.
 struct SlowCopy {
     cluster: Cluster,
     at: usize,
@@ -1156,7 +1156,8 @@ impl Cluster {
         self.restart(at);
     }
 
-    /// Starts a cluster with one partition, with this boot id and flush mode.
+    /// Starts a cluster with one partition that uses the flush mode `flush`. The brokers take `boot_id` as the id of
+    /// their machine's current boot, by which they detect a reboot.
     fn bootstrapped_in(boot_id: &str, flush: FlushMode) -> Self {
         let mut cluster = Self::new(ShardsConfig { boot_id: boot_id.to_owned(), ..config() }, LogConfig::default());
         cluster.flush = flush;

@@ -25,7 +25,7 @@ pub const SLOT_BYTES: usize = 32;
 /// Size of a block of the index file: one page, so that it is read and written as a whole.
 pub const BLOCK_BYTES: usize = 4096;
 const BLOCK_HEAD_BYTES: usize = 32;
-/// Number of slots in a block of the index file.
+/// Number of index entries (slots, one per batch) in a block of the index file.
 pub const BLOCK_SLOTS: usize = (BLOCK_BYTES - BLOCK_HEAD_BYTES) / SLOT_BYTES;
 const _: () = assert!(BLOCK_HEAD_BYTES + BLOCK_SLOTS * SLOT_BYTES == BLOCK_BYTES);
 const _: () = assert!(size_of::<Slot>() == SLOT_BYTES);

@@ -138,18 +138,18 @@ pub struct EpochStart {
 pub struct Checkpoint {
     /// Index of the last entry that the checkpoint covers.
     pub applied: RaftIndex,
-    /// Term of the entry `applied`.
+    /// Term of the last Raft entry that the checkpoint covers.
     pub term: Term,
     /// First offset that can be read.
     pub log_start: Offset,
-    /// Offset after the last record of the entry `applied`.
+    /// End offset (exclusive) of the last Raft entry that the checkpoint covers.
     pub end_offset_at_applied: Offset,
     /// Members of the Raft group, as the replication crate encodes them.
     pub membership: Bytes,
     /// Serialized state of the replica's state machine.
     pub machine: Bytes,
-    /// Leader epochs up to `applied`, oldest first. The last one is the epoch of `applied`. Empty only in the first
-    /// checkpoint of a Raft group.
+    /// Starts of the leader epochs, oldest first, up to the epoch of the last Raft entry that the checkpoint covers.
+    /// Empty only in the first checkpoint of a Raft group.
     pub epochs: Vec<EpochStart>,
 }
 

@@ -185,12 +185,12 @@ pub struct Compaction {
     /// Offset up to which this compaction pass has collected the newest offset of each record key.
     noted_to: Offset,
     phase: Phase,
-    /// Position in `inputs` of the segment that is being read.
+    /// Index of the segment that the compaction pass is reading, in its list of input segments (`inputs`).
     at: usize,
     walker: Option<Walker>,
     output: Option<Output>,
-    /// Producers whose transaction, at the position that the compaction pass has reached, still has records that
-    /// survive compaction. The commit markers of these transactions must be kept.
+    /// Producers that are in the middle of a transaction at the offset that the compaction pass has reached, if any
+    /// record of that transaction survives compaction. The commit markers of these transactions must be kept.
     with_data: HashSet<ProducerId>,
     /// Offset below which this or an earlier compaction pass has removed expired tombstones or transaction markers.
     dropped_to: Offset,
@@ -203,7 +203,8 @@ pub struct Compaction {
 #[derive(Debug)]
 struct Output {
     writer: Writer,
-    /// Index in `inputs` of the first segment that is compacted into this output segment.
+    /// Index of the first segment that is compacted into this output segment, in the compaction pass's list of input
+    /// segments.
     from: usize,
     is_changed: bool,
 }
@@ -230,9 +231,9 @@ pub struct CompactionStep {
 pub struct CompactionTotals {
     /// Size of the segments before compaction, in bytes.
     pub bytes_before: u64,
-    /// Size of the compacted segments, in bytes.
+    /// Size of the segments after compaction, in bytes.
     pub bytes_after: u64,
-    /// Number of times that the pass has replaced old files by new ones.
+    /// Number of times that the compaction pass has replaced input segment files with their compacted versions.
     pub swaps: u64,
 }
 
@@ -353,8 +354,8 @@ impl Log {
         self.compaction.cleaning.clean_to
     }
 
-    /// Records that another replica needs this log compacted up to `offset` before copying from it. This makes a
-    /// compaction pass due regardless of the dirty ratio.
+    /// Records that another replica cannot copy from this log until the log is compacted up to `offset`. A compaction
+    /// pass then becomes due regardless of the dirty ratio.
     pub fn want_clean_to(&mut self, offset: Offset) {
         self.compaction.wanted_to = self.compaction.wanted_to.max(offset);
     }

@@ -42,7 +42,7 @@ pub struct Repair {
     view: View,
     rotten: DamagedRange,
     headroom_bytes: u64,
-    /// The new segment file. `None` until there is data to write.
+    /// Temporary file that will replace the damaged segment file. `None` until there is data to write.
     new: Option<Arc<dyn DiskFile>>,
     position: u64,
     next_index: RaftIndex,
@@ -66,8 +66,8 @@ pub enum NoRepair {
     Gone,
     /// The log is being compacted, or another repair is in progress. Try again later.
     Busy,
-    /// A new checkpoint must be written before the repair. The current one does not cover the segment's entries, or has
-    /// an outdated log start.
+    /// The log needs a new checkpoint before the segment can be repaired. The newest checkpoint does not cover the
+    /// segment's entries, or has an outdated log start offset.
     NoCheckpoint,
     /// The other replicas' logs start later than this replica's log, so they cannot supply all the records that the
     /// repair must replace. Retry once the local log start has advanced too.
@@ -76,7 +76,8 @@ pub enum NoRepair {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Outcome {
-    /// The new file has replaced the old one. `is_whole` is false if other parts of the segment are still damaged.
+    /// A repaired file has replaced the damaged segment file. `is_whole` is false if the segment has further damage
+    /// outside the repaired range.
     Replaced { is_whole: bool },
     /// The segment was deleted during the repair.
     Deleted,
@@ -157,7 +158,8 @@ impl Repair {
         &self.rotten
     }
 
-    /// Writes received batches to the new file. The first batch must be the entry [`Self::next_index`].
+    /// Writes intact batches from another replica to the file that will replace the damaged segment. The first batch
+    /// must have the Raft index [`Self::next_index`].
     ///
     /// - Fails with [`StorageError::Refused`] if the batches do not fit: a wrong CRC, offset, epoch or total size.
     ///   Nothing is written in that case. Ask another replica then.
@@ -190,8 +192,8 @@ impl Repair {
         Ok(())
     }
 
-    /// Copies the rest of the old file, checks the new file, flushes it and renames it to the old file's name. The new
-    /// file is durable on return.
+    /// Completes the file that replaces the damaged segment: copies the batches that follow the damage into it, checks
+    /// it, flushes it, and renames it over the damaged file. The replacement is durable on return.
     pub fn finish(mut self) -> RepairDone {
         let repaired = self.replace();
         RepairDone { segment: self.rotten.segment, repaired }
@@ -280,8 +282,8 @@ impl Repair {
         Ok(Outcome::Replaced { is_whole })
     }
 
-    /// Reads back the repaired file. Fails if a batch received from another replica is invalid. Returns whether the
-    /// batches copied from the old file are valid too.
+    /// Reads back and validates the repaired segment file. Fails if a batch received from another replica is invalid.
+    /// Returns whether the batches taken from the damaged local file are valid too.
     fn check(&self, file: &Arc<dyn DiskFile>) -> Result<bool, StorageError> {
         let path = temporary_path(&self.files.log_path());
         let DamagedRange { segment: name, first_index, position, first_offset, .. } = self.rotten;

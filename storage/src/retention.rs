@@ -34,9 +34,9 @@ impl Log {
     /// The log start is not moved just to delete control batches. Each move writes another control batch, so the moves
     /// would never end.
     ///
-    /// If the cluster's feature level is below [`RECORDS_END`], it is not enough for deleting a segment that all its
-    /// records are below the log start. Control batches follow these records, and deleting them would give
-    /// [`ReadError::OutOfRange`] to every reader that has read all records.
+    /// A segment whose records are all below the log start may still end with control batches. Such a segment is
+    /// deleted for that reason alone only if the cluster's feature level is at least [`RECORDS_END`]. At lower levels,
+    /// deleting the control batches would give [`ReadError::OutOfRange`] to every reader that has read all records.
     ///
     /// [`ReadError::OutOfRange`]: crate::ReadError::OutOfRange
     pub fn retention_target(&mut self, retention: &RetentionConfig, now: Timestamp) -> Option<Offset> {

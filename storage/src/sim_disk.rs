@@ -125,9 +125,8 @@ struct DiskState {
     unreadable: Vec<(u64, Range<u64>)>,
     /// Whether non-blocking reads return no data, as if the page cache were empty.
     cold: bool,
-    /// Range of disk operations that race with a simulated flush: the sequence numbers at which the flush began and
-    /// ended. The flush does not make the writes in this range durable. The first number is exclusive, the second
-    /// inclusive.
+    /// Writes that simulated flushes do not make durable, as if they had raced with the flush. Given as a range of disk
+    /// operation numbers, with the first number exclusive and the second inclusive.
     flush_horizon: Option<(u64, u64)>,
     read_only: bool,
     locks: BTreeSet<OsString>,
@@ -230,8 +229,8 @@ impl File {
         image[from + seen.len()..to].fill(0);
     }
 
-    /// Makes the file's writes durable, except for writes that raced with the flush: those whose operation number is
-    /// above `horizon` and at most `since`.
+    /// Makes the file's writes durable, except for those that are simulated as racing with the flush. A write races if
+    /// the sequence number of its disk operation is greater than `horizon` and at most `since`.
     fn flush(&mut self, horizon: u64, since: u64) {
         let mut image = std::mem::take(&mut self.durable);
         image.resize(self.seen.len(), 0);
@@ -505,8 +504,8 @@ impl DiskState {
         true
     }
 
-    /// Counts an operation that changes something. Fails if the disk has crashed or is read-only. Returns true if the
-    /// planned crash happens during this operation.
+    /// Counts an operation that modifies the simulated disk. Returns true if a scheduled crash interrupts this
+    /// operation. Fails if the disk has already crashed or is read-only.
     fn change(&mut self) -> io::Result<bool> {
         if self.crashed {
             return Err(crashed());

@@ -133,8 +133,9 @@ fn stale(why: String) -> pb::ErrorDetail {
         .to_detail()
 }
 
-/// Returns the ids of the brokers with an in-sync replica, that is, a voter that has all committed entries. `report` is
-/// the leader's status. A follower is left out if `rows`, the reports of all brokers, shows it as out of service.
+/// Returns the ids of the brokers with an in-sync replica, that is, a voter that has all committed entries. The result
+/// is based on `report`, the status of the partition's leader. A follower is left out if the status reports collected
+/// from all brokers (`rows`) show it as out of service.
 pub(crate) fn in_sync(
     (tp, entry): (TopicPartition, &PartitionEntry),
     leader: BrokerId,
@@ -150,7 +151,8 @@ pub(crate) fn in_sync(
     entry.replicas().iter().filter(is_in_sync).map(|place| place.broker.get()).collect()
 }
 
-/// Returns whether a partition's leader is in contact with a majority of the voters, according to its status `leader`.
+/// Returns whether a partition's leader is in contact with a majority of the voters, according to the leader's own
+/// status report.
 pub(super) fn confirmed(leader: &ReplicaReport) -> bool {
     let voters = || leader.members.iter().filter(|member| !member.is_learner);
     let active = voters().filter(|member| member.is_active || member.replica_id == leader.replica_id).count();

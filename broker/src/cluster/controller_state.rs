@@ -101,8 +101,8 @@ impl ControllerState {
         }
     }
 
-    /// Records which replicas have lost data or are still empty, according to broker `by`. `lost` must be that broker's
-    /// full list: a replica that is not listed no longer counts as empty.
+    /// Records the replicas that broker `by` reports as having lost data or as having no data yet. `lost` must be that
+    /// broker's full list, because a replica that is not listed is taken to be no longer empty.
     pub(crate) fn lost(&self, by: BrokerId, lost: impl IntoIterator<Item = Lost>) {
         let mut state = self.state.lock();
         state.lost.heard(by);
@@ -133,8 +133,8 @@ impl ControllerState {
         }
     }
 
-    /// Returns the broker that relays the heartbeats of `broker` to the controller, if any. Relaying counts only once
-    /// it has lasted for `DETOUR_MIN`, because a single late response is enough to start it.
+    /// Returns the broker that relays the heartbeats of `broker` to the controller, if any. Relaying is ignored until
+    /// it has lasted for `DETOUR_MIN`, because a single late heartbeat response can make a broker switch to a relay.
     pub(crate) fn detour(&self, broker: BrokerId, now: Instant) -> Option<BrokerId> {
         let state = self.state.lock();
         let (by, since) = state.detours.get(&broker)?;

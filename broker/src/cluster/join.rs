@@ -13,19 +13,19 @@ use crate::readiness::Readiness;
 
 /// Timeout of a call to a seed.
 pub(super) const ANSWER_MAX: Duration = Duration::from_secs(2);
-/// How long a starting broker waits for the seeds before it logs why. Brokers that start together usually find each
-/// other sooner.
+/// How long a starting broker waits for the seed brokers before it logs the reason for the wait. Brokers that start
+/// together usually find each other within this time.
 const LOG_AFTER: Duration = Duration::from_secs(2);
 /// Interval at which a starting broker logs again why it is waiting for the seeds, if the reason is unchanged.
 const LOG_EVERY: Duration = Duration::from_secs(60);
 /// Minimum interval between two log messages that give different reasons for waiting for the seed brokers.
 const LOG_NEWS_EVERY: Duration = Duration::from_secs(5);
 
-/// Finds the cluster, or bootstraps it. Returns the bootstrap record, which the caller must make durable before it does
-/// anything else.
+/// Finds this broker's cluster through the seed brokers, or bootstraps a new cluster. Returns the cluster's bootstrap
+/// record (id, initial voters and feature level). The caller must make it durable before doing anything else.
 ///
 /// # Errors
-/// This broker can never join the cluster as it is configured. The text says what to do.
+/// Fails if this broker's configuration prevents it from ever joining the cluster. The error message says what to do.
 pub(crate) async fn find<H, A>(
     me: &ThisBroker,
     seeds: &[String],

@@ -17,10 +17,11 @@ pub(crate) struct JoinedCluster {
     pub(super) me: ThisBroker,
     pub(super) seeds: Vec<String>,
     pub(super) book: PeerBook,
-    /// The bootstrap record, once it is known and durable. It is set only once.
+    /// The cluster's bootstrap record (its id, initial voters and feature level), once it is durable on this broker. It
+    /// is set only once.
     founding: RwLock<Option<BootstrapRecord>>,
-    /// Set just before the bootstrap record is written to disk. From then on, this broker must not answer that it has
-    /// no cluster.
+    /// Whether this broker has begun to write its cluster's bootstrap record to disk. From then on, it must not tell
+    /// other brokers that it belongs to no cluster.
     is_persisting: AtomicBool,
     /// The controller client, while the local replica of the metadata is open.
     control: RwLock<Option<Arc<ControllerClient>>>,
@@ -40,12 +41,14 @@ impl JoinedCluster {
         })
     }
 
-    /// Records that this broker knows its cluster and is about to persist the bootstrap record.
+    /// Records that this broker has found its cluster, and is about to write the cluster's bootstrap record (id,
+    /// initial voters and feature level) to disk.
     pub(crate) fn begin_persisting(&self) {
         self.is_persisting.store(true, Ordering::Release);
     }
 
-    /// Makes the bootstrap record available to other brokers. The record must already be durable on this broker.
+    /// Lets other brokers query the cluster's bootstrap record (id, initial voters and feature level). The record must
+    /// already be durable on this broker.
     pub(crate) fn publish_bootstrap_record(&self, founding: BootstrapRecord) {
         *self.founding.write() = Some(founding);
     }
@@ -91,7 +94,8 @@ impl JoinedCluster {
         )
     }
 
-    /// Returns the bootstrap record, or `None` if this broker has no cluster yet.
+    /// Returns the cluster's bootstrap record (id, initial voters and feature level), or `None` if this broker has no
+    /// cluster yet.
     ///
     /// # Errors
     /// `LEADER_NOT_READY` while the record is being written.

@@ -76,11 +76,11 @@ impl ClassicGroups {
         }
     }
 
-    /// Calls `handle` with the group's state machine, or with `None` if there is none. Holds the lock, so no new
-    /// generation can begin during the call.
+    /// Calls `handle` with the group's state machine, or with `None` if there is none. The state machine is locked
+    /// during the call, so the group cannot begin a new generation.
     ///
     /// # Errors
-    /// `NOT_COORDINATOR` if the leadership has ended.
+    /// `NOT_COORDINATOR` if this broker no longer coordinates the group.
     pub(super) fn with<R>(&self, group: &str, handle: impl FnOnce(Option<&mut Machine>) -> R) -> Result<R, Error> {
         Ok(handle(self.machines.lock().as_mut().ok_or_else(not_coordinator)?.get_mut(group)))
     }

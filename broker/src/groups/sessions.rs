@@ -49,7 +49,8 @@ impl MemberSession {
 pub(super) struct LiveMember {
     pub(super) liveness: MemberLiveness,
     pub(super) session: Option<Arc<MemberSession>>,
-    /// Partitions sent to and reported by the member. Used only for members that send `ConsumerGroupHeartbeat`.
+    /// Partitions that the coordinator has sent to the member as its assignment, and those that the member has reported
+    /// as owned. Used only for members that send `ConsumerGroupHeartbeat`.
     pub(super) polled: Polled,
 }
 

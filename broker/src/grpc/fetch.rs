@@ -59,7 +59,8 @@ pub(crate) struct FetchSession {
     node: Arc<Node>,
     caller: Caller,
     requests: Streaming<pb::FetchRequest>,
-    /// Buffer space reserved for the received request. It is released after the request was handled.
+    /// Buffer space reserved for the client's incoming request messages. Each message's space is released after the
+    /// message was handled.
     held: CallReservations,
     guard: StreamGuard,
     /// Partitions that the client reads, by the client's fetch id. `positions` and `failed` together have at most
@@ -68,7 +69,8 @@ pub(crate) struct FetchSession {
     /// Maps each partition to the fetch id that the client chose for it. A stream reads a partition under one fetch id
     /// only.
     readers: HashMap<TopicPartition, u32>,
-    /// Partitions whose reading failed and whose error was not sent yet, by fetch id.
+    /// Partitions that could not be read and whose error has not been sent yet. The key is the fetch id, a number that
+    /// the client chose for the partition.
     failed: HashMap<u32, Generation>,
     /// Fetch ids of partitions that wait for their next read, the longest waiting first. Some entries may be stale,
     /// because the client has removed or replaced the partition.
@@ -83,9 +85,11 @@ pub(crate) struct FetchSession {
     errors: VecDeque<Ready>,
     /// Maximum number of bytes that the running reads will return. Reads that wait for new records are not included.
     reading_bytes: usize,
-    /// Flow control credit: how many more bytes the client allows the broker to send. One response may overdraw it.
+    /// Flow control credit: how many more bytes the client allows the broker to send. It may become negative, because a
+    /// response may be larger than the remaining credit.
     credit: i64,
-    /// Source of unique numbers for read positions and reads, used to recognise outdated results.
+    /// Counter that gives a unique number to each read, and to each read position that the client sets. The numbers are
+    /// used to recognise outdated read results.
     count: u64,
     /// Set when the session reads no more requests: the client has closed its sending half, or an error ends the
     /// stream.
@@ -121,7 +125,7 @@ struct Ready {
     fetched: Fetched,
 }
 
-/// A partition that the client reads on this stream, and how far it has read.
+/// Read position and state of one partition that the client reads on this fetch stream.
 struct Position {
     generation: Generation,
     session: u32,

@@ -38,7 +38,8 @@ const BATCHES_FIELD: u32 = 3;
 /// Size up to which a fetch response's batches are copied into the HTTP/2 frame that holds the response's other fields.
 /// For small batches, a frame of their own would cost more than the copy.
 const COPY_BYTES_MAX: usize = 4 << 10;
-/// Initial capacity for the head of a response, without the text of an error.
+/// Initial buffer capacity in bytes for encoding a fetch response's fields other than its record batches. It does not
+/// allow for an error message.
 const HEAD_BYTES: usize = 96;
 
 /// Answers one `Fetch` call with a response whose body is the stream of batches.
@@ -93,8 +94,8 @@ impl HttpBody for FetchBody {
     }
 }
 
-/// Encodes a response. Returns its first frame, and appends the frames with the batches to `frames`, unless the batches
-/// are small enough for the first frame.
+/// Encodes a fetch response as HTTP/2 frames, and returns the first frame. Small record batches are included in that
+/// frame. Larger ones are appended to `frames` as separate frames.
 fn encode(fetched: Fetched, frames: &mut VecDeque<Bytes>) -> Bytes {
     let Fetched {
         fetch_id,

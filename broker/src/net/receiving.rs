@@ -110,8 +110,9 @@ struct MeteredBody {
     prefix_bytes: usize,
     /// Number of bytes of the current message that have not arrived yet.
     rest: usize,
-    /// Set while the next message waits for buffer space: the pending reservation, and how many of the message's bytes
-    /// (prefix included) the gRPC decoder has yet to receive.
+    /// State of a message that is waiting for buffer space; `None` if no message is waiting. Holds the future that
+    /// reserves the space, and the number of the message's bytes (including its gRPC prefix) that the decoder has yet
+    /// to receive.
     waiting: Option<(BoxFuture<'static, Reserved>, usize)>,
     /// Number of bytes received since `deadline` was set.
     progress_bytes: usize,

@@ -33,14 +33,15 @@ pub struct PeerBook {
 struct Inner {
     /// Address and data directory of each broker. Locked for single reads and changes only, never while waiting.
     entries: Mutex<HashMap<BrokerId, PeerEntry>>,
-    /// Registered process of each broker. Locked for single reads and changes only, never while waiting.
+    /// Incarnation id and address with which each broker is registered. Locked for single reads and changes only, never
+    /// while waiting.
     processes: Mutex<HashMap<BrokerId, RegisteredProcess>>,
     /// Number of changes so far. Readers compare it to find out whether anything has changed.
     version: AtomicU64,
     changed: watch::Sender<u64>,
 }
 
-/// Incarnation and address of a broker's registered process.
+/// Incarnation id and address with which a broker is registered. The incarnation id changes with every restart.
 #[derive(Debug, PartialEq, Eq)]
 struct RegisteredProcess {
     incarnation: u64,
@@ -104,10 +105,10 @@ impl PeerBook {
         });
     }
 
-    /// Resets the stored address of `broker` to the address in its registration, provided that `incarnation` identifies
-    /// the registered process. Called when that broker opens a Raft stream to this one.
+    /// Restores the address with which `broker` is registered, if `incarnation` is the id of its registered process.
+    /// Called when that broker opens a Raft stream to this one.
     ///
-    /// Why the address may be wrong:
+    /// The address book can hold a wrong address after these steps:
     ///
     /// 1. The broker does not answer for a while.
     /// 2. A copy of its data directory starts elsewhere and sends its own address.

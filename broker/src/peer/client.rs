@@ -29,8 +29,8 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Client for calls to other brokers. It sends this broker's identity with each call, and is cheap to clone.
 ///
-/// Every error says what to do. An error of the called broker is returned unchanged. The error is retriable if the
-/// called broker cannot be reached or does not answer in time.
+/// An error returned by the called broker is passed on unchanged. If that broker cannot be reached or does not answer
+/// in time, the call fails with a retriable error. Every error message says what to do.
 #[derive(Clone, Debug)]
 pub struct PeerClient {
     shared: Arc<NetworkState>,
@@ -179,8 +179,9 @@ impl PeerClient {
         }
     }
 
-    /// Returns true if the broker with this data directory has certainly left `address`: nothing listens there, or a
-    /// broker with another directory answers. Returns false if nothing answers in time.
+    /// Returns true if the broker whose data directory has the id `directory` certainly no longer listens at `address`.
+    /// That is the case if nothing listens there, or if a broker with another directory id answers. Returns false if
+    /// nothing answers in time.
     pub(crate) async fn has_left(&self, address: &str, directory: DirectoryId) -> bool {
         match timeout(PROBE_TIMEOUT, TcpStream::connect(address)).await {
             Ok(Ok(_)) => {

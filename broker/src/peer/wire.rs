@@ -64,8 +64,8 @@ mod field {
         pub(in super::super) const ENDED: u32 = 19;
         pub(in super::super) const BEAT: u32 = 20;
         pub(in super::super) const BEAT_ANSWER: u32 = 21;
-        /// Field number of the commit index in `HeartbeatRow`. All fields of `HeartbeatRow` except this one and
-        /// `ROW_LANE` have the same numbers as in `GroupMessage`.
+        /// Protobuf field number of the commit index in the message `HeartbeatRow`. Only this field and `ROW_LANE` need
+        /// their own constants: the other fields are numbered as in the message `GroupMessage`.
         pub(in super::super) const ROW_COMMIT: u32 = 7;
         pub(in super::super) const ROW_LANE: u32 = 8;
     }
@@ -76,7 +76,8 @@ mod field {
         pub(in super::super) const SUM: u32 = 4;
         pub(in super::super) const JOINS: u32 = 5;
         pub(in super::super) const LEAVES: u32 = 6;
-        /// Number of a protobuf field that occurs only in responses to group heartbeats, as does `LEFT`.
+        /// Protobuf field number of `is_known` in the response to a heartbeat that covers many idle Raft groups. This
+        /// field and `LEFT` occur only in the response, not in the heartbeat.
         pub(in super::super) const IS_KNOWN: u32 = 4;
         pub(in super::super) const LEFT: u32 = 5;
     }
@@ -151,7 +152,7 @@ pub(crate) fn encode(messages: &[GroupMessage]) -> Chunks {
     framed(out.finish())
 }
 
-/// Adds the prefix of a gRPC message.
+/// Prepends gRPC's message prefix (compression flag and length) to the encoded message in `chunks`.
 pub(crate) fn framed(mut chunks: Chunks) -> Chunks {
     let mut prefix = BytesMut::with_capacity(PREFIX_BYTES);
     prefix.put_u8(0);
@@ -634,8 +635,8 @@ fn nested<B: Buf>(
     if buf.remaining() == end { Ok(()) } else { malformed("a nested field is longer than its enclosing message") }
 }
 
-/// Decodes a nested message of a generated type. The type must not have repeated fields, so that its size in memory is
-/// fixed.
+/// Decodes a nested protobuf message with the generated decoder of `M`. `M` must not have repeated fields, so that its
+/// size in memory is fixed.
 fn flat<M: Message + Default>(wire: WireType, buf: &mut impl Buf) -> Result<M, Malformed> {
     let bytes = length(wire, buf)?;
     Ok(M::decode(buf.take(bytes))?)

@@ -44,7 +44,7 @@ pub(crate) struct PollSettings {
     pub(crate) wait_max: Duration,
     /// Whether to read only up to the last stable offset, and to list aborted transactions.
     pub(crate) committed: bool,
-    /// Whether followers may answer.
+    /// Whether the fetch may read from a follower, and not only from the partition's leader.
     pub(crate) any_replica: bool,
     /// Brokers in the client's rack. A leader redirects the client to an in-sync replica on one of them.
     pub(crate) nearer: Vec<BrokerId>,
@@ -90,8 +90,8 @@ struct LongPoll<'a> {
 }
 
 impl LongPoll<'_> {
-    /// For each partition that this broker leads, checks whether the client must be redirected: its position may have
-    /// diverged from the log, or a replica in its rack may be able to serve it. Most polls need neither check.
+    /// Runs two checks for each partition that this broker leads: whether the client's position has diverged from the
+    /// log, and whether a replica in the client's rack can serve the client instead. Most fetches need neither check.
     async fn ask_leaders(&mut self) {
         let (node, nearer) = (self.node, &self.settings.nearer);
         let mut checks = FuturesUnordered::new();
@@ -151,8 +151,8 @@ impl LongPoll<'_> {
         }
     }
 
-    /// Reads new records from the partitions at the indexes `changed`, until the response is full. Reads run
-    /// concurrently as long as their largest possible results would all fit.
+    /// Reads new records until the fetch response is full. `changed` lists the partitions to read, as indexes into
+    /// `self.partitions`. Reads run concurrently as long as their largest possible results all fit into the response.
     async fn read(&mut self, mut changed: &[usize]) {
         let bytes_max = self.settings.bytes_max.clamp(1, BYTES_MAX);
         let mut is_full = false;

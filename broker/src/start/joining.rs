@@ -104,8 +104,8 @@ impl Joining {
         }
     }
 
-    /// Registers this broker with the controller. Pass `control` if the local metadata replica is already open, so that
-    /// the controller known to that replica is tried first.
+    /// Registers this broker with the controller. `control` is the controller client, which exists once this broker's
+    /// metadata replica is open. If it is given, the controller that it knows is tried first.
     pub(super) async fn register(
         &self,
         control: Option<&Arc<ControllerClient>>,

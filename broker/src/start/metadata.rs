@@ -31,7 +31,8 @@ use crate::partitions::open::{OpenPartition, Replica};
 
 /// Interval at which a starting broker asks the controller to replace a local metadata replica that has lost data.
 const TELL_EVERY: Duration = Duration::from_millis(200);
-/// Time without new metadata after which a starting broker registers again. The time doubles after each registration.
+/// How long a starting broker waits without receiving new metadata before it registers with the controller again. The
+/// wait doubles after each registration.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
 
 /// The metadata replica that a starting broker has opened.
@@ -205,8 +206,9 @@ impl Joining {
         Ok(OpenMetadata { replica_id, peers, replica, table })
     }
 
-    /// If the local metadata replica may have lost acknowledged data, asks the controller for a replacement until one
-    /// is assigned. Returns the registration `response`, updated with the id of the replica to use.
+    /// Has the controller replace this broker's metadata replica if that replica may have lost acknowledged data.
+    /// Repeats the request until a new replica is assigned. Returns `response`, the controller's response to this
+    /// broker's registration, updated with the id of the replica to use.
     async fn exchange(
         &self,
         opened: &OpenMetadata,

@@ -25,8 +25,8 @@ use crate::routing::local_replica;
 /// Maximum duration of a call that writes markers on another broker.
 const CALL_MAX: Duration = Duration::from_secs(5);
 
-/// Refreshes this broker's metadata, and returns the partitions in `unknown` that are still missing and so must have
-/// been deleted. Returns an empty list if the refresh fails.
+/// Returns those of the partitions `unknown` that have been deleted: they are missing from this broker's metadata even
+/// after it has caught up with the controller. Returns an empty list if catching up fails.
 pub(super) async fn gone(node: &Node, unknown: Vec<TopicPartition>) -> Vec<TopicPartition> {
     if unknown.is_empty() || node.control.caught_up().await.is_err() {
         return Vec::new();

@@ -2,8 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-/// Number of different positions in a sample text at which a generated record value can start. Varying the start makes
-/// successive values differ.
+/// Number of start positions for the benchmark's record values, which are slices of one sample text. Varying the start
+/// makes successive values differ.
 const STARTS: usize = 1 << 10;
 
 /// Produces record values of one size. Their text compresses about as well as real text.

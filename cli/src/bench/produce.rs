@@ -13,8 +13,8 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Without `--rate` or a limit on records in flight, the latency of only one record in this many is measured. That
-/// measurement also counts for the records in between.
+/// Sampling interval, in records, for measuring latency. One measured latency stands for this many records. Sampling is
+/// used only without `--rate` and without a limit on records in flight.
 const SAMPLE: u64 = 64;
 
 /// Number of records if `--records` is not given.
@@ -159,7 +159,8 @@ fn done(timed: &mut VecDeque<Timed>, latencies: &mut Latencies) {
     }
 }
 
-/// Waits for the result of the oldest timed record, and adds its latency to the histogram even if the record failed.
+/// Waits for the result of the oldest record whose latency is being measured. Adds that latency to `latencies`, even if
+/// the record failed.
 async fn oldest(timed: &mut VecDeque<Timed>, latencies: &mut Latencies) {
     if let Some(front) = timed.front_mut() {
         let _ = (&mut front.ack).await;

@@ -25,8 +25,8 @@ const IN_FLIGHT_MAX: usize = 256;
 /// Maximum number of output lines buffered for each external program.
 const LINES_MAX: usize = 1024;
 
-/// Runs `command` once per producer, each driven by a task. After `stop` is signalled, a task ends once its program has
-/// reported the result of every send and has read its records back.
+/// Starts the external program `command` once per producer, and spawns a task to drive each process. After `stop` is
+/// signalled, a task ends once its process has reported the result of every send and has read those records back.
 pub(super) fn start(
     bench: &Arc<Workbench>,
     args: &VerifyArgs,
@@ -89,7 +89,8 @@ struct ExternalClient {
     reader: ReaderId,
     /// Number of `send` lines written to the program so far. Used as the id of the next one.
     sent: usize,
-    /// Values for which the program has not reported a result yet, keyed by the id in their `send` line.
+    /// Record values whose send result the external program has not reported yet. The key is the id in the `send`
+    /// instruction that the program received.
     in_flight: HashMap<usize, ValueId>,
     /// Highest offset that the program has written, by partition.
     written: Vec<i64>,
@@ -141,7 +142,8 @@ impl ExternalClient {
         Ok(())
     }
 
-    /// Returns whether the program has reported the results of its records for this partition, and has read them back.
+    /// Returns whether the external program has reported the result of every record that it was told to send to this
+    /// partition, and has read those records back.
     fn is_finished(&self, log: &Log) -> bool {
         let at = log.partition as usize;
         self.read[at] >= self.written[at] && self.in_flight.keys().all(|id| id % self.written.len() != at)

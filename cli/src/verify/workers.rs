@@ -23,7 +23,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-/// Number of workers that run at the same time.
+/// Number of concurrent workers, which copy records to a second topic in transactions.
 const WORKERS: usize = 3;
 /// Maximum number of batches that a worker copies before a new worker replaces it.
 const LIFE_MAX: u64 = 200;
@@ -119,7 +119,7 @@ impl Pipe {
         self.made_of.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Reports records of which there is no copy, or more than one.
+    /// Reports an anomaly for each input record that the workers did not copy to the output topic exactly once.
     fn judge(&self, ends: &[(Log, i64)]) {
         let made_of = self.made_of();
         let mut history = self.out.history();
@@ -208,8 +208,8 @@ struct Worker<'a> {
 type Sent = Vec<(ValueId, Ack)>;
 
 impl Worker<'_> {
-    /// Copies batches until something fails or the worker's lifetime ends. Returns whether the next worker should fence
-    /// this one.
+    /// Copies batches to the output topic until something fails or a randomly chosen number of batches is reached.
+    /// Returns whether the worker that replaces this one should fence it.
     async fn work(&mut self, dice: &mut Dice) -> bool {
         let mut events = self.consumer.events();
         let mut current = Current::default();
@@ -325,7 +325,8 @@ async fn send_all(
     (sent, true)
 }
 
-/// Records the outcome of each send in `sent` in the history. A send that is not acknowledged yet counts as unknown.
+/// Adds the outcome of each send in `sent` to the event history that `flowstone verify` checks. The outcome of a send
+/// that is not acknowledged yet is recorded as unknown.
 fn settle(pipe: &Pipe, sent: Sent) {
     for (value, ack) in sent {
         let told = ack.now_or_never();

@@ -52,10 +52,11 @@ pub struct GroupConsumer {
 /// Offsets to commit that the application has chosen itself, by passing them to `commit_positions` or by seeking.
 #[derive(Debug, Default)]
 struct ExplicitPositions {
-    /// For each partition: the topic name, the number that identifies the partition's current assignment to this
-    /// member, and the position to commit.
+    /// For each partition: the topic name, a serial number, and the position to commit. The serial number changes each
+    /// time the partition is assigned to this member.
     owned: BTreeMap<Part, (String, u64, LogPosition)>,
-    /// Positions beyond the last known high watermark. They are validated with the partition leaders before the commit.
+    /// Positions to commit that lie beyond their partition's last known high watermark. Before they are committed, the
+    /// partition leaders are asked whether they are valid.
     unseen: Vec<Position>,
     /// Whether the application chose these positions by seeking, rather than by passing them to `commit_positions`. A
     /// position from a seek is not committed if another offset was committed for its partition after the seek.
@@ -111,8 +112,8 @@ struct Current {
     batch: RecordBatch,
     /// Index of the next record to return.
     next: usize,
-    /// Number of the partition's assignment to this member at the time the batch was fetched. The partition gets a new
-    /// number each time it is assigned to this member.
+    /// Serial number that the batch's partition had when the batch was fetched. A partition gets a new serial number
+    /// each time it is assigned to this member.
     serial: u64,
     /// Leader epoch of the batch's records.
     epoch: i32,
@@ -399,9 +400,9 @@ impl GroupConsumer {
         self.shared.state().is_settled()
     }
 
-    /// Returns the entries of `positions` that the consumer group has not read up to yet. In a partition of this
-    /// member, an entry is compared with the member's own position. In any other partition, it is compared with the
-    /// committed offset. An entry counts as reached if there is no record before it, or if its topic was deleted.
+    /// Returns those of `positions` that the consumer group has not reached yet. If this member owns the partition, its
+    /// own read position counts. Otherwise the group's committed offset counts. A position also counts as reached if no
+    /// record precedes it, or if its topic was deleted.
     ///
     /// A program can use this to read up to the ends that partitions had when the program started. This works even if
     /// other members crash: their partitions then move to the remaining members.

@@ -49,7 +49,8 @@ impl Life {
         matches!(self, Self::Ended { .. })
     }
 
-    /// Returns whether the leaving consumer was closed or dropped; `None` if it is still active or has already left.
+    /// Returns why the member is leaving its group: its consumer was either closed or dropped. Returns `None` if the
+    /// member is still active or has already left.
     pub(crate) fn leaving(&self) -> Option<Closing> {
         match self {
             Self::Leaving { how, .. } => Some(*how),
@@ -83,8 +84,9 @@ impl Life {
         }
     }
 
-    /// Stores the error of an offset commit that no caller awaits, so that a running `close` can return it. At other
-    /// times the error is ignored: an active member commits the offsets again, and a dropped one has no caller.
+    /// Handles the failure of a background offset commit. If the consumer is being closed, stores the error for `close`
+    /// to return. Otherwise ignores it: an active member commits the offsets again, and a dropped consumer has nobody
+    /// to report to.
     pub(crate) fn commit_failed(&mut self, error: Error) {
         if let Self::Leaving { how: Closing::Closed, failure, .. } = self {
             failure.get_or_insert(error);

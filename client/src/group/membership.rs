@@ -27,8 +27,8 @@ pub(crate) enum Step {
     Send(Box<pb::SessionRequest>),
     /// Start reading this partition, which the member now owns. The string is the topic's name.
     Begin(Part, String),
-    /// Return no more records of this partition. Call [`Membership::released`] when the program has finished its
-    /// records.
+    /// Stop returning records of this partition to the application. Call [`Membership::released`] once the application
+    /// has processed the records that it already received.
     Revoke(Part),
     /// The partition may be assigned to another member. Offsets must not be committed for it any more.
     Lost(Part),
@@ -66,8 +66,9 @@ pub(crate) struct Membership {
     phase: Phase,
     /// The member epoch that the coordinator assigned; 0 until the first is assigned.
     epoch: i32,
-    /// The member epoch that this static member had when its session timed out; 0 if that has not happened. The member
-    /// rejoins with this epoch, because joining as a new member would fence a newer consumer with the same instance id.
+    /// Member epoch that this static member had when its session timed out; 0 if the session has not timed out. The
+    /// member rejoins with this epoch. If it joined as a new member, it would fence any newer consumer that has the
+    /// same instance id.
     epoch_before: i32,
     /// Partitions that the coordinator assigned to the member.
     assigned: BTreeSet<Part>,
@@ -80,8 +81,8 @@ pub(crate) struct Membership {
     revoking: BTreeSet<Part>,
     session_timeout: Duration,
     heartbeat_interval: Duration,
-    /// When the last message from the coordinator arrived. The member measures its session timeout from this time. The
-    /// coordinator started measuring the timeout at this time or earlier.
+    /// Time at which the last message from the coordinator arrived. The member counts its session timeout from this
+    /// time. The coordinator's timer for the same timeout started no later.
     heard: Instant,
     /// Time of the last message to the coordinator.
     said: Instant,
@@ -134,8 +135,8 @@ impl Membership {
         matches!(self.phase, Phase::Joined | Phase::Assigned)
     }
 
-    /// Returns whether the member owns exactly its assigned partitions and knows where to read each. `held` is the
-    /// number of partitions whose position is known.
+    /// Returns whether the member owns exactly its assigned partitions and has a read position for each. `held` is the
+    /// number of partitions that have a read position.
     pub(crate) fn is_settled(&self, held: usize) -> bool {
         self.phase == Phase::Assigned && self.owned == self.assigned && self.owned.len() == held
     }

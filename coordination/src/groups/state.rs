@@ -84,12 +84,12 @@ pub struct Member {
     pub metadata: Bytes,
     /// What the leader of a classic group assigned to the member.
     pub assignment: Bytes,
-    /// Offset of the last record about this member.
+    /// Offset in `__consumer_offsets` of the latest record that stores this member.
     pub changed_at: Offset,
 }
 
 impl Default for Member {
-    /// Returns a member without partitions that is not stored yet.
+    /// Returns a member that has no partitions and has not been written to the log yet.
     fn default() -> Self {
         Self {
             instance: String::new(),
@@ -133,7 +133,7 @@ impl Member {
         epoch == self.epoch || (self.polls() && (1..self.epoch).contains(&epoch))
     }
 
-    /// Returns the lowest epoch under which the member may commit an offset of a partition that it holds.
+    /// Returns the lowest member epoch with which the member may commit an offset for `tp`, one of its partitions.
     pub fn first_epoch(&self, tp: TopicPartition) -> i32 {
         self.given_at.as_ref().and_then(|epochs| epochs.get(&tp).copied()).unwrap_or(self.epoch)
     }
@@ -146,7 +146,7 @@ impl Member {
         Duration::from_millis(u64::try_from(self.rebalance_timeout_ms).unwrap_or_default())
     }
 
-    /// Returns whether the member owns exactly the partitions in its target.
+    /// Returns whether the member owns exactly its target assignment, and has no partitions left to give up.
     pub fn is_settled(&self) -> bool {
         self.revoking.is_empty() && self.owned == self.target
     }
@@ -186,14 +186,16 @@ pub struct PendingOffset {
 /// later one compares greater.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct TransactionEnd {
-    /// Epoch of the producer's next transaction.
+    /// Producer epoch that the producer uses for its next transaction.
     pub epoch: ProducerEpoch,
-    /// Number of the ended transaction; `None` if its end bumped the producer epoch.
+    /// Number that distinguishes the ended transaction from others with the same producer epoch. `None` if ending the
+    /// transaction bumped the producer epoch.
     pub number: Option<TransactionNumber>,
 }
 
 impl TransactionEnd {
-    /// Returns whether the transaction with this epoch and number was ended by this marker or by an earlier one.
+    /// Returns whether the producer's transaction with this `epoch` and `number` has ended. It has if `self` describes
+    /// the commit or abort marker of that transaction, or of a later one.
     pub fn covers(self, epoch: ProducerEpoch, number: Option<TransactionNumber>) -> bool {
         epoch < self.epoch || (epoch == self.epoch && number.is_some() && number <= self.number)
     }
@@ -214,7 +216,7 @@ pub struct Generation {
 /// A consumer group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Group {
-    /// Grows whenever the members or their subscriptions change.
+    /// Group epoch, which grows whenever the members or their subscriptions change.
     pub epoch: i32,
     /// Group epoch for which the members' target assignments were last computed.
     pub assigned_epoch: i32,
@@ -228,17 +230,18 @@ pub struct Group {
     pub offsets: HashMap<TopicPartition, CommittedOffset>,
     /// Offsets in open transactions, by producer.
     pub pending: BTreeMap<ProducerId, BTreeMap<TopicPartition, PendingOffset>>,
-    /// Offset of the last record about the group itself.
+    /// Offset in `__consumer_offsets` of the latest record that stores the group itself, rather than one of its members
+    /// or committed offsets.
     pub changed_at: Offset,
 
     // Derived from the members and the pending offsets:
     /// Member that holds each partition.
     holders: HashMap<TopicPartition, Arc<str>>,
-    /// Member that is to own each partition.
+    /// Target assignment: for each partition, the id of the member that should own it.
     targets: HashMap<TopicPartition, Arc<str>>,
     /// Members by instance id.
     instances: HashMap<String, Arc<str>>,
-    /// Number of transactions in which an offset of the partition is pending.
+    /// For each partition, the number of open transactions that contain an offset commit of this group for it.
     pending_counts: HashMap<TopicPartition, usize>,
     /// Total size in bytes of all members' strings, such as client ids and topic names.
     word_bytes: usize,
@@ -269,7 +272,7 @@ impl Group {
         self.holders.get(&tp)
     }
 
-    /// Returns the member that is to own the partition.
+    /// Returns the id of the member that should own the partition, according to the group's target assignment.
     pub fn target(&self, tp: TopicPartition) -> Option<&Arc<str>> {
         self.targets.get(&tp)
     }
@@ -285,7 +288,8 @@ impl Group {
         self.classic.as_ref().map_or(&self.assignor, |generation| &generation.protocol)
     }
 
-    /// Returns whether the group has members that assign the partitions themselves.
+    /// Returns whether the group has members and uses Kafka's classic protocol, in which the members assign the
+    /// partitions themselves.
     pub fn has_classic_members(&self) -> bool {
         self.classic.is_some() && !self.members.is_empty()
     }
@@ -296,9 +300,8 @@ impl Group {
         !self.members.is_empty() && self.classic.is_none() && self.assigned_epoch == self.epoch
     }
 
-    /// Returns whether the group has members, but none of them owns the partition or should own it. That means that no
-    /// member subscribes to the topic any more. Returns `false` while the members' target assignments are being
-    /// computed.
+    /// Returns whether no member subscribes to the partition's topic any more: the group has members, but the partition
+    /// is neither owned by nor assigned to any of them. Returns `false` while the target assignment is being computed.
     pub fn is_unread(&self, tp: TopicPartition) -> bool {
         self.is_assigned() && self.target(tp).is_none() && self.holder(tp).is_none()
     }
@@ -308,7 +311,8 @@ impl Group {
         self.instances.get(instance)
     }
 
-    /// Returns whether the targets are up to date and every member owns exactly the partitions in its target.
+    /// Returns whether the group's target assignment is up to date, and every member owns exactly the partitions
+    /// assigned to it.
     pub fn is_stable(&self) -> bool {
         self.assigned_epoch == self.epoch && self.members.values().all(|member| member.is_settled())
     }
@@ -426,12 +430,13 @@ impl GroupTable {
         self.members
     }
 
-    /// Returns the end of the producer's last transaction in this partition; `None` if none is known.
+    /// Returns the marker that ended the producer's last transaction in this partition of `__consumer_offsets`; `None`
+    /// if none is known.
     pub fn ended(&self, producer: ProducerId) -> Option<TransactionEnd> {
         self.ended.get(&producer).map(|(end, _)| *end)
     }
 
-    /// Returns the producers whose last transaction ended before `before`.
+    /// Returns the producers whose last transaction ended earlier than the time `before`.
     pub fn ended_before(&self, before: Timestamp) -> impl Iterator<Item = ProducerId> {
         self.ended.iter().filter(move |(_, (_, at))| *at < before).map(|(producer, _)| *producer)
     }
@@ -457,7 +462,7 @@ impl GroupTable {
         Arc::make_mut(group)
     }
 
-    /// Removes the pending offset that a producer's transaction has for a partition.
+    /// Removes the pending offset commit that `producer`'s transaction holds for group `name` and partition `tp`.
     fn settle(&mut self, producer: ProducerId, name: &str, tp: TopicPartition) {
         let Some(group) = self.groups.get_mut(name) else { return };
         let group = Arc::make_mut(group);

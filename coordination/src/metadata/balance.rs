@@ -291,8 +291,9 @@ impl BalanceState {
         }
     }
 
-    /// Finds a chain of preferred-leader changes from broker `start`, which is preferred for `most` partitions, to a
-    /// broker with at least two fewer. Each link is (partition index, old leader, new leader).
+    /// Finds a chain of preferred-leader changes that shifts one leadership from broker `start` to a less loaded
+    /// broker. `start` is the preferred leader of `most` partitions, and the chain ends at a broker with at most
+    /// `most - 2`. Each link is (partition index, old leader, new leader).
     fn path_down(
         &self,
         preferred: &BTreeMap<BrokerId, Vec<usize>>,

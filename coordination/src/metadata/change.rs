@@ -156,7 +156,8 @@ impl PartitionEntry {
         }
     }
 
-    /// Returns a copy with an empty list of initial voters, so that newly created replicas always start as learners.
+    /// Returns a copy of this partition entry that lists no initial voters. All replicas created from the copy start as
+    /// Raft learners.
     #[must_use]
     pub fn without_initial_voters(&self) -> Self {
         let assignment = Assignment { founders: Founders::These(Vec::new()), ..self.assignment() };
@@ -182,9 +183,9 @@ impl PartitionEntry {
         !self.leaving().is_empty()
     }
 
-    /// Returns the controller's best guess at the Raft group's voters. During a reassignment, these are the old
-    /// replicas that are still members, because new replicas start as learners. If there are no such replicas, returns
-    /// the target replicas.
+    /// Returns the controller's best guess at the Raft group's voters. During a reassignment, these are the replicas
+    /// from before it that are still members, because added replicas start as learners. Otherwise, or if none of them
+    /// is left, returns the partition's target replicas.
     pub fn voters(&self) -> Vec<ReplicaLocation> {
         let old: Vec<ReplicaLocation> =
             self.before().iter().filter_map(|replica| self.place(*replica).copied()).collect();
@@ -332,15 +333,16 @@ impl Assignment {
         }
     }
 
-    /// Returns a copy of the partition's assignment, from which a reassignment is built. The copy lists the initial
-    /// voters by id, so that changing `replicas` does not change them.
+    /// Returns a copy of the partition's assignment, as the starting point of a reassignment. The copy lists the Raft
+    /// group's initial voters explicitly, so that they stay the same when the field `replicas` changes.
     fn of_changed(entry: &PartitionEntry) -> Self {
         let mut assignment = entry.assignment();
         assignment.founders = Founders::These(entry.founders());
         assignment
     }
 
-    /// Clears the fields that have no meaning once a reassignment has ended.
+    /// Normalizes the assignment by clearing state that is no longer needed. For example, `before` and `may_remove` are
+    /// cleared once no replica remains to be removed.
     fn normal(mut self) -> Self {
         let members: BTreeSet<ReplicaId> =
             self.replicas.iter().chain(&self.leaving).map(|place| place.replica).collect();

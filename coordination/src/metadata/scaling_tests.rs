@@ -50,7 +50,8 @@ fn grown(size: Size) -> Cluster {
     cluster
 }
 
-/// Returns the commands with which the other brokers report taking over the partitions that `dead` led, one per broker.
+/// Returns the metadata commands that follow the failure of broker `dead`. Each broker that takes over some of its
+/// leaderships reports them in one command.
 fn taken_over(table: &MetadataTable, dead: BrokerId) -> Vec<MetadataCommand> {
     let mut draws = SeededRandom::from_seed(5);
     let mut by_broker = std::collections::BTreeMap::<BrokerId, Vec<Leadership>>::new();

@@ -107,7 +107,7 @@ pub struct Topic {
     /// Format of the control batches in all logs of the topic.
     pub control_format: ControlFormat,
     pub partitions: Chunked<PartitionEntry>,
-    /// Offset of the last record that changed the topic. Changes of leaders do not count.
+    /// Offset of the last metadata record that changed the topic. Changes of partition leaders do not count.
     pub changed_at: Offset,
 }
 
@@ -128,7 +128,8 @@ impl Topic {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Recovery {
     pub tp: TopicPartition,
-    /// The surviving replica whose log was kept. It is listed with the new id that the recovery gave it.
+    /// The one surviving replica from whose log the partition was recovered. It has the new replica id that the
+    /// recovery assigned to it.
     pub survivor: ReplicaLocation,
     pub given_up: Vec<ReplicaLocation>,
     pub at: Timestamp,
@@ -147,8 +148,8 @@ pub struct MetadataRules {
     pub internal_partitions: u32,
     /// Keys that can only be set in a broker's configuration file. Error messages distinguish them from unknown keys.
     pub broker_keys: Vec<&'static str>,
-    /// Control-batch format for new topics, which determines whether Raft's control batches consume an offset. Used
-    /// once the cluster's feature level supports it.
+    /// Format for new topics that determines whether internal control batches, such as Raft no-ops, occupy an offset.
+    /// It is used only once the cluster's feature level supports it.
     pub control_format: ControlFormat,
     /// Default topic settings to store in the metadata if this broker bootstraps a new cluster.
     pub topic_defaults: TopicOverrides,
@@ -174,8 +175,8 @@ pub struct MetadataTable {
     applied: Option<Offset>,
     /// Recently deleted topics, each with the metadata offset of its deletion, oldest first.
     deletions: VecDeque<(Offset, TopicId)>,
-    /// Metadata offset up to which the list `deletions` may lack topic deletions. The list is bounded, and checkpoints
-    /// do not contain it.
+    /// Offset in the metadata log up to which topic deletions may be missing from the field `deletions`. That list has
+    /// a limited length, and is not stored in checkpoints.
     deletions_forgotten: Option<Offset>,
     /// Offset of the last metadata record that changed a broker.
     brokers_changed_at: Offset,
@@ -192,7 +193,7 @@ pub struct MetadataTable {
     changing: BTreeSet<TopicPartition>,
     /// Replica and leader counts per broker. Includes brokers that partitions refer to but that are not registered.
     loads: BTreeMap<BrokerId, BrokerLoad>,
-    /// Number of target replicas in each data directory.
+    /// For each broker's data directory, the number of replicas assigned to it, excluding those being removed.
     held: BTreeMap<DirectoryId, u32>,
 }
 
@@ -328,7 +329,7 @@ impl MetadataTable {
         self.changing.iter().filter_map(|tp| Some((*tp, self.partition(*tp)?)))
     }
 
-    /// Returns the topics whose settings or replicas changed after `since`.
+    /// Returns the topics whose settings or replicas changed after the offset `since` of the metadata log.
     pub fn changed_since(&self, since: Offset) -> impl Iterator<Item = &Arc<Topic>> {
         self.changed.range((since.next(), TopicId::new(0))..).filter_map(|(_, topic)| self.topics.get(topic))
     }
@@ -353,8 +354,8 @@ impl MetadataTable {
 
     /// Returns the id of the last forced recovery of the metadata partition; 0 if there was none.
     ///
-    /// A broker that has applied metadata from before this recovery must apply the whole table again. It may have
-    /// replicas that this table does not contain, because their records were lost.
+    /// A broker whose metadata dates from before this recovery must apply the whole table again. The recovery may have
+    /// lost metadata records, so that broker may host replicas that this table does not list.
     pub fn recovery(&self) -> i64 {
         self.recovery
     }
@@ -378,8 +379,8 @@ impl MetadataTable {
         self.brokers_changed_at
     }
 
-    /// Returns the topics that were deleted after `since`; `None` if the table no longer remembers all deletions since
-    /// then.
+    /// Returns the topics that were deleted after the offset `since` of the metadata log. Returns `None` if the table
+    /// no longer remembers all of these deletions.
     pub fn deleted_since(&self, since: Offset) -> Option<Vec<TopicId>> {
         if self.deletions_forgotten.is_some_and(|forgotten| forgotten > since) {
             return None;

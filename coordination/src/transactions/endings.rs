@@ -20,7 +20,8 @@ use flowstone_protocol::{LeaderEpoch, TopicPartition};
 
 use super::state::Decision;
 
-/// Pause before the second attempt. Each further pause is twice as long, up to [`RETRY_MAX`].
+/// Backoff before the first retry of writing a transaction's markers. It doubles with each further retry, up to
+/// [`RETRY_MAX`].
 const RETRY_MIN: Duration = Duration::from_millis(10);
 const RETRY_MAX: Duration = Duration::from_secs(1);
 
@@ -34,7 +35,7 @@ pub struct Turn {
     pub ending: Ending,
     /// Partitions that do not have their marker yet.
     pub left: BTreeSet<TopicPartition>,
-    /// Pause before the next attempt.
+    /// Backoff before the next attempt to write the transaction's markers, if this attempt fails.
     pause: Duration,
 }
 
@@ -76,7 +77,7 @@ impl Endings {
     }
 
     /// Starts the first attempt to write a transaction's markers to the partitions in `left`. Returns `None` if the
-    /// concurrency limit is reached or the transaction is already queued.
+    /// transaction is already queued, or if too many attempts are in progress.
     pub fn begin(&mut self, ending: Ending, left: BTreeSet<TopicPartition>) -> Option<Turn> {
         if self.room() == 0 || self.is_known(&ending) {
             return None;
@@ -85,7 +86,8 @@ impl Endings {
         Some(Turn { ending, left, pause: RETRY_MIN })
     }
 
-    /// Starts the next retry whose backoff has elapsed. Retries may use only half of the concurrency limit.
+    /// Starts the next attempt to write a transaction's markers again, if its backoff has elapsed. Such retries may
+    /// make up only half of the maximum number of concurrent attempts.
     pub fn begin_due(&mut self, now: Instant) -> Option<Turn> {
         if self.next_due()? > now {
             return None;
@@ -97,7 +99,8 @@ impl Endings {
         Some(turn)
     }
 
-    /// Returns when the next retry is due; `None` if there is none, or if the concurrency limit allows none.
+    /// Returns when the next retry of writing a transaction's markers is due. Returns `None` if no retry is waiting, or
+    /// if too many attempts are in progress to start one.
     pub fn next_due(&self) -> Option<Instant> {
         let (due, _) = *self.waiting.first_key_value()?.0;
         (self.room() > 0 && self.again.len() < self.places.div_ceil(2)).then_some(due)
@@ -143,7 +146,8 @@ mod tests {
         BTreeSet::from([tp(1)])
     }
 
-    /// Starts all due retries, then first attempts for the producer ids in `fresh`. Returns the started attempts.
+    /// Starts attempts to write transaction markers: first all retries that are due, then a first attempt for each
+    /// producer id in `fresh`. Returns the started attempts.
     fn begun(endings: &mut Endings, fresh: impl IntoIterator<Item = i64>, now: Instant) -> Vec<Turn> {
         let mut begun = Vec::new();
         while let Some(turn) = endings.begin_due(now) {

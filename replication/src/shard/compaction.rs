@@ -18,7 +18,7 @@ use crate::workers::JobKind;
 
 /// Number of replicas that are checked for compaction work before the scan pauses.
 const REPLICAS_AT_ONCE: usize = 1_024;
-/// Pause in the scan for compaction work after every [`REPLICAS_AT_ONCE`] replicas.
+/// How long a shard pauses its search for logs to compact, each time it has examined [`REPLICAS_AT_ONCE`] replicas.
 const NEXT_REPLICAS_AFTER: Duration = Duration::from_millis(10);
 /// Delay before the next scan for logs to compact, if a log cannot be compacted until it has a new checkpoint. The
 /// delay is long enough to write that checkpoint.

@@ -51,8 +51,8 @@ struct Given {
 pub(crate) enum EpochCheck {
     /// Check the leader epochs of received batches by requiring that each epoch begins with a Raft no-op.
     ByNoOps,
-    /// Compare each batch's leader epoch with this list of epoch start offsets. Used for logs whose Raft no-ops take no
-    /// offset and are therefore not sent.
+    /// Check the leader epoch of each received batch against this list of the offsets at which epochs start. Used for
+    /// logs whose Raft no-ops take no offset: such no-ops are not sent, so they cannot show where an epoch starts.
     ByStarts(Vec<EpochStart>),
 }
 
@@ -107,7 +107,7 @@ fn given(
 /// CRC-checked batches of an offset range, read to be sent to another replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OffsetRange {
-    /// The batches, one after the other, with their offsets and epochs. There is at least one.
+    /// One or more consecutive record batches, whose offsets and leader epochs are set.
     pub bytes: Bytes,
     /// Offset after the last batch, at which the next range begins.
     pub next: Offset,
@@ -150,13 +150,14 @@ impl Log {
         Ok(OffsetRangeTicket { read, from, to, cleanness: self.cleanness() })
     }
 
-    /// Returns how far this log is compacted.
+    /// Returns the log's compaction progress: the offsets below which superseded records are gone, and below which
+    /// tombstones may be gone.
     pub fn cleanness(&self) -> Cleanness {
         self.compaction.cleaning.cleanness()
     }
 
     /// Returns whether another replica can copy the offsets `from..to` from this log without resurrecting deleted
-    /// records. `held` is the compaction progress of the data that the other replica already has outside that range.
+    /// records. `held` gives the offsets up to which that replica's data outside this range is compacted.
     pub fn is_compatible_with(&self, held: Cleanness, from: Offset, to: Offset) -> bool {
         let own = self.cleanness();
         // What was removed here before `from` does not matter: the other replica copied that part as it is here.
@@ -210,9 +211,10 @@ struct Outputs {
     disk: Arc<dyn Disk>,
     dir: Arc<Path>,
     segments_max: SegmentsMax,
-    /// Writer of the current segment. `None` if the next batch begins a new segment.
+    /// Writer of the segment file that is being filled with received batches. `None` if the next batch begins a new
+    /// segment.
     writer: Option<Writer>,
-    /// Generation number of the next compacted segment, which becomes part of its file name.
+    /// Number to put into the file name of the next compacted segment.
     number: u64,
     next: Offset,
     /// Raft index to put into the file name of the next output segment. The original Raft indexes of compacted batches
@@ -302,8 +304,8 @@ pub(crate) struct Copying {
 }
 
 impl Copying {
-    /// Starts receiving a compacted log into `dir`. `start` and `end` (exclusive) bound the range to copy, each as an
-    /// offset and its Raft index.
+    /// Starts receiving another replica's compacted log into `dir`. The range to copy runs from `start` to `end`
+    /// (exclusive). Both are pairs of an offset and the corresponding Raft index.
     pub(crate) fn begin(
         disk: &Arc<dyn Disk>,
         dir: &Path,
@@ -369,7 +371,8 @@ impl Copying {
         self.outputs.wanted()
     }
 
-    /// Returns how far the data copied so far has been compacted.
+    /// Returns the compaction progress of the batches received so far: the offsets below which superseded records are
+    /// gone, and below which tombstones may be gone.
     pub(crate) fn held(&self) -> Cleanness {
         self.cleaning.cleanness()
     }
@@ -392,7 +395,8 @@ impl Copying {
         if self.wanted().is_none() { self.flush() } else { Ok(()) }
     }
 
-    /// Closes the current segment and makes all copied data durable. After a restart the copy continues from here.
+    /// Closes the segment that is being written, and makes all batches received so far durable. After a restart, the
+    /// snapshot transfer resumes after these batches.
     pub(crate) fn flush(&mut self) -> Result<(), StorageError> {
         match self.outputs.close()? {
             Some(closed) => self.keep(closed),
@@ -429,10 +433,10 @@ pub struct OffsetCopy {
     written: Vec<CleanedSegment>,
     /// List of compacted segments and compaction progress, as they will be after the repair.
     cleaning: Cleaning,
-    /// Offset below which all records were deleted.
+    /// Offset at which the log's files begin once the repair is finished. All records below it are deleted.
     oldest: Offset,
-    /// How far the log counts as compacted when the data copied from the other replica is combined with the local data
-    /// that the repair keeps.
+    /// Offsets up to which the log counts as compacted during this repair. They account for both the batches copied
+    /// from another replica and the local segments that the repair keeps.
     held: Cleanness,
     swap: Option<Swap>,
     busy: Arc<Busy>,
@@ -441,18 +445,18 @@ pub struct OffsetCopy {
 /// Range of a log that a repair replaces with another replica's compacted data.
 #[derive(Clone, Copy, Debug)]
 struct CopyExtent {
-    /// Offset at which the copied range begins.
+    /// First offset that the repair copies from another replica.
     start: Offset,
-    /// Offset below which all records were deleted, or will be when the copy is finished.
+    /// Offset at which the log's files begin once the repair is finished. All records below it are deleted by then.
     oldest: Offset,
-    /// How far the log counts as compacted when the data copied from the other replica is combined with the local data
-    /// that the repair keeps.
+    /// Offsets up to which the log counts as compacted when the repair begins, before it has copied any batches from
+    /// another replica.
     held: Cleanness,
     segments_max: SegmentsMax,
 }
 
 impl Log {
-    /// Begins to replace a damaged compacted segment by a copy of another replica's data.
+    /// Starts a repair that replaces the damaged compacted `segment` with the same offsets from another replica.
     pub fn copy_segment(&self, segment: SegmentName) -> Result<OffsetCopy, NoRepair> {
         let at = self.sealed.iter().position(|other| other.name == segment && segment.is_cleaned());
         let at = at.ok_or(NoRepair::Gone)?;
@@ -534,9 +538,9 @@ impl OffsetCopy {
         self.outputs.wanted()
     }
 
-    /// Returns how far this replica's own data has been compacted. The replica that supplies the repair data compares
-    /// this value with its own compaction progress. The comparison ensures that the repaired log never keeps a deleted
-    /// record while losing the record's tombstone.
+    /// Returns the offsets up to which this replica's data is compacted. The replica that supplies batches for this
+    /// repair compares these offsets with its own. That check prevents the repaired log from keeping a deleted record
+    /// while losing the record's tombstone.
     pub fn held(&self) -> Cleanness {
         self.held
     }

@@ -16,14 +16,15 @@ use crate::error::StorageError;
 use crate::log_start::LogStart;
 use crate::walk::ZEROS;
 
-/// Number of unflushed bytes from which appends stop pre-filling the segment file with zeros ahead of the data. With
+/// Threshold of unflushed bytes at which appends stop pre-filling the segment file with zeros ahead of the data. With
 /// pre-filling, a large append would write every byte of the file twice: first as a zero, then as data.
 const LARGE_GROUP_BYTES: u64 = 128 << 10;
 
 /// An entry whose offset and leader epoch are set, ready to be written.
 struct Stamped {
     prefix: [u8; 16],
-    /// The whole batch. On disk, `prefix` replaces its first 16 bytes to set the base offset and leader epoch.
+    /// Bytes of the whole batch. When it is written to disk, the field `prefix` replaces its first 16 bytes, which sets
+    /// the base offset and leader epoch.
     batch: Bytes,
     header: BatchHeader,
     control: Option<i16>,

@@ -42,8 +42,8 @@ thread_local! {
     static FORMAT: Cell<Option<ControlFormat>> = const { Cell::new(None) };
 }
 
-/// Derives from a seed whether control batches occupy offsets, for all logs that this thread creates from now on. Each
-/// of the two formats is used for half of the seeds.
+/// Decides whether control batches occupy offsets in the logs that this thread creates from now on. They do for half of
+/// all values of `seed`.
 #[allow(dead_code)] // Not by every test that shares this file.
 pub(crate) fn choose_format(seed: u64) {
     FORMAT.set(Some(if seed & 2 == 0 { ControlFormat::WithOffset } else { ControlFormat::WithoutOffset }));

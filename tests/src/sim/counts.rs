@@ -141,8 +141,8 @@ counts! {
     retained,
     /// Number of times that retention has deleted all records of a partition.
     emptied,
-    /// Number of times that a reader that had read every record found itself below the log start, and continued at the
-    /// log start without missing a record.
+    /// Number of times that the log start offset moved past the position of a reader that had already read every
+    /// record. Such a reader continues at the log start without missing a record.
     caught_up_below_log_start,
     /// Number of batches whose timestamp was in the future.
     batches_ahead,

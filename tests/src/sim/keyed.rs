@@ -18,9 +18,8 @@ use super::world::World;
 
 /// How long a tombstone is kept after the first compaction pass over it.
 pub(crate) const TOMBSTONES_KEPT: Duration = Duration::from_secs(4);
-/// Maximum duration of a scan of the compacted topic for which the simulator requires that no tombstone is missed. The
-/// duration is shorter than the time for which tombstones are kept ([`TOMBSTONES_KEPT`]), to allow for inaccurate
-/// broker clocks.
+/// A scan of the compacted topic must not miss any tombstone if it finishes within this time. The time is shorter than
+/// the retention of tombstones ([`TOMBSTONES_KEPT`]), to allow for inaccurate broker clocks.
 const TOLD_WITHIN: Duration = Duration::from_secs(3);
 /// Number of keys that the two writers of the compacted topic share and keep overwriting. Each writer also has keys of
 /// its own, which are written only a few times.
@@ -36,7 +35,7 @@ pub(crate) struct KeyedLog {
     written: BTreeMap<i64, Written>,
     /// Records that a reader has received, by offset.
     read: BTreeMap<i64, Written>,
-    /// Number of records without an acknowledgement, by key.
+    /// For each record key, the number of records that were sent but not acknowledged yet.
     under_way: BTreeMap<u64, usize>,
     numbers: u64,
 }
@@ -63,9 +62,9 @@ pub(crate) struct KeyedReader {
     position: Offset,
     began: Duration,
     found: BTreeMap<u64, (i64, Option<u64>)>,
-    /// Broker that served the first read of the current scan, and the number of snapshot transfers and repairs up to
-    /// that read. If the broker or the number changes during the scan, the scan may mix data from several replicas.
-    /// Such a scan may miss a tombstone, because replicas are compacted independently.
+    /// Broker that served the first read of the current scan of the topic, and a count of the snapshot transfers and
+    /// log repairs before that read. If either changes during the scan, the scan may mix data from several replicas. It
+    /// may then miss a tombstone, because replicas are compacted independently.
     first: Option<(usize, u64)>,
     is_mixed: bool,
     /// Broker from which the scan must read. Set only for the final scans at the end of a simulator run; `None` in all

@@ -111,14 +111,15 @@ pub(crate) enum Errand {
     Mark { tp: TopicPartition, marker: Marker },
 }
 
-/// Action that a broker takes once its call to another broker, made for a transaction, has succeeded.
+/// What a broker does next when one of its transaction-related calls to another broker has succeeded.
 #[derive(Debug)]
 pub(crate) enum Purpose {
-    /// Appends a transactional batch to the partition.
+    /// Append the producer's batch to the partition `tp`, which has now been added to the transaction.
     Write { operation: u64, tp: TopicPartition, batch: Bytes, header: BatchHeader, until: Duration },
-    /// Commits the offset of a consumer group within the transaction.
+    /// Commit a consumer group's offset within the transaction.
     Commit { operation: u64, tp: TopicPartition, committing: Committing, until: Duration },
-    /// Continues to write the other markers of the transaction.
+    /// Record that the partition `tp` has its commit or abort marker, and continue with the transaction's other
+    /// markers.
     Marked { turn: u64, tp: TopicPartition },
 }
 
@@ -134,7 +135,8 @@ pub(crate) struct Transacting {
     /// producer epoch and transaction number. The simulator sometimes keeps an entry after the transaction has ended,
     /// to test writes with an outdated transaction number.
     added: BTreeMap<(TopicPartition, ProducerId), (ProducerEpoch, Option<TransactionNumber>)>,
-    /// Time at which this broker next does its work as transaction coordinator (`coordinate`), if that is scheduled.
+    /// Time at which this broker is scheduled to run `coordinate`, its background work as transaction coordinator.
+    /// `None` if no run is scheduled.
     looks_at: Option<Duration>,
 }
 
@@ -272,8 +274,8 @@ impl World {
         self.schedule(after, Event::ErrandBegins { broker, life, number });
     }
 
-    /// Sends the pending call `number`, which a broker makes for a transaction, to the leader of the target partition.
-    /// Occasionally sends it to a random replica instead, to simulate outdated metadata.
+    /// Sends a broker's pending call for a transaction, identified by `number`, to the leader of the target partition.
+    /// Occasionally sends the call to a random replica instead, to simulate outdated metadata.
     pub(crate) fn on_errand_begins(&mut self, broker: usize, life: u64, number: u64) {
         if self.brokers[broker].life != life || self.is_held(broker, || Event::ErrandBegins { broker, life, number }) {
             return;
@@ -586,8 +588,8 @@ impl World {
         self.coordinates_after(broker, Duration::from_millis(1));
     }
 
-    /// Returns the index of the target partition if `request` may still take effect after its client has stopped
-    /// waiting. Returns `None` for other requests.
+    /// Returns the simulator's index of the partition that `request` is sent to, if the request may still take effect
+    /// after its client has stopped waiting. Returns `None` for other requests.
     pub(crate) fn group_of_request(&self, request: &Request) -> Option<usize> {
         match request {
             Request::Transact { group, .. } => Some(*group),

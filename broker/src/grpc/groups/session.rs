@@ -72,8 +72,8 @@ struct Session<'a> {
     answers: &'a Answers,
     /// Last assignment that was sent to the member; `None` before the first one.
     told: Option<pb::Assignment>,
-    /// Identifies the last complete assignment that was sent to the member: the offset of the member's record in
-    /// `__consumer_offsets` at that time.
+    /// Version of the member's state from which its last complete assignment was built and sent. The version is the
+    /// offset of the member's record in `__consumer_offsets`.
     seen: Option<Offset>,
     commits: FuturesUnordered<BoxFuture<'a, pb::Committed>>,
 }

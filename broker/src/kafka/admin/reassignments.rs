@@ -85,8 +85,8 @@ pub(super) async fn list(
     ListPartitionReassignmentsResponse { error_code, error_message, topics, ..Default::default() }
 }
 
-/// Converts a replica move to a topic name and an entry for `ListPartitionReassignments`. Returns `None` if `wanted`
-/// excludes the partition, or if no broker is added or removed.
+/// Converts the replica move `moving` to a topic name and an entry of a `ListPartitionReassignments` response. Returns
+/// `None` if the client asked only for other partitions (`wanted`), or if the move neither adds nor removes a broker.
 fn show(
     call: &Call,
     wanted: Option<&HashSet<TopicPartition>>,

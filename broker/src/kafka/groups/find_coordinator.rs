@@ -13,7 +13,7 @@ use crate::kafka::call::Call;
 use crate::kafka::cluster::{Endpoint, endpoint};
 use crate::kafka::permissions::denied_code;
 
-/// First version whose requests can have several keys.
+/// First `FindCoordinator` version in which one request can name several groups or transactional ids.
 const SEVERAL: i16 = 4;
 
 pub(super) async fn find_coordinator(call: &Call, request: FindCoordinatorRequest) -> FindCoordinatorResponse {

@@ -25,9 +25,9 @@ use crate::records::leader_epoch::Refusal;
 use crate::records::poll::{Content, PollFrom, PollSettings, Polled, poll};
 use crate::records::preferred_replica::nearer_brokers;
 
-/// First version whose clients can read from followers (KIP-392).
+/// First `Fetch` version whose clients can read from followers (KIP-392).
 const FOLLOWERS_SINCE: i16 = 11;
-/// First version whose clients follow a hint to the leader (KIP-951).
+/// First `Fetch` version whose clients switch to the new leader that an error response names (KIP-951).
 const HINTS_SINCE: i16 = 16;
 
 pub(super) async fn fetch(call: &Call, request: FetchRequest) -> FetchResponse {

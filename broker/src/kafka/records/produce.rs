@@ -40,16 +40,18 @@ const TIMEOUT_MIN: Duration = Duration::from_millis(100);
 /// First version in which batches may be compressed with zstd.
 const ZSTD_SINCE: i16 = 7;
 
-/// State for handling the `Produce` requests of one Kafka connection: the writer, and the batches that wait for it.
+/// State for handling the `Produce` requests of one Kafka connection: a `Writer`, which passes batches to their
+/// partitions, and the queue of batches that wait for it.
 pub(in crate::kafka) struct Producing {
     writer: Writer<Sender>,
-    /// Batches that the writer has not received yet, each with the buffer space of its request.
+    /// Batches queued for the connection's `Writer`, which passes them to their partitions. Each is paired with the
+    /// buffer space reserved for its request.
     waiting: VecDeque<(Write<Sender>, Arc<Reserved>)>,
-    /// Buffer space reserved for the request whose batch the writer is still preparing. The batch is being validated,
-    /// or waits for space in its shard.
+    /// Buffer space reserved for the `Produce` request whose batch is currently being validated, or is waiting for
+    /// space in its partition's shard. `None` if there is no such batch.
     preparing: Option<Arc<Reserved>>,
-    /// Recent retriable errors of each partition on this connection. Shared with the unanswered requests, which the
-    /// connection completes in order.
+    /// Retriable errors recently returned on this connection, by partition. All unanswered `Produce` requests of the
+    /// connection share this state, and complete in order.
     refusals: Arc<Mutex<Refusals>>,
 }
 
@@ -69,7 +71,7 @@ struct Batches {
 struct BatchResults {
     /// Results in the order of the batches; `None` for batches without an answer.
     results: Vec<Option<Result<Produced, Error>>>,
-    /// Number of batches without an answer.
+    /// Number of the request's batches that have no result yet.
     open: usize,
 }
 
@@ -110,7 +112,8 @@ impl Producing {
         sender.batches.answer(sender.at, result);
     }
 
-    /// Passes waiting batches to the writer. Wakes the task of `cx` when there is more to do.
+    /// Passes queued batches to the connection's `Writer`, as many as it accepts. Wakes the task of `cx` when more
+    /// progress is possible.
     pub(in crate::kafka) fn drive(&mut self, cx: &mut Context<'_>) {
         loop {
             self.writer.drive(cx);
@@ -127,8 +130,8 @@ impl Producing {
         }
     }
 
-    /// Returns whether any batches are queued that the writer has not taken yet. The connection starts no further
-    /// request until that queue is empty.
+    /// Returns whether any produced batches are still queued for the connection's `Writer`. The connection starts no
+    /// further request until that queue is empty.
     pub(in crate::kafka) fn is_backed_up(&self) -> bool {
         !self.waiting.is_empty()
     }
@@ -229,8 +232,8 @@ fn batch(call: &Call, records: Option<Bytes>) -> Result<Bytes, Error> {
     Ok(batch)
 }
 
-/// A topic in a `Produce` request, with a (partition number, resolved partition) pair for each of its partitions. The
-/// resolved partition is `None` if the partition was refused.
+/// A topic in a `Produce` request: its name, and one pair per partition. Each pair holds the partition number and the
+/// partition's full id, or `None` as the id if the partition was refused.
 type Topic = (TopicName, Vec<(i32, Option<TopicPartition>)>);
 
 /// Builds the response from the results of the batches. `common_code` is the error code of all batches, if the request

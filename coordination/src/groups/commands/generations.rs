@@ -1,4 +1,5 @@
-//! Generations of classic groups. The members agree on them without this state machine, which only stores the result.
+//! Stores the generations of groups that use Kafka's classic protocol. The rebalance itself (`JoinGroup` and
+//! `SyncGroup`) runs outside the replicated state machine, which only stores the result.
 
 use std::collections::HashSet;
 
@@ -9,7 +10,8 @@ use crate::coordinator::COMMAND_BYTES_MAX;
 use crate::groups::records::{GroupLogRecord, show_group, show_member};
 use crate::groups::state::{Group, GroupTable, Member};
 
-/// Replaces the group's members and generation. Makes an empty group classic.
+/// Stores the result of a rebalance in Kafka's classic protocol: replaces the group's members and generation. A group
+/// without members switches to the classic protocol.
 ///
 /// # Errors
 /// - `INVALID_GROUP` if the group has members to which Flowstone assigns partitions;

@@ -162,8 +162,8 @@ fn show_created(topic: &Topic) -> Kind {
     })
 }
 
-/// Returns the error for a topic name that begins with `__`, while some brokers are so old that they would mistake the
-/// topic for an internal one.
+/// Returns the error that refuses a topic name beginning with `__`. Such names are refused as long as any broker runs a
+/// release that would mistake the topic for an internal one.
 fn underscore_name(name: &str) -> Error {
     let message = format!(
         "`{name}`: names that begin with `__` can be used once all brokers run a release that knows feature level {}; see \
@@ -240,7 +240,7 @@ fn place_more(
     Ok((0..count).map(|_| place(&mut placement, replicas, &mut draws)).collect())
 }
 
-/// Adds partitions to `topic`, and returns the record for this change.
+/// Adds partitions to `topic`, and returns the metadata log record that describes this change.
 fn extend(topic: &mut Topic, added: Vec<PartitionEntry>) -> Kind {
     let record = PartitionsAdded { topic_id: show_topic(topic.id), partitions: added.iter().map(show_new).collect() };
     topic.partitions.extend(added);
@@ -257,7 +257,7 @@ pub(super) fn delete(table: &MetadataTable, name: &str) -> Result<Decided, Error
     Ok((vec![Kind::TopicDeleted(record)], MetadataReply::Deleted(topic.id)))
 }
 
-/// Returns a topic of a user. Fails if the topic is one of the cluster's internal topics.
+/// Returns the topic with this name. Fails if it does not exist, or if the name is reserved for an internal topic.
 fn user_topic<'a>(table: &'a MetadataTable, name: &str) -> Result<&'a Arc<Topic>, Error> {
     if TopicName::is_reserved(name) {
         return Err(internal_topic(name));
@@ -273,7 +273,8 @@ fn show_new(entry: &PartitionEntry) -> PartitionAssignment {
     show_assignment(&entry.assignment())
 }
 
-/// Checks a new total number of partitions for a topic that has `before` partitions now, and returns it.
+/// Validates `total` as the new partition count of a topic that currently has `before` partitions. Returns `total` as a
+/// `u32`.
 fn check_partitions(table: &MetadataTable, total: i32, before: u32) -> Result<u32, Error> {
     let rules = table.rules();
     let refuse = |text: String| Err(Error::new(ErrorCode::InvalidPartitions, text));

@@ -1,4 +1,4 @@
-//! [`LogFlushes`]: which writes to a log are flushed, and whether answers wait for their flush.
+//! [`LogFlushes`]: tracks which writes to a log are flushed, and whether acknowledgements must wait for a flush.
 //!
 //! One flush is in progress at a time. It covers everything that was written before it began:
 //!
@@ -25,7 +25,8 @@ pub(crate) struct LogFlushes {
     written: WriteNumber,
     flushed: WriteNumber,
     in_flight: Option<FlushInFlight>,
-    /// Bytes of batches written since the last flush began. Control batches written as leader are not counted.
+    /// Total size in bytes of the batches written since the last flush began. Control batches that this replica wrote
+    /// while it was the leader are not counted.
     bytes_waiting: u64,
     /// Whether the log must be flushed even if no response waits for the flush. Only replicas with
     /// [`FlushMode::Relaxed`] need this flag.
@@ -130,7 +131,7 @@ impl LogFlushes {
         self.written > self.in_flight.as_ref().map_or(self.flushed, |flush| flush.covers)
     }
 
-    /// Requests a flush even if no answer waits for it.
+    /// Requests a flush of the log, even if no acknowledgement is waiting for one.
     pub(crate) fn request(&mut self) {
         self.is_requested = true;
     }
@@ -153,7 +154,8 @@ impl LogFlushes {
         self.in_flight.is_some()
     }
 
-    /// Begins a flush of every write so far. Returns the bytes of batches that the flush writes to the disk.
+    /// Records the start of a flush that covers all writes so far. Returns the total size in bytes of the batches that
+    /// it flushes.
     pub(crate) fn begin(&mut self, ticks: u64) -> u64 {
         debug_assert!(self.in_flight.is_none(), "one flush at a time");
         let bytes = std::mem::take(&mut self.bytes_waiting);

@@ -53,8 +53,8 @@ impl Places {
         there
     }
 
-    /// Returns the replicas from which data can be copied, each with its broker. The replica `but` is left out.
-    /// Replicas on the broker `first` are listed first, and the others keep their order.
+    /// Returns the replicas of the Raft group from which log data can be copied, each with its broker. Excludes the
+    /// replica with the id `but`. Replicas on the broker given as `first` come first; the others keep their order.
     pub(crate) fn sources(&self, but: ReplicaId, first: Option<BrokerId>) -> Vec<(BrokerId, ReplicaId)> {
         let mut sources = Vec::new();
         for &(replica, _) in self.told.iter().chain(&self.learned) {

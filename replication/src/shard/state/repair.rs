@@ -11,7 +11,7 @@ use crate::port::Work;
 /// Repairs of all replicas of a shard.
 #[derive(Debug, Default)]
 pub(crate) struct Repairs {
-    /// Slot indexes of the replicas with a running or recently finished log repair.
+    /// Replicas with a running or recently finished log repair, as indexes into the shard's table of replicas.
     pub(crate) slots: Vec<u32>,
     /// Last sequence number assigned to a repair's fetch request or disk job. All repairs of the shard share this
     /// counter.
@@ -39,8 +39,8 @@ pub(crate) struct Repairing {
     pub(crate) source: Source,
     /// Number of consecutive failures of this repair.
     pub(crate) failures: u32,
-    /// Number of source replicas in a row that no longer had the data for the repair. `refused_since` is the time of
-    /// the first refusal.
+    /// Number of consecutive replicas that refused to supply an intact copy of the damaged range, because they no
+    /// longer had it. The field `refused_since` is the time of the first of these refusals.
     pub(crate) refusals: usize,
     pub(crate) refused_since: Option<Instant>,
 }
@@ -78,7 +78,8 @@ pub(crate) struct Source {
 }
 
 impl Source {
-    /// Returns the next replica to copy from; `None` if `sources` is empty.
+    /// Chooses the replica in `sources` from which a log repair fetches intact data. Keeps the previous choice until a
+    /// request to it fails. Returns `None` if `sources` is empty.
     pub(crate) fn of(&mut self, sources: &[(BrokerId, ReplicaId)]) -> Option<(BrokerId, ReplicaId)> {
         let before = self.asked.and_then(|asked| sources.iter().position(|source| *source == asked));
         let next = before.map_or(0, |at| at + usize::from(self.moves_on));

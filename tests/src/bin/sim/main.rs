@@ -203,8 +203,8 @@ fn run_many(arguments: &Arguments) -> std::process::ExitCode {
     if found == 0 && !is_vacuous { std::process::ExitCode::SUCCESS } else { std::process::ExitCode::FAILURE }
 }
 
-/// Minimum number of seeds from which a simulator run checks its own coverage. With at least this many seeds, every
-/// kind of simulated event must occur at least once. If one never occurs, the run is reported as vacuous.
+/// With at least this many seeds, the simulator requires every kind of simulated event to occur at least once. If one
+/// kind never occurs, the run is reported as vacuous.
 const VACUOUS_FROM: u64 = 200;
 
 /// Results of all runs so far.

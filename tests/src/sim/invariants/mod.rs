@@ -29,7 +29,7 @@ pub(crate) type Held = Result<(), String>;
 pub(crate) struct Cut {
     /// Raft index of the last entry that survived the partition's forced recovery.
     pub(crate) index: u64,
-    /// Offset after the last entry that survived the partition's forced recovery.
+    /// Offset after the last entry that survived a forced recovery, which restores a partition from a single replica.
     pub(crate) offset: Offset,
 }
 
@@ -103,7 +103,7 @@ pub(crate) trait Invariant: Debug {
         Ok(())
     }
 
-    /// Handles an event that the state machine of a replica has received.
+    /// Checks an observation of a replica's state machine, for example that it has applied a committed entry.
     fn heard(&mut self, _who: Listener, _what: &Heard) -> Held {
         Ok(())
     }
@@ -118,11 +118,12 @@ pub(crate) trait Invariant: Debug {
         Ok(())
     }
 
-    /// Forgets the entries and votes of a replica, because its disk was wiped or damaged.
+    /// Tells the invariant that a replica's disk was wiped or damaged. The invariant should forget that replica's
+    /// entries and votes.
     fn damaged(&mut self, _who: Listener) {}
 
-    /// Forgets the entries after the position `_cut`. They were lost in a forced recovery of the partition, after the
-    /// partition had lost its majority.
+    /// Tells the invariant that a partition lost its majority and was recovered from a single replica. The invariant
+    /// should forget the log entries after the position `_cut`, because they were lost.
     fn recovered(&mut self, _tp: TopicPartition, _cut: Cut) {}
 
     /// Checks a replica at the end of a run, when all faults have ended and no message is in transit.
@@ -130,8 +131,8 @@ pub(crate) trait Invariant: Debug {
         Ok(())
     }
 
-    /// Records that a replica has closed or failed. The invariant has not seen what the replica did between the
-    /// previous check and its end.
+    /// Tells the invariant that a replica has closed or failed. Anything that the replica did after it was last checked
+    /// remains unobserved.
     fn ended(&mut self, _who: Listener) {}
 
     /// Records that a replica crashed in the middle of a disk operation. It is unknown whether the operation took
