@@ -111,7 +111,7 @@ impl<T: Shown> Shown for OneOrMore<T> {
 
 /// A value that is printed as one row of a table.
 pub(crate) trait Row: Serialize {
-    /// Column headings. `-o wide` shows all columns, and `-o table` shows the first `NARROW`.
+    /// Column headings. `-o wide` shows all columns, and `-o table` shows only the first `Self::NARROW` columns.
     const HEADINGS: &'static [&'static str];
     /// Number of leading columns that `-o table` shows. The rest appear only with `-o wide`.
     const NARROW: usize;
@@ -149,7 +149,7 @@ pub(crate) fn pairs<'a>(pairs: impl IntoIterator<Item = (&'a str, String)>) -> S
     aligned(&pairs.into_iter().map(|(name, value)| vec![format!("{name}:"), value]).collect::<Vec<_>>())
 }
 
-/// Formats pairs of names and values, followed by two tables.
+/// Formats a list of `(name, value)` pairs, one per line, and below it the two tables `first` and `second`.
 pub(crate) fn pairs_and_tables<'a, A: Row, B: Row>(
     of_all: impl IntoIterator<Item = (&'a str, String)>,
     (first, second): (&[A], &[B]),

@@ -74,8 +74,8 @@ pub struct Producers {
     expiration: Duration,
 }
 
-/// Content of the last control entry that moved the log start: the new log start offset, and the offset after the last
-/// record below it.
+/// The latest move of the log start offset, as recorded in a control entry of the log. Holds the new log start offset,
+/// and the offset that follows the last deleted record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct LoggedStart {
     log_start: Offset,
@@ -87,7 +87,7 @@ struct LoggedStart {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Known {
     producers: HashMap<ProducerId, Producer>,
-    /// Producers without an open transaction, by the Raft index of their last entry.
+    /// Ids of the producers without an open transaction, keyed by the Raft index of each producer's last log entry.
     idle: BTreeMap<RaftIndex, ProducerId>,
     transactions: Transactions,
     forgotten: Forgotten,
@@ -155,8 +155,8 @@ impl Known {
         }
     }
 
-    /// Stores the content of a control entry that moves the log start. Does nothing unless the entry's log start is
-    /// higher than the stored one.
+    /// Remembers a move of the log start offset that a control entry in the log announces. Does nothing unless the new
+    /// log start is higher than the remembered one.
     fn record_log_start(&mut self, LogStart { offset: log_start, records_end }: LogStart) {
         if self.logged_start.is_none_or(|known| log_start > known.log_start) {
             self.logged_start = records_end.map(|records_end| LoggedStart { log_start, records_end });
@@ -199,7 +199,8 @@ impl Producers {
         all
     }
 
-    /// Decides whether a batch may be appended. `number` is the number of the batch's transaction, if it has one.
+    /// Decides whether a producer's batch may be appended. `number` identifies the batch's transaction under Kafka's
+    /// transaction protocol version 1, where successive transactions share a producer epoch.
     pub fn admit(&self, batch: &BatchHeader, number: Option<TransactionNumber>) -> Admission {
         let id = batch.producer_id;
         if id == ProducerId::NONE {
@@ -307,7 +308,8 @@ impl Producers {
         )
     }
 
-    /// Decides whether to append the first batch of a producer or of a transaction.
+    /// Decides whether to append the first batch of a producer or of a transaction. Refuses a transactional batch if
+    /// the partition already tracks too many open or aborted transactions.
     fn admit_transaction(&self, transactional: bool) -> Admission {
         if transactional && self.committed.transactions.open_count() >= PRODUCERS_MAX {
             return refuse(
@@ -474,8 +476,8 @@ impl Producers {
         self.committed.transactions.stable(high_watermark)
     }
 
-    /// Returns the offset that follows the last deleted record, that is, the last record below `log_start`. Returns
-    /// `log_start` if that offset is not known.
+    /// Returns the offset that follows the last deleted record (the last record below the log start offset). Returns
+    /// `log_start` itself if it is not known where the deleted records ended.
     pub fn records_end(&self, log_start: Offset) -> Offset {
         let told = self.committed.logged_start.filter(|logged_start| logged_start.log_start == log_start);
         told.map_or(log_start, |logged_start| logged_start.records_end.min(log_start))
@@ -500,7 +502,8 @@ impl Producers {
         self.idle.clear();
     }
 
-    /// Discards the state that only a leader needs. Entries that are not committed yet may never be.
+    /// Discards the producer state that only a leader keeps. This includes the effects of uncommitted entries, which
+    /// may now never be committed.
     pub fn step_down(&mut self) {
         self.overlay.clear();
         self.idle.clear();

@@ -62,7 +62,8 @@ macro_rules! tagged {
     ([$($place:tt)+] $($tokens:tt)*) => {};
 }
 
-/// Emits the given code if the field's annotation has no tag, as in `[3+]`; otherwise emits nothing.
+/// Emits the given code only for a message field that is not a Kafka tagged field. Such a field has an annotation like
+/// `[3+]` rather than `[tag 1, 15+]`.
 macro_rules! untagged {
     ([tag $($place:tt)+] $($tokens:tt)*) => {};
     ([$($place:tt)+] $($tokens:tt)*) => { $($tokens)* };

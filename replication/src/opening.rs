@@ -342,8 +342,8 @@ impl OpenJob {
         self.spec.has_peers() || !alone
     }
 
-    /// Recovers a partition that lost its majority: this replica takes over a survivor's log and becomes the only
-    /// voter. All entries in that log are treated as committed.
+    /// Recovers a partition that lost its majority: this replica takes over the log of a surviving replica and becomes
+    /// the only voter. All entries in that log are treated as committed.
     fn recover<M: Machine>(&mut self, machine: &mut M) -> Result<(), Unusable> {
         let flushed = self.state_before().map_or(CREATION_INDEX, |state| state.flushed);
         let Self { disk, spec, .. } = &*self;
@@ -414,8 +414,8 @@ impl OpenJob {
 enum Relaxed {
     /// The replica has flushed all data before acknowledging it.
     Never,
-    /// The replica may have acknowledged unflushed data since the host last booted. That data is still in the page
-    /// cache.
+    /// During the host's current boot, the replica may have acknowledged data without flushing it. That data is not
+    /// lost, because it is still in the page cache.
     Now,
     /// The replica may have acknowledged unflushed data before the host last booted. That data may be lost.
     Before,

@@ -55,7 +55,7 @@ impl<M: Machine> Waiting<M> {
 pub(crate) struct Parked<M: Machine> {
     /// Answers that are sent once their entry is committed and applied.
     committed: VecDeque<(RaftIndex, Waiting<M>)>,
-    /// Answers that are sent once the leader's own disk has flushed their entry.
+    /// Delayed responses, each sent once its log entry is flushed to the leader's own disk.
     persisted: VecDeque<(RaftIndex, Waiting<M>)>,
     /// Memory reservations of produce requests that were acknowledged before their entries were committed.
     permits: VecDeque<(RaftIndex, Permit)>,

@@ -310,7 +310,7 @@ impl<M: Machine> ManualShards<M> {
         self.finished.get_or_insert((finished, self.shards.ports.len()));
     }
 
-    /// Returns whether the stop was clean; `None` until all shards have stopped.
+    /// Returns whether all shards shut down cleanly; `None` until all of them have stopped.
     pub fn stopped(&mut self) -> Option<bool> {
         let (finished, left) = self.finished.as_mut()?;
         while let Ok(clean) = finished.try_recv() {

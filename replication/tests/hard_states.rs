@@ -90,8 +90,9 @@ fn vote(term: u64) -> Event<Ledger> {
     )
 }
 
-/// Passes `events` to the replica and returns the hard state that would end up on disk, if any. If the replica requests
-/// both a write of term and vote and an update of the flushed index, the update is written last and is returned.
+/// Passes `events` to the replica and returns the hard state that would end up on disk, if any. The replica may request
+/// two hard-state writes: one for its term and vote, and one for its flushed index. The second is written last, so it
+/// is the one returned.
 fn written(shell: &mut Shell<Ledger>, events: impl IntoIterator<Item = Event<Ledger>>) -> Option<HardState> {
     let fx = shell.replica.step(events, shell.now);
     let says = fx.flushed.or(fx.hard_state.map(|(_, state)| state));

@@ -43,8 +43,8 @@ const TLS_NAME: &str = "tls";
 const MANIFEST_MAGIC: [u8; 8] = *b"FLOWDATA";
 /// Newest format version of a data directory.
 pub const DATA_DIR_FORMAT_VERSION: u32 = 1;
-/// Feature level written to the manifest of a new data directory. Cluster-wide levels are defined in
-/// [`feature_level`](crate::feature_level).
+/// Feature level that is written to the file `manifest` of a new data directory. The levels for the cluster as a whole
+/// are defined in [`feature_level`](crate::feature_level).
 pub const FEATURE_LEVEL: u32 = 1;
 /// Maximum number of hard-state files. A manifest with a higher number is damaged.
 const HARD_STATE_FILES_MAX: u32 = 4096;
@@ -236,8 +236,8 @@ impl DataDir {
         }
     }
 
-    /// Durably stores the cluster's bootstrap information and the id of the local metadata replica, as the broker
-    /// encoded them.
+    /// Durably stores `body`, in which the broker has encoded how its cluster was bootstrapped and the id of its
+    /// replica of the metadata log.
     pub fn set_founding(&self, body: &[u8]) -> Result<(), DataDirError> {
         let path = self.path.join(BOOTSTRAP_NAME);
         let file = small_file::frame(BOOTSTRAP_MAGIC, BOOTSTRAP_FORMAT_VERSION, body);
@@ -413,7 +413,7 @@ pub enum DataDirError {
         /// Name of a file in the directory that does not belong to Flowstone.
         found: String,
     },
-    /// The manifest is missing or damaged.
+    /// The data directory's `manifest` file is missing or damaged.
     #[error("{} is damaged ({detail}): restore it from a backup", path.display())]
     Damaged {
         /// Path of the damaged file.

@@ -38,7 +38,7 @@ pub enum StorageError {
     Poisoned {
         /// Directory of the replica.
         path: PathBuf,
-        /// Message of the first failure.
+        /// Error message of the failed write or flush that made the log stop accepting writes.
         reason: String,
     },
     /// Stored bytes differ from what was written.
@@ -69,7 +69,7 @@ pub enum StorageError {
     NewerBatch {
         /// Directory of the replica.
         path: PathBuf,
-        /// Offset of the batch.
+        /// Offset of the control batch that this release cannot interpret.
         offset: Offset,
         /// Unknown type of the control batch.
         ctype: i16,
@@ -206,7 +206,7 @@ pub enum ReadError {
         segment: String,
         /// Byte position of the damaged batch within the file.
         position: u64,
-        /// Offset that the batch should have.
+        /// Base offset that was expected for the damaged batch.
         offset: Offset,
         /// Description of the damage.
         detail: String,

@@ -219,7 +219,7 @@ impl ReadTicket {
         Self(Ticket::Bytes { source, extent })
     }
 
-    /// Returns an offset that is greater than the base offset of every batch that this deferred read can return.
+    /// Returns an exclusive upper bound on the base offsets of the batches that this deferred read can return.
     pub fn end_offset_max(&self) -> Offset {
         match &self.0 {
             Ticket::Bytes { extent, .. } => extent.next,
@@ -265,14 +265,14 @@ pub struct LookupTicket(pub(crate) Question);
 
 #[derive(Debug)]
 pub(crate) enum Question {
-    /// Find the first record from the offset `from` on whose timestamp is at least `timestamp`, in the segments of
-    /// `spans`.
+    /// Find the first record that has an offset of at least `from` and a timestamp of at least `timestamp`. `spans`
+    /// lists the parts of segments to search.
     Timestamp { timestamp: Timestamp, from: Offset, spans: Vec<Span> },
     /// Find the first record with the highest timestamp at or after offset `from`. `spans` lists the segment ranges to
     /// search, each with an upper bound on its timestamps.
     MaxTimestamp { from: Offset, spans: Vec<(Timestamp, Span)> },
-    /// Find the `n`th record before offset `to`, going back no further than `from`. Control records are not counted.
-    /// `to` lies in the last element of `segments`.
+    /// Find the `n`th record, counting backwards from the offset `to` and going no further than the offset `from`.
+    /// Control records are not counted. `segments` lists the sealed segments to search; the last one contains `to`.
     RecordsFromEnd { n: u64, from: Offset, to: Offset, segments: Vec<(Arc<SealedFiles>, View, u64)> },
 }
 
@@ -368,8 +368,9 @@ pub struct CountTicket {
 #[derive(Debug)]
 pub(crate) enum RecordsBefore {
     Known(u64),
-    /// The count still needs a lookup in a sealed segment's index. The result will be the number of records before
-    /// `offset` in that segment, plus `in_earlier`, the number of records in all earlier segments.
+    /// The records before `offset` are not fully counted yet, because `offset` lies in a sealed segment whose index
+    /// must be read. The total is the number of records before `offset` in that segment, plus `in_earlier`, the number
+    /// of records in all earlier segments.
     Sealed {
         in_earlier: u64,
         files: Arc<SealedFiles>,
@@ -402,8 +403,8 @@ fn latest_first(record: &FoundRecord) -> (Reverse<Timestamp>, Offset) {
 }
 
 impl Span {
-    /// Starts a scan at the first batch that may have a record at or after `timestamp`. Returns `None` if there is
-    /// none.
+    /// Starts a timestamp search in this part of a segment, at the first batch that may have a record at or after
+    /// `timestamp`. Returns `None` if there is no such batch.
     fn scan(self, timestamp: Timestamp, from: Offset) -> Result<Option<Scan>, ReadError> {
         let (source, position, offset, end) = match self {
             Self::Active { source, position, offset, end } => (source, position, offset, end),
@@ -424,7 +425,7 @@ struct Scan {
     source: Source,
     file: Arc<dyn DiskFile>,
     position: u64,
-    /// Base offset of the batch at `position`.
+    /// Base offset of the next batch to scan, which begins at the byte `position` of the segment file.
     offset: Offset,
     end: u64,
     /// Lowest offset to consider. The search ignores earlier records.
@@ -465,7 +466,8 @@ impl Scan {
         Ok(self.records(position, &header)?.into_iter().min_by_key(latest_first))
     }
 
-    /// Returns the byte position and header of the next data batch that reaches beyond the scan's start offset `from`.
+    /// Returns the byte position and header of the next data batch, skipping batches that lie entirely below the scan's
+    /// start offset.
     fn next_batch(&mut self) -> Result<Option<(u64, BatchHeader)>, ReadError> {
         while self.position < self.end {
             let (position, offset) = (self.position, self.offset);

@@ -2,7 +2,8 @@
 //! to decisions.
 //!
 //! Opening reads the files, collects these facts, and calls these functions. It changes files only if every decision
-//! allows it, so a quarantined replica is left unchanged. The tests below have one row for each row of the tables.
+//! allows it, so a quarantined replica (one kept offline because of damage) is left unchanged. The functions document
+//! their decisions as tables or rules, and the tests below have one case for each row or rule.
 //!
 //! `durable` is the index up to which this replica has acknowledged its entries. It is the maximum of the hard state's
 //! flushed index and the index in the newest checkpoint's file name. The file name counts even if the checkpoint's
@@ -25,7 +26,7 @@ pub struct Answered {
 }
 
 impl From<RaftIndex> for Answered {
-    /// Describes a replica that acknowledged only flushed entries, up to `flushed`.
+    /// Creates the value for a replica that has acknowledged only flushed entries, up to the Raft index `flushed`.
     fn from(flushed: RaftIndex) -> Self {
         Self { flushed, written: false }
     }
@@ -34,7 +35,7 @@ impl From<RaftIndex> for Answered {
 /// A checkpoint file that was found in a replica's directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CheckpointFact {
-    /// Applied index in the name of the file.
+    /// Raft index of the last entry that the checkpoint covers, according to the name of its file.
     pub applied: RaftIndex,
     /// Whether the file's checksum and content are valid.
     pub valid: bool,
@@ -54,11 +55,11 @@ pub enum CheckpointDecision {
 
 /// Chooses the checkpoint from which a log is opened.
 ///
-/// | valid checkpoints | the log begins | decision |
+/// | valid checkpoints | first index of the log | decision |
 /// |---|---|---|
-/// | none | | quarantine |
-/// | some | nowhere, or at most one past the newest of them | use that |
-/// | some | later | quarantine: entries are missing in between |
+/// | none | any | keep the replica offline |
+/// | some | none, or at most the newest checkpoint's index + 1 | use the newest valid checkpoint |
+/// | some | higher | keep the replica offline: entries are missing in between |
 ///
 /// It does no harm if a checkpoint newer than the chosen one is damaged: replaying the log restores the same state.
 pub fn decide_checkpoint(found: &[CheckpointFact], log_first: Option<RaftIndex>) -> CheckpointDecision {
@@ -72,13 +73,12 @@ pub fn decide_checkpoint(found: &[CheckpointFact], log_first: Option<RaftIndex>)
 
 /// Returns whether to keep an older checkpoint as a fallback, in case the newest one gets damaged.
 ///
-/// | older checkpoint | members | the log begins | decision |
-/// |---|---|---|---|
-/// | valid | the same | at most one past it | keep |
-/// | any other | | | remove |
+/// The older checkpoint is kept only if all of the following hold:
 ///
-/// Both checkpoints must have the same Raft members. A replica that started from a fallback with outdated members could
-/// begin an election among former members.
+/// - It is valid.
+/// - The log's first index is at most the checkpoint's index + 1, so no entries are missing in between.
+/// - It has the same Raft members as the newest checkpoint. A replica that started from a fallback with outdated
+///   members could begin an election among former members.
 pub fn keeps_spare(older: CheckpointFact, same_members: bool, log_first: Option<RaftIndex>) -> bool {
     older.valid && same_members && log_first.is_some_and(|first| first <= older.applied.next())
 }
@@ -88,19 +88,19 @@ pub fn keeps_spare(older: CheckpointFact, same_members: bool, log_first: Option<
 pub struct IndexFacts {
     /// Number of index entries in the valid blocks at the beginning of the file.
     pub valid: usize,
-    /// Number of the segment's entries that the checkpoint covers.
+    /// Number of the segment's log entries that are covered by the checkpoint from which the log is opened.
     pub applied: usize,
     /// Number of valid index entries whose batches are within the length of the log file.
     pub within_file: usize,
 }
 
-/// Returns how many entries (slots) of an index file recovery can trust. The scan of the segment begins at the last of
-/// them.
+/// Returns how many entries of a segment's index file can be trusted when the log is opened. Recovery scans the segment
+/// from the batch of the last trusted entry on.
 ///
-/// - Slots above the checkpoint are not trusted, even if they are durable. Their batches are applied to the state
-///   machine again, and only the recovery scan checks the batches' CRCs. Also, an index block may have reached the disk
-///   while its unflushed batches did not.
-/// - Slots that point past the end of the log file are not trusted: the scan determines what is missing.
+/// - Index entries for batches after the checkpoint are not trusted, even if they are durable. These batches are
+///   applied to the state machine again, and only the recovery scan checks their CRCs. Also, an index block may have
+///   reached the disk while its unflushed batches did not.
+/// - Index entries that point past the end of the log file are not trusted: the scan determines what is missing.
 pub fn trusted_slots(facts: IndexFacts) -> usize {
     facts.valid.min(facts.applied).min(facts.within_file)
 }
@@ -119,7 +119,7 @@ pub enum WalkEnd {
 pub struct SegmentFacts {
     /// Index of the last complete entry, in this segment or in an earlier one.
     pub last_valid: RaftIndex,
-    /// Index up to which the replica has acknowledged its entries.
+    /// Raft index up to which the replica has acknowledged log entries.
     pub durable: RaftIndex,
     /// Whether the replica acknowledged unflushed entries and the machine has not restarted since. If so, all written
     /// entries must still exist.
@@ -172,12 +172,10 @@ pub fn first_needed(segments: &[SegmentName], log_start: Offset, applied: RaftIn
     segments.iter().rposition(covers).unwrap_or(0)
 }
 
-/// Decides what to do if a log has no segments.
+/// Decides what to do if a log that is being opened has no segments.
 ///
-/// | durable entries above the checkpoint | decision |
-/// |---|---|
-/// | none | begin an empty segment after the checkpoint (`Keep`) |
-/// | some | quarantine |
+/// If the checkpoint covers all acknowledged entries (`durable <= applied`), returns `Keep`: the log begins an empty
+/// segment after the checkpoint. Otherwise entries are missing, and the replica is kept offline (`Quarantine`).
 pub fn decide_no_segments(applied: RaftIndex, durable: RaftIndex) -> SegmentDecision {
     if durable <= applied { SegmentDecision::Keep } else { SegmentDecision::Quarantine }
 }

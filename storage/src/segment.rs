@@ -17,7 +17,7 @@ use crate::slots::SealedFiles;
 pub(crate) enum IndexFile {
     /// The index file does not exist yet. It is created when its first block is full.
     None,
-    /// The index file has this many full blocks.
+    /// The active segment's index file exists, and `blocks` full blocks of index entries have been written to it.
     Written { blocks: usize },
     /// The index file could not be written. It is rebuilt when the log is next opened.
     Off,
@@ -85,7 +85,7 @@ impl Active {
     }
 }
 
-/// Returns the maximum record timestamp within one batch: the segment's first batch that has timestamps.
+/// Finds the segment's first batch that has timestamps, and returns the highest record timestamp in that batch.
 pub(crate) fn first_timestamp(slots: &[Slot]) -> Option<Timestamp> {
     slots.iter().map(|slot| slot.max_timestamp).find(|timestamp| *timestamp != Timestamp::NONE)
 }
@@ -108,8 +108,8 @@ pub(crate) struct Sealed {
     pub(crate) records_end: OnceLock<Option<Offset>>,
     /// Timestamp of the segment's first records, see [`first_timestamp`]. Read from the disk at first use.
     pub(crate) first_timestamp: OnceLock<Timestamp>,
-    /// How long the segment's latest record timestamp has been ahead of the local clock. Retention uses this duration
-    /// as the segment's age; see `age.rs`.
+    /// Time for which the segment's latest record timestamp has been in the future, by the local clock. Such a
+    /// timestamp gives no age, so retention uses this duration as the segment's age instead; see `age.rs`.
     pub(crate) ahead_for: Option<Duration>,
     /// The segment's files, which are opened at first use.
     pub(crate) files: Arc<SealedFiles>,

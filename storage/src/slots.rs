@@ -61,7 +61,7 @@ pub(crate) trait Slots {
     fn slot(&mut self, number: usize) -> Result<Slot, NoSlot>;
 }
 
-/// Bounds of a segment that are known without reading its index.
+/// A segment's offset range, size and batch counts, which are known without reading its index.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct View {
     pub(crate) base_offset: Offset,
@@ -114,8 +114,9 @@ impl View {
         Ok((number, slots.slot(number)?))
     }
 
-    /// Returns the number, within the segment, of the first batch at `offset`. This is the batch that contains
-    /// `offset`, unless control batches that occupy no offset precede it with the same base offset.
+    /// Returns the 0-based number, within the segment, of the first batch to read for `offset`. Normally that is the
+    /// batch that contains `offset`. If control batches that occupy no offset precede it with the same base offset, it
+    /// is the first of those.
     pub(crate) fn first_at(&self, slots: &mut dyn Slots, offset: Offset) -> Result<usize, NoSlot> {
         let (containing, _) = self.batch_of(slots, offset)?;
         let first = Self::search(slots, 0, containing, |slot| slot.base_offset(self.base_offset) < offset)?;
@@ -211,9 +212,9 @@ impl View {
         Ok(self.has_holes && records < offsets as u64)
     }
 
-    /// Returns the offset of the segment's record number `before`, counted from 0 and without control records. If
-    /// compaction has removed some records from the batch with that record, the batch must be read from `files`, as in
-    /// [`Self::records_before`].
+    /// Returns the offset of the record that has exactly `before` records ahead of it in the segment, not counting
+    /// control records. If compaction has removed some records from that record's batch, the batch must be read from
+    /// the segment's `files`, as in [`Self::records_before`].
     pub(crate) fn offset_of_record(
         &self,
         slots: &mut dyn Slots,
@@ -438,8 +439,9 @@ impl SealedFiles {
         self.state().is_retired
     }
 
-    /// Renames the file at `new` to the name of the segment's log file. Returns false without renaming if the segment
-    /// was deleted or is active again. The rename is not durable yet.
+    /// Replaces the sealed segment's log file by renaming the file at path `new` over it. Returns false without
+    /// renaming if the segment was deleted, or if a truncation has made it the active segment again. The rename is not
+    /// durable yet.
     pub(crate) fn replace_log(&self, new: &Path) -> io::Result<bool> {
         // Keep the lock during the rename: the segment is retired before it is deleted.
         let state = self.state();

@@ -30,7 +30,7 @@ pub const WALKED_BATCHES_MAX: usize = 100_000;
 /// merged into one range.
 const STRETCHES_MAX: usize = 1_000;
 
-/// The batches of a segment that overlap `from..to`.
+/// The batches of one segment that overlap the offset range `from..to`.
 #[derive(Debug)]
 struct Stretch {
     place: BatchLocation,
@@ -77,7 +77,8 @@ pub struct VisibleFromEnd {
     /// Offset to return if the log has fewer records than requested.
     start: Offset,
     all: AbortedRecords,
-    /// Whether older batches of the active segment were left out to keep the search within its batch limit.
+    /// Whether older batches of the active segment were left out, because the search for a record may read only a
+    /// limited number of batches.
     is_cut: bool,
     /// Fallback lookup for when the search would have to read too many batches. It uses only the segment indexes, and
     /// so counts records of aborted transactions too.
@@ -115,14 +116,15 @@ impl Log {
         AbortedRecords { stretches, aborted, end: to, batches_max }
     }
 
-    /// Returns a search for the `n`th record before `end`, among the records that readers receive. The result of the
-    /// search is the log start if there are fewer records.
+    /// Prepares a search for the `n`th visible record, counting backwards from the offset `end`. Control records and
+    /// records of aborted transactions are not visible. The search yields the log start if there are fewer records.
     ///
-    /// `aborted` must contain all aborted transactions after `from`, or the last `batches_max` of them. Unless `from`
-    /// is the log start, at least `n` records between `from` and `end` must be outside these transactions.
+    /// `from` is the lowest offset to scan. `aborted` must contain all aborted transactions after `from`, or the last
+    /// `batches_max` of them. Unless `from` is the log start, at least `n` records between `from` and `end` must be
+    /// outside these transactions.
     ///
-    /// The search reads only the last `batches_max` batches. If these batches have fewer than `n` records that readers
-    /// receive, the result comes from the segment indexes, which count records of aborted transactions too.
+    /// The search reads only the last `batches_max` batches. If these batches have fewer than `n` visible records, the
+    /// result comes from the segment indexes, which count records of aborted transactions too.
     ///
     /// # Errors
     /// The index cannot be read.
@@ -203,9 +205,9 @@ impl Log {
 }
 
 impl Stretch {
-    /// Locates the last `count_max` batches of this offset range. Returns `None` if the range is in the active segment
-    /// and has more than `count_max` batches. Finding the last ones would need the active segment's index, which pool
-    /// threads cannot access.
+    /// Locates the last `count_max` batches of this range of a segment. Returns `None` if the range is in the active
+    /// segment and has more than `count_max` batches. Skipping the earlier batches would need the active segment's
+    /// index, which is not accessible from the thread pool that runs this function.
     fn last_batches(self, count_max: usize) -> Result<Option<Batches>, ReadError> {
         let Self { place, from, to } = self;
         match place {
@@ -285,8 +287,8 @@ impl AbortedRecords {
         self.stretches.is_empty()
     }
 
-    /// Counts the records of aborted transactions. Returns 0 if too many batches would have to be read. Blocks on disk
-    /// I/O.
+    /// Counts the records of aborted transactions in this offset range. Gives up and returns 0 if that would take
+    /// reading more than `batches_max` batches. Blocks on disk I/O.
     pub fn count(self) -> Result<u64, ReadError> {
         let Self { stretches, aborted, end, batches_max } = self;
         let (found, is_all) = last_batches(stretches, batches_max)?;
@@ -311,7 +313,8 @@ impl AbortedRecords {
 }
 
 impl VisibleFromEnd {
-    /// Finds the `n`th record from the end, skipping control records and aborted transactions. Blocks on disk I/O.
+    /// Finds the `n`th record, counting backwards from the search's end offset and skipping control records and aborted
+    /// transactions. Blocks on disk I/O.
     pub fn run(self) -> Result<Option<FoundRecord>, ReadError> {
         let Self { n, start, all: AbortedRecords { stretches, aborted, end, batches_max }, is_cut, by_index } = self;
         let (found, is_all) = last_batches(stretches, batches_max)?;

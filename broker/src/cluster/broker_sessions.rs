@@ -159,8 +159,8 @@ pub(crate) async fn heartbeat(
     }))
 }
 
-/// Writes the bootstrap record into the metadata if it is missing there. This must happen before any broker is
-/// registered.
+/// Writes the cluster's bootstrap record (id, initial voters and feature level) to the metadata log, unless the log
+/// already has it. This must happen before any broker is registered.
 async fn found(joined: &JoinedCluster, control: &ControllerClient) -> Result<(), Error> {
     if control.table.with(|table| table.founding().is_some()) {
         return Ok(());

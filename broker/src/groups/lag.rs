@@ -39,9 +39,9 @@ const LOOK_EVERY: Duration = Duration::from_secs(5);
 const PLACES_MAX: usize = 100_000;
 /// Maximum number of lag values in `/metrics`. There is one for each group and topic.
 const SERIES_MAX: usize = 10_000;
-/// Maximum number of lag counts that run concurrently on local replicas.
+/// Maximum number of concurrent requests to local replicas to count a consumer group's unread records.
 const COUNTS_AT_ONCE: usize = 32;
-/// Maximum number of lag counts requested in one call to another broker.
+/// Maximum number of (consumer group, partition) pairs whose unread records are counted in one call to another broker.
 const COUNTS_PER_CALL: usize = 500;
 /// Maximum time to wait until another broker has counted records.
 const COUNT_MAX: Duration = Duration::from_secs(10);
@@ -78,9 +78,9 @@ fn positions(node: &Node, group: &Group) -> BTreeMap<TopicPartition, Offset> {
     targets.chain(committed.map(|(tp, committed)| (*tp, committed.offset))).collect()
 }
 
-/// Returns one lag entry for each partition that each group in `names` reads, sorted by group and partition. `read`
-/// returns a group's positions. An entry reuses its lag from the previous result, `before`, if the position is
-/// unchanged.
+/// Lists the (consumer group, partition) pairs whose lag is tracked, sorted, as one `LagEntry` each. `names` lists the
+/// groups, and `read` returns a group's next offset in each partition. An entry keeps its lag from the previous list,
+/// `before`, if that offset is unchanged.
 ///
 /// Returns at most `places_max` entries. If the limit falls within one topic of a group, that whole topic is left out.
 fn places(
@@ -143,7 +143,7 @@ type Answered = (BrokerId, Vec<TopicPartition>, Result<pb::ListOffsetsResponse, 
 struct Follower {
     node: Arc<Node>,
     /// For each partition of `__consumer_offsets` that this broker leads: the offset up to which it was read, and the
-    /// lag entries of its groups.
+    /// positions and lags of the consumer groups that it stores.
     led: BTreeMap<TopicPartition, (Offset, Vec<LagEntry>)>,
     /// Last known end offset of each partition that another broker leads.
     ends: HashMap<TopicPartition, Offset>,
@@ -240,7 +240,8 @@ impl Follower {
         is_new
     }
 
-    /// Returns the replica that can count the records of `tp`, and the end of the partition if it is known.
+    /// Returns where the records of partition `tp` can be counted: at its leader, on this broker or on another one.
+    /// Also returns the partition's end offset if it is known.
     fn replica(&self, tp: TopicPartition) -> Option<(Replica, Option<Offset>)> {
         if let Some(LocalReplica::Open(partition)) = self.node.replicas.get(tp) {
             let status = partition.replica.status();
@@ -357,7 +358,8 @@ impl Follower {
 
 /// A group's position in a partition whose lag must be recomputed.
 struct Uncounted {
-    /// Index of the lag entry to recompute, counted over the entries of all partitions of `__consumer_offsets`.
+    /// Index of the `LagEntry` whose lag must be recomputed. The entries of all partitions of `__consumer_offsets` are
+    /// numbered as one list.
     at: usize,
     tp: TopicPartition,
     from: Offset,
@@ -365,8 +367,8 @@ struct Uncounted {
     end: Offset,
 }
 
-/// Counts a group's unread records in a partition that this broker leads. Returns the lag entry's index with the count,
-/// or with `None` if counting failed.
+/// Counts a consumer group's unread records in a partition that this broker leads. Returns `place.at`, the index at
+/// which the caller stores the result, and the count (`None` if counting failed).
 async fn count_here(partition: Arc<OpenPartition>, place: Uncounted) -> (usize, Option<Counted>) {
     let (sender, receiver) = oneshot::channel();
     partition.replica.list_offset(OffsetQuery::RecordsFrom(place.from), Reply::from(sender));
@@ -374,8 +376,8 @@ async fn count_here(partition: Arc<OpenPartition>, place: Uncounted) -> (usize, 
     (place.at, found.and_then(|found| Some((place.end, found.records?))))
 }
 
-/// Asks another broker to count groups' unread records. Returns each lag entry's index with the count, or with `None`
-/// if counting failed.
+/// Asks another broker to count consumer groups' unread records, for each (group, partition) pair in `places`. Returns,
+/// per pair, the index at which the caller stores the result, and the count (`None` if counting failed).
 async fn count_at(node: Arc<Node>, broker: BrokerId, places: Vec<Uncounted>) -> Vec<(usize, Option<Counted>)> {
     let mut counts: Vec<_> = places.iter().map(|place| (place.at, None)).collect();
     for (places, counts) in places.chunks(COUNTS_PER_CALL).zip(counts.chunks_mut(COUNTS_PER_CALL)) {

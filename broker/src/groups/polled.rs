@@ -1,4 +1,5 @@
-//! Tracks which partitions a polling member may be reading.
+//! Tracks which partitions a consumer group member may be reading, if it polls for its assignment with
+//! `ConsumerGroupHeartbeat` requests.
 //!
 //! A polling member reports its partitions only when they change, so its reports alone are not enough:
 //!
@@ -17,12 +18,13 @@ use flowstone_protocol::TopicPartition;
 pub(super) struct Polled {
     /// Member epoch and assignment in the last heartbeat response sent to the member.
     sent: Option<(i32, Vec<TopicPartition>)>,
-    /// Partitions that the member may be reading; `None` before its first report to this coordinator.
+    /// Partitions that the group member may be reading; `None` until the member has listed its partitions in a
+    /// heartbeat to this coordinator.
     in_use: Option<BTreeSet<TopicPartition>>,
 }
 
 impl Polled {
-    /// Records the partitions that the member has reported under `epoch`.
+    /// Records the partitions that the group member claims to own in a heartbeat with the member epoch `epoch`.
     pub(super) fn report(&mut self, epoch: i32, owned: impl Iterator<Item = TopicPartition>) {
         // A member uses a new epoch at once, but may still be about to read the partitions that came with it.
         let received = self.sent.iter().filter(|(sent, _)| *sent <= epoch).flat_map(|(_, partitions)| partitions);

@@ -45,8 +45,8 @@ pub(crate) struct ProduceSession {
     requests: Streaming<pb::ProduceRequest>,
     /// Buffer space reserved for the requests that were received on this stream.
     held: CallReservations,
-    /// Whether the last request still holds receive buffer space. That space is released once the partition's shard has
-    /// reserved its own space for the batch.
+    /// Whether the most recently received produce request still occupies space in the receive buffer. That space is
+    /// released once the partition's shard has reserved its own space for the request's batch.
     holds_last: bool,
     writer: Writer<Sender>,
     answers: Arc<Answers>,
@@ -198,7 +198,7 @@ impl Stream for ProduceSession {
     }
 }
 
-/// Adds the answer to a request to its session's queue.
+/// Queues the result of a produce request, to be sent to the client on its `Produce` stream.
 fn answer(sender: Sender, produced: Result<Produced, Error>) {
     let Sender { request_id, acks, answers } = sender;
     // With `acks=none` the client expects no answer, not even an error.

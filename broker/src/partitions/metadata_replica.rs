@@ -35,7 +35,8 @@ pub(crate) struct MetadataReplacement {
     pub(crate) wanted: watch::Receiver<ReplicaId>,
     pub(crate) control: Arc<ControllerClient>,
     pub(crate) data_dir: Arc<DataDir>,
-    /// The file in which the id of the new replica is persisted.
+    /// File that stores the id of this broker's metadata replica. When that replica is replaced, the new id is written
+    /// here.
     pub(crate) identity_file: Arc<IdentityFile>,
 }
 

@@ -373,8 +373,8 @@ impl Reconciler {
         })
     }
 
-    /// Returns the partitions whose local replica is missing from `table` after a forced recovery of the metadata log.
-    /// This includes replicas for which `table` has an outdated id.
+    /// Returns the partitions that have a replica on this broker which the cluster metadata `table` does not list, or
+    /// lists under an outdated replica id. This can happen after a forced recovery of the metadata log.
     fn unknown_to(&self, table: &MetadataTable) -> Vec<TopicPartition> {
         let is_known = |tp: TopicPartition, slot: &LocalReplica| {
             let Some(entry) = table.partition(tp) else { return false };
@@ -537,7 +537,7 @@ struct Differences {
     wanted: Vec<AssignedTopic>,
     /// Replicas on this broker that are no longer assigned to it.
     gone: Vec<TopicPartition>,
-    /// What happens to the files of the replicas in `gone`.
+    /// What happens to the files of the replicas that are no longer assigned to this broker (the field `gone`).
     removal: Removal,
 }
 

@@ -10,7 +10,8 @@ use tonic::transport::Channel;
 /// so that small calls do not wait behind them.
 #[derive(Debug, Default)]
 pub(crate) struct Channels {
-    /// Open connections, each with the address to which it was opened. Locked for single reads and changes only.
+    /// Open connections to other brokers, each with the address to which it was opened. The lock is held only briefly,
+    /// to read or change the map.
     pub(super) open: Mutex<HashMap<(BrokerId, Lane), (String, Channel)>>,
 }
 

@@ -165,8 +165,9 @@ impl Link {
         }
     }
 
-    /// Raises the `peer_gone` event if `end` shows that the other broker's process has ended. The append stream leaves
-    /// this to the vote stream, so that the event is raised once.
+    /// Reports to the shards (`peer_gone`) that the other broker's process has exited, if `end`, the reason why this
+    /// stream ended, shows that. There are two streams to each broker, for votes and for appends. Only the one for
+    /// votes reports, so that the shards are told once.
     fn report_end(&self, shared: &NetworkState, end: &End) {
         let is_gone = match end {
             End::Gone(_) => true,
@@ -476,7 +477,7 @@ fn refused(status: &Status) -> End {
     }
 }
 
-/// Returns why a stream ended, given how its connection ended.
+/// Converts the result of a closed HTTP/2 connection into the reason why its Raft stream ended.
 fn closed(ended: Result<(), h2::Error>) -> End {
     match ended {
         Ok(()) => End::Gone("the connection was closed".to_owned()),

@@ -124,7 +124,7 @@ fn being_repaired(damage: &ReadError) -> Error {
     Error::new(ErrorCode::StorageFailed, message)
 }
 
-/// Returns the error for damaged bytes if the partition has no other replica.
+/// Builds the error for damaged log data that cannot be repaired, because the partition has no other replica.
 fn corrupt(damage: &ReadError) -> Error {
     Error::new(
         ErrorCode::CorruptLog,

@@ -36,13 +36,14 @@ const CALL_MAX: Duration = Duration::from_secs(5);
 /// Pause between attempts to reach a coordinator. It doubles with each attempt, up to [`RETRY_MAX`].
 const RETRY_MIN: Duration = Duration::from_millis(2);
 const RETRY_MAX: Duration = Duration::from_millis(200);
-/// Interval between attempts to add a partition while the markers of the producer's previous transaction are being
-/// written. Writing them takes just a few flushes and blocks the producer, so backoff begins only after the time
-/// [`ENDING_SOON`].
+/// Interval between attempts to add a partition to a transaction while the markers of the producer's previous
+/// transaction are being written. The interval is short, because the producer is blocked and the markers take just a
+/// few flushes. It starts to grow only after the duration [`ENDING_SOON`].
 const ENDING_RETRY: Duration = Duration::from_millis(1);
 const ENDING_SOON: Duration = Duration::from_millis(100);
 
-/// Requests to add a partition to a transaction, each with its index in the original call.
+/// Requests to add a partition to a transaction. Each comes with its index in the list that it was taken from, so that
+/// the results can be returned in the same order.
 type Numbered = Vec<(usize, Addition)>;
 
 /// Adds a partition or a consumer group to the transaction of a producer id and epoch. Starts the transaction if it is
@@ -228,8 +229,8 @@ pub(super) async fn add_here(node: &Arc<Node>, additions: Vec<Addition>) -> Vec<
     results
 }
 
-/// Adds partitions to transactions that are all coordinated by `partition`. Returns each addition's index with its
-/// result.
+/// Adds partitions to transactions whose state is stored in `partition`, a partition of `__transaction_state`. `of`
+/// holds the requests, each with an index. Returns each index with its request's result.
 async fn add_at(node: &Arc<Node>, partition: Arc<OpenPartition>, of: Numbered) -> Vec<(usize, Added)> {
     let additions = of.iter().map(|(_, addition)| addition.clone()).collect();
     let command = PartitionCommand::Transactions(TransactionCommand::Add(additions));

@@ -25,8 +25,8 @@ use crate::node::Node;
 use crate::partitions::open::OpenPartition;
 use crate::producer_ids::fresh_producer;
 
-/// Interval at which the task looks for transactions that exceed their timeout. Such a transaction is aborted at most
-/// this long after its timeout.
+/// Interval between checks for transactions that exceed their timeout. Such a transaction is aborted at most this long
+/// after its timeout.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 /// Interval between removals of unused transactional ids. If `transaction.id_expiration` is shorter, that setting is
 /// used as the interval.
@@ -38,8 +38,8 @@ const ENDING_MAX: usize = 1_000;
 #[derive(Debug)]
 enum Done {
     Ended(Ending),
-    /// The transaction is not completely ended: some markers are missing, or the coordinator has not recorded yet that
-    /// all are written. The next attempt follows later.
+    /// An attempt to finish a committed or aborted transaction left work to do, and is repeated later. Either some
+    /// markers are missing, or the coordinator has not recorded yet that all are written.
     Left(Turn),
     Looked(TopicPartition),
 }

@@ -91,7 +91,8 @@ impl World {
         world
     }
 
-    /// Prepares another broker, whose address is not a seed, without starting it.
+    /// Prepares the data directory and address of one more broker, without starting it. The broker is not listed in
+    /// `cluster.seeds`.
     pub(crate) async fn add_place(&mut self, id: i32) {
         let peer = free_address().await;
         let dir = self.new_folder();

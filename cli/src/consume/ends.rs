@@ -119,7 +119,8 @@ impl Ends {
         self.goal != Goal::Never && !self.places.is_empty()
     }
 
-    /// Returns the text for the "waiting for" message. `left` is the number of records remaining under the `-n` limit.
+    /// Describes what `flowstone consume` is waiting for, such as "3 more records", for a message to the user. `left`
+    /// is the number of records still to read to reach the `-n` limit.
     pub(super) fn waited_for(&self, left: Option<u64>) -> String {
         match (left, self.goal) {
             (Some(1), _) => "one more record".to_owned(),

@@ -12,7 +12,8 @@ use tokio::sync::mpsc;
 /// Interval between checks for new topics that match the topic pattern on the command line.
 const LOOK_EVERY: Duration = Duration::from_secs(2);
 
-/// Reads with one consumer for the topics that existed when reading began, and one for each topic created later.
+/// Source of records for `flowstone consume`. It has one consumer for all topics that existed when reading began, and
+/// one more for each topic created later.
 #[derive(Debug)]
 pub(super) struct Reader {
     consumers: Vec<Consumer>,

@@ -193,9 +193,9 @@ impl Commits {
         unasked
     }
 
-    /// Requeues the commit at index `at` for a retry. If a later commit contains some of the same partitions, those
-    /// partitions are dropped from the requeued commit, whose callers then wait for the later commit too. Returns false
-    /// if no partition remains; any error that no caller awaits is then added to `unasked`.
+    /// Marks the offset commit at queue index `at` for resending. Partitions that also occur in a later commit are
+    /// dropped from this one, and this commit's callers then wait for that later commit too. Returns false if no
+    /// partition remains. In that case the commit is finished, and errors that no caller awaits are added to `unasked`.
     fn wait_again(&mut self, at: usize, unasked: &mut Vec<Error>) -> bool {
         let Some(mut commit) = self.queue.remove(at) else { return false };
         for later in self.queue.range_mut(at..) {

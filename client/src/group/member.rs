@@ -11,8 +11,8 @@ use crate::coordinator::Coordinator;
 pub(crate) struct Member {
     shared: Arc<SharedMember>,
     coordinator: Arc<Coordinator>,
-    /// Number of the partition's assignment to this member at the time the batch was fetched. The partition gets a new
-    /// number each time it is assigned to this member.
+    /// Serial number of the assignment under which the member owned the batch's partition when the batch was fetched. A
+    /// partition gets a new serial number each time it is assigned to this member.
     serial: u64,
 }
 
@@ -41,17 +41,17 @@ impl Member {
         self.serial
     }
 
-    /// Returns the member's id and epoch if the member still owns all of `parts`. Each partition comes with the number
-    /// that identifies one assignment of it to this member. Returns `None` if any partition was lost since that
-    /// assignment, even if it was later assigned back.
+    /// Returns the member's id and epoch if it has owned all partitions in `parts` without interruption. Each partition
+    /// is paired with the serial number that it got when it was assigned to this member. Returns `None` if any
+    /// partition was lost since then, even if it was later assigned back.
     pub(crate) fn owner<'a>(&self, parts: impl IntoIterator<Item = (&'a Part, u64)>) -> Option<(String, i32)> {
         let state = self.shared.state();
         let owned = parts.into_iter().all(|(part, serial)| state.owns(part, serial));
         owned.then(|| (state.membership.member_id().to_owned(), state.membership.epoch()))
     }
 
-    /// Excludes the partition from the member's own offset commits, because transactions commit its offsets from now
-    /// on.
+    /// Stops the group member from committing this partition's offsets itself, because transactions commit them from
+    /// now on.
     pub(crate) fn in_transactions(&self, part: &Part) {
         self.shared.state().in_transactions(part);
     }

@@ -105,7 +105,8 @@ pub(crate) struct Counters {
     pub(crate) bytes_sent: AtomicU64,
 }
 
-/// A topic's metadata, sticky partition and batch queues. Replaced as a whole when the metadata changes.
+/// A producer's state for one topic: its metadata, the partition that currently gets keyless records, and a batch queue
+/// per partition. Replaced as a whole when the metadata changes.
 #[derive(Debug)]
 struct ProducerTopic {
     info: Arc<TopicInfo>,
@@ -226,8 +227,8 @@ impl ProducerCore {
         Attempt::Added(Ack::new(delivery, index, timestamp))
     }
 
-    /// Makes the topic's keyless records go to another partition than that of `queue`, whose batch has just been
-    /// closed.
+    /// Switches the sticky partition, which gets a topic's keyless records, away from the partition of `queue`. Called
+    /// when that partition's batch has just been closed.
     fn move_on(&self, queue: &PartitionQueue) {
         let topics = self.topics.read().unwrap_or_else(PoisonError::into_inner);
         if let Some(topic) = topics.get(&queue.topic) {
@@ -488,8 +489,8 @@ impl ProducerCore {
         }
     }
 
-    /// Calls `end` under the partition's lock to remove finished batches, then reports the outcome of each batch that
-    /// `end` returns. Returns whether there was any such batch.
+    /// Removes finished batches from a partition's queue and reports their outcomes. The closure `end` runs under the
+    /// queue's lock, and removes and returns these batches. Returns whether there were any.
     fn end_batches(&self, queue: &PartitionQueue, end: impl FnOnce(&mut PartitionBatches) -> Ended) -> bool {
         let ended = {
             let mut state = locked(&queue.state);
@@ -514,8 +515,8 @@ impl ProducerCore {
         }
     }
 
-    /// Completes the acknowledgements of finished batches and frees their buffer space. The caller must have passed
-    /// them to `note_failures` first.
+    /// Delivers the outcomes of finished batches to the callers that await them, and frees the batches' buffer space.
+    /// The batches must have been passed to `note_failures` first.
     fn finish(&self, ended: Ended) {
         for (batch, outcome) in ended {
             match &outcome {

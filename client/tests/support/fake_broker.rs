@@ -102,7 +102,8 @@ struct Own {
     /// Whether to acknowledge produce requests without storing them, to benchmark the client alone.
     discard: bool,
     fetched_bytes: u64,
-    /// Number of bytes that the broker may still send to the consumer that it served last.
+    /// Flow-control credit of the most recently active fetch stream: the number of bytes that the broker may still send
+    /// on it.
     credit: i64,
     sessions: usize,
     produced: usize,
@@ -376,7 +377,8 @@ impl FakeBroker {
         self.own().fetched_bytes
     }
 
-    /// Returns how many bytes the broker may still send to the consumer that it served last. It may be negative.
+    /// Returns the flow-control credit of the most recently active fetch stream: the number of bytes that the broker
+    /// may still send on it. The credit may be negative.
     pub fn credit(&self) -> i64 {
         self.own().credit
     }
@@ -573,7 +575,8 @@ impl Service {
         }
     }
 
-    /// Runs the admin operation `act` if this broker is the controller. An injected fault is applied once and cleared.
+    /// Runs the admin operation `act` if this broker is the controller. If a test has injected an `AdminFault`, it
+    /// affects this request only.
     fn administer<T>(&self, act: impl FnOnce(&mut State) -> Result<T, Error>) -> Result<Response<T>, Status> {
         let mut own = self.own.lock().unwrap();
         own.admin_calls += 1;

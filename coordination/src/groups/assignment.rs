@@ -168,9 +168,10 @@ struct Balance<'a> {
     /// For each member, its position when all members are sorted by instance id or member id. Used to break ties.
     rank: Vec<usize>,
     class_of: Vec<usize>,
-    /// Rack of each class; empty if unknown.
+    /// Rack of each class of members; empty if unknown. Members with the same topics and the same rack form a class.
     class_racks: Vec<&'a str>,
-    /// For each class (same topics and rack), its members as (partition count, rank), least loaded first.
+    /// For each class of members, its members as (number of partitions, tie-breaking rank), least loaded first. Members
+    /// with the same topics and the same rack form a class.
     by_load: Vec<BTreeSet<(usize, usize)>>,
     /// For each topic, the member classes (same topics and rack) that subscribe to it.
     takers: Vec<Vec<usize>>,
@@ -348,8 +349,9 @@ impl<'a> Balance<'a> {
         true
     }
 
-    /// Chooses which partition of `topic` to move from member `from` to member `to`, and returns its index in the list
-    /// of `from`. Prefers a partition with a replica in the rack of `to` and none in the rack of `from`.
+    /// Chooses which partition of `topic` to move from member `from` to member `to`. Returns its index among the
+    /// partitions of that topic that `from` owns. Prefers a partition with a replica in the receiver's rack and none in
+    /// the current owner's rack.
     fn worth_moving(&mut self, from: usize, topic: usize, to: usize) -> usize {
         let partitions = &self.owned[from][&topic];
         let last = partitions.len() - 1;
@@ -415,7 +417,7 @@ mod tests {
         targets.iter().map(Vec::len).collect()
     }
 
-    /// Makes `targets` the members' current partitions.
+    /// Sets each member's current partitions to its list in `targets`, as after a completed rebalance.
     fn settle(members: &mut [Candidate], targets: &[Vec<TopicPartition>]) {
         for (member, target) in members.iter_mut().zip(targets) {
             member.current.clone_from(target);

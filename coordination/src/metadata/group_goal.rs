@@ -21,8 +21,9 @@ pub struct GroupGoal {
     observers: Vec<ReplicaId>,
     may_remove: bool,
     is_changing: bool,
-    /// Leader epoch recorded in the metadata. A leader with a different epoch must not act on this goal, which may be
-    /// stale. `None` for the metadata partition, whose leader always has current metadata.
+    /// Leader epoch of the partition according to the cluster metadata. A leader with a different epoch must not act on
+    /// this target membership, which may be stale. `None` for the metadata partition, whose leader always has current
+    /// metadata.
     epoch: Option<LeaderEpoch>,
     /// The preferred leader's broker and replica, if the broker is alive and accepts replicas.
     preferred: Option<(BrokerId, ReplicaId)>,
@@ -90,8 +91,8 @@ impl GroupGoal {
         }
     }
 
-    /// Picks a successor for a leader whose disk is full: the first in-sync voter among the target replicas whose
-    /// broker is not in `full`.
+    /// Picks a successor for a leader whose disk is full: the first in-sync voter that the metadata assigns to the
+    /// partition and whose broker has disk space. `full` lists the brokers with full disks.
     pub fn successor_with_disk_space(&self, view: &GroupStatus, full: &HashSet<BrokerId>) -> Option<ReplicaId> {
         let is_able = |replica: ReplicaId| {
             let member = view.members.iter().find(|member| member.replica == replica);
@@ -101,8 +102,9 @@ impl GroupGoal {
         others.filter(|(_, host)| !full.contains(host)).map(|(replica, _)| *replica).find(|replica| is_able(*replica))
     }
 
-    /// Returns the preferred leader if it could take over now: it is an in-sync follower on a broker not in `unfit`,
-    /// and no reassignment is running. The caller waits until it has stayed in sync for a while.
+    /// Returns the partition's preferred leader if it could take over now. It must be an in-sync follower, its broker
+    /// must not be in the set `unfit`, and no reassignment may be running. The caller transfers leadership only after
+    /// that replica has stayed in sync for a while.
     pub fn preferred_successor(&self, view: &GroupStatus, unfit: &HashSet<BrokerId>) -> Option<(BrokerId, ReplicaId)> {
         let (broker, preferred) = self.preferred?;
         let member = view.members.iter().find(|member| member.replica == preferred)?;

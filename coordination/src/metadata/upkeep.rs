@@ -22,8 +22,8 @@ use crate::internal_topics::{AUDIT_TOPIC, InternalTopic};
 /// copying a partition.
 const REPLACEMENTS_MAX: usize = 100;
 
-/// Returns the maintenance commands that are due now. At most `moves_max` partitions are moved at a time. Run the
-/// commands before the next call, and use another `seed` for it.
+/// Returns the controller's maintenance commands that are due now. At most `moves_max` partitions are moved at a time.
+/// Run the returned commands before calling this again, and pass a different random `seed` each time.
 pub fn due(table: &MetadataTable, moves_max: usize, seed: u64) -> Vec<MetadataCommand> {
     let mut draws = SeededRandom::from_seed(seed);
     let mut due: Vec<MetadataCommand> = replacements(table)
@@ -98,8 +98,8 @@ fn raises(table: &MetadataTable, room: usize, draws: &mut SeededRandom) -> Vec<M
     due
 }
 
-/// Returns the replicas to replace because their broker now has a different data directory. Skips replicas whose Raft
-/// group cannot carry out a replacement.
+/// Returns the replicas that must be replaced because their broker no longer has the data directory that held them.
+/// Skips replicas whose Raft group cannot carry out a replacement.
 fn replacements(table: &MetadataTable) -> impl Iterator<Item = (TopicPartition, ReplicaLocation)> {
     // Such data directories are rare, so all partitions are searched only if there is one.
     let any = table.has_orphaned_replicas();

@@ -10,13 +10,14 @@ use super::producer::{Continuation, Producer};
 /// Maximum number of removed producers that are remembered. Beyond it, the oldest ones are forgotten.
 const FORGOTTEN_MAX: usize = 10_000;
 
-/// Remaining state of a removed producer.
+/// What a partition still remembers about a producer after it has removed that producer's full state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct RemovedProducer {
     pub(super) epoch: ProducerEpoch,
     /// Whether the producer had written no batch in its last epoch. If so, a batch with sequence 0 is still accepted.
     pub(super) is_unused: bool,
-    /// State that lets the producer resume in the same epoch. Set only under transaction protocol version 1.
+    /// Number of the producer's last transaction and its next sequence number, which let it resume in the same epoch.
+    /// Set only under Kafka's transaction protocol version 1.
     pub(super) continuation: Option<Continuation>,
 }
 
@@ -49,8 +50,8 @@ impl Forgotten {
         self.rests.get(&id).map(|(_, rest)| *rest)
     }
 
-    /// Rebuilds the state of a removed producer so that it can resume; `None` unless it uses transaction protocol
-    /// version 1.
+    /// Rebuilds a producer's state after the partition has removed it, so that the producer can continue writing.
+    /// Returns `None` unless the producer uses Kafka's transaction protocol version 1.
     pub(super) fn resumed(&self, id: ProducerId) -> Option<Producer> {
         let RemovedProducer { epoch, continuation, .. } = self.get(id).filter(|rest| rest.continuation.is_some())?;
         Some(Producer { epoch, transactional: true, continuation, ..Producer::unknown() })

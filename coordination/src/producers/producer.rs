@@ -33,7 +33,8 @@ impl Batch {
 /// End of a producer's last transaction in this partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Ended {
-    /// Producer epoch in the marker. The producer's next transaction uses this epoch.
+    /// Producer epoch in the commit or abort marker of the producer's last transaction. Its next transaction uses this
+    /// epoch.
     pub(super) epoch: ProducerEpoch,
     pub(super) commit: bool,
     pub(super) coordinator: LeaderEpoch,
@@ -46,9 +47,10 @@ pub(super) struct Ended {
 /// State carried over to a producer's next transaction when the epoch is not bumped (transaction protocol version 1).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Continuation {
-    /// Number of the transaction that has ended.
+    /// Number that identifies the producer's last ended transaction. Transactions are numbered if they share one
+    /// producer epoch.
     pub(super) ended: TransactionNumber,
-    /// First sequence of the next transaction.
+    /// Sequence number with which the first batch of the producer's next transaction must begin.
     pub(super) next: Sequence,
 }
 
@@ -189,8 +191,8 @@ impl Producer {
         self.last().map_or_else(after_marker, |batch| batch.last.next())
     }
 
-    /// Returns the number of the producer's last transaction that ended in this partition in the current producer
-    /// epoch.
+    /// Returns the number that identifies the producer's last ended transaction in this partition, within the current
+    /// producer epoch. Only transactions that share an epoch (Kafka's transaction protocol version 1) are numbered.
     pub(super) fn ended_number(&self) -> Option<TransactionNumber> {
         self.continuation.map(|continuation| continuation.ended)
     }

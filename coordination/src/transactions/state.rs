@@ -1,17 +1,19 @@
 //! State of one transaction coordinator: a table of transactional ids.
 //!
-//! Each transaction has its own epoch. The step that decides a transaction also assigns the next epoch. A late write or
-//! end of one transaction is therefore never taken for one of the next:
+//! Each transaction has its own producer epoch. The decision to commit or abort also assigns the next epoch. A delayed
+//! write, commit or abort is therefore never mistaken for part of the next transaction:
 //! ```text
 //!   Empty --add--> Ongoing --end, timeout, operator, takeover--> Prepare{Commit,Abort} --all markers--> Complete{..}
 //!    ^   epoch 4             epoch 4                              epoch 5 from here on                       |
 //!    +--- init: epoch + 1 ---+----------------- add: Ongoing again, epoch 5 <--------------------------------+
 //! ```
 //!
-//! At the last epoch but one, the next transaction gets a new producer id, and the markers use the last epoch.
+//! If a transaction has the second-highest possible epoch, its markers use the highest one, and the next transaction
+//! gets a new producer id.
 //!
-//! A transaction of [`TransactionVersion::V1`] keeps the epoch if its producer ends it. A number distinguishes it from
-//! the next one. A timeout, an operator and a takeover raise the epoch in both versions.
+//! Under Kafka's older protocol, [`TransactionVersion::V1`], the epoch stays the same when a producer ends its
+//! transaction. Such transactions are numbered to tell them apart. In both protocol versions, the epoch is raised by a
+//! timeout, by an operator's abort, and by a new producer that takes over the transactional id.
 
 mod machine;
 
@@ -47,9 +49,11 @@ impl Default for TransactionRules {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(i32)]
 pub enum TransactionVersion {
-    /// The producer adds partitions before it writes to them, and keeps its epoch. Needs feature level 2.
+    /// The producer explicitly adds each partition to its transaction before writing to it, and keeps its epoch across
+    /// transactions. Needs a cluster feature level of at least 2.
     V1 = 1,
-    /// The first write adds a partition, and each transaction has its own epoch.
+    /// The first write to a partition adds that partition to the transaction, and each transaction has its own producer
+    /// epoch.
     V2 = 2,
 }
 
@@ -156,10 +160,10 @@ pub struct Transaction {
     pub last_ended: Option<(ProducerEpoch, bool)>,
     /// What ended the previous transaction or fenced the previous producer, such as a timeout or an operator.
     pub cut: ForcedEnd,
-    /// Protocol of the open or last transaction.
+    /// Version of the transaction protocol that the open transaction uses, or that the last one used.
     pub version: TransactionVersion,
-    /// Number of transactions begun under transaction protocol version 1. It also serves as the number that identifies
-    /// the latest of them.
+    /// Count of the transactions that this transactional id has begun under Kafka's transaction protocol version 1.
+    /// These transactions can share an epoch, so the count also serves to identify the latest one.
     pub numbered: u64,
 }
 
@@ -179,8 +183,8 @@ pub struct Decision {
 }
 
 impl Transaction {
-    /// Returns the number of the open or last transaction; `None` under protocol version 2, where the epoch identifies
-    /// it.
+    /// Returns the serial number that identifies the open or last transaction. Returns `None` under transaction
+    /// protocol version 2, where the producer epoch identifies a transaction.
     pub(super) fn number(&self) -> Option<TransactionNumber> {
         TransactionNumber::new(self.numbered).filter(|_| self.version == TransactionVersion::V1)
     }
@@ -202,8 +206,8 @@ impl Transaction {
         })
     }
 
-    /// Returns the producer id, epoch and number of the transaction that is open or whose markers are being written;
-    /// `None` if there is no such transaction.
+    /// Identifies the transaction that is open or whose markers are being written; `None` if there is none. Returns its
+    /// producer id, its epoch and, under transaction protocol version 1, its serial number.
     pub fn open_owner(&self) -> Option<Owner> {
         match self.stage {
             Stage::Ongoing => Some((self.producer, self.epoch, self.number())),
@@ -215,7 +219,7 @@ impl Transaction {
     }
 }
 
-/// A transactional id in the table.
+/// State of one transactional id in the coordinator's `TransactionTable`.
 #[derive(Clone, Debug)]
 struct Known {
     transaction: Arc<Transaction>,
@@ -273,7 +277,8 @@ impl TransactionTable {
         changed.filter_map(|(_, id)| Some((id, &**self.get(id)?)))
     }
 
-    /// Returns the offset of the last applied record, or the smallest offset if there was none.
+    /// Returns the offset of the last log record that was applied to the transaction table, or `i64::MIN` if there was
+    /// none.
     pub fn applied_up_to(&self) -> Offset {
         self.applied.unwrap_or(Offset::new(i64::MIN))
     }

@@ -54,8 +54,9 @@ pub fn due_of(
     due
 }
 
-/// Starts writing markers for the transactions in `table` that were newly committed or aborted. Returns the started
-/// attempts, and whether any transaction has to wait because the queue `endings` is at its concurrency limit.
+/// Starts writing markers for the transactions in `table` that were newly committed or aborted. `endings` tracks the
+/// transactions whose markers are being written, and limits their number. Returns one write attempt per started
+/// transaction, and whether any transaction has to wait because of that limit.
 pub fn begin_decided(
     endings: &mut Endings,
     (tp, epoch): (TopicPartition, LeaderEpoch),
@@ -71,7 +72,7 @@ pub fn begin_decided(
     (decided.into_iter().filter_map(|(key, partitions)| endings.begin(key, partitions)).collect(), is_short)
 }
 
-/// Returns the marker that ends a transaction in a partition with users' records.
+/// Builds the commit or abort marker that ends a transaction in a partition of a non-internal topic.
 pub fn marker_of(decision: Decision, coordinator: LeaderEpoch) -> Marker {
     Marker {
         producer_id: decision.producer,
@@ -85,7 +86,7 @@ pub fn marker_of(decision: Decision, coordinator: LeaderEpoch) -> Marker {
 /// What the coordinator does after a partition has refused a marker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum After {
-    /// The marker needs no retry, because the transaction has already ended in this partition.
+    /// The refused commit or abort marker needs no retry, because the transaction has already ended in that partition.
     Over,
     Again,
 }
@@ -102,7 +103,8 @@ pub const fn after(refusal: &Error) -> After {
 }
 
 impl Turn {
-    /// Handles a partition's answer to its marker. Returns whether the partition needs no further attempt.
+    /// Handles the result of writing a transaction's commit or abort marker to partition `tp`. Returns true if the
+    /// write needs no retry.
     pub fn take(&mut self, tp: TopicPartition, written: &Result<(), Error>) -> bool {
         let is_over = written.as_ref().err().is_none_or(|refusal| after(refusal) == After::Over);
         if is_over || is_injected(Bug::LoseMarkers) {

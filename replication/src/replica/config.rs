@@ -31,8 +31,8 @@ pub struct ReplicaConfig {
     pub parked_reads_max: usize,
     /// Seed for election timeouts.
     pub seed: u64,
-    /// Lag in bytes at which a follower gets a snapshot instead of appends. The lag is approximate and measured up to
-    /// the leader's newest checkpoint.
+    /// Lag in bytes above which a follower gets a snapshot instead of appends. The lag is the approximate size of the
+    /// entries that the follower lacks, counting only those up to the leader's newest checkpoint.
     pub snapshot_after_bytes: u64,
     /// Whether this replica starts the first election of a new Raft group at once. The other replicas wait.
     pub campaigns_first: bool,

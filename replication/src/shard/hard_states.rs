@@ -67,7 +67,7 @@ impl<M: Machine> Shard<M> {
     }
 
     /// Notifies the replicas in `waited` that their hard states are durable. A replica that has failed must not be
-    /// reopened before this call. The reopened replica could vote based on an unflushed hard state, or mistake this
+    /// reopened before this call. Otherwise it could vote based on an unflushed hard state, or mistake this
     /// notification for the flush of a newer write.
     fn notify_durable(&mut self, waited: Vec<Waiter>) {
         for (key, number) in waited {

@@ -57,9 +57,9 @@ const COPY_BYTES_MAX: u64 = 32 << 20;
 /// Maximum number of bytes that a snapshot transfer reads at once from the log that was already in the replica's
 /// directory. The transfer reuses valid entries of that log instead of fetching them.
 const COPY_PIECE_BYTES: usize = 1 << 20;
-/// Upper limit for the exponent n in the following backoff. A snapshot transfer reuses entries of the log that was
-/// already in the replica's directory. After n attempts in a row found no usable entry there, the transfer fetches 2^n
-/// entries from other replicas before it tries that log again.
+/// Maximum exponent of the backoff between attempts to reuse local entries in a snapshot transfer. A transfer first
+/// looks for entries in the log that was already in the replica's directory. After n attempts in a row found nothing
+/// usable there, it fetches 2^n entries from other replicas before it looks again. This constant caps n.
 const COPY_MISSES_MAX: u32 = 16;
 
 /// Copies valid entries from `kept`, the log that was already in the replica's directory, into the snapshot `install`
@@ -578,8 +578,8 @@ impl<M: Machine> Shard<M> {
         }
     }
 
-    /// Resumes a snapshot transfer that was waiting for the replica's flushed index to be lowered in the hard-state
-    /// file. `is_durable` is false if that write failed.
+    /// Resumes a snapshot transfer that was waiting for a write to the hard-state file. That write lowers the index up
+    /// to which the replica's log is recorded as flushed. `is_durable` is false if the write failed.
     pub(super) fn on_flushed_index_lowered(&mut self, index: u32, is_durable: bool) {
         let now = self.now;
         if let Some(pull) = self.slots[index as usize].pull.as_mut().filter(|pull| pull.step == Step::Mark) {

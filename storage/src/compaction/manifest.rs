@@ -43,7 +43,7 @@ pub(crate) struct CleanedSegment {
     pub(crate) epoch_before: LeaderEpoch,
 }
 
-/// How far a log, or a part of a log, is compacted.
+/// The offsets up to which a log, or a part of a log, is compacted.
 ///
 /// Combining parts of two replicas' logs could resurrect a deleted record: one part still has the record, while the
 /// other has already dropped its tombstone. Combining is safe if each part's `dropped_to` is at most the other part's
@@ -58,12 +58,14 @@ pub struct Cleanness {
 }
 
 impl Cleanness {
-    /// Returns the compaction progress of an empty range, which counts as compacted up to `end`.
+    /// Returns the compaction progress of a part of a log that has no records. It counts as compacted up to the offset
+    /// `end`, with no tombstones removed.
     pub(super) fn of_nothing(end: Offset) -> Self {
         Self { clean_to: end, dropped_to: Offset::ZERO }
     }
 
-    /// Returns the combined compaction progress of this range and another one, which ends at `end`.
+    /// Combines the compaction progress of two parts of a log: `self`, and `other`, whose part ends at the offset
+    /// `end`.
     pub(super) fn and(self, other: Self, end: Offset) -> Self {
         Self { clean_to: self.clean_to.min(other.clean_to), dropped_to: self.dropped_to.max(other.dropped_to.min(end)) }
     }
@@ -76,11 +78,11 @@ pub(crate) struct Cleaning {
     pub(crate) next_number: u64,
     /// Offset below which each key occurs only once.
     pub(crate) clean_to: Offset,
-    /// Offset below which expired tombstones and transaction markers may have been removed. It is above `clean_to` only
-    /// after a crash during a compaction pass.
+    /// Offset below which expired tombstones and transaction markers may have been removed. Only after a crash during
+    /// compaction can it exceed `clean_to`, the offset below which each key occurs only once.
     pub(crate) dropped_to: Offset,
-    /// Time from which compaction may remove all tombstones and transaction markers that it has kept so far; -1 if it
-    /// has kept none.
+    /// Time at which all tombstones and transaction markers that compaction has kept so far have expired and may be
+    /// removed; -1 if it has kept none.
     pub(crate) horizon: Timestamp,
     /// Compacted segments, oldest first, without gaps.
     pub(crate) segments: Vec<CleanedSegment>,

@@ -95,8 +95,9 @@ impl Writer {
 
     /// Appends a batch that occupies at least one offset. `control` is its type if it is an internal control batch.
     ///
-    /// If Raft no-ops take no offset in this log, the writer inserts one at the start of each leader epoch. No-ops
-    /// therefore need not be copied, and the output does not depend on where a transfer was interrupted.
+    /// In a log whose Raft no-op entries occupy no offset, the writer itself inserts a no-op at the start of each
+    /// leader epoch. No-ops therefore need not be copied, and a segment copied from another replica is the same
+    /// wherever the copying was interrupted.
     pub(crate) fn put(&mut self, header: &BatchHeader, control: Option<i16>, batch: &[u8]) -> Result<(), StorageError> {
         assert_eq!(header.base_offset, self.next, "offsets of {} are contiguous", self.name.log_file());
         self.close_gap()?;
@@ -249,8 +250,8 @@ pub(crate) fn remove_files(disk: &dyn Disk, dir: &Path, name: SegmentName) -> Re
     Ok(())
 }
 
-/// Returns the part of a batch that lies within the offsets `from..to`. Only a batch without records can be shortened.
-/// Returns `None` if the batch has records or is a control batch, and does not lie completely within the range.
+/// Clips a batch to the offsets `from..to`. A batch that lies completely within the range is returned unchanged. Any
+/// other batch can be shortened only if it has no records and is not a control batch; otherwise the result is `None`.
 pub(crate) fn within(header: &BatchHeader, batch: &Bytes, from: Offset, to: Offset) -> Option<Bytes> {
     let (first, next) = (header.base_offset.max(from), header.next_offset().min(to));
     if first == header.base_offset && next == header.next_offset() {

@@ -30,8 +30,9 @@ impl Log {
         self.assert_boundaries();
     }
 
-    /// Returns the pair of `index` and the offset after that entry. If the segment's index file cannot be read, returns
-    /// that pair for an earlier entry instead: the last entry of an earlier segment.
+    /// Returns `(index, end offset)` for the log entry with this Raft index. The end offset is the offset after the
+    /// entry. If the index file of the entry's segment cannot be read, returns the same two values for the last entry
+    /// of an earlier segment instead.
     fn end_offset_of(&mut self, index: RaftIndex) -> Option<(RaftIndex, Offset)> {
         if index == self.last_index() {
             return Some((index, self.end_offset));

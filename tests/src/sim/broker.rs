@@ -92,7 +92,7 @@ pub(crate) struct Running {
     pub(crate) round_at: Option<Duration>,
     /// State of each replica on this broker when the simulator last checked the invariants.
     pub(crate) seen: BTreeMap<Listener, Seen>,
-    /// This broker's possibly outdated copy of the replica assignment of the metadata partition.
+    /// Which replicas the metadata partition has, as far as this broker knows. May be outdated.
     pub(crate) metadata: Group,
     /// Committed metadata that this broker has applied. `None` if it has no metadata replica.
     pub(crate) view: Option<MetadataView>,

@@ -106,8 +106,8 @@ struct Made {
     request: Request,
     is_written: bool,
     may_be_committed: bool,
-    /// Token from the client history, taken when the member first tried to commit its transaction. From that moment on,
-    /// the group's committed offset may change at any time.
+    /// Token with which the history checker marks the moment when the member first tried to commit its transaction.
+    /// From that moment on, the group's committed offset may change at any time.
     asked: Option<Asked>,
 }
 

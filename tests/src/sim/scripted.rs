@@ -1,5 +1,6 @@
-//! Lets scenario tests run transactions and offset commits step by step. These transactions write to the compacted
-//! topic, because the final check for anomalies in the client history ignores that topic.
+//! Lets scenario tests run transactions and offset commits step by step. A simulated cluster has one compacted test
+//! topic, and these transactions write to it, because the check for client-visible anomalies at the end of a run
+//! ignores that topic.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -153,8 +154,8 @@ impl World {
         offset_from(self.ask_until_answered(group, &request))
     }
 
-    /// Sends a commit or abort marker directly to the leader of the compacted topic. `coordinator` is the coordinator
-    /// epoch to put in the marker.
+    /// Sends a commit or abort marker directly to the leader of the simulation's compacted test topic. `coordinator` is
+    /// the coordinator epoch to put in the marker.
     ///
     /// # Errors
     /// The error code of the partition's leader.
@@ -182,7 +183,8 @@ impl World {
         answer.expect("a leader answers").map_err(|error| error.code)
     }
 
-    /// Returns the last stable offset and the high watermark of the compacted topic, according to its leader.
+    /// Returns the last stable offset and the high watermark of the simulation's compacted test topic, according to the
+    /// leader of its only partition.
     pub fn stable_and_end(&mut self) -> (i64, i64) {
         let group = self.partition_of(Kind::Keyed);
         let leader = self.wait_for_leader(group);
@@ -190,7 +192,7 @@ impl World {
         (status.last_stable_offset.get(), status.high_watermark.get())
     }
 
-    /// Waits until the compacted topic has no open transaction.
+    /// Waits until the simulation's compacted test topic has no open transaction.
     ///
     /// # Panics
     /// A transaction stays open for too long.

@@ -16,7 +16,7 @@ use crate::node::Node;
 
 /// Maximum number of groups of one request that are handled at the same time.
 const AT_ONCE: usize = 16;
-/// Maximum time to wait for the newest metadata.
+/// Maximum time to wait for this broker's cluster metadata to catch up when a request names an unknown topic.
 const CATCH_UP_MAX: Duration = Duration::from_secs(2);
 
 /// Handles the groups of a request, and returns the results in the request's order. A repeated group is handled once,

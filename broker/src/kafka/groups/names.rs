@@ -6,7 +6,7 @@ use flowstone_kafka::messages::CONSUMER_PROTOCOL_TYPE;
 
 use crate::groups::calls::describe::{GroupActivity, GroupKind};
 
-/// Returns the name of a state in a classic group.
+/// Returns Kafka's name for the state of a group that uses the classic group protocol, such as `PreparingRebalance`.
 pub(super) fn classic_state(activity: GroupActivity) -> &'static str {
     match activity {
         GroupActivity::Empty => "Empty",
@@ -16,7 +16,7 @@ pub(super) fn classic_state(activity: GroupActivity) -> &'static str {
     }
 }
 
-/// Returns the name of a state in a group whose partitions the broker assigns.
+/// Returns Kafka's name for the state of a consumer group that uses server-side assignment, such as `Reconciling`.
 pub(super) fn consumer_state(activity: GroupActivity) -> &'static str {
     match activity {
         GroupActivity::Preparing => "Assigning",

@@ -1,4 +1,5 @@
-//! `ListOffsets` and `OffsetForLeaderEpoch`: find offsets by position, by timestamp and by leader epoch.
+//! `ListOffsets` and `OffsetForLeaderEpoch`: find the start or end offset of a partition, or an offset by timestamp or
+//! by leader epoch.
 
 use std::time::Duration;
 

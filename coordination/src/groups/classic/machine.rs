@@ -160,7 +160,8 @@ impl<J, S> ClassicGroup<J, S> {
             && matches!(self.state, RoundState::Stable)
     }
 
-    /// Handles a `JoinGroup` request. `waiting` identifies its response in the effects of this call or a later one.
+    /// Handles a `JoinGroup` request. `waiting` is the caller's handle for the request. The handle comes back, paired
+    /// with the response, in the `Effects` that this call or a later one returns.
     pub fn join(&mut self, request: JoinRequest, waiting: J, now: Instant) -> Effects<J, S> {
         match self.place(&request) {
             Err(refusal) => self.effects.joins.push((waiting, Err(refusal))),
@@ -175,8 +176,8 @@ impl<J, S> ClassicGroup<J, S> {
         self.take_effects()
     }
 
-    /// Handles a `SyncGroup` request. `waiting` is the caller's handle for the request. It is returned with the
-    /// response, in the effects of this call or of a later one.
+    /// Handles a `SyncGroup` request. `waiting` is the caller's handle for the request. The handle comes back, paired
+    /// with the response, in the `Effects` that this call or a later one returns.
     pub fn sync(&mut self, request: SyncRequest, waiting: S, now: Instant) -> Effects<J, S> {
         if let Err(refusal) = self.check_sync(&request) {
             self.effects.syncs.push((waiting, Err(refusal)));
@@ -278,7 +279,7 @@ impl<J, S> ClassicGroup<J, S> {
         (results, self.take_effects())
     }
 
-    /// Handles the result of storing a generation.
+    /// Handles the result of writing the group's state for `generation` to the coordinator's log.
     pub fn stored(&mut self, generation: i32, result: Result<(), Error>, now: Instant) -> Effects<J, S> {
         match (&self.state, result) {
             _ if generation != self.generation => {}

@@ -117,8 +117,8 @@ pub struct Sender<'a> {
     pub member: &'a str,
     /// Instance id of a static member; empty for a dynamic one.
     pub instance: &'a str,
-    /// The sender's generation id if the group is classic, or its member epoch if not. Negative if the client is not a
-    /// member.
+    /// Generation id in the request if the group uses the classic protocol, otherwise the member epoch. Negative if the
+    /// client is not a member of the group.
     pub generation: i32,
 }
 
@@ -165,9 +165,9 @@ impl From<Error> for Refusal {
 pub struct Effects<J, S> {
     pub joins: Vec<(J, Result<Joined, Refusal>)>,
     pub syncs: Vec<(S, Result<Synced, Refusal>)>,
-    /// Generation that the caller must write to the log, reporting the result to [`ClassicGroup::stored`]. Successful
-    /// `JoinGroup` responses in `joins` must wait for that write: the next coordinator would fence a static member
-    /// whose new id was not stored.
+    /// Group state of a finished rebalance, which the caller must write to the log. The caller reports the write's
+    /// result to [`ClassicGroup::stored`]. Successful `JoinGroup` responses in `joins` must wait for that write: the
+    /// next coordinator would fence a static member whose new id was not stored.
     pub store: Option<FinishedGeneration>,
 }
 

@@ -30,7 +30,8 @@ struct Piece {
 }
 
 impl Piece {
-    /// Returns whether further records must wait for the next command.
+    /// Returns whether the log records collected for one command have reached their size limit. Further records must
+    /// then be written by a later command.
     fn is_full(&self) -> bool {
         self.bytes >= PIECE_BYTES
     }
@@ -57,7 +58,7 @@ pub(super) struct CommitRules {
     pub(super) negative_removes: bool,
 }
 
-/// Returns whether a member may commit an offset of the partition under `epoch`.
+/// Returns whether a group member may commit an offset for partition `tp` in a request with the member epoch `epoch`.
 fn may_commit(group: &Group, member: &Member, epoch: i32, tp: TopicPartition) -> bool {
     // Kafka's consumers may also commit partitions that the group does not read.
     let is_free = member.polls() && group.holder(tp).is_none();
@@ -143,7 +144,8 @@ pub(super) fn commit(table: &GroupTable, commit: Commit, rules: CommitRules, now
     Ok((records, GroupReply::Offsets(errors)))
 }
 
-/// Returns the records that remove the committed offset and the pending offsets of a partition.
+/// Returns the log records that delete a group's offsets for one partition: the committed offset, and those pending in
+/// open transactions.
 fn removal(name: &str, group: &Group, tp: TopicPartition) -> impl Iterator<Item = GroupLogRecord> {
     let pending = group.pending_of(tp).map(move |producer| show_pending(producer, name, tp, None));
     pending.chain(group.offsets.contains_key(&tp).then(|| show_offset(name, tp, None)))
@@ -319,8 +321,9 @@ pub(super) fn delete(table: &GroupTable, name: &Arc<str>) -> Result<Decided, Err
     Ok(if gone(&mut piece, name, group) { piece.done() } else { piece.more() })
 }
 
-/// Adds the records that delete a group to `piece`: first those for the offsets and members, then the one for the group
-/// itself. Returns `false` if some of the records did not fit.
+/// Adds the log records that delete a group to `piece`, the size-limited output of one command. The records for the
+/// group's offsets and members come first, then the one for the group itself. Returns `false` if some of the records
+/// did not fit.
 fn gone(piece: &mut Piece, name: &str, group: &Group) -> bool {
     let mut partitions: Vec<TopicPartition> = group.offsets.keys().copied().collect();
     partitions.sort_unstable();
@@ -358,12 +361,13 @@ pub fn is_due(table: &GroupTable, unread: &ExpiredTopics, now: Timestamp) -> boo
     !expire(table, 1, unread, now).0.is_empty()
 }
 
-/// Removes expired data:
+/// Removes expired data of consumer groups:
 ///
-/// - committed offsets that are older than their retention, if the group has been empty for that long, or if the group
-///   has members and their topic is in `unread`: no member has read it for that long, and none reads it now;
-/// - groups that have been without members and offsets for some time;
-/// - records of transactions that ended longer than [`ENDED_KEPT`] ago.
+/// - Committed offsets that are older than the offset retention time, in two cases. Either the group has been empty for
+///   that long, or it has members but none has read the offset's topic for that long or reads it now. `unread` lists
+///   such topics for each group.
+/// - Groups that have had neither members nor offsets for some time.
+/// - Records of transactions that ended longer than [`ENDED_KEPT`] ago.
 pub(super) fn expire(table: &GroupTable, records_max: usize, unread: &ExpiredTopics, now: Timestamp) -> Decided {
     let before = now.before(table.rules().offsets_retention);
     let mut piece = Piece::default();

@@ -1,4 +1,4 @@
-//! Applies committed records to the table.
+//! Applies committed records of the metadata log to `MetadataTable`, the in-memory cluster metadata.
 
 use std::sync::Arc;
 
@@ -175,7 +175,7 @@ impl MetadataTable {
         Ok(Arc::make_mut(topic))
     }
 
-    /// Marks a topic as changed at this offset.
+    /// Notes that a topic was last changed by the record at offset `at` of the metadata log.
     fn touch(&mut self, id: TopicId, at: Offset) -> Result<(), Error> {
         let topic = self.topic_mut(id, at)?;
         let before = std::mem::replace(&mut topic.changed_at, at);
@@ -240,10 +240,11 @@ impl MetadataTable {
         Ok(())
     }
 
-    /// Clears the initial voters of all partitions after the metadata was recovered.
+    /// Clears each partition's list of initial voters (the replicas that its Raft group began with), after a forced
+    /// recovery of the metadata log.
     ///
-    /// The recovered table may be outdated. A replica that was an initial voter and has been removed since must not be
-    /// created as a voter again.
+    /// The recovered metadata may be outdated. A replica that was an initial voter and has been removed since must not
+    /// be created as a voter again.
     fn clear_initial_voters(&mut self) {
         for topic in self.topics.values_mut().filter(|topic| topic.id != METADATA_TOPIC_ID) {
             let topic = Arc::make_mut(topic);

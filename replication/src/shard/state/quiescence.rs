@@ -34,20 +34,20 @@ pub(crate) struct QuiescedState {
     /// Bit set of the followers that responded to an ordinary Raft heartbeat. The combined heartbeats that shards
     /// exchange for idle groups do not count.
     pub(crate) answered: u8,
-    /// For each peer of this replica: the peer's shard, if this Raft group is covered by the combined heartbeat that is
-    /// exchanged with that shard for idle groups. A leader's peers are its followers. A follower's only peer is the
-    /// leader.
+    /// For each peer of this replica: the remote shard that runs the peer. Set only while this Raft group is covered by
+    /// the combined heartbeat that the two shards exchange for all their idle groups. A leader's peers are its
+    /// followers. A follower's only peer is the leader.
     pub(crate) lanes: [Option<Lane>; QUIESCED_FOLLOWERS_MAX],
 }
 
 impl QuiescedState {
-    /// Returns the other replicas of the Raft group, with their positions in `lanes`.
+    /// Returns this replica's peers in its Raft group, each with its index in the per-peer array `lanes`.
     pub(crate) fn others(&self) -> impl Iterator<Item = (usize, ReplicaId)> {
         self.rest.others.into_iter().enumerate().take_while(|(_, other)| other.get() != 0)
     }
 
-    /// Returns whether all of this Raft group's own heartbeats are replaced by the combined heartbeats that shards
-    /// exchange for idle groups.
+    /// Returns whether this Raft group needs no heartbeats of its own. That is so if, for each peer, the group is
+    /// covered by the combined heartbeat that two shards exchange for all their idle groups.
     pub(crate) fn has_group_heartbeats(&self) -> bool {
         self.is_certain && self.others().all(|(at, _)| self.lanes[at].is_some())
     }
@@ -64,8 +64,8 @@ impl QuiescedState {
 pub(crate) struct HeartbeatSessions {
     /// Number of the shard, counted from 1.
     pub(crate) own: u32,
-    /// Id for the next session in which this shard sends combined heartbeats for idle Raft groups to another shard. The
-    /// id increases with every session, also across restarts.
+    /// Id for the next heartbeat session that this shard opens. In such a session, it sends another shard one combined
+    /// heartbeat for many idle Raft groups. The id increases with every session, also across restarts.
     pub(crate) next_session: u64,
     /// Sessions in which this shard sends one combined heartbeat for many idle Raft groups, keyed by the receiving
     /// shard.
@@ -91,8 +91,9 @@ impl HeartbeatSessions {
 }
 
 impl HeartbeatSessions {
-    /// Removes the Raft group `row` from the set of idle groups that share one heartbeat between this shard and the
-    /// remote shard `lane`. `leads` is true if the local replica is the group's leader.
+    /// Stops covering a Raft group by the combined heartbeat that this shard and a remote shard exchange for their idle
+    /// groups. `row` identifies the group, and `lane` the remote shard. `leads` is true if the local replica is the
+    /// group's leader.
     pub(crate) fn left(&mut self, lane: Lane, leads: bool, row: RestingGroup) {
         if leads {
             if let Some(told) = self.told.get_mut(&lane) {
@@ -107,40 +108,43 @@ impl HeartbeatSessions {
     }
 }
 
-/// State for sending group heartbeats to one remote shard. Each group heartbeat covers many idle Raft groups whose
-/// leaders run on this shard.
+/// State for sending combined heartbeats to one remote shard. One such heartbeat replaces the individual heartbeats of
+/// many idle Raft groups whose leaders run on this shard.
 #[derive(Debug)]
 pub(crate) struct HeartbeatSender {
     pub(crate) session: u64,
-    /// Sequence number of the last group heartbeat that was sent.
+    /// Sequence number of the last combined heartbeat (one message for many idle Raft groups) sent to the remote shard.
     pub(crate) number: u64,
-    /// Sequence number of the last group heartbeat that was answered. `answered_at` is the tick of the answer.
+    /// Sequence number of the last combined heartbeat (one message for many idle Raft groups) that the remote shard
+    /// answered. The field `answered_at` is the tick at which it answered.
     pub(crate) answered: u64,
     pub(crate) answered_at: u64,
     pub(crate) groups: usize,
-    /// Checksum of the set of idle Raft groups that the combined heartbeat covers, computed from each group's
-    /// partition, leader, follower and term.
+    /// Checksum of the set of idle Raft groups that share one heartbeat to the remote shard. It is computed from each
+    /// group's partition, leader, follower and term.
     pub(crate) sum: u64,
-    /// Raft groups that the next combined heartbeat will start to cover, if they are still idle by then. Each element
-    /// has the local leader's index in the shard and the follower's id.
+    /// Raft groups to add to the set of idle groups that share one heartbeat to the remote shard. They are added with
+    /// the next heartbeat, if they are still idle by then. Each element has the local leader's index in this shard and
+    /// the follower's id.
     pub(crate) joins: Vec<(u32, ReplicaId)>,
     pub(crate) leaves: Vec<RestingGroup>,
-    /// Index in the shard of the replica to whose partition the last combined heartbeat was addressed. Messages are
-    /// routed by partition, so a heartbeat for many Raft groups must name one of them. This replica is tried first for
-    /// the next heartbeat.
+    /// Index, in this shard, of the replica whose partition served as the address of the last combined heartbeat. Such
+    /// a heartbeat covers many idle Raft groups, but messages are routed by partition, so it must name one of them.
+    /// This replica is tried first for the next heartbeat.
     pub(crate) carrier: u32,
 }
 
-/// State for receiving group heartbeats from one remote shard. Each group heartbeat covers many idle Raft groups whose
-/// leaders run on that remote shard.
+/// State for receiving combined heartbeats from one remote shard. One such heartbeat replaces the individual heartbeats
+/// of many idle Raft groups whose leaders run on that remote shard.
 #[derive(Debug)]
 pub(crate) struct Heard {
     pub(crate) session: u64,
     pub(crate) number: u64,
     pub(crate) heard_at: u64,
     pub(crate) groups: usize,
-    /// Checksum that the next combined heartbeat should carry for the set of idle Raft groups that it covers. The
-    /// checksum still includes the groups in `left`, which this shard has removed from the set but the sender has not.
+    /// Checksum that this shard expects in the remote shard's next heartbeat. That heartbeat covers a set of idle Raft
+    /// groups, and the checksum identifies the set. It still includes the groups in the field `left`, which this shard
+    /// has removed from the set but the sender has not.
     pub(crate) sum: u64,
     /// Raft groups that this shard has removed from the set of idle groups that share a heartbeat. They stay in this
     /// list until the heartbeat's sender confirms the removal.

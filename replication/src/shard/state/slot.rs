@@ -45,7 +45,8 @@ pub(crate) struct ReplicaSlot<M: Machine> {
     pub(crate) places: Places,
     /// The replica's snapshot transfer in progress.
     pub(crate) pull: Option<Box<Pull>>,
-    /// Last known broker of the leader. Used while the replica has no log and so cannot learn the leader through Raft.
+    /// Broker on which the partition's leader was last known to be. Used while the replica has no log and so cannot
+    /// learn the leader through Raft.
     pub(crate) hint: Option<BrokerId>,
     pub(crate) repair: Option<Box<Repairing>>,
     /// Whether the log has just been copied from other replicas.
@@ -64,7 +65,7 @@ pub(crate) struct Closing {
 
 #[derive(Debug)]
 pub(crate) enum State<M: Machine> {
-    /// The entry is unused.
+    /// This entry of the shard's replica table holds no replica.
     Free,
     /// The replica is being opened on a thread pool.
     Opening,
@@ -96,7 +97,8 @@ pub(crate) enum State<M: Machine> {
     Ending,
 }
 
-/// Returns whether the replica may have acknowledged unflushed data.
+/// Returns whether a replica in this state may have acknowledged data that is not on its disk. If so, the broker must
+/// not record its shutdown as clean.
 pub(crate) fn is_in_doubt<M: Machine>(state: &State<M>) -> bool {
     matches!(state, State::Failed { .. } | State::Mending { .. } | State::Lost(Lost { lost_memory: true, .. }))
 }

@@ -286,9 +286,9 @@ impl Model {
         SeedResponse { directory: me.directory, incarnation, seeds: self.list(), founding, ..says(place as i32, &[]) }
     }
 
-    /// Returns the `Hello` response of the broker with index `place`. Returns `None` if the broker is down or is
-    /// writing its bootstrap record. A broker that is writing the record stays silent, because it must not answer that
-    /// it has no cluster.
+    /// Returns how a broker responds when another one asks for its cluster (`Hello`). `place` is the responder's index
+    /// in the seed list. Returns `None` if the responder is down or is still writing the record that identifies its
+    /// cluster. During that write it stays silent, because it must not answer that it has no cluster.
     fn answer(&self, place: SeedIndex) -> Option<SeedResponse> {
         let broker = &self.brokers[place];
         let process = broker.process.as_ref().filter(|process| !matches!(process.state, State::Persisting(_)))?;
@@ -318,8 +318,8 @@ impl Model {
         self.within(longest, Event::Persisted(place, incarnation));
     }
 
-    /// Stores the record in the broker's data directory. Fails if another directory has the record of a different
-    /// cluster.
+    /// Stores a cluster's bootstrap record (id and initial voters) in a broker's data directory. `place` is the
+    /// broker's index in the seed list. Panics if any broker has stored the record of a different cluster.
     fn note(&mut self, place: SeedIndex, founding: BootstrapRecord) {
         for (other, broker) in self.brokers.iter().enumerate() {
             if let Some(persisted) = &broker.persisted {

@@ -1,4 +1,5 @@
-//! Keeps a transient refusal from turning into a sequence error for the batches that follow it.
+//! Keeps a retriable error for one produced batch from causing sequence errors for the batches that follow it. Such
+//! errors could duplicate records:
 //!
 //! 1. A partition refuses a batch for now, for example during a leadership transfer.
 //! 2. The producer's next batch is already in flight, and leaves a gap in the sequence numbers.
@@ -12,15 +13,16 @@ use std::hash::{BuildHasher, Hash};
 
 use flowstone_protocol::{Error, ErrorCode};
 
-/// Maximum number of batches after a refused one that get the same error. An idempotent producer has at most five
-/// batches of a partition in flight, so a sequence gap after these four is a real one.
+/// Maximum number of batches that are given the retriable error of an earlier batch instead of a sequence error. An
+/// idempotent producer has at most five batches of a partition in flight, so a sequence gap after these four is a real
+/// one.
 const FOLLOWING_MAX: u8 = 4;
 /// Maximum number of partitions whose refusals a connection remembers.
 const PARTITIONS_MAX: usize = 4096;
 
-/// For each partition on one connection, the last retriable error, and how many following batches may still be answered
-/// with that error. The key is a hash of the partition as the client names it, because this broker may not know the
-/// topic yet.
+/// Remembers, per partition, the last retriable produce error on one connection, and how many later batches may still
+/// get that error instead of a sequence error. The map's key is a hash of the partition as the client names it, because
+/// this broker may not know the topic yet.
 #[derive(Default)]
 pub(super) struct Refusals(HashMap<u64, (ErrorCode, u8)>);
 
