@@ -196,7 +196,7 @@ pub(crate) struct BrokerTasks {
     /// Tasks that do not serve requests. They run until they are aborted.
     pub(crate) background: Vec<JoinHandle<()>>,
     pub(crate) network: Option<Arc<PeerNetwork>>,
-    /// `None` without TLS.
+    /// The broker's TLS certificates; `None` without TLS.
     certificates: Option<Arc<Certificates>>,
     /// Shards that run the replicas. This is the only strong reference, so dropping it stops them.
     pub(crate) shards: Option<Arc<Shards<PartitionMachine>>>,

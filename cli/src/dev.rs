@@ -63,8 +63,8 @@ pub(crate) struct DevArgs {
     #[arg(long, value_name = "PORT")]
     kafka_port: Option<u16>,
 
-    /// Address on which clients connect; 0.0.0.0 is every network interface. Without --secure, everyone who can reach it
-    /// can read, write and delete everything
+    /// Address on which clients connect; 0.0.0.0 is every network interface. Without --secure, everyone who can reach
+    /// it can read, write and delete everything
     #[arg(long, value_name = "ADDRESS", env = "FLOWSTONE_DEV_LISTEN", default_value_t = Ipv4Addr::LOCALHOST.into(),
           value_parser = listen)]
     listen: IpAddr,

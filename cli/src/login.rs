@@ -9,15 +9,15 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use flowstone_client::{ClientBuilder, Login, Secret, Tls};
 use std::path::Path;
 
-/// Whether a command may wait for the user, or for a program that writes a password to a pipe.
+/// Whether a command may wait for a password, which the user types or another program writes to a pipe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Asking {
     Allowed,
-    /// For completions in the shell, and where a login is optional.
+    /// The command never waits for a password. Used for completions in the shell, and where a login is optional.
     Never,
 }
 
-/// TLS and login of all clients of a command.
+/// The TLS settings and the login that all clients of one command use.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Prepared {
     /// The combination of flags, variables and profile.

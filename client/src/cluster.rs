@@ -248,7 +248,8 @@ impl Cluster {
     }
 
     /// Returns the broker addresses in the order to try them: `first`, the brokers in the metadata, then the bootstrap
-    /// servers. Apart from `first`, brokers that failed recently come last. A local socket is the only candidate.
+    /// servers. Apart from `first`, brokers that failed recently come last. If the client uses a local Unix socket,
+    /// returns only that socket.
     fn candidates(&self, first: Option<&ServerAddress>) -> Vec<ServerAddress> {
         if self.settings().access.is_local() {
             return self.bootstrap.clone();

@@ -22,10 +22,10 @@ struct Inner {
     source: Option<Arc<dyn std::error::Error + Send + Sync>>,
 }
 
-/// What an error says about the way to a broker.
+/// What an error says about whether the client can reach and use a broker.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Reach {
-    /// Nothing.
+    /// The error says nothing about whether the broker can be reached.
     Unaffected,
     /// The broker did not answer, or the connection broke.
     Unreachable,
@@ -39,8 +39,8 @@ enum Reach {
 pub type Result<T> = std::result::Result<T, Error>;
 
 impl Error {
-    /// Creates an error that the client has found. `UNAUTHENTICATED` is [final](Self::is_final) here: only a broker can
-    /// ask for a new login.
+    /// Creates an error that the client itself has detected. With the code `UNAUTHENTICATED` it is
+    /// [final](Self::is_final), so it is not retried: only an error from a broker can lead to a new login.
     pub(crate) fn new(code: ErrorCode, message: impl Into<String>) -> Self {
         let error = Self::from(flowstone_protocol::Error::new(code.to_protocol(), message));
         if code == ErrorCode::Unauthenticated { error.into_final() } else { error }
@@ -166,12 +166,12 @@ impl Error {
         self.edit(|inner| inner.detail.message = format!("{} ({remark})", inner.detail.message))
     }
 
-    /// Makes the error fatal and [final](Self::is_final).
+    /// Makes the error fatal and [final](Self::is_final): the client reports it to the program without retrying.
     pub(crate) fn into_final(self) -> Self {
         self.edit(|inner| (inner.detail.kind, inner.reach) = (ErrorKind::Fatal.to_protocol(), Reach::Barred))
     }
 
-    /// Marks the error as a [refusal](Self::is_refusal).
+    /// Marks the error as a [failure to open a connection](Self::is_refusal).
     pub(crate) fn into_refusal(self) -> Self {
         self.edit(|inner| inner.reach = Reach::Refused)
     }
@@ -256,8 +256,8 @@ impl Error {
         false
     }
 
-    /// Returns whether the client's credentials, permissions or settings are the cause. A new stream would end with the
-    /// same error, so the program gets the error at once.
+    /// Returns whether the error is caused by the client's credentials, permissions or settings. A retry would end with
+    /// the same error, so the program gets the error at once.
     pub(crate) fn is_final(&self) -> bool {
         self.0.reach == Reach::Barred || self.code() == ErrorCode::PermissionDenied && self.is_of_broker()
     }

@@ -23,7 +23,8 @@ const TOKEN_RENEWED_AFTER: Duration = Duration::from_secs(15 * 60);
 const JWT_READ_AFTER: Duration = Duration::from_secs(10);
 /// How long a refused password is not tried again. Brokers delay the logins of a user with many failures.
 const REFUSAL_KEPT: Duration = Duration::from_secs(1);
-/// How long a call waits for another login with a refused password, before it fails with the earlier refusal.
+/// How long a call waits for a new login attempt with a password that the broker has refused before. After this time,
+/// the call fails with the earlier error.
 const RETRY_WAIT_MAX: Duration = Duration::from_secs(2);
 /// Time limit of one login. It exceeds the longest delay that brokers add after failures.
 const LOGIN_MAX: Duration = Duration::from_secs(30);
@@ -32,7 +33,7 @@ const LOGIN_MAX: Duration = Duration::from_secs(30);
 /// [certificate](crate::Tls::with_certificate) needs no login.
 #[derive(Clone, Debug)]
 pub struct Login {
-    /// `None` if the secret is a JWT.
+    /// Name of the user who logs in with a password; `None` if the client logs in with a JWT.
     user: Option<String>,
     secret: Secret,
     hash: Hash,
@@ -53,8 +54,8 @@ impl Login {
         Self { user: None, secret: jwt, hash: Hash::Sha256 }
     }
 
-    /// Uses SCRAM-SHA-512 for the password. Only a user that Kafka's tools created with that mechanism alone needs
-    /// this.
+    /// Logs in with SCRAM-SHA-512 instead of SCRAM-SHA-256. This is needed only if Kafka's tools created the user with
+    /// SCRAM-SHA-512 as its only mechanism.
     #[must_use]
     pub fn scram_sha_512(mut self) -> Self {
         self.hash = Hash::Sha512;
@@ -66,15 +67,16 @@ impl Login {
 #[derive(Debug)]
 pub(crate) struct Credentials {
     secret: Secret,
-    /// `None` if the secret is a JWT.
+    /// The user who logs in with a password; `None` if the client logs in with a JWT.
     user: Option<Arc<ScramUser>>,
-    /// One entry per broker, because a restart of a broker ends its tokens. Locked only briefly.
+    /// The state of the login at each broker. It is separate for each, because a broker's restart invalidates the
+    /// tokens that it has issued. Locked only briefly.
     brokers: Mutex<HashMap<ServerAddress, Arc<BrokerLogin>>>,
 }
 
 #[derive(Debug, Default)]
 struct BrokerLogin {
-    /// Locked only briefly.
+    /// Result of the last login at this broker. Locked only briefly.
     last: Mutex<LastLogin>,
     /// Held during a login, so that concurrent calls share one.
     turn: Arc<tokio::sync::Mutex<()>>,

@@ -22,7 +22,8 @@ enum Source {
 #[derive(Debug)]
 struct SecretFile {
     path: PathBuf,
-    /// Content at the last successful read. The lock is held only to access it.
+    /// The content of the secret's file when it was last read successfully. The lock is not held while the file is
+    /// read.
     last: Mutex<Option<SecretText>>,
 }
 

@@ -15,7 +15,7 @@ use crate::locked;
 /// runs. If they are unusable then, for example half written, the previous content is used.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Tls {
-    /// `None` for the CAs of the operating system.
+    /// File with the trusted CAs; `None` to trust the CAs of the operating system.
     ca: Option<PathBuf>,
     own: Option<OwnFiles>,
 }
@@ -49,7 +49,8 @@ impl Tls {
 #[derive(Debug)]
 pub(crate) struct TlsFiles {
     tls: Tls,
-    /// Content at the last successful read. The lock is held only to access it.
+    /// The trusted CAs and the client's certificate, from the last successful read of their files. The lock is not held
+    /// while the files are read.
     last: Mutex<(Roots, Option<Identity>)>,
 }
 

@@ -115,7 +115,8 @@ pub enum WaitFor {
     Quota {
         /// `HOST:PORT` of the broker.
         address: String,
-        /// The limit on the stream's bytes. A broker does not tell whether that or the limit on requests was reached.
+        /// The byte-rate quota that applies to the producer or consumer. The quota on requests may be the real cause: a
+        /// broker does not tell which of the two was reached.
         kind: QuotaKind,
     },
 }

@@ -20,15 +20,15 @@ pub const CA_DAYS: u32 = 3650;
 pub const CERTIFICATE_DAYS: u32 = 365;
 
 const HOUR_MS: i64 = 3_600_000;
-/// The limit of RFC 5280.
+/// Maximum length of a certificate's common name, as set by RFC 5280.
 const MAX_COMMON_NAME_CHARACTERS: usize = 64;
 
 /// The period in which a certificate is valid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Validity {
-    /// The start, in milliseconds since 1970.
+    /// The start of the certificate's validity, in milliseconds since 1970.
     pub from_ms: i64,
-    /// The end, in milliseconds since 1970.
+    /// The end of the certificate's validity, in milliseconds since 1970.
     pub until_ms: i64,
 }
 

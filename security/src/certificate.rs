@@ -79,7 +79,7 @@ pub struct Certificate {
     pub serial: String,
     /// The SHA-256 hash of the certificate, as hexadecimal bytes with colons.
     pub fingerprint: String,
-    /// An element is `None` if its encoding is not supported.
+    /// The common names in the certificate's subject. An element is `None` if its encoding is not supported.
     common_names: Vec<Option<String>>,
     der: CertificateDer<'static>,
 }
@@ -127,7 +127,7 @@ impl Certificate {
         Ok(certificate)
     }
 
-    /// Returns the DNS names and the IP addresses.
+    /// Returns the DNS names and IP addresses among the certificate's subject alternative names.
     pub fn hosts(&self) -> Vec<String> {
         self.dns_names.iter().cloned().chain(self.addresses.iter().map(IpAddr::to_string)).collect()
     }
@@ -176,7 +176,8 @@ pub fn format_time(ms: i64) -> String {
     time.and_then(|time| time.format(&Rfc3339).ok()).unwrap_or_else(|| format!("{ms} ms after 1970"))
 }
 
-/// Formats a name by RFC 2253, as Java does. Separators in values are escaped, so a value cannot imitate two attributes.
+/// Formats a name by RFC 2253, as Java does. Separators in values are escaped, so a value cannot imitate two
+/// attributes.
 fn distinguished_name(name: &X509Name<'_>) -> String {
     let mut parts: Vec<String> =
         name.iter().map(|part| part.iter().map(format_attribute).collect::<Vec<_>>().join("+")).collect();

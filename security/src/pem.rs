@@ -99,7 +99,8 @@ fn other_format(file: &[u8], der_command: &str) -> Option<String> {
     })
 }
 
-/// The parser's own messages are not used, because they can contain parts of a key.
+/// Returns a message for an error of the PEM parser. The parser's own messages are not used, because they can contain
+/// parts of a key.
 fn describe(error: pem::Error) -> String {
     match error {
         pem::Error::MissingSectionEnd { .. } => "a PEM block has no `-----END` line; copy the whole file again",

@@ -18,11 +18,11 @@ pub enum SaslError {
     /// An iteration count is too low to protect the password, or so high that it wastes CPU time.
     #[error("the SCRAM iteration count is {found}, but must be between {min} and {max}")]
     Iterations {
-        /// The count that was refused.
+        /// The SCRAM iteration count that was refused.
         found: u64,
-        /// The lowest count that is accepted.
+        /// The lowest SCRAM iteration count that is accepted.
         min: u32,
-        /// The highest count that is accepted.
+        /// The highest SCRAM iteration count that is accepted.
         max: u32,
     },
     /// A salt or a key has the wrong length.

@@ -64,7 +64,7 @@ impl Secret {
     }
 }
 
-/// The time of a comparison depends only on the lengths.
+/// Compares two secrets in a time that depends only on their lengths, not on their contents.
 impl PartialEq for Secret {
     fn eq(&self, other: &Secret) -> bool {
         verify_slices_are_equal(self.0.as_bytes(), other.0.as_bytes()).is_ok()

@@ -10,7 +10,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 
 use crate::random::random;
 
-/// Contains the version of the format. No JWT starts like this.
+/// The beginning of every login token. It contains the version of the token format. No JWT starts like this.
 const PREFIX: &str = "fs1_";
 const SIGNATURE_BYTES: usize = 32;
 const MAX_TOKEN_BYTES: usize = 8192;
@@ -79,7 +79,8 @@ pub struct Unverified {
 }
 
 impl Unverified {
-    /// Returns `None` if `token` does not have the format of these tokens, for example because it is a JWT.
+    /// Parses a login token without verifying it. Returns `None` if `token` has another format, for example because it
+    /// is a JWT.
     pub fn parse(token: &str) -> Option<Unverified> {
         let encoded = token.strip_prefix(PREFIX).filter(|encoded| encoded.len() <= MAX_TOKEN_BYTES)?;
         let bytes = URL_SAFE_NO_PAD.decode(encoded).ok()?;
@@ -98,7 +99,7 @@ impl Unverified {
         Some(Unverified { claims, bytes })
     }
 
-    /// Returns the id of the broker that has the key.
+    /// Returns the id of the broker that the token names as its signer. That broker has the key to verify it.
     pub fn issuer(&self) -> i32 {
         self.claims.issuer
     }

@@ -36,7 +36,8 @@ const QUEUE_MAX: usize = 10_000;
 /// Collects the audit events of one broker.
 pub(crate) struct Audit {
     broker: BrokerId,
-    /// Each kind of event has its own limit, so that a flood of denials or failed logins cannot hide other events.
+    /// Merges repeated successful logins. Each kind of event has its own limit on the number of different events, so
+    /// that a flood of denials or failed logins cannot hide other events.
     logins: Mutex<Repeats>,
     failed_logins: Mutex<Repeats>,
     denials: Mutex<Repeats>,

@@ -41,7 +41,8 @@ pub(crate) struct Access {
     oidc: Option<Arc<Oidc>>,
     passwords: Passwords,
     failures: Failures,
-    /// Takes the place of the cluster's decoy key until the first user is created.
+    /// Key from which false SCRAM salts for unknown users are derived. It is used until the cluster has such a key,
+    /// which it gets with its first user.
     spare_decoy_key: [u8; 32],
 }
 

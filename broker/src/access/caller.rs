@@ -172,7 +172,8 @@ impl Caller {
             && (client.mode(&rules) != Mode::Enforce || client.denial(&rules, operation, resource).is_none())
     }
 
-    /// Returns which changes of administrators and of `security.access` the caller may make.
+    /// Returns the caller's level of trust. It decides whether the caller may change administrators and the setting
+    /// `security.access`.
     pub(crate) fn authority(&self) -> Authority {
         let Some(client) = self.as_client() else { return Authority::Admin };
         let rules = client.policy.rules();

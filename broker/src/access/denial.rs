@@ -53,14 +53,14 @@ pub(super) fn denied(
     }
 }
 
-/// Returns a named resource as a sentence shows it, and as the flag of `flowstone acl`.
+/// Formats a resource in two ways: for an error message, and as a flag of `flowstone acl`.
 fn named(kind: &str, flag: &str, name: &str) -> (String, String) {
     let name = repeated(name).to_string();
     let separator = if name.starts_with('-') { '=' } else { ' ' };
     (format!("{kind} `{name}`"), format!("{flag}{separator}{}", quoted(&name)))
 }
 
-/// Returns an operation as the verb of a sentence, and as the argument of `flowstone acl`.
+/// Returns two names of an operation: the verb for an error message, and the argument for `flowstone acl`.
 fn words(operation: Operation) -> (&'static str, &'static str) {
     match operation {
         Operation::Read => ("read", "read"),

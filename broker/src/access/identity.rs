@@ -27,7 +27,8 @@ pub(super) enum Proof {
     None,
     LocalSocket,
     Certificate,
-    /// SCRAM or PLAIN. The proof ends when the user's `credential_version` in the metadata changes.
+    /// The client has logged in with a password, by SCRAM or PLAIN. The login ends when the user's `credential_version`
+    /// in the metadata changes.
     Password {
         credential_version: u64,
     },

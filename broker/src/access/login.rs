@@ -26,7 +26,7 @@ enum Expects {
     Jwt,
     ScramFirst(Hash),
     ScramFinal(Hash, Box<Challenge>, Attempt),
-    /// The login has succeeded or failed.
+    /// No further message is expected, because the login has succeeded or failed.
     Nothing,
 }
 

@@ -19,7 +19,7 @@ use crate::config::OidcConfig;
 const REFRESH_INTERVAL: Duration = Duration::from_secs(3600);
 /// Time until a failed refresh is repeated. Also the shortest time between two refreshes for tokens with unknown keys.
 const RETRY_INTERVAL: Duration = Duration::from_secs(30);
-/// Time limit of one refresh. Tokens with an unknown key wait for it.
+/// Time limit for loading the identity provider's keys. The check of a token with an unknown key waits for the load.
 const LOAD_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The identity provider whose tokens this broker accepts.
@@ -79,7 +79,8 @@ impl Oidc {
         })
     }
 
-    /// Refreshes the keys, unless `outdated` has been replaced or another token has caused a refresh recently.
+    /// Reloads the identity provider's keys because a token's key is missing from the key set `outdated`. Does nothing
+    /// if that set has been replaced, or if another token has caused a reload recently.
     async fn refresh_on_demand(&self, outdated: &Arc<KeySet>, now: Instant) {
         let mut last_demand = Arc::clone(&self.last_demand).lock_owned().await;
         let is_recent = last_demand.is_some_and(|last| now.saturating_duration_since(last) < RETRY_INTERVAL);

@@ -14,7 +14,8 @@ use tokio::sync::Semaphore;
 
 /// Number of passwords that are hashed at the same time.
 const MAX_HASHING: usize = 2;
-/// Number of logins that may wait for a hash, including the running ones. At 4 ms each, the last one waits 8 s.
+/// Maximum number of logins whose password is being hashed or waits to be hashed. At 4 ms for each hash, the last login
+/// waits 8 s.
 const MAX_WAITING: usize = 4096;
 const MAX_CACHED: usize = 16_384;
 
@@ -31,7 +32,8 @@ const MAX_COUNTED: usize = 16_384;
 pub(super) struct Passwords {
     waiting: Semaphore,
     hashing: Arc<Semaphore>,
-    /// Keyed hashes of right passwords. A hash covers the user's keys, so it no longer matches when they change.
+    /// Cache of passwords that were verified as correct, stored as keyed hashes. Each hash also covers the user's SCRAM
+    /// keys, so it no longer matches when those keys change.
     verified: Mutex<HashSet<[u8; 32]>>,
     cache_key: [u8; 32],
 }
@@ -96,7 +98,7 @@ struct FailureCount {
 }
 
 impl FailureCount {
-    /// Returns the count, or 0 if the failures are forgotten by `now`.
+    /// Returns the number of failed logins, or 0 if the last one is at least `FORGET_AFTER` old at `now`.
     fn at(&self, now: Instant) -> u32 {
         if now.saturating_duration_since(self.last) < FORGET_AFTER { self.count } else { 0 }
     }
@@ -138,7 +140,8 @@ impl Failures {
     }
 }
 
-/// Frees a quarter of the table. High counts stay, so that single failures with many names do not erase them.
+/// Removes the quarter of the failed-login counters that have the lowest counts. High counts stay, so that a client
+/// cannot erase them by failing once with each of many user names.
 fn drop_lowest_counts(counts: &mut HashMap<u64, FailureCount>, now: Instant) {
     let mut ranked: Vec<_> = counts.iter().map(|(key, failures)| (failures.at(now), failures.last, *key)).collect();
     let (lowest, _, _) = ranked.select_nth_unstable(MAX_COUNTED / 4);

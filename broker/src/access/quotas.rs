@@ -16,12 +16,12 @@ use parking_lot::Mutex;
 
 /// Longest wait that a quota imposes at once. Debt beyond it is forgiven.
 const THROTTLE_MAX: Duration = Duration::from_secs(30);
-/// A full bucket holds the amount that its rate allows in this time.
+/// Size of a quota's token bucket, as a time: a full bucket holds what the quota's rate allows in this time.
 const BURST: Duration = Duration::from_secs(1);
 /// Maximum number of users, and of addresses, that are remembered without an open connection. The rates of further
 /// ones are measured only while they are connected.
 const ACCOUNTS_MAX: usize = 100_000;
-/// Minimum interval between two searches for accounts that can be deleted.
+/// Minimum interval between two searches for idle users and addresses, whose quota usage can be forgotten.
 const SWEEP_EVERY: Duration = Duration::from_secs(10);
 
 /// What a client is charged for.
@@ -177,22 +177,22 @@ impl Bucket {
     }
 }
 
-/// What one user or one address uses.
+/// The quota usage of one user or IP address: its token buckets and its number of open connections.
 #[derive(Debug, Default)]
 struct Account {
-    /// By [`QuotaKey`]; `None` if the bucket is full.
+    /// One token bucket for each kind of quota, indexed by [`QuotaKey`]; `None` stands for a full bucket.
     buckets: [Option<Bucket>; QuotaKey::ALL.len()],
     connections: u64,
 }
 
 impl Account {
-    /// Returns whether the account is the same as a new one, and can therefore be deleted.
+    /// Returns whether there is no open connection and all token buckets are full. The account can then be deleted.
     fn is_idle(&self, now: Instant) -> bool {
         self.connections == 0 && self.buckets.iter().flatten().all(|bucket| bucket.full_at <= now)
     }
 }
 
-/// The accounts of all users, or of all addresses.
+/// The quota usage of each user, or of each IP address.
 #[derive(Debug)]
 struct Accounts<K> {
     accounts: HashMap<K, Account>,
@@ -206,7 +206,8 @@ impl<K> Default for Accounts<K> {
 }
 
 impl<K: Hash + Eq> Accounts<K> {
-    /// Takes `amount` from one of the owner's buckets, and returns how long the owner has to wait.
+    /// Takes `amount` tokens from a token bucket of `owner`, a user or an IP address. Returns how long `owner` has to
+    /// wait.
     fn charge<Q>(&mut self, owner: &Q, key: QuotaKey, rate: u64, amount: usize, now: Instant) -> Duration
     where
         K: Borrow<Q>,
@@ -248,7 +249,8 @@ impl<K: Hash + Eq> Accounts<K> {
         Ok(())
     }
 
-    /// Counts a closed connection. The owner's debts stay, so that reconnecting does not escape a quota.
+    /// Counts a closed connection of `owner`, a user or an IP address. Its token buckets stay in debt, so that
+    /// reconnecting does not escape a quota.
     fn disconnect(&mut self, owner: &K) {
         let is_crowded = self.accounts.len() > ACCOUNTS_MAX;
         let Some(account) = self.accounts.get_mut(owner) else { return };

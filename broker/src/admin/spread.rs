@@ -12,7 +12,7 @@ use crate::access::Caller;
 use crate::cluster::broker_calls::{ApplyRules, Runs, send};
 use crate::node::Node;
 
-/// Maximum wait for one broker.
+/// Maximum time to wait for one other broker's answer.
 pub(super) const ANSWER_MAX: Duration = Duration::from_secs(3);
 
 /// Waits until every broker that is alive applies the committed access rules, but at most [`ANSWER_MAX`].

@@ -19,7 +19,8 @@ use crate::net::acceptor::Acceptor;
 pub(super) struct Guard {
     access: Arc<Access>,
     tls: Option<Acceptor>,
-    /// Hosts in `listen.admin` and `advertise.admin`. `None` off loopback, where the listener may have any name.
+    /// Hosts in `listen.admin` and `advertise.admin`. `None` if the listener is not on a loopback address; requests may
+    /// then name any host.
     own_hosts: Option<Vec<String>>,
 }
 

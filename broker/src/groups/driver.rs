@@ -127,7 +127,8 @@ struct Driver {
     seen: Offset,
     /// Offset in the metadata log up to which changes of topics were handled.
     topics_seen: Offset,
-    /// Access rules whose effect on members' patterns was handled.
+    /// The access rules as they were last examined. A change of the rules can change which topics a group member's
+    /// subscription pattern matches.
     rules_seen: Arc<AccessRules>,
 }
 

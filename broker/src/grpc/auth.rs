@@ -55,10 +55,10 @@ impl Auth for AuthService {
 struct Exchange {
     node: Arc<Node>,
     connection: ConnectionCalls,
-    /// Buffer space of the received message.
+    /// The memory that is reserved for the message received from the client.
     held: CallReservations,
     requests: Streaming<pb::LoginRequest>,
-    /// `None` until the first message has named the mechanism.
+    /// The SASL login in progress; `None` until the client's first message has named the mechanism.
     login: Option<Login>,
 }
 

@@ -1,8 +1,9 @@
 //! One connection of a client: receives requests, has them handled, and sends the responses in order.
 //!
 //! Kafka handles one request of a connection at a time, and clients rely on that. Here, too, a request waits until the
-//! one before it is answered. `Produce` is an exception: the next batches are appended while earlier ones wait for their
-//! majority. The next request is received ahead, so the end of a connection is noticed while a response is prepared.
+//! one before it is answered. `Produce` is an exception: the next batches are appended while earlier ones wait for
+//! their majority. The next request is received ahead, so the end of a connection is noticed while a response is
+//! prepared.
 //!
 //! No request starts during a login, or while the client has to pause because of a quota. If the client's login ends,
 //! the requests that have started are answered, and then the connection is closed.
@@ -386,8 +387,8 @@ async fn write_part(write: &mut (impl AsyncWrite + Unpin), response: &mut impl B
     write.flush().await.map(|()| true)
 }
 
-/// Drives the writes of all requests until the oldest request is handled. Returns `None` earlier if the writer has taken
-/// the last waiting batch, because the next request may then begin.
+/// Drives the writes of all requests until the oldest request is handled. Returns `None` earlier if the writer has
+/// taken the last waiting batch, because the next request may then begin.
 async fn next_handled(producing: &mut Producing, open: &mut VecDeque<Open>) -> Option<Handled> {
     let was_backed_up = producing.is_backed_up();
     poll_fn(|cx| {

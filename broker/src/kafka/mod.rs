@@ -1,8 +1,8 @@
 //! Serves clients that speak Kafka's protocol.
 //!
 //! Like `grpc`, this module decodes requests, calls the broker's typed functions and encodes their results. It decides
-//! nothing about records, groups or transactions, so both protocols see the same state. The bytes of the protocol are in
-//! the crate `flowstone-kafka`.
+//! nothing about records, groups or transactions, so both protocols see the same state. The bytes of the protocol are
+//! in the crate `flowstone-kafka`.
 //!
 //! ```text
 //!   listener --socket--> connection --frames--> dispatch --request--> records, cluster, admin, groups, membership,

@@ -65,8 +65,8 @@ impl Session {
         Ok(())
     }
 
-    /// Returns whether a request of `api` may start; `false` if the login has just ended. Fails if the client never logged
-    /// in although it has to, or if its quotas allow no further connection.
+    /// Returns whether a request of `api` may start; `false` if the login has just ended. Fails if the client never
+    /// logged in although it has to, or if its quotas allow no further connection.
     pub(super) fn admit(&mut self, api: ApiKey) -> Result<bool, Closed> {
         if self.revoked.is_none() {
             self.caller.must_log_in().map_err(|_| Closed::NeedsLogin(api))?;

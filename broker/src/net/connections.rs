@@ -41,7 +41,8 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// Minimum interval between two log messages about refused connections.
 const LOG_EVERY_MS: u64 = 1_000;
 
-/// Maximum number of users whose quotas count one connection. Only a proxy sends the calls of several users on one.
+/// Maximum number of users against whose quotas one connection is counted. Only a proxy sends the calls of several
+/// users on one connection.
 const USERS_PER_CONNECTION_MAX: usize = 64;
 
 /// Stands for the address of a client on the Unix socket.
@@ -78,11 +79,12 @@ pub(crate) struct Connections {
     /// Configuration keys of the total and the per-address connection limit, for log messages.
     keys: [&'static str; 2],
     metrics: ConnectionMetrics,
-    /// `None` if the listener has no TLS.
+    /// Runs the TLS handshakes of new connections; `None` if the listener has no TLS.
     tls: Option<Acceptor>,
-    /// `None` on the Unix socket and on the peer listener, where users' rules do not apply.
+    /// Security settings for clients. `None` on the Unix socket and on the peer listener, where the access rules for
+    /// users do not apply.
     admission: Option<Admission>,
-    /// Locked only briefly; no `await` while it is held.
+    /// The listener's open connections. Locked only briefly; no `await` while the lock is held.
     slots: Mutex<Slots>,
     /// When a refused connection was last logged, in milliseconds after `since`. It limits the number of log messages.
     refusal_logged_ms: AtomicU64,
@@ -193,8 +195,8 @@ struct ConnectionPermit {
 }
 
 impl ConnectionPermit {
-    /// Returns an error if the connection must make way for a newer one. Otherwise makes sure that the task wakes up
-    /// when it must.
+    /// Returns an error if the connection must be closed to make way for a newer one. Otherwise arranges for the task
+    /// to be woken when that happens.
     fn check(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
         if self.evicted.as_mut().is_some_and(|evicted| Pin::new(evicted).poll(cx).is_pending()) {
             return Ok(());
@@ -285,8 +287,8 @@ impl Stream for Incoming {
     }
 }
 
-/// What the requests on a connection know about it. Also counts the open calls, so that a connection in use does not
-/// count as idle.
+/// Gives requests the facts about the connection on which they arrived. Also counts the open calls, so that a
+/// connection in use does not count as idle.
 #[derive(Clone, Debug)]
 pub(crate) struct ConnectionCalls {
     state: Arc<CallsState>,
@@ -298,7 +300,8 @@ struct CallsState {
     slot: Slot,
     /// The connection as it was accepted, before any TLS handshake.
     accepted: Origin,
-    /// Set before the first byte is passed on, if the listener has TLS.
+    /// What is known about the other side's use of TLS and its certificate. Set before the connection delivers its
+    /// first byte, if the listener has TLS.
     remote: OnceLock<Remote>,
     is_authenticated: AtomicBool,
     /// Users that have called on the connection, each with the guard that counts it against the user's quotas.

@@ -35,7 +35,8 @@ pub(super) struct Slots {
     admitted: u64,
 }
 
-/// The open connections from one address, by their numbers. Dropping the sender of a connection closes it.
+/// The open connections from one IP address, keyed by their order of admission. Dropping a connection's
+/// `oneshot::Sender` closes the connection.
 #[derive(Debug, Default)]
 struct FromAddress {
     authenticated: HashMap<u64, oneshot::Sender<()>>,
@@ -122,8 +123,9 @@ impl Slots {
         Some(())
     }
 
-    /// Returns the address with the most unauthenticated connections. Among equals, the oldest connection decides. So a
-    /// flood from a few addresses does not interrupt logins from others.
+    /// Returns the address with the most unauthenticated connections; in a tie, the one with the oldest such
+    /// connection. Connections of that address are closed first, so a flood from a few addresses does not interrupt
+    /// logins from others.
     fn most_unauthenticated(&self) -> Option<IpAddr> {
         let rank =
             |from: &FromAddress| (from.unauthenticated.len(), Reverse(from.unauthenticated.keys().next().copied()));

@@ -102,7 +102,8 @@ impl ReadAhead {
         Self { socket, buffer: Vec::new(), taken: 0, is_full: false }
     }
 
-    /// Waits until a handshake that had to wait for this socket can continue.
+    /// Waits until a blocked TLS handshake can continue: until the socket is writable if the last write found it full,
+    /// and otherwise until there are bytes to read.
     pub(super) fn poll_unblocked(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         if self.is_full {
             self.socket.poll_write_ready(cx)

@@ -37,7 +37,7 @@ pub struct PeerConfig {
     pub pulls_asked_max: usize,
     /// Maximum number of snapshot transfer requests that are queued on this broker.
     pub pulls_waiting_max: usize,
-    /// `None` if the broker has no certificate.
+    /// TLS settings for connections between brokers; `None` if this broker has no certificate.
     pub(crate) tls: Option<Arc<PeerTls>>,
 }
 

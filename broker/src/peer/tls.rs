@@ -124,7 +124,8 @@ impl PeerTls {
     }
 }
 
-/// Hosts on which a broker may join: its own, those of the seeds, and the names and patterns in `tls.peer_names`.
+/// Hosts from which another broker may join the cluster: this broker's host, the hosts of the seed brokers, and the
+/// names and patterns in `tls.peer_names`.
 #[derive(Debug)]
 pub(super) struct AllowedHosts(Vec<String>);
 
@@ -240,7 +241,8 @@ mod tests {
         parsed(authority().broker(&[host], Validity::days(1)))
     }
 
-    /// Returns the allowed hosts `b1.test` and `*.brokers.test`, and a book in which broker 2 is at `old.test`.
+    /// Returns the allowed hosts `b1.test` and `*.brokers.test`, and an address book in which broker 2 is at
+    /// `old.test`.
     fn cluster() -> (AllowedHosts, PeerBook) {
         let book = PeerBook::new();
         book.set_address(BrokerId::new(2), "old.test:7071");

@@ -26,7 +26,7 @@ fn certificate(world: &World, id: i32, ca: &Authority) -> Issued {
     ca.broker(&[host(world, id)], Validity::days(2)).expect("issued")
 }
 
-/// Writes the file that the key `key` of broker `id` names.
+/// Writes `text` to a file, and sets the configuration key `key` of broker `id` to the file's path.
 fn write(world: &mut World, id: i32, key: &str, text: &str) {
     let path = world.home.path().join(format!("{id}.{key}"));
     std::fs::write(&path, text).expect("written");

@@ -29,7 +29,8 @@ struct Case {
     path: &'static str,
     request: Bytes,
     needs: Vec<Permission>,
-    /// Text that the answer lacks if a permission is missing. `None` if the call then fails instead.
+    /// Text that the broker leaves out of its answer if the caller lacks a permission. `None` if the call then fails
+    /// instead.
     hides: Option<&'static str>,
 }
 

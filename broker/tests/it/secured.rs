@@ -109,7 +109,8 @@ impl Secured {
         self.security().alter_acls(pb::AlterAclsRequest { add: Vec::new(), remove }).await.expect("removed");
     }
 
-    /// Returns the TLS configuration of a client that trusts the broker. With `user`, it has a certificate of that name.
+    /// Returns the TLS configuration of a client that trusts the broker. With `user`, it has a certificate of that
+    /// name.
     pub(crate) fn client_config(&self, user: Option<&str>, alpn: &[&[u8]]) -> Arc<ClientConfig> {
         let identity = user.map(|user| {
             let issued = self.authority.client(user, Validity::days(2)).expect("a certificate");

@@ -36,7 +36,8 @@ type Permission = (AclOperation, ResourceType);
 /// A request, and the permissions that it needs.
 struct Case {
     api: ApiKey,
-    /// In the order in which the broker checks them. Empty if every client that has logged in may send the request.
+    /// The permissions that the request needs, in the order in which the broker checks them. Empty if every client that
+    /// has logged in may send the request.
     needs: Vec<Permission>,
     encode: Box<dyn Fn(i16) -> Bytes>,
     /// Returns the first error code of a response, and all of the response as text.
@@ -255,7 +256,7 @@ fn all_but(missing: Permission) -> Vec<Permission> {
     all.filter(|granted| !implies(*granted, missing)).collect()
 }
 
-/// One user with a connection for each set of permissions.
+/// The test's users: for each set of permissions, a connection of a user that has this set.
 struct Users<'a> {
     secured: &'a Secured,
     clients: HashMap<Vec<Permission>, Client>,

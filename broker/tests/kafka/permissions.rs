@@ -14,7 +14,8 @@ use crate::transactions::settled;
 use crate::world::{batch, until};
 
 const DENIED: Code = Code::TOPIC_AUTHORIZATION_FAILED;
-/// Names of one topic, group and transactional id that `ada` may describe, and of one that she may not.
+/// Two names, each used for a topic, a group and a transactional id. The user `ada` may describe the resources with the
+/// first name, but not those with the second.
 const NAMES: [&str; 2] = ["public", "secret"];
 
 async fn denials(secured: &Secured) -> Vec<(pb::AclOperation, String, u64)> {
@@ -22,7 +23,7 @@ async fn denials(secured: &Secured) -> Vec<(pb::AclOperation, String, u64)> {
     listed.denials.into_iter().map(|denial| (denial.operation(), denial.name, denial.count)).collect()
 }
 
-/// Creates the group and the transaction `name`. Each of them uses both topics.
+/// Creates a group and a transaction, both called `name`. Each of them uses the topics `public` and `secret`.
 async fn use_topics(root: &mut Client, name: &str) {
     for key_type in [0, 1] {
         let find = FindCoordinatorRequest { key: name.into(), key_type, ..Default::default() };

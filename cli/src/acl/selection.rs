@@ -68,8 +68,8 @@ impl Action {
         }
     }
 
-    /// Returns the operations for which this action stands on a resource. A shortcut that denies leaves out `describe`,
-    /// because a consumer needs that operation even if it must not produce.
+    /// Returns the operations that this action stands for on `resource`. With `denies`, the shortcuts `produce` and
+    /// `consume` leave out `describe`: a consumer needs that operation even if it must not produce.
     fn operations(self, resource: &Resource, denies: bool) -> Vec<Operation> {
         let with_describe = |operation| if denies { vec![operation] } else { vec![operation, Operation::Describe] };
         match (self, resource) {

@@ -105,8 +105,8 @@ pub(super) async fn run(only: Option<&str>, common: &Common) -> Outcome {
     output::print(common.output, &Script(suggestions))
 }
 
-/// Returns the denial if its request still lacks a permission. Returns `None` if the request is allowed by now, if
-/// an ACL denies it on purpose, or if no ACL can have its names.
+/// Returns `denial` if the denied request still lacks a permission. Returns `None` if the request is allowed by now, if
+/// an ACL denies it on purpose, or if it has a name that is not valid in an ACL.
 async fn lacking_permission(security: &Security, denial: Denial) -> Outcome<Option<Denial>> {
     let test = AccessTest::new(&denial.principal, denial.operation, denial.resource.clone());
     let test = if denial.host.is_empty() { test } else { test.host(&denial.host) };

@@ -165,7 +165,7 @@ async fn measure(
     }
 }
 
-/// Adds a hint at `--topic` if the user may not create the temporary topic.
+/// Adds the advice to use `--topic` to `failure`, if the user may not create the benchmark's temporary topic.
 fn suggest_topic(failure: Failure) -> Failure {
     match failure {
         Failure::Error { exit: Exit::Denied, message } => {

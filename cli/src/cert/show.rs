@@ -15,11 +15,11 @@ struct Described {
     /// DNS names and IP addresses for which the certificate is valid.
     hosts: Vec<String>,
     uris: Vec<String>,
-    /// `ca`, or any of `server` and `client`.
+    /// What the certificate may be used as: `ca`, or any of `server` and `client`.
     usages: Vec<String>,
     valid_from: String,
     expires: String,
-    /// Whether the present time is between the two dates. The signature is not verified.
+    /// Whether the present time is within the certificate's period of validity. The signature is not verified.
     valid_now: bool,
     serial: String,
     sha256: String,

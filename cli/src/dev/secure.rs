@@ -23,7 +23,8 @@ use tempfile::TempDir;
 const USER: &str = "admin";
 /// Folder in the data directory for certificates and the password.
 const FOLDER: &str = "tls";
-/// File with the administrator's password. It is written first, so it also marks the folder as that of this command.
+/// File with the administrator's password. It is written first, so it also shows that `flowstone dev --secure` has used
+/// the folder.
 const PASSWORD_FILE: &str = "admin.password";
 /// Longest path of a data directory in which the brokers' sockets fit. The system allows 107 bytes for a socket's path.
 const DATA_DIR_BYTES_MAX: usize = 107 - "/broker-99/admin.sock".len();

@@ -35,8 +35,8 @@ pub(super) fn of_files(credentials: &Credentials) -> Vec<Expiry> {
     ca.into_iter().chain(of("certificate", credentials.cert.as_deref(), |ends| ends.into_iter().min())).collect()
 }
 
-/// Returns the expiry of the certificate that a broker presents at its address. Without a handshake, uses `metric`, the
-/// number of days that the broker reports.
+/// Returns the expiry of the certificate that a broker presents in a TLS handshake. If no handshake succeeds, uses
+/// `metric`, the number of days until the expiry according to the broker's metrics.
 pub(super) async fn of_broker(
     (id, address): (i32, &str),
     metric: Option<f64>,

@@ -144,7 +144,7 @@ impl Facts {
         self.servers.iter().any(|server| server.told.is_ok())
     }
 
-    /// Returns the exit code for the case that no broker has described itself.
+    /// Returns the exit code to use if no broker could be queried: `Denied` if one refused access, else `Unreachable`.
     pub(crate) fn exit_if_not_reached(&self) -> Exit {
         let is_denied = self.servers.iter().any(|server| matches!(server.told, Err(ProbeFailure::Denied(_))));
         if is_denied { Exit::Denied } else { Exit::Unreachable }
@@ -222,7 +222,7 @@ pub(crate) async fn gather(common: &Common) -> Outcome<Facts> {
     Ok(Facts { origin: common.origin.to_string(), servers, brokers, health, hanging, certificates })
 }
 
-/// Returns why none of `servers` has described itself. Names the refusal if a broker denied access.
+/// Returns why none of `servers` could be queried. Includes the broker's reason if one of them denied access.
 pub(crate) fn why_not_reached(servers: &[Probe]) -> String {
     let denial = servers.iter().find_map(|server| match &server.told {
         Err(ProbeFailure::Denied(reason)) => Some(format!("access was refused ({reason})")),
@@ -298,7 +298,7 @@ fn place(addresses: impl Iterator<Item = IpAddr>) -> Locality {
     }
 }
 
-/// Probes a broker's client and admin listeners. `servers` are earlier results, which are reused.
+/// Probes a broker's client and admin listeners. `servers` holds the results of earlier probes, which are reused.
 async fn probe_broker(
     (admin, login): (&Admin, &Prepared),
     id: i32,

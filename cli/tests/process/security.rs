@@ -30,7 +30,8 @@ impl Home {
         std::fs::read_to_string(self.path(name)).expect("a text file")
     }
 
-    /// Starts a shell command here, without a terminal. `flowstone` is the program under test.
+    /// Starts a shell command in this folder, without a terminal. In the command, `flowstone` is the program under
+    /// test.
     fn begin(&self, line: &str) -> Running {
         let program = PathBuf::from(FLOWSTONE);
         let path = format!("{}:{}", program.parent().expect("a folder").display(), env!("PATH"));
@@ -56,7 +57,8 @@ impl Home {
             .set("cluster.internal_partitions=2")
     }
 
-    /// Starts a broker that enforces permissions. The profile in use is its socket, and the profile `tls` its port.
+    /// Starts a broker that enforces permissions, and creates two CLI profiles: `local` for its Unix socket, which
+    /// becomes the profile in use, and `tls` for its TCP port.
     fn start(&self, setup: &Setup) -> Daemon {
         let broker = setup.start();
         self.run("flowstone profile create local --server unix:data/admin.sock --use").ok();

@@ -26,10 +26,10 @@ pub(crate) struct BrokerChannel {
     pub(super) admission: Admission,
 }
 
-/// What has to happen before a call is sent.
+/// What a channel must do before it sends a call to its broker, such as getting a login token.
 #[derive(Clone, Debug)]
 pub(super) enum Admission {
-    /// Nothing: the client is anonymous, or its certificate identifies it.
+    /// Calls are sent without preparation: the client is anonymous, or its certificate identifies it.
     Direct,
     /// The call needs a token.
     Token(Arc<Credentials>),
@@ -68,7 +68,8 @@ impl BrokerChannel {
         }
     }
 
-    /// Checks that the channel does not lead to the local socket of another broker than the wanted one.
+    /// If the channel leads to a local Unix socket, checks that the socket belongs to the broker for which the calls
+    /// are meant.
     pub(crate) async fn check_socket(&self) -> Result<(), Error> {
         match &self.admission {
             Admission::Socket(socket) => socket.check_serves(&self.address, &self.channel).await,

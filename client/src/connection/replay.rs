@@ -26,7 +26,8 @@ struct Recorded {
     /// The frames that were sent; `None` after the recording has ended. They share their memory with the originals, and
     /// HTTP/2 flow control limits their size.
     sent: Option<VecDeque<Bytes>>,
-    /// The task that waits for the next frame of the first attempt.
+    /// Wakes the task that waits for the next frame of the request's body, during the first attempt to send the
+    /// request.
     waker: Option<Waker>,
 }
 

@@ -13,12 +13,13 @@ use super::Consumer;
 use super::partition::Fetching;
 use crate::error::{Error, ErrorCode};
 
-/// The vanished topics about which a consumer is asking the brokers.
+/// Topics that have vanished from the client's metadata. The consumer is asking the brokers whether they were deleted
+/// or access to them is denied.
 #[derive(Default)]
 pub(super) struct VanishedTopics {
-    /// Indexes of the partitions that wait for an answer, by topic id.
+    /// For each vanished topic's id, the indexes of the consumer's partitions that wait to learn why it has vanished.
     waiting: HashMap<Bytes, Vec<usize>>,
-    /// Each future returns a topic id, and the broker's denial if there is one.
+    /// Running lookups of the vanished topics. Each returns the topic's id, and the error if access was denied.
     asking: FuturesUnordered<BoxFuture<'static, (Bytes, Option<Error>)>>,
 }
 
@@ -29,7 +30,8 @@ impl VanishedTopics {
 }
 
 impl Consumer {
-    /// Stops fetching the partition at `index`, whose topic has vanished, and asks for the topic by name.
+    /// Stops fetching the consumer's partition at `index`, because its topic has vanished from the metadata. Looks the
+    /// topic up by name, to learn whether it was deleted or access to it is denied.
     pub(super) fn vanished(&mut self, index: usize) {
         self.unset(index);
         let partition = &mut self.partitions[index];
@@ -48,7 +50,8 @@ impl Consumer {
         }
     }
 
-    /// Reports the errors of the partitions whose topic the brokers have answered for.
+    /// Handles finished lookups of topics that have vanished from the metadata. Stops their partitions with an error if
+    /// access is denied, or if the topic was deleted and the consumer is not in a group.
     pub(super) fn poll_vanished(&mut self, context: &mut Context<'_>) {
         while let Poll::Ready(Some((id, denial))) = self.vanished.asking.poll_next_unpin(context) {
             let deleted = || Error::new(ErrorCode::UnknownTopic, "the topic was deleted");

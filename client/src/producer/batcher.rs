@@ -617,7 +617,8 @@ impl PartitionBatches {
         self.give_up(|batch| now.saturating_duration_since(batch.created) >= timeout, Self::timed_out)
     }
 
-    /// Fails all batches with `error`, because the client is not admitted to the leader. Later records are accepted.
+    /// Fails all batches with `error`, because the partition's leader has refused this client. Records that are sent
+    /// later are still accepted.
     pub(crate) fn refuse(&mut self, error: &Error) -> Ended {
         let refused = |this: &Self, maybe_stored: bool| match maybe_stored {
             true => {
@@ -628,8 +629,8 @@ impl PartitionBatches {
         self.give_up(|_| true, refused)
     }
 
-    /// Fails the oldest batches while they are `late`. `failure` returns the error, given whether a batch may be
-    /// stored.
+    /// Fails batches, oldest first, as long as `late` returns true for them. `failure` builds each error; its flag says
+    /// whether the broker may have stored the batch.
     fn give_up(&mut self, late: impl Fn(&Batch) -> bool, failure: impl Fn(&Self, bool) -> Error) -> Ended {
         let mut ended = Vec::new();
         // Batches are in order of age, so the search stops at the first batch that is not too old.

@@ -27,13 +27,13 @@ pub enum Operation {
     Alter,
     /// See a resource and its state.
     Describe,
-    /// Stored for Kafka's tools. No call needs it.
+    /// Kafka's operation `CLUSTER_ACTION`. ACLs may name it so that Kafka's tools work, but no request requires it.
     ClusterAction,
     /// See the settings of a topic, or the settings and quotas of the cluster.
     DescribeConfigs,
     /// Change the settings of a topic, or the settings and quotas of the cluster.
     AlterConfigs,
-    /// Stored for Kafka's tools. No call needs it.
+    /// Kafka's operation `IDEMPOTENT_WRITE`. ACLs may name it so that Kafka's tools work, but no request requires it.
     IdempotentWrite,
 }
 
@@ -243,7 +243,7 @@ impl Acl {
     }
 }
 
-/// For example: ``allow User:billing write on topic `orders-*` from 10.0.0.7``.
+/// Formats the ACL as one line, for example ``allow User:billing write on topic `orders-*` from 10.0.0.7``.
 impl fmt::Display for Acl {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let verb = if self.denies { "deny" } else { "allow" };

@@ -66,11 +66,11 @@ pub struct Denial {
     pub host: String,
     /// The operation that the client was not allowed.
     pub operation: Operation,
-    /// The resource of the requests.
+    /// The resource on which the operation was denied.
     pub resource: Resource,
-    /// Number of such requests.
+    /// Number of denied requests that this entry stands for.
     pub count: u64,
-    /// Time of the last such request, in milliseconds since 1970.
+    /// Time of the last of the denied requests, in milliseconds since 1970.
     pub last_ms: i64,
 }
 

@@ -25,7 +25,7 @@ pub const ACLS_MAX: usize = 50_000;
 /// Maximum number of users and addresses that have quotas.
 pub const QUOTA_ENTITIES_MAX: usize = 10_000;
 
-/// How far the sender of a command is trusted. A greater value may do more.
+/// The level of trust in the sender of a command. A sender with a greater value may do more.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Authority {
     /// Has the permission for the call, but not the role `admin`.
@@ -40,13 +40,14 @@ pub enum Authority {
 #[derive(Clone)]
 pub enum AccessCommand {
     Principals {
-        /// Applied in this order.
+        /// The changes of users and groups, in the order in which they are applied.
         changes: Vec<pb::PrincipalChange>,
         authority: Authority,
-        /// Secret random bytes. They become the decoy key if this command creates the cluster's first user.
+        /// Secret random bytes. If this command creates the cluster's first user, they become the key from which
+        /// brokers derive false SCRAM salts for unknown users.
         random: [u8; 32],
     },
-    /// An ACL that is both added and removed exists afterwards.
+    /// Adds and removes ACLs. An ACL that is both added and removed exists afterwards.
     Acls(pb::AlterAclsRequest),
     Quotas(pb::AlterQuotasRequest),
 }
@@ -79,7 +80,8 @@ pub(crate) fn decide(rules: &AccessRules, command: &AccessCommand, applied: Offs
     }
 }
 
-/// Checks that all brokers can read the records of security. `what` names the feature in the error.
+/// Checks that the cluster's feature level is high enough for all brokers to read metadata records about users, ACLs
+/// and quotas. `what` names the feature in the error.
 pub(crate) fn check_level(feature_level: i32, what: &str) -> Result<(), Error> {
     if feature_level >= FEATURE_LEVEL {
         return Ok(());
@@ -111,7 +113,8 @@ pub(crate) fn check_mode_change(rules: &AccessRules, mode: Mode, authority: Auth
 /// Which administrators the cluster has. Disabled users do not count.
 struct Administrators {
     exist: bool,
-    /// Whether one of them has a password. The metadata does not show whether the others have a way to log in.
+    /// Whether at least one administrator has a password. The metadata does not show whether an administrator without a
+    /// password has a way to log in.
     has_password: bool,
 }
 

@@ -24,7 +24,7 @@ pub(super) fn invalid(message: impl Into<String>) -> Error {
     Error::new(ErrorCode::InvalidRequest, message.into())
 }
 
-/// Returns the beginning of a user's text, in a form that is safe to put into a message.
+/// Returns the first 80 characters of `text`, escaped so that they are safe to put into a message.
 pub(super) fn excerpt(text: &str) -> String {
     text.chars().take(80).flat_map(char::escape_debug).collect()
 }

@@ -23,7 +23,8 @@ pub struct Principal {
     /// Names of roles without `Role:`, sorted.
     pub roles: Vec<String>,
     pub disabled: bool,
-    /// Changes whenever `keys` or `disabled` change. It is 0 until then. A deleted user's numbers are not used again.
+    /// Version of the user's credentials: 0 at first, and a new number whenever `keys` or `disabled` change. The
+    /// versions of a deleted user are not used again.
     pub credential_version: u64,
 }
 

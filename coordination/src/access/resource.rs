@@ -43,7 +43,8 @@ impl Operation {
         }
     }
 
-    /// Returns `None` for `ALL`, and for the operations that no call needs.
+    /// Converts an operation from its protobuf form. Returns `None` for `ALL`, and for operations that no request needs
+    /// permission for.
     pub fn from_pb(operation: pb::AclOperation) -> Option<Self> {
         Self::ALL.into_iter().find(|known| known.to_pb() == operation)
     }
@@ -93,7 +94,7 @@ impl<'a> Resource<'a> {
         }
     }
 
-    /// Returns `None` if the type is unspecified.
+    /// Builds a resource from its protobuf type and its name. Returns `None` if the type is unspecified.
     pub fn from_pb(resource_type: pb::ResourceType, name: &'a str) -> Option<Self> {
         match resource_type {
             pb::ResourceType::Unspecified => None,

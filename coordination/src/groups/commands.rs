@@ -105,7 +105,8 @@ pub struct Join {
     pub instance: String,
     pub client_id: String,
     pub host: String,
-    /// `None` stands for [`Identity::anonymous`]. Anything else needs feature level 2.
+    /// Who the member is, for permission checks. `None` stands for [`Identity::anonymous`]. Any other value needs the
+    /// cluster's feature level to be at least 2.
     pub identity: Option<Arc<Identity>>,
     pub rack: String,
     pub subscription: Subscription,

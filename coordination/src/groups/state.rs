@@ -53,7 +53,7 @@ pub struct Member {
     pub instance: String,
     pub client_id: String,
     pub host: String,
-    /// `None` stands for [`Identity::anonymous`].
+    /// Who the member is, for permission checks. `None` stands for [`Identity::anonymous`].
     pub identity: Option<Arc<Identity>>,
     pub rack: String,
     pub topics: Vec<String>,

@@ -6,7 +6,8 @@ use jsonwebtoken::crypto::aws_lc::DEFAULT_PROVIDER;
 use jsonwebtoken::{Algorithm, DecodingKey};
 use serde_json::Value;
 
-/// A token without a key id is tried against all keys, so their number limits what one token can cost.
+/// Maximum number of keys in a key set. A token without a key id is tried against all keys, so this limits the work
+/// that one token can cause.
 const MAX_KEYS: usize = 100;
 
 /// The keys that can verify RS256, ES256 or EdDSA signatures. The default has none.
@@ -87,7 +88,8 @@ impl PublicKey {
     }
 }
 
-/// Returns `None` for all other algorithms. With `none` or HS256, anybody who knows a public key could make tokens.
+/// Returns the signature algorithm `name` if it is RS256, ES256 or EdDSA, and `None` otherwise. With `none` or HS256,
+/// anybody who knows a public key could make tokens.
 pub(super) fn accepted_algorithm(name: &str) -> Option<Algorithm> {
     match name {
         "RS256" => Some(Algorithm::RS256),

@@ -37,7 +37,8 @@ pub struct Identity {
 /// Why a token was refused. No message repeats a part of the token.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum JwtError {
-    /// The token's key is not in the set. Everything else is in order, so newer keys may help.
+    /// The key that signed the token is not among the identity provider's known keys. Everything else is in order, so
+    /// reloading the keys may help.
     #[error("the token is signed with a key that is not in `oidc.jwks`")]
     UnknownKey,
     /// The token is invalid with any keys.
@@ -134,7 +135,8 @@ fn strings(claim: &Value) -> Option<Vec<&str>> {
 }
 
 fn time_ms(claims: &Value, name: &str) -> Result<i64, JwtError> {
-    /// The end of the year 9999. Later times could overflow a timer.
+    /// Upper limit for a time in a token, in seconds since 1970: the end of the year 9999. Later times could overflow a
+    /// timer.
     const MAX_SECONDS: f64 = 253_402_300_799.0;
     let seconds = claims[name].as_f64().ok_or_else(|| {
         invalid(format!("the token has no time in the claim `{name}`; configure the identity provider to add it"))

@@ -10,10 +10,11 @@ use super::syntax::{attribute, check_extensions, check_nonce, decode, encode, es
 use crate::sasl::{self, SaslError};
 use crate::secret::Secret;
 
-/// A false server could send a higher count to keep the client's CPU busy.
+/// The highest SCRAM iteration count that the client accepts. A malicious server could send a higher count to keep the
+/// client's CPU busy.
 const MAX_ITERATIONS: u32 = 1_000_000;
 
-/// No channel binding and no authorization id.
+/// Header of the client's first SCRAM message. It declares no channel binding and no authorization id.
 const HEADER: &str = "n,,";
 
 /// A client that waits for the server's challenge.

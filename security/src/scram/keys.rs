@@ -129,7 +129,7 @@ impl Keys {
         Keys { hash, salt, iterations: ITERATIONS, stored_key: zeros.clone(), server_key: zeros }
     }
 
-    /// Checks the iteration count and the lengths.
+    /// Checks that the iteration count, the salt's length and the keys' lengths are valid.
     pub fn check(&self) -> Result<(), SaslError> {
         check_iterations(self.iterations.into(), ITERATIONS)?;
         if !(1..=MAX_SALT_BYTES).contains(&self.salt.len()) {
@@ -164,7 +164,8 @@ impl Keys {
         verify_slices_are_equal(&self.hash.digest(client_key), &self.stored_key).is_ok()
     }
 
-    /// Turns the client key into the proof for `transcript`, or the proof back into the client key.
+    /// XORs `value` with SCRAM's client signature of `transcript`. This turns the client key into the client's proof,
+    /// or the proof back into the client key.
     pub(super) fn mask(&self, value: &[u8], transcript: &str) -> Zeroizing<Vec<u8>> {
         let signature = self.hash.hmac(&self.stored_key, transcript.as_bytes());
         Zeroizing::new(value.iter().zip(signature).map(|(left, right)| left ^ right).collect())

@@ -15,13 +15,13 @@ pub const ALPN_H2: &[u8] = b"h2";
 /// The ALPN name of HTTP/1.1.
 pub const ALPN_HTTP1: &[u8] = b"http/1.1";
 
-/// Older Kafka clients lack TLS 1.3.
+/// The allowed TLS versions. TLS 1.2 is included because older Kafka clients lack TLS 1.3.
 const VERSIONS: &[&SupportedProtocolVersion] = &[&TLS13, &TLS12];
 
 /// Whether a server asks clients for a certificate, and which CAs it trusts.
 #[derive(Debug, Clone, Copy)]
 pub enum ClientCertificates<'a> {
-    /// The server does not ask.
+    /// The server does not ask clients for a certificate.
     Ignored,
     /// The handshake succeeds without a certificate, but fails with an invalid one.
     Optional(&'a Roots),

@@ -20,7 +20,7 @@ pub fn explain(error: &io::Error) -> Option<String> {
     })
 }
 
-/// Explains why an own certificate is unusable.
+/// Explains why the certificate of this broker or client itself is unusable.
 pub(super) fn explain_own(error: &Error) -> String {
     match error {
         Error::InvalidCertificate(cause) => format!("the certificate {}", explain_certificate(cause)),

@@ -1,4 +1,4 @@
-//! Loads and checks own certificates and trusted CAs.
+//! Loads and checks the certificate that a broker or client presents, and the CAs that it trusts.
 
 use std::fmt;
 use std::sync::{Arc, LazyLock};
@@ -26,7 +26,7 @@ pub(super) fn provider() -> Arc<CryptoProvider> {
 /// Which file is unusable, and why. The message fits after "cannot use PATH: ".
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TlsError {
-    /// The file with the own certificate is unusable.
+    /// The file with the certificate that this broker or client presents is unusable.
     #[error("{0}")]
     Certificate(String),
     /// The file with the private key is unusable, or does not match the certificate.
@@ -37,7 +37,7 @@ pub enum TlsError {
     Ca(String),
 }
 
-/// An own certificate with its intermediate certificates and its private key.
+/// The certificate that a broker or client presents, with its intermediate certificates and its private key.
 #[derive(Clone)]
 pub struct Identity(Arc<CertifiedKey>);
 
@@ -67,7 +67,7 @@ impl Identity {
         }
     }
 
-    /// Returns the own certificate, followed by the intermediate certificates.
+    /// Returns this identity's certificate, followed by the intermediate certificates.
     pub fn chain(&self) -> &[CertificateDer<'static>] {
         &self.0.cert
     }

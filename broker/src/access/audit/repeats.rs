@@ -14,11 +14,11 @@ pub(super) const DIFFERENT_MAX: usize = 10_000;
 /// What to do with an event.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Occurrence {
-    /// Report it now.
+    /// No identical event was reported recently, so this one must be reported now.
     First,
-    /// It was counted, and [`Repeats::take_due`] will report it.
+    /// The event repeats a recent one and was only counted. [`Repeats::take_due`] will report the count.
     Repeated,
-    /// Drop it, because there were too many different events recently.
+    /// The event must be dropped, because there were too many different events recently.
     TooMany,
 }
 
@@ -27,7 +27,7 @@ pub(super) enum Occurrence {
 pub(super) struct Repeats {
     /// How often each event has occurred since it was reported.
     counts: HashMap<Arc<Event>, u64>,
-    /// The same events, each with the end of its interval, earliest first.
+    /// The recently reported events, each with the time until which its repeats are only counted. Earliest first.
     ends: VecDeque<(Instant, Arc<Event>)>,
 }
 

@@ -274,8 +274,8 @@ fn sorted(mut partitions: Vec<TopicPartition>) -> Vec<TopicPartition> {
     partitions
 }
 
-/// Returns the caller's identity for its member record. `None` for an anonymous client of an ordinary listener, and
-/// while the cluster's feature level cannot store an identity.
+/// Returns the caller's identity, to be stored with its group membership. Returns `None` if it equals
+/// `Identity::anonymous`, or if the cluster's feature level is too low to store identities.
 fn stored_identity(node: &Node, caller: &Caller) -> Option<Arc<Identity>> {
     let ForwardedClient { principals, is_exposed, is_local, .. } = caller.to_forwarded()?;
     let identity = Identity { principals, is_exposed, is_local };

@@ -51,7 +51,7 @@ impl<K: Clone + Eq + Hash, T> Items<K, T> {
         Self(items.map(|(key, item)| (key, Ok(item))).collect())
     }
 
-    /// Refuses all items if `condition` has failed.
+    /// Marks every item of the request as refused if `condition` is an error.
     pub(super) fn provided(mut self, condition: Result<(), Refusal>) -> Self {
         if let Err(refusal) = condition {
             for (_, item) in &mut self.0 {

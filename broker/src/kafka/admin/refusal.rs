@@ -46,7 +46,8 @@ impl From<Error> for Refusal {
     }
 }
 
-/// Checks a permission before anything else of an item is looked at. A refusal has Kafka's code for the resource.
+/// Checks that the caller may perform `operation` on `resource`. Call this before any other check of that resource. A
+/// refusal has Kafka's authorization error code for the type of the resource.
 pub(super) fn permitted(call: &Call, operation: Operation, resource: Resource<'_>) -> Result<(), Refusal> {
     call.check_early(operation, resource).map_err(|error| Refusal::new(denied_code(resource), error.message))
 }

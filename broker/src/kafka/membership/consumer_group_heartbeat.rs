@@ -104,8 +104,8 @@ async fn handled(
     })
 }
 
-/// Refuses a subscription to a topic that the caller may not describe, with the code for a denied topic. A denied group
-/// is reported first.
+/// Refuses a subscription to a topic that the caller may not describe, with `TOPIC_AUTHORIZATION_FAILED`. If the caller
+/// may not read the group either, the error for the group is returned instead.
 fn check_subscription(call: &Call, request: &ConsumerGroupHeartbeatRequest) -> Result<(), Refused> {
     let Some(topics) = request.subscribed_topic_names.as_ref().filter(|_| request.member_epoch >= JOINS) else {
         return Ok(());

@@ -82,7 +82,8 @@ async fn users(call: &Call) -> Result<Users, Refusal> {
     Ok(users.collect())
 }
 
-/// Changes the keys of each user together. One user's failure does not affect the others.
+/// Handles `AlterUserScramCredentials`. All changes of one user are applied together. A failure for one user does not
+/// affect the other users.
 pub(in crate::kafka::admin) async fn alter(
     call: &Call,
     request: AlterUserScramCredentialsRequest,
@@ -141,7 +142,7 @@ fn to_change(user: &ByteString, changes: Vec<Change>, known: &Users) -> Result<p
     Ok(wanted)
 }
 
-/// Returns the hash function of the mechanism with Kafka's number, also in its stored form.
+/// Returns the hash function for Kafka's number of a SCRAM mechanism, both as a `Hash` and as a protobuf value.
 fn hash_of(mechanism: i8) -> Result<(Hash, pb::ScramHash), Refusal> {
     match pb::ScramHash::try_from(i32::from(mechanism)) {
         Ok(number @ pb::ScramHash::Sha256) => Ok((Hash::Sha256, number)),
