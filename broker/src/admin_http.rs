@@ -60,7 +60,8 @@ pub(crate) async fn serve(
     connections::serve(listener, endpoint, stop).await
 }
 
-/// Refuses requests of other websites, and adds the headers that restrict browsers to every response.
+/// Refuses HTTP requests that a browser sends on behalf of another website. Also adds security headers, such as
+/// `Content-Security-Policy`, to every response.
 async fn guard_against_websites(
     State(guard): State<Arc<Guard>>,
     Extension(origin): Extension<Origin>,

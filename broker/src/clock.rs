@@ -1,4 +1,4 @@
-//! Reads the system clock as a record timestamp.
+//! Reads the system clock, in the format of record timestamps (milliseconds since the Unix epoch).
 
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 

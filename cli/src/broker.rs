@@ -158,8 +158,8 @@ pub(crate) fn start_failure(error: StartError) -> Failure {
 }
 
 /// Runs the broker until a signal arrives, then stops it gracefully. A second signal stops it at once. `level` is the
-/// handle through which the cluster configuration changes the log level at runtime. Each signal of `reloads`
-/// makes the broker reload its certificates.
+/// handle through which the cluster configuration changes the log level at runtime. `reloads` is a stream of Unix
+/// signals, each of which makes the broker reload its certificates.
 pub(crate) async fn serve(
     mut broker: RunningBroker,
     level: LogLevel,

@@ -20,7 +20,7 @@ pub(crate) enum Asking {
 /// The TLS settings and the login that all clients of one command use.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Prepared {
-    /// The combination of flags, variables and profile.
+    /// TLS and login settings, merged from command-line flags, environment variables and the CLI profile.
     pub(crate) credentials: Credentials,
     tls: Option<Tls>,
     /// The password if `credentials` names a user, or else the token.
@@ -100,8 +100,8 @@ fn password_of(user: &str, credentials: &Credentials, asking: Asking) -> Outcome
     }
 }
 
-/// Returns the secret in a file. The client reads a regular file again for each login, so a long command follows a
-/// renewed token. A pipe can be read only once.
+/// Returns the password or token that is stored at `path`. If `path` is a regular file, the client reads it again for
+/// each login, so a long-running command picks up a renewed token. A pipe is read only once, by this call.
 fn secret_in(what: &str, path: &Path, asking: Asking) -> Outcome<Secret> {
     if path.is_file() {
         return password::read(what, path).map(|_| Secret::file(path));

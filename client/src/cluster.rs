@@ -64,7 +64,8 @@ const DOUBT_ANSWER_MAX: Duration = Duration::from_millis(500);
 const REFRESH_BROKERS_MAX: usize = 3;
 /// Maximum number of topics in one metadata refresh request. This is below the brokers' default limit.
 const REFRESH_TOPICS_MAX: usize = 500;
-/// Pause of the metadata watch after a refused login. Brokers record each failed login, and delay the next ones.
+/// Delay before the client subscribes to metadata updates again after a broker refused its login. Retrying sooner would
+/// do harm: brokers record each failed login, and delay later attempts.
 const REFUSED_WATCH_PAUSE: Duration = Duration::from_secs(5);
 
 impl Cluster {
@@ -360,7 +361,7 @@ impl Cluster {
     /// Checks that the client can reach the broker at `address` for a call that no other broker can answer.
     ///
     /// # Errors
-    /// `UNSUPPORTED` if the client uses the local socket of another broker.
+    /// `UNSUPPORTED` if the client is connected through a Unix socket that belongs to a different broker.
     pub(crate) async fn check_reachable(&self, address: &ServerAddress) -> Result<()> {
         if !self.settings().access.is_local() {
             return Ok(());

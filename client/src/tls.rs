@@ -37,7 +37,8 @@ impl Tls {
         Self { ca: None, own: None }
     }
 
-    /// Shows this certificate to the brokers. If they have `tls.client_ca`, the certificate names the client's user.
+    /// Sets the certificate that the client presents to brokers, and its private key. Brokers that are configured with
+    /// `tls.client_ca` take the client's user name from this certificate.
     #[must_use]
     pub fn with_certificate(mut self, certificate: impl Into<PathBuf>, key: impl Into<PathBuf>) -> Self {
         self.own = Some(OwnFiles { certificate: certificate.into(), key: key.into() });
@@ -55,7 +56,7 @@ pub(crate) struct TlsFiles {
 }
 
 impl TlsFiles {
-    /// Reads the files for the first time, on the calling thread.
+    /// Reads the CA, certificate and key files that `tls` names, for the first time. Blocks the calling thread.
     ///
     /// # Errors
     /// `INVALID_REQUEST` with the path of the file that is missing or unusable.
@@ -72,7 +73,8 @@ impl TlsFiles {
         self.tls.own.is_some()
     }
 
-    /// Reads the files again, on the calling thread, and returns the configuration for one connection.
+    /// Returns the rustls configuration for a new connection. Rereads the CA, certificate and key files first, which
+    /// blocks the calling thread.
     pub(crate) fn config(&self) -> Arc<ClientConfig> {
         let usable = |error: &Error| tracing::warn!("{error}; using its previous content");
         // A pipe can be read only once.

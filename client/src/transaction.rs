@@ -116,8 +116,8 @@ impl TransactionalId {
         }
     }
 
-    /// Commits or aborts the transaction of `identity`, and returns the producer id and epoch for the next transaction.
-    /// The request is idempotent.
+    /// Commits or aborts the transaction that runs under `identity` (a producer id and epoch). Returns the producer id
+    /// and epoch for the next transaction. The request is idempotent.
     async fn end(&self, identity: Identity, commit: bool) -> Result<Identity> {
         let request = pb::EndTransactionRequest { transaction: Some(self.reference(identity)), commit };
         let answer = self
@@ -150,8 +150,9 @@ impl TransactionalId {
         }
     }
 
-    /// Aborts the transaction of `identity`, and returns the producer id and epoch for the next transaction. The
-    /// returned `bool` is true if the abort came too late: an earlier commit had succeeded, but its response was lost.
+    /// Aborts the transaction that runs under `identity` (a producer id and epoch). Returns the producer id and epoch
+    /// for the next transaction. The returned `bool` is true if the abort came too late: an earlier commit had
+    /// succeeded, but its response was lost.
     async fn abort(&self, identity: Identity) -> Result<(Identity, bool)> {
         let next = match self.end(identity, false).await {
             // The transaction is already committed. Repeating the commit returns the next identity.
@@ -364,8 +365,8 @@ pub struct Transaction<'a> {
     consumed: Mutex<Consumed>,
 }
 
-/// For each consumed partition: the offset to commit, and the number that identifies the partition's assignment to the
-/// group member.
+/// For each consumed partition: the offset to commit, and an assignment number. The number identifies the assignment
+/// under which the consumer group member read the partition.
 type Offsets = BTreeMap<Part, (i64, u64)>;
 
 /// Consumer offsets to commit with a transaction, keyed by group name and member id.
@@ -495,7 +496,8 @@ impl Transaction<'_> {
         }
     }
 
-    /// Prepares the commit: waits until all records are acknowledged and sends all offsets.
+    /// Prepares to commit the transaction: waits until all its records are acknowledged, then sends the consumer
+    /// offsets that are to be committed with it.
     async fn prepare(&self) -> Result<()> {
         let core = self.producer.producer.core();
         let flushed = self.producer.producer.flush().await;

@@ -1,4 +1,5 @@
-//! Names and settings of the internal topics, and the mapping of keys to the partitions of coordinators.
+//! Names and settings of the internal topics. Also maps a group id or transactional id to the partition whose leader
+//! coordinates it.
 
 use flowstone_protocol::murmur2::partition_for_key;
 use flowstone_protocol::{PartitionId, pb};

@@ -43,7 +43,8 @@ pub enum MachineView {
     Transactions(Published<TransactionTable>),
 }
 
-/// Settings of the state machines to which partitions apply their log entries.
+/// Settings for the state machines of partitions: for group coordinators, for transaction coordinators, and for
+/// expiring the state of idle producers.
 #[derive(Clone, Debug)]
 pub struct MachineRules {
     pub groups: Arc<GroupRules>,
@@ -106,14 +107,15 @@ impl PartitionMachine {
 }
 
 impl PartitionMachine {
-    /// Returns a new metadata state machine, for use after this broker's metadata replica was replaced. It publishes to
-    /// the existing `view`, so readers can keep their handle.
+    /// Returns a new state machine for the cluster metadata, for use after this broker's replica of the metadata log
+    /// was replaced. `view` is the handle through which the previous state machine was read. The new one publishes its
+    /// state there too, so readers can keep their handle.
     pub fn metadata_again(view: &Published<MetadataTable>) -> Self {
         Self::Metadata(Box::new(Coordinator::behind(view)))
     }
 
-    /// Returns a checkpoint of a coordinator's state, including entries that are not committed yet; `None` if this
-    /// replica does not lead, or has no coordinator.
+    /// Serializes the coordinator's state as a checkpoint, including the effects of uncommitted entries. Returns `None`
+    /// if this replica is not the leader, or if the partition belongs to an ordinary (not internal) topic.
     pub fn live_checkpoint(&self) -> Option<Bytes> {
         match self {
             Self::Records(_) => None,

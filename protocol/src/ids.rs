@@ -210,7 +210,7 @@ impl RaftIndex {
 }
 
 impl LeaderEpoch {
-    /// Epoch of a batch that was not appended yet.
+    /// Placeholder leader epoch (-1) of a batch that has not been appended to a log yet.
     pub const NONE: Self = Self(-1);
 
     /// Returns the epoch of a Raft term; `None` above `i32::MAX`, which no log accepts.
@@ -225,12 +225,12 @@ impl LeaderEpoch {
 }
 
 impl ProducerId {
-    /// Id in a batch without an idempotent producer.
+    /// Placeholder producer id (-1) of a batch whose producer is not idempotent.
     pub const NONE: Self = Self(-1);
 }
 
 impl ProducerEpoch {
-    /// Epoch in a batch without an idempotent producer.
+    /// Placeholder producer epoch (-1) of a batch whose producer is not idempotent.
     pub const NONE: Self = Self(-1);
 }
 

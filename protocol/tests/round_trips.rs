@@ -1,5 +1,6 @@
-//! Tests with random data: batches read back as they were built, a rewritten batch has the same records, and changed
-//! bytes cause no panic. A changed batch is accepted only if every reader can read it.
+//! Tests of record batches with random data. A batch must decode to the records that it was built from, also after it
+//! is rewritten. Corrupting its bytes must cause no panic, and validation may accept a corrupted batch only if every
+//! reader can still decode it.
 
 use bytes::Bytes;
 use flowstone_protocol::batch::{BatchError, BatchHeader, ValidationLimits, split_batches, validate_produced};

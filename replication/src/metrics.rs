@@ -106,8 +106,8 @@ impl Counters {
         *self.slow_until.lock().unwrap_or_else(PoisonError::into_inner) = Some(now + SLOW_FOR);
     }
 
-    /// Records when a flush on the shard's own thread becomes overdue, so that other threads can detect a slow disk
-    /// while the shard is blocked. Called with `None` after the flush.
+    /// Stores the time from which a flush that blocks the shard's thread counts as slow. Other threads read this time
+    /// to detect a slow disk while the shard is blocked. Called with `None` after the flush.
     pub(crate) fn waits_for_flush(&self, slow_from: Option<Instant>) {
         *self.slow_from.lock().unwrap_or_else(PoisonError::into_inner) = slow_from;
     }

@@ -43,7 +43,7 @@ pub(crate) struct RaftLog {
 struct FollowerReads {
     /// Disk reads that Raft has requested and that have not started yet.
     orders: Vec<FetchOrder>,
-    /// Index of the first entry of each read in progress.
+    /// For each running disk read that loads entries for a follower: the Raft index of the first entry that it reads.
     under_way: Vec<RaftIndex>,
     /// Entries that were read from disk for a follower, with the index of the first one. They are held here until Raft
     /// repeats its request for them.

@@ -1,4 +1,4 @@
-//! Retention of partitions without new records, and readers that have read every record.
+//! Tests of retention on partitions that get no new records, and of its effect on readers that have read every record.
 
 mod ledger;
 mod shell;

@@ -46,7 +46,8 @@ pub const DATA_DIR_FORMAT_VERSION: u32 = 1;
 /// Feature level that is written to the file `manifest` of a new data directory. The levels for the cluster as a whole
 /// are defined in [`feature_level`](crate::feature_level).
 pub const FEATURE_LEVEL: u32 = 1;
-/// Maximum number of hard-state files. A manifest with a higher number is damaged.
+/// Maximum number of hard-state files in a data directory. If the directory's `manifest` file states a larger count,
+/// that file is treated as damaged.
 const HARD_STATE_FILES_MAX: u32 = 4096;
 
 /// A data directory that this process has locked.
@@ -218,8 +219,8 @@ impl DataDir {
         }
     }
 
-    /// Returns the cluster's bootstrap information and the id of the local metadata replica, as the broker encoded
-    /// them. `None` if they are not stored yet.
+    /// Returns the bytes stored by `set_founding`, or `None` if none are stored yet. In them the broker has encoded how
+    /// its cluster was bootstrapped, and the id of its replica of the metadata log.
     pub fn founding(&self) -> Result<Option<Bytes>, DataDirError> {
         let path = self.path.join(BOOTSTRAP_NAME);
         let file = match small_file::read_file(&self.disk, &path) {

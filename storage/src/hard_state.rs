@@ -49,13 +49,14 @@ const CRC_AT: usize = 28;
 /// Minimum size of a new hard-state file in bytes. Each flush uses up at least one 4 KiB block, so this size lasts for
 /// 64 flushes.
 const FILE_BYTES_MIN: u64 = 256 << 10;
-/// A new hard-state file is preallocated to this many times the size of its initial entries.
+/// Factor for the preallocated size of a new hard-state file: the size of the entries that the file starts with is
+/// multiplied by this number.
 const FILE_GROWTH: u64 = 16;
 /// Maximum size of a hard-state file in bytes. A longer file is damaged.
 const FILE_BYTES_MAX: u64 = 256 << 20;
 
-/// A hard-state file is replaced when less than `1 / SPARE_PART` of it is free. The remaining space absorbs writes
-/// until the replacement starts.
+/// A hard-state file counts as almost full, and is replaced by a new file, when its free fraction falls below
+/// `1 / SPARE_PART`. The space that is still free takes the writes that arrive before the replacement starts.
 const SPARE_PART: u64 = 4;
 
 /// Special hard state, with term 0, that is written to mark a replica as removed. No live replica has term 0, since a

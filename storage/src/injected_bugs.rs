@@ -72,11 +72,12 @@ pub enum Bug {
     TearTransactions,
     /// Acknowledges a record with an offset that is one too high.
     AckNextOffset,
-    /// Skips the first batch of a read answer.
+    /// Makes simulated consumers skip the first batch of a fetch response.
     SkipBatches,
-    /// Returns the batches of a read answer twice.
+    /// Makes simulated consumers sometimes fetch the same batches twice.
     ReadTwice,
-    /// Removes the last byte of values read from any replica, after all checksums were verified.
+    /// Drops the last byte of record values, after all checksums were verified. Affects the simulated consumers that
+    /// may read from followers.
     CutValues,
     /// Makes followers return the records of a batch in a different order than the leader does.
     SwapValues,
@@ -91,7 +92,8 @@ pub enum Bug {
     /// Appends a transaction marker again when the coordinator retries it. The duplicate may end the producer's next
     /// transaction in the same epoch.
     RepeatMarkers,
-    /// Accepts a delayed batch although its transaction number shows that its transaction has already ended.
+    /// Makes a partition accept a delayed batch of a transaction that has already ended. Normally the batch is refused,
+    /// because it carries the sequence number of that earlier transaction.
     TakeLateBatches,
 }
 

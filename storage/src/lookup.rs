@@ -36,10 +36,10 @@ pub(crate) enum Which {
 
 impl Log {
     /// Reads committed batches, beginning with the batch that contains `from`. Returns whole batches of one segment: at
-    /// least one, and as many as fit in `max_bytes`. Returns no batches at the high watermark.
+    /// least one, and as many as fit in `max_bytes`. Returns no batches if `from` equals the high watermark.
     ///
-    /// Fails with [`ReadError::OutOfRange`] below the log start or above the high watermark. CRCs are not checked here:
-    /// the caller must call [`ReadBytes::verify`].
+    /// Fails with [`ReadError::OutOfRange`] if `from` is below the log start or above the high watermark. CRCs are not
+    /// checked here: the caller must call [`ReadBytes::verify`].
     pub fn read(&mut self, from: Offset, max_bytes: usize) -> Result<Read, ReadError> {
         self.read_below(from, max_bytes, self.high_watermark)
     }
@@ -248,7 +248,7 @@ impl Log {
 
     /// Finds the first committed record whose timestamp is at least `timestamp`, from the log start on. The result has
     /// the timestamp of that record. Finding the exact record requires reading and decompressing a batch, so that work
-    /// is returned as a job (ticket) for a thread pool.
+    /// is returned as a job that the caller runs on a thread pool.
     pub fn find_timestamp(&mut self, timestamp: Timestamp) -> Result<Lookup, ReadError> {
         let from = self.log_start;
         let mut spans = Vec::new();

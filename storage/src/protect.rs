@@ -12,8 +12,8 @@ pub(crate) const DIR_MODE: u32 = 0o700;
 /// Permission bits of the group and of all other users.
 const OF_OTHERS: u32 = 0o077;
 
-/// Recursively removes all permissions for the group and for other users, which older releases granted. The top
-/// directory is changed last. So if it is already private, its contents are too, and it is skipped.
+/// Makes `dir` and everything in it accessible only to the owner. Older releases also gave access to the group and to
+/// other users. A directory is changed after its contents, so one that is already private can be skipped entirely.
 pub(crate) fn protect(dir: &Path) -> io::Result<()> {
     // The directory may be named by a symbolic link. Links inside it are not followed.
     let found = fs::metadata(dir)?;

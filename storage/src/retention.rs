@@ -70,8 +70,8 @@ impl Log {
     /// Returns whether it is worth running retention: the log has sealed segments, or its active segment may be due to
     /// roll or expire.
     ///
-    /// This check ignores the cluster's feature level, because an idle log learns the current level only when retention
-    /// runs.
+    /// The result does not depend on the cluster's feature level (the version that enables newer behavior), because an
+    /// idle log learns the current level only when retention runs.
     pub fn may_retain(&self, retention: &RetentionConfig, now: Timestamp) -> bool {
         let is_due = |born: Timestamp| {
             // If the clock was ahead, closing the segment corrects `born`.

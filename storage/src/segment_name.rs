@@ -28,7 +28,8 @@ impl SegmentName {
         Self { base_offset, first_index, cleaned: 0 }
     }
 
-    /// Returns whether compaction has written the segment, so that its batches are not Raft entries.
+    /// Returns whether this segment was written by compaction. The batches of such a segment are no longer Raft
+    /// entries.
     pub const fn is_cleaned(self) -> bool {
         self.cleaned > 0
     }

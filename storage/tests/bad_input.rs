@@ -345,7 +345,8 @@ fn damage_to_acknowledged_unflushed_entries_is_quarantined() {
     Log::open(Arc::clone(&disk), Path::new(DIR), small_segments(), answered, NOW).expect("opens");
 }
 
-/// Returns a log with checkpoints. `applied` has the index and members of each checkpoint, in the order of writing.
+/// Creates a log on a simulated disk, and writes one checkpoint per item of `applied`, in order. Each item is an
+/// applied Raft index and an encoded Raft membership. Returns the simulated disk, its `Disk` handle and the last index.
 fn with_checkpoints(applied: &[(u64, &'static [u8])]) -> (SimDisk, Arc<dyn Disk>, u64) {
     let (sim, disk, last) = simulated(40);
     let mut log = open(&disk, last).expect("opens");

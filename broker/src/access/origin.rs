@@ -10,8 +10,8 @@ pub(crate) struct Origin {
     pub(crate) channel: Channel,
     /// User name in the client's verified certificate, without `User:`; `None` if the client showed no certificate.
     pub(crate) certificate_user: Option<String>,
-    /// Whether other machines can reach the listener and `security.insecure` is not set. Such a listener enforces
-    /// permissions, whatever `security.access` says.
+    /// Whether the client connected to a listener that other machines can reach, while `security.insecure` is not set.
+    /// Permissions are then always enforced, even if the setting `security.access` turns enforcement off.
     pub(crate) is_exposed: bool,
 }
 

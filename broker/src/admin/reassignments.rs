@@ -18,7 +18,7 @@ pub(crate) struct Reassignment {
     pub(crate) may_resize: bool,
 }
 
-/// Reason why a move was not started or not cancelled.
+/// Reason why a request to start or cancel a partition reassignment failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum NotReassigned {
     #[error("the partition is being moved to other brokers; wait until that is done, or cancel it")]

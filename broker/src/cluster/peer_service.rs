@@ -1,5 +1,5 @@
-//! Answers the calls that other brokers send to the peer listener. It runs from before this broker has a cluster until
-//! it stops.
+//! Answers calls from other brokers. This service starts before the broker has joined a cluster, and runs until the
+//! broker stops.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;

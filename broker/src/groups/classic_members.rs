@@ -26,8 +26,9 @@ pub(crate) fn readable_members(node: &Node, group: &Group) -> Members {
     }
 }
 
-/// Returns the existing topics that the members of a group subscribe to, or have partitions of. Returns `None` if the
-/// members are not consumers, or a subscription is malformed.
+/// Returns the ids of the existing topics that a group consumes: those that a member subscribes to, and those of which
+/// a member is assigned a partition. Returns `None` if the group is not a consumer group, or if a member's subscription
+/// is malformed.
 pub(super) fn read_topics(node: &Node, group: &Group) -> Option<HashSet<TopicId>> {
     let mut read = HashSet::new();
     let mut add = |name: &str| read.extend(node.table.with(|table| table.topic_named(name).map(|topic| topic.id)));

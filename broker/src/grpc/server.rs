@@ -90,7 +90,8 @@ impl Gate {
     /// Authenticates a call, and passes it to its service.
     ///
     /// # Errors
-    /// The broker has not joined its cluster or has lost its session; or the caller may not send calls.
+    /// Fails if the broker has not joined its cluster, if the controller no longer accepts the broker's heartbeats, or
+    /// if the caller may not send calls.
     async fn pass(&self, request: http::Request<Body>) -> Result<http::Response<Body>, Error> {
         let (mut call, body) = request.into_parts();
         let connection = check_transport(&call)?;
@@ -190,7 +191,7 @@ fn routes(node: &Arc<Node>, limits: &LimitsConfig) -> Routes {
 }
 
 /// Reports the health of the gRPC services to `grpc.health.v1`. They count as not serving while the broker has no
-/// session with its cluster, and after the broker has stopped.
+/// heartbeat session with the controller, and after the broker has stopped.
 async fn tell_health(mut health: HealthReporter, mut drain: watch::Receiver<bool>, mut stops: watch::Receiver<bool>) {
     loop {
         let is_over = *stops.borrow_and_update();

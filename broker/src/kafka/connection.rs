@@ -1,12 +1,12 @@
 //! One connection of a client: receives requests, has them handled, and sends the responses in order.
 //!
 //! Kafka handles one request of a connection at a time, and clients rely on that. Here, too, a request waits until the
-//! one before it is answered. `Produce` is an exception: the next batches are appended while earlier ones wait for
-//! their majority. The next request is received ahead, so the end of a connection is noticed while a response is
-//! prepared.
+//! one before it is answered. `Produce` is an exception: the next batches are appended while earlier ones wait to be
+//! replicated to a majority. The next request is read from the socket in advance, so a disconnect is noticed even while
+//! a response is being prepared.
 //!
-//! No request starts during a login, or while the client has to pause because of a quota. If the client's login ends,
-//! the requests that have started are answered, and then the connection is closed.
+//! No request starts during a login, or while the client has to pause because of a quota. If the client's login stops
+//! being valid, the requests that have started are answered, and then the connection is closed.
 
 use std::collections::VecDeque;
 use std::future::{poll_fn, ready};
@@ -52,7 +52,7 @@ struct Arrived {
     header: RequestHeader,
     /// Undecoded body of the request; `None` for an `ApiVersions` request in a version that the broker does not know.
     body: Option<RequestBody>,
-    /// Size of the frame.
+    /// Size of the request as it was received, in bytes.
     bytes: usize,
     reserved: Reserved,
     at: Instant,
@@ -80,7 +80,7 @@ struct Connection {
     /// Requests that are being handled, in the order in which their responses must be sent.
     open: VecDeque<Open>,
     next: Option<Arrived>,
-    /// The pause during which no request starts.
+    /// Pause imposed on a client that has exceeded a quota. No request of this connection starts during the pause.
     throttle: Throttle,
 }
 
@@ -183,7 +183,7 @@ impl Connection {
         }
     }
 
-    /// Returns which frames the connection may receive now.
+    /// Returns which requests may be read from the socket now: only login messages, only small requests, or all.
     fn accept(&self) -> Accept {
         if self.session.needs_login() {
             return Accept::Login;
@@ -387,8 +387,9 @@ async fn write_part(write: &mut (impl AsyncWrite + Unpin), response: &mut impl B
     write.flush().await.map(|()| true)
 }
 
-/// Drives the writes of all requests until the oldest request is handled. Returns `None` earlier if the writer has
-/// taken the last waiting batch, because the next request may then begin.
+/// Waits for the result of the oldest request in `open`, and meanwhile advances the connection's `Produce` writes.
+/// Returns `None` early if the queue of batches waiting to be written becomes empty, because the connection may then
+/// start its next request.
 async fn next_handled(producing: &mut Producing, open: &mut VecDeque<Open>) -> Option<Handled> {
     let was_backed_up = producing.is_backed_up();
     poll_fn(|cx| {

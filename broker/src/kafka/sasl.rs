@@ -20,29 +20,30 @@ use flowstone_protocol::{Error, ErrorCode};
 use super::closed::Closed;
 use crate::access::{Access, Caller, Login, Origin, Step};
 
-/// Longest lifetime of a login that a client is told: one year. Java's client converts it to nanoseconds, which would
-/// overflow for a token that never expires.
+/// Upper limit (one year) on the session lifetime that the broker reports to a client after a SASL login. Kafka's Java
+/// client converts the lifetime to nanoseconds, which would overflow for a token that never expires.
 const LIFETIME_MS_MAX: i64 = 365 * 24 * 60 * 60 * 1_000;
 
-/// A login that has passed its handshake.
+/// State of a SASL login in progress, after its `SaslHandshake` request has been accepted.
 pub(super) struct Sasl {
     login: Login,
-    /// Whether the messages come without a request around them, as after version 0 of `SaslHandshake`.
+    /// Whether SASL messages arrive with only a length prefix, instead of inside `SaslAuthenticate` requests. This is
+    /// the case after version 0 of `SaslHandshake`.
     is_raw: bool,
-    /// The user of an earlier login on this connection.
+    /// User who was already logged in on this connection, if the client is re-authenticating.
     previous_user: Option<String>,
 }
 
-/// The broker's reaction to one frame of a login.
+/// Result of handling one client message of a SASL login: the reply to send, and the state of the login afterwards.
 pub(super) struct Turn {
-    /// What to send to the client, before `outcome` takes effect.
+    /// Reply to the client's SASL message. It is sent before the connection acts on the login's new state in `outcome`.
     pub(super) reply: Reply,
     pub(super) outcome: Outcome,
 }
 
-/// Bytes for the client during a login.
+/// Message that the broker sends to the client during a SASL login.
 pub(super) enum Reply {
-    /// The response to a request with this API and version.
+    /// A regular Kafka response: the API key and version of the request that it answers, and the encoded response.
     Response(ApiKey, i16, Frame),
     /// A SASL message with its length in front.
     Raw(Bytes),
@@ -79,7 +80,7 @@ impl Sasl {
         Ok(Turn { reply: response(header, &SaslHandshakeResponse { error_code, mechanisms })?, outcome })
     }
 
-    /// Handles the client's next frame.
+    /// Handles the client's next message of the SASL login. Returns the reply and the new state of the login.
     pub(super) async fn next(mut self: Box<Self>, frame: Bytes) -> Result<Turn, Closed> {
         if self.is_raw {
             let Step { reply, caller } = self.step(&frame).await.map_err(|error| Closed::LoginFailed(error.message))?;

@@ -18,37 +18,40 @@ use super::stream::{ByteStream, ReadAhead};
 use crate::config::TlsMode;
 use crate::tls::{Certificates, Service};
 
-/// First byte of every TLS connection. No HTTP request begins with it, and no Kafka request below 369 MB.
+/// First byte of every TLS connection, by which TLS is told from plaintext. No HTTP request begins with this byte. A
+/// Kafka request begins with its length, so it would have to be at least 369 MB long to begin with this byte.
 const TLS_HANDSHAKE: u8 = 0x16;
-/// Maximum number of handshakes that are computed, or queued at a worker thread, at the same time. The others wait, so
-/// that a flood of handshakes does not delay the open connections for long.
+/// Maximum number of TLS handshakes that run on a worker thread, or are queued for one, at the same time. Further
+/// handshakes wait, so that a flood of new connections does not delay established ones for long.
 const HANDSHAKES_MAX: usize = 64;
-/// Minimum interval between two warnings about failed handshakes. A refused client tries again and again.
+/// Minimum interval between two logged warnings about failed TLS handshakes. Without it, a refused client that keeps
+/// retrying would flood the log.
 const WARN_EVERY: Duration = Duration::from_secs(10);
 
-/// Opens the connections of one listener that has a certificate.
+/// Runs the server's side of the TLS handshake for the incoming connections of one listener.
 #[derive(Clone, Debug)]
 pub(crate) struct Acceptor {
     shared: Arc<Handshakes>,
     service: Service,
 }
 
-/// State that the acceptors of several listeners share.
+/// State for TLS handshakes that several listeners share: the certificates, and the limits on concurrent handshakes and
+/// on logged warnings.
 #[derive(Debug)]
 struct Handshakes {
     certificates: Arc<Certificates>,
     mode: TlsMode,
-    /// One permit for each of the [`HANDSHAKES_MAX`] handshakes.
+    /// Semaphore that limits the number of concurrent TLS handshakes to [`HANDSHAKES_MAX`].
     turns: Semaphore,
-    /// When the last warning was logged.
+    /// Time of the last logged warning about a failed TLS handshake or an unusable client certificate.
     warned: Mutex<Option<Instant>>,
 }
 
-/// What the first byte and the handshake have shown about the other side of a connection.
+/// Facts about the remote end of an accepted connection: whether it uses TLS, and the certificate that it presented.
 #[derive(Debug, Default)]
 pub(crate) struct Remote {
     pub(crate) is_tls: bool,
-    /// The other side's certificate, if it has shown one. The handshake has verified it.
+    /// Certificate that the connecting client or broker presented, if any. The TLS handshake has verified it.
     pub(crate) certificate: Option<Certificate>,
     /// User name in the certificate of a client.
     pub(crate) user: Option<String>,
@@ -60,7 +63,7 @@ impl Acceptor {
         Self { shared: Arc::new(Handshakes { certificates, mode, turns, warned: Mutex::default() }), service }
     }
 
-    /// Returns an acceptor for another listener. Both share the limit on handshakes.
+    /// Returns a TLS acceptor for the listener of `service`. It shares the limit on concurrent handshakes with `self`.
     pub(super) fn for_service(&self, service: Service) -> Self {
         Self { shared: Arc::clone(&self.shared), service }
     }
@@ -74,8 +77,9 @@ impl Acceptor {
         self.shared.mode == TlsMode::Required
     }
 
-    /// Waits for the first byte, and completes the handshake if the byte begins one. The caller must limit the time. A
-    /// plain connection is opened even if TLS is required, so that the client can be told why it is refused.
+    /// Waits for the first byte on `socket`, and runs the TLS handshake if that byte begins one. The caller must apply
+    /// a timeout. A plaintext connection is returned even if TLS is required, so that the client can be told why it is
+    /// refused.
     pub(crate) async fn open(self, socket: TcpStream) -> io::Result<(ByteStream, Remote)> {
         let mut first = [0];
         if socket.peek(&mut first).await? == 0 || first != [TLS_HANDSHAKE] {

@@ -1,4 +1,4 @@
-//! What all listeners for clients need in order to take a connection: the certificates and the access rules.
+//! Security settings that all client-facing listeners need to accept a connection: TLS certificates and access rules.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use crate::tls::{Certificates, Service};
 #[derive(Clone, Debug)]
 pub(crate) struct Admission {
     pub(crate) access: Arc<Access>,
-    /// `None` if the broker has no certificate.
+    /// Acceptor for TLS connections; `None` if the broker has no certificate.
     tls: Option<Acceptor>,
     /// Value of `security.insecure`.
     is_insecure: bool,
@@ -38,7 +38,8 @@ impl Admission {
         self.tls.as_ref().map(|acceptor| acceptor.for_service(service))
     }
 
-    /// Returns whether a listener enforces permissions, whatever `security.access` says.
+    /// Returns whether other machines can reach a listener (`is_off_loopback`) and `security.insecure` is not set. Such
+    /// a listener always enforces permissions, even if the setting `security.access` turns enforcement off.
     pub(crate) fn is_exposed(&self, is_off_loopback: bool) -> bool {
         is_off_loopback && !self.is_insecure
     }

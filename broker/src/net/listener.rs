@@ -50,7 +50,7 @@ impl Listener {
         }
     }
 
-    /// Returns whether other machines can connect.
+    /// Returns whether other machines can connect to this listener. False for a loopback address or a Unix socket.
     pub(super) fn is_off_loopback(&self) -> bool {
         match self {
             Self::Tcp(listener) => is_off_loopback(listener),

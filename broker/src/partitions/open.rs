@@ -22,7 +22,8 @@ pub(crate) struct OpenPartition {
     pub(crate) tp: TopicPartition,
     /// Name of the topic.
     pub(crate) topic: Arc<str>,
-    /// Whether the cluster itself needs the topic in order to work.
+    /// Whether the partition belongs to an internal topic without which the cluster cannot work, such as the metadata
+    /// log.
     pub(crate) internal: bool,
     /// Id of this replica.
     pub(crate) replica_id: ReplicaId,
@@ -104,8 +105,9 @@ pub(crate) enum LocalReplica {
 /// All replicas on this broker. Request handlers look up partitions here.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct LocalReplicas {
-    /// State of each partition's local replica. Only the reconciler adds and removes them. Readers clone an entry and
-    /// do not `await` while they hold the lock.
+    /// State of this broker's replica of each partition. Entries are added and removed only by the reconciler, the task
+    /// that makes the local replicas match the cluster metadata. Readers clone an entry, and do not `await` while they
+    /// hold the lock.
     slots: Arc<RwLock<HashMap<TopicPartition, LocalReplica>>>,
     /// Counter that is incremented to notify watchers when a replica is added or removed, or its status changes.
     changes: Arc<watch::Sender<u64>>,

@@ -31,7 +31,8 @@ use crate::net::connections::{ConnectionCalls, Connections, Incoming};
 use crate::net::guarded_calls::{CALL_ERRORS_MAX, GuardedCalls, HTTP2};
 use crate::net::receiving::Receiving;
 
-/// Maximum size of an HTTP/2 frame. A whole stream message fits into one frame, so its batches arrive in one piece.
+/// Maximum size of an HTTP/2 frame between brokers. A whole gRPC message of a Raft stream fits into one frame, so the
+/// record batches in the message arrive in one piece.
 const FRAME_BYTES: u32 = MESSAGE_BYTES_AIM as u32 + (64 << 10);
 /// HTTP/2 window of a stream: the number of bytes that another broker may send before this one has read them.
 const STREAM_WINDOW_BYTES: u32 = 8 << 20;
@@ -86,8 +87,8 @@ pub(crate) async fn serve(
         .await
 }
 
-/// Passes calls to the generated gRPC service. Handles the two message streams itself, because they use their own
-/// decoder.
+/// Routes calls from other brokers to the generated gRPC service. The streaming calls `Votes` and `Appends`, which
+/// carry Raft messages, are handled here instead, because they have their own decoder.
 #[derive(Clone)]
 struct Dispatch {
     shared: Arc<NetworkState>,
@@ -96,7 +97,8 @@ struct Dispatch {
 }
 
 impl Dispatch {
-    /// Checks that `request` comes from some broker, as far as TLS can tell. Passes if this broker has no TLS.
+    /// Checks that the TLS connection on which `request` arrived belongs to a broker, without checking which one.
+    /// Always succeeds if this broker does not use TLS.
     fn check_connection(&self, request: &http::Request<Body>) -> Result<(), Error> {
         let (Some(tls), Some(connection)) = (&self.shared.config.tls, request.extensions().get::<ConnectionCalls>())
         else {
@@ -148,8 +150,9 @@ struct PeerService {
 }
 
 impl PeerService {
-    /// Checks the calling broker's certificate, and its identity as strictly as `trust` requires. Then runs `call`.
-    /// `announced` is the peer address in a `Hello` or `Register` request, or empty.
+    /// Verifies the calling broker's certificate and identity, then runs the handler `call`. `trust` sets how strict
+    /// the identity check is, such as whether the caller must be registered. `announced` is the address that the caller
+    /// gives for itself in a `Hello` or `Register` request; it is empty for other requests.
     async fn answer<T, A>(
         &self,
         connection: Option<&ConnectionCalls>,
@@ -198,8 +201,8 @@ impl Peer for PeerService {
     type VotesStream = stream::Empty<Result<pb::StreamAnswer, Status>>;
     type AppendsStream = stream::Empty<Result<pb::StreamAnswer, Status>>;
 
-    /// Never called, and neither is `appends`: [`Dispatch`] handles both Raft streams before they reach the generated
-    /// service.
+    /// Never called: [`Dispatch`] handles the Raft streams `Votes` and `Appends` before they reach the generated gRPC
+    /// service. The same holds for the method `appends`.
     async fn votes(
         &self,
         _request: Request<Streaming<pb::StreamMessage>>,

@@ -21,8 +21,8 @@ const NAMES_MAX: usize = 100_000;
 /// Length of a topic id in its text form.
 const ID_BYTES: usize = 36;
 
-/// Names of the topics that log messages may mention. Shared by the whole program, because it has only one log. Locked
-/// only for a lookup or a change.
+/// Topic names by topic id, for showing names in log messages. Global, because the whole process writes its log
+/// messages to one place. Locked only for a lookup or a change.
 static NAMES: RwLock<Option<Names>> = RwLock::new(None);
 
 #[derive(Debug, Default)]

@@ -38,7 +38,7 @@ const RETRY_MIN: Duration = Duration::from_millis(2);
 const RETRY_MAX: Duration = Duration::from_millis(200);
 /// Interval between attempts to add a partition to a transaction while the markers of the producer's previous
 /// transaction are being written. The interval is short, because the producer is blocked and the markers take just a
-/// few flushes. It starts to grow only after the duration [`ENDING_SOON`].
+/// few flushes. Once the attempts have lasted for [`ENDING_SOON`], longer pauses are used.
 const ENDING_RETRY: Duration = Duration::from_millis(1);
 const ENDING_SOON: Duration = Duration::from_millis(100);
 
@@ -229,8 +229,8 @@ pub(super) async fn add_here(node: &Arc<Node>, additions: Vec<Addition>) -> Vec<
     results
 }
 
-/// Adds partitions to transactions whose state is stored in `partition`, a partition of `__transaction_state`. `of`
-/// holds the requests, each with an index. Returns each index with its request's result.
+/// Submits a list of add-partition requests (`of`) to the transaction coordinator that leads `partition` of
+/// `__transaction_state`. The caller has tagged each request with a number. Returns each request's number and result.
 async fn add_at(node: &Arc<Node>, partition: Arc<OpenPartition>, of: Numbered) -> Vec<(usize, Added)> {
     let additions = of.iter().map(|(_, addition)| addition.clone()).collect();
     let command = PartitionCommand::Transactions(TransactionCommand::Add(additions));

@@ -59,7 +59,7 @@ async fn read_at(client: &mut Client, stable: i64) -> FetchablePartitionResponse
     .await
 }
 
-/// Returns offset, epoch and outcome of each marker.
+/// Returns each transaction marker in a fetch response as its offset, its producer epoch, and whether it is a commit.
 fn markers(read: &FetchablePartitionResponse) -> Vec<(i64, i16, bool)> {
     let batches = split_batches(read.records.clone().unwrap_or_default()).flatten();
     let markers = batches.filter_map(|(header, batch)| Some((header, decode_marker(&batch).ok()?)));

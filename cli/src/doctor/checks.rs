@@ -12,13 +12,13 @@ const CLOCK_AHEAD_MAX: i64 = 1_000;
 const DISK_FREE_MIN: f64 = 0.1;
 /// Maximum share of its open files limit that a broker should use.
 const FILES_MAX: f64 = 0.8;
-/// Uptime in milliseconds below which a broker is reported as recently restarted, because it may have crashed. It is
-/// reported only if another broker has been up for a long time ([`LONG`]).
+/// A broker whose uptime is below this many milliseconds is reported as recently restarted, since it may have crashed.
+/// The report is made only if another broker has been up for a long time ([`LONG`]).
 const RECENT_START_MS: i64 = 5 * 60 * 1_000;
 const LONG: i64 = 60 * 60 * 1_000;
 /// A certificate that expires within this many milliseconds is reported.
 const CERTIFICATE_LEFT_MIN: i64 = 30 * 24 * 60 * 60 * 1_000;
-/// Maximum number of names that one finding lists.
+/// Maximum number of names that `flowstone doctor` lists in one message. Longer lists end with "and N more".
 const NAMED_MAX: usize = 5;
 
 /// Runs all checks, in the order in which an operator would look for the cause of a problem.
@@ -61,7 +61,7 @@ impl Findings {
         self.add(check, Verdict::Unknown, broker, what, remedy);
     }
 
-    /// Records `ok` for `check`, unless that check already has a finding.
+    /// Records that the check named `check` has passed, unless a result was already recorded for that check.
     fn ok_unless_found(&mut self, check: &'static str, what: String) {
         if self.0.iter().all(|finding| finding.check != check) {
             self.add(check, Verdict::Ok, None, what, "");
@@ -546,7 +546,7 @@ mod tests {
         }
     }
 
-    /// Returns the facts of a cluster with three healthy brokers.
+    /// Returns test input for the checks of `flowstone doctor` that describes a cluster of three healthy brokers.
     fn sound() -> Facts {
         let heard = |id| ControllerView {
             id,

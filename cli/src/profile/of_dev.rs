@@ -12,7 +12,8 @@ pub(crate) struct DevProfile {
 }
 
 impl DevProfile {
-    /// Stores a profile under the first free name of `dev`, `dev-2` and so on. It does not become the profile in use.
+    /// Saves a CLI profile (named connection settings) for a development cluster. Its name is the first unused one
+    /// among `dev`, `dev-2` and so on. The user's active profile does not change.
     ///
     /// # Errors
     /// Fails if the profiles file cannot be read or written.

@@ -1,4 +1,4 @@
-//! Tests completions with the requests that a shell sends.
+//! Tests the CLI's tab completion by calling the CLI in the same way as a shell does.
 
 use crate::daemon::{Daemon, port_for_later};
 use crate::running::{FLOWSTONE, Running, flowstone};

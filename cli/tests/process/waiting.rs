@@ -1,4 +1,4 @@
-//! Tests what a command prints while it waits for brokers, and when it does not wait.
+//! Tests that a CLI command reports a broker that does not respond, and fails at once if the connection is refused.
 
 use crate::daemon::port_for_later;
 use crate::running::flowstone;

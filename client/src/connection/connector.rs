@@ -1,4 +1,4 @@
-//! Lets tonic open its connections with a function of this crate.
+//! Adapter through which the gRPC library tonic opens connections with this crate's own connect function.
 
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -17,11 +17,13 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Transport for T {}
 
 type Opening = BoxFuture<'static, Result<TokioIo<Box<dyn Transport>>>>;
 
-/// Opens connections to one broker. A channel calls it again whenever its connection has broken.
+/// Opens connections to one broker on behalf of a tonic gRPC channel. The channel asks for a new connection whenever
+/// its current one has broken.
 pub(super) struct Connector(Box<dyn Fn() -> Opening + Send>);
 
 impl Connector {
-    /// Creates a connector that calls `open` with `shared` for each connection.
+    /// Creates a connector that opens each connection by calling the function `open`. Each call gets a clone of
+    /// `shared` as its argument.
     pub(super) fn new<S, T, F>(shared: Arc<S>, open: impl Fn(Arc<S>) -> F + Send + 'static) -> Self
     where
         S: Send + Sync + 'static,

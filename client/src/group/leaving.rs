@@ -16,7 +16,8 @@ use crate::locked;
 /// Total time that an exiting program waits for its group members to leave their groups.
 const LEAVE_MAX: Duration = Duration::from_secs(1);
 
-/// Runs a member's session to its end. Leaves the group if the task is dropped earlier.
+/// Runs a consumer group member's session with its coordinator until the session ends. If this future is dropped before
+/// that, the member leaves the group.
 pub(crate) async fn run(session: Session) {
     let mut leaving = LeaveWhenDropped(Some(Arc::new(session)));
     if let Some(session) = leaving.0.clone() {
@@ -66,11 +67,12 @@ impl Drop for LeaveWhenDropped {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct LeaveWait {
     spent: Duration,
-    /// When a member last gave up waiting for its coordinator.
+    /// Time at which a member that was leaving its consumer group last gave up waiting for the coordinator's response.
     at: Option<Instant>,
 }
 
-/// Members that leave their groups within this time of each other share one timeout.
+/// Maximum gap between two members leaving their consumer groups for which both still draw on the same time budget for
+/// waiting on unresponsive coordinators.
 const TOGETHER: Duration = Duration::from_millis(100);
 
 impl LeaveWait {
@@ -82,7 +84,8 @@ impl LeaveWait {
         }
     }
 
-    /// Adds the time that a leaving member waited for its coordinator without a response.
+    /// Returns the total waiting time, increased by the interval `from..to` in which a member that was leaving its
+    /// consumer group got no response from the coordinator.
     fn add(self, from: Instant, to: Instant) -> Self {
         Self { spent: LEAVE_MAX - self.left(from) + (to - from), at: Some(to) }
     }

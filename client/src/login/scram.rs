@@ -21,8 +21,8 @@ const MESSAGE_BYTES_MAX: usize = 64 << 10;
 pub(super) struct ScramUser {
     name: String,
     hash: Hash,
-    /// The hashed password, which is the same for all brokers. Locked only on the blocking pool, and during the
-    /// hashing, so that concurrent logins hash once.
+    /// Cache of the salted password hash, which is the same for all brokers. The mutex is held while the hash is
+    /// computed, so that concurrent logins compute it only once. It is locked only on threads for blocking work.
     salted: Arc<Mutex<SaltedPassword>>,
 }
 
@@ -31,11 +31,11 @@ impl ScramUser {
         Self { name, hash, salted: Arc::default() }
     }
 
-    /// Logs in at the broker at `address`, and returns its token.
+    /// Logs in with SCRAM at the broker at `address`. Returns the login token that the broker issues.
     ///
     /// # Errors
-    /// A [final](Error::is_final) `UNAUTHENTICATED` if the broker refuses the password, or does not prove that it has
-    /// the user's keys.
+    /// `UNAUTHENTICATED` if the broker refuses the password, or cannot prove that it has the user's SCRAM credentials.
+    /// This error is [final](Error::is_final): it is not retried.
     pub(super) async fn log_in(
         &self,
         password: &SecretText,

@@ -1,5 +1,5 @@
-//! Benchmark fixtures: coordinators that run commands without a disk or followers, and groups whose partitions are to
-//! be assigned.
+//! Benchmark fixtures: group and transaction coordinators that run without a disk or followers, and consumer groups as
+//! input for the partition assignor.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -47,8 +47,8 @@ impl Leading {
         Self { machine, view, end: Offset::ZERO }
     }
 
-    /// Runs a command, and applies its records to the live and to the committed state. Returns the reply and the size
-    /// of the records.
+    /// Runs a coordinator command, and treats the log records that it produces as appended and committed at once.
+    /// Returns the command's reply and the size of those records in bytes.
     fn step(&mut self, command: PartitionCommand) -> Result<(PartitionReply, usize), Error> {
         let Commanded { batch, reply } = self.machine.command(command, NOW);
         let reply = reply?;
@@ -75,7 +75,8 @@ pub(crate) struct Groups {
 }
 
 impl Groups {
-    /// Returns a coordinator with this number of groups, whose members own [`PARTITIONS`] partitions.
+    /// Returns a group coordinator with `groups` consumer groups. Each has one member, which owns [`PARTITIONS`]
+    /// partitions.
     ///
     /// # Errors
     /// If the coordinator refuses a command.
@@ -135,7 +136,8 @@ impl Groups {
         view.with(|table| table.group(group).and_then(|group| group.members.get(member)).map_or(0, |it| it.epoch))
     }
 
-    /// Commits an offset in each partition of a member. Returns the size of the records in bytes.
+    /// Commits `offset` for every partition of the consumer group selected by `number`. Returns the size in bytes of
+    /// the log records that the coordinator produces for this commit.
     ///
     /// # Errors
     /// If the coordinator refuses the command.
@@ -153,7 +155,7 @@ impl Groups {
     }
 }
 
-/// A coordinator with transactional ids that are in use.
+/// Benchmark fixture: a transaction coordinator, and the transactional ids that it knows.
 #[derive(Debug)]
 pub(crate) struct Transactions {
     leading: Leading,

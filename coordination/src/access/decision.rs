@@ -5,9 +5,9 @@ use super::acl::Acl;
 /// Whether an operation is allowed, and why.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Decision<'a> {
-    /// Allowed by the role `admin`.
+    /// The operation is allowed because the client has the role `admin`.
     Admin,
-    /// Allowed by the role `viewer`.
+    /// The operation is allowed because the client has the role `viewer`, which may describe everything.
     Viewer,
     /// Allowed or denied by this ACL.
     ByAcl(&'a Acl),

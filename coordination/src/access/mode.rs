@@ -2,13 +2,14 @@
 
 use std::fmt;
 
-/// What brokers do about permissions. A greater value is stricter.
+/// How strictly brokers check the permissions of clients: not at all, only recording violations, or denying requests. A
+/// greater value is stricter.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Mode {
     /// Permissions are not checked.
     #[default]
     Open,
-    /// All requests pass. Those that lack a permission are recorded.
+    /// Every request is allowed, but requests for which the client lacks a permission are recorded.
     Observe,
     /// Requests that lack a permission are denied.
     Enforce,

@@ -1,4 +1,5 @@
-//! The stored limits of users and addresses. Each broker applies them by itself.
+//! Client quotas, such as byte rates and connection counts, stored per user and per IP address. Each broker enforces
+//! them independently of the other brokers.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -19,7 +20,7 @@ pub enum QuotaKey {
     ConsumerByteRate,
     Requests,
     ConnectionCreationRate,
-    /// Number of open connections.
+    /// Quota on the number of open connections.
     Connections,
 }
 
@@ -42,10 +43,10 @@ impl QuotaKey {
         }
     }
 
-    /// Returns the key with this name.
+    /// Parses the name of a kind of quota, such as the quota on a producer's byte rate.
     ///
     /// # Errors
-    /// `INVALID_REQUEST` if there is none.
+    /// `INVALID_REQUEST` if no kind of quota has this name.
     pub fn parse(name: &str) -> Result<Self, Error> {
         Self::ALL.into_iter().find(|key| key.as_str() == name).ok_or_else(|| {
             let (shown, known) = (excerpt(name), Self::ALL.map(Self::as_str));
@@ -58,7 +59,7 @@ impl QuotaKey {
     }
 }
 
-/// The limits of one [`Entity`].
+/// Quota values of one user or IP address (an [`Entity`]): one optional value for each kind of quota.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Limits([Option<u64>; QuotaKey::ALL.len()]);
 
@@ -85,7 +86,7 @@ impl Limits {
 pub(super) enum Entity {
     /// `User:NAME`, or `User:*` for each user.
     User(String),
-    /// One address, or `None` for each address.
+    /// Clients at one IP address. `None` stands for `Ip:*`, the default that applies to each address.
     Address(Option<IpAddr>),
 }
 
@@ -111,7 +112,7 @@ impl fmt::Display for Entity {
     }
 }
 
-/// The limits of all entities that have at least one.
+/// Quotas of all users and IP addresses that have at least one quota set.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct QuotaTable {
     users: BTreeMap<String, Limits>,
@@ -128,7 +129,8 @@ impl QuotaTable {
         users.chain(self.addresses.iter().map(|(address, limits)| (Entity::Address(*address), *limits)))
     }
 
-    /// Returns the entity's own limits, without those of `User:*` or `Ip:*`.
+    /// Returns the quotas that are set for exactly this user or IP address. Does not fall back to the defaults, which
+    /// are stored under `User:*` and `Ip:*`.
     pub(super) fn get(&self, entity: &Entity) -> Limits {
         let limits = match entity {
             Entity::User(user) => self.users.get(user),

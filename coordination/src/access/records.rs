@@ -14,11 +14,12 @@ use super::principal::Principal;
 use super::quota::{Entity, Limits, QuotaKey};
 use super::rules::AccessRules;
 
-/// Name of a record's field that cannot be read.
+/// Error from decoding a metadata record: the name of the field that is malformed.
 type Malformed = &'static str;
 
 impl AccessRules {
-    /// Returns the records that rebuild these rules, except for the mode, which is a setting of the cluster.
+    /// Returns the metadata records from which these users, groups, ACLs and quotas can be rebuilt. The enforcement
+    /// mode (`security.access`) is left out, because it is stored as a cluster setting.
     pub(crate) fn checkpoint_records(&self) -> impl Iterator<Item = Kind> {
         let principals = self.principals().map(|(name, principal)| show_principal(name, principal));
         let acls = (self.acls.count() > 0).then(|| show_acls(self.acls(), []));

@@ -17,9 +17,10 @@ use super::quota::{QuotaKey, QuotaTable};
 use super::resource::{Operation, Resource};
 use crate::internal_topics::METADATA_TOPIC;
 
-/// Everything that decides what clients may do. Its `Debug` output contains no keys.
+/// The cluster's access control state: the enforcement mode, users and groups, ACLs and quotas. Its `Debug` output
+/// contains no secret keys.
 ///
-/// Copies share their parts, so that a change copies only the part that it touches.
+/// Clones share their collections through `Arc`s. Changing a clone copies only the collection that is changed.
 #[derive(Clone, Default, PartialEq)]
 pub struct AccessRules {
     pub(super) mode: Mode,
@@ -50,7 +51,8 @@ impl AccessRules {
         self.mode = mode;
     }
 
-    /// Decides whether a client may perform an operation, whatever the mode. Does not allocate.
+    /// Decides whether a client may perform an operation. Ignores the setting `security.access`, which says whether the
+    /// decision is enforced. Does not allocate.
     ///
     /// `principals` are the client's user and its groups; their roles are added here. Without a `host`, only ACLs for
     /// all hosts apply. The first of these rules that applies decides:
@@ -95,7 +97,8 @@ impl AccessRules {
         Decision::NoAcl
     }
 
-    /// Returns an ACL that denies the operation. If there is none, returns one that allows it.
+    /// Returns the ACL that decides whether `principals` may perform `operation` on `resource`. A matching ACL that
+    /// denies takes precedence over one that allows. Returns `None` if no ACL matches.
     fn deciding_acl<'a>(
         &'a self,
         principals: &[String],
@@ -123,7 +126,7 @@ impl AccessRules {
         stored.flat_map(|principal| principal.roles.iter().map(String::as_str))
     }
 
-    /// Returns whether one of the principals has the role, or is the role.
+    /// Returns whether `role` was granted to one of `principals`, or is itself listed in `principals` as `Role:NAME`.
     fn has_role(&self, principals: &[String], role: &str) -> bool {
         let named = principals.iter().filter_map(|principal| principal.strip_prefix(ROLE));
         named.chain(self.roles(principals)).any(|held| held == role)
@@ -138,7 +141,8 @@ impl AccessRules {
         !self.is_disabled(principals) && self.has_role(principals, ADMIN)
     }
 
-    /// Returns the groups and roles of a user as principals, sorted. `principals` are the user and its groups.
+    /// Returns the sorted principal names of a user's groups and roles, such as `Role:admin`. In `principals`, the
+    /// first item is the user, and the others are the user's groups.
     pub fn memberships(&self, principals: &[String]) -> Vec<String> {
         let roles = self.roles(principals).map(|role| format!("{ROLE}{role}"));
         let mut memberships: Vec<String> = principals.iter().skip(1).cloned().chain(roles).collect();
@@ -167,7 +171,7 @@ impl AccessRules {
         self.acls.iter()
     }
 
-    /// Returns all limits: first those of users, then those of addresses.
+    /// Returns all quotas: first those set for users, then those set for IP addresses.
     pub fn quotas(&self) -> Vec<pb::Quota> {
         let quotas = self.quotas.iter().flat_map(|(entity, limits)| {
             limits.entries().map(move |(key, value)| pb::Quota {
@@ -183,17 +187,20 @@ impl AccessRules {
         self.quotas.count() > 0
     }
 
-    /// Returns the limit of a user such as `User:billing`: its own, or else that of `User:*`.
+    /// Returns the value of the quota `key` for a user such as `User:billing`. Falls back to the default for all users
+    /// (`User:*`) if this user has no such quota.
     pub fn user_limit(&self, user: &str, key: QuotaKey) -> Option<u64> {
         self.quotas.of_user(user, key)
     }
 
-    /// Returns the limit of an address: its own, or else that of `Ip:*`.
+    /// Returns the value of the quota `key` for a client IP address. Falls back to the default for all addresses
+    /// (`Ip:*`) if this address has no such quota.
     pub fn address_limit(&self, address: IpAddr, key: QuotaKey) -> Option<u64> {
         self.quotas.of_address(address, key)
     }
 
-    /// Returns the key from which brokers derive false salts for unknown users; `None` until the first user is created.
+    /// Returns the secret from which brokers derive fake SCRAM salts for unknown user names, so that a login attempt
+    /// does not reveal whether a user exists. Returns `None` until the first user is created.
     pub fn decoy_key(&self) -> Option<&[u8]> {
         self.decoy_key.as_deref()
     }

@@ -1,4 +1,5 @@
-//! Tests of the transaction table: every state with every command, and sequences of commands.
+//! Tests of the transaction coordinator's state machine (`TransactionTable`). They try every command in every
+//! transaction state, and sequences of commands.
 
 use std::collections::BTreeSet;
 

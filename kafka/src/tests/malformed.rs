@@ -1,4 +1,4 @@
-//! Tests of malformed frames: each must lead to an error, and must not take more memory than its size allows.
+//! Tests of malformed Kafka messages. Decoding one must fail, and may allocate memory only in proportion to its size.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use rand::rngs::StdRng;
@@ -77,7 +77,7 @@ fn cut_and_damaged_frames_of_every_message_are_errors() {
     }
 }
 
-/// Returns a Metadata request without a client id, which contains `message` after its header.
+/// Builds a Kafka `Metadata` request: a header without a client id, followed by `message` as the body.
 fn metadata(version: i16, message: &[u8]) -> Bytes {
     let mut frame = BytesMut::new();
     frame.put_i16(ApiKey::Metadata.key());

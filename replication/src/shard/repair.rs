@@ -39,7 +39,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(5);
 /// Delay before a repair is retried if it needs a new checkpoint first.
 const CHECKPOINT_PAUSE: Duration = Duration::from_secs(1);
 /// Number of consecutive failed attempts to repair a log after which the shard gives up and marks the replica as lost.
-/// Applies to a replica that the damage has stopped. The attempts take about three minutes.
+/// The limit applies to a replica that cannot run because its log is damaged. The attempts take about three minutes.
 const MENDING_FAILURES_MAX: u32 = 38;
 /// Retry delay of a repair after another replica did not have the requested data.
 const REFUSED_PAUSE: Duration = Duration::from_secs(1);
@@ -210,7 +210,8 @@ impl<M: Machine> Shard<M> {
         self.close_if_idle(index);
     }
 
-    /// Handles the answer of another broker to a request for repair data.
+    /// Handles another broker's response to a request for intact data with which to repair a damaged local log. `index`
+    /// is the position of the damaged replica in the shard's list of replicas.
     fn on_repair_answer(&mut self, index: u32, answer: Result<PullAnswer, Error>) {
         let Some(repairing) = &mut self.slots[index as usize].repair else { return };
         let pulled = answer.as_ref().map_or(0, |answer| answer.bytes().len());
@@ -324,8 +325,8 @@ impl<M: Machine> Shard<M> {
         }
     }
 
-    /// Widens a repair to the whole log up to the end of the damaged segment. Used when no other replica can supply
-    /// just the damaged range.
+    /// Switches the repair of a damaged log to copying everything up to the end of the damaged segment from another
+    /// replica. Used when no other replica can supply just the damaged range.
     fn replace_all(&mut self, index: u32) {
         let slot = &mut self.slots[index as usize];
         let Some(repairing) = &mut slot.repair else { return };

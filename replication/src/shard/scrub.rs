@@ -20,7 +20,8 @@ use crate::workers::JobKind;
 /// Pause in the background scan for damaged data, after the scan has visited [`REPLICAS_AT_ONCE`] replicas without
 /// finding a segment to check.
 const NEXT_REPLICAS_AFTER: Duration = Duration::from_millis(10);
-/// Number of replicas that are checked for segments to scrub before the scan pauses.
+/// Number of replicas that the background scan for damaged data visits, looking for a segment to check, before it
+/// pauses.
 const REPLICAS_AT_ONCE: usize = 1_024;
 
 impl<M: Machine> Shard<M> {

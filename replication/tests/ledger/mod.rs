@@ -42,8 +42,8 @@ pub struct Ledger {
     pub leads: Vec<Term>,
     /// Whether the batches of a producer must arrive in the order of their sequence numbers.
     pub demands_order: bool,
-    /// Payload of the last applied entry that advanced the log start, provided that the payload includes the offset
-    /// after the last deleted record.
+    /// The last applied change of the log start. Only changes that also state the offset after the last deleted record
+    /// are stored here.
     pub let_go: Option<LogStart>,
 }
 
@@ -174,8 +174,8 @@ impl Machine for Ledger {
 pub struct Counter {
     total: i64,
     applied: RaftIndex,
-    /// Sum of the increments in log entries that are appended but not committed yet. The field `appended` has the Raft
-    /// index of the last of these entries.
+    /// Amount by which the counter will grow once all appended log entries are committed. The field `appended` has the
+    /// Raft index of the last of these entries.
     in_flight: i64,
     appended: RaftIndex,
 }

@@ -10,7 +10,8 @@ use serde_json::Value;
 /// that one token can cause.
 const MAX_KEYS: usize = 100;
 
-/// The keys that can verify RS256, ES256 or EdDSA signatures. The default has none.
+/// Public keys of an identity provider that can verify RS256, ES256 or EdDSA signatures of JWTs. `KeySet::default()` is
+/// empty.
 #[derive(Debug, Default)]
 pub struct KeySet {
     keys: Vec<PublicKey>,

@@ -8,11 +8,12 @@ use serde_json::Value;
 use super::keys::{KeySet, accepted_algorithm};
 
 const MAX_TOKEN_BYTES: usize = 64 * 1024;
-/// A new token is accepted this long before its `nbf`, because the provider's clock may be ahead. An expired token gets
-/// no such allowance: its session would end at once (KAFKA-13848).
+/// Number of milliseconds by which a token may be used before its `nbf` (not before) time, because the identity
+/// provider's clock may be ahead. There is no such tolerance after a token expires: a session that began with an
+/// expired token would end at once (KAFKA-13848).
 const CLOCK_SKEW_MS: i64 = 60_000;
 
-/// What a token must contain.
+/// Claims that a JWT must have to be accepted: its issuer, its audience, and a claim with the user name.
 #[derive(Debug, Clone)]
 pub struct Expected {
     /// The exact value of `iss`.
@@ -23,25 +24,25 @@ pub struct Expected {
     pub principal_claim: String,
 }
 
-/// The owner of a verified token.
+/// The user that a verified JWT identifies, with the user's groups and the token's expiry time.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Identity {
     /// The user name, without `User:`.
     pub user: String,
-    /// The names in the claim `groups`, without `Group:`.
+    /// Group names from the token's `groups` claim. They lack the prefix `Group:` that principal names have.
     pub groups: Vec<String>,
     /// The first time at which the token is invalid, in milliseconds since 1970.
     pub expires_ms: i64,
 }
 
-/// Why a token was refused. No message repeats a part of the token.
+/// Reason why a JWT was refused. The error messages never quote any part of the token.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum JwtError {
     /// The key that signed the token is not among the identity provider's known keys. Everything else is in order, so
     /// reloading the keys may help.
     #[error("the token is signed with a key that is not in `oidc.jwks`")]
     UnknownKey,
-    /// The token is invalid with any keys.
+    /// The token is invalid for a reason other than an unknown signing key, so reloading the keys would not help.
     #[error("{0}")]
     Invalid(String),
 }
@@ -50,7 +51,7 @@ fn invalid(cause: impl Into<String>) -> JwtError {
     JwtError::Invalid(cause.into())
 }
 
-/// Verifies a token, and returns its owner.
+/// Verifies the header, claims and signature of a JWT. Returns the user that the token identifies.
 pub fn verify(token: &str, keys: &KeySet, expected: &Expected, now_ms: i64) -> Result<Identity, JwtError> {
     if token.len() > MAX_TOKEN_BYTES {
         return Err(invalid("the token is larger than 64 KiB"));

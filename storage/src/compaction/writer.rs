@@ -37,7 +37,7 @@ pub(crate) struct Writer {
     /// kept. `None` if the most recent batch was kept.
     gap: Option<(Offset, LeaderEpoch)>,
     epoch_before: Option<LeaderEpoch>,
-    /// Leader epoch of the last batch, if known.
+    /// Leader epoch of the last batch in the compacted segment that is being written, if known.
     epoch: Option<LeaderEpoch>,
     format: ControlFormat,
 }
@@ -71,7 +71,7 @@ impl Writer {
         })
     }
 
-    /// Returns whether the segment covers no offset yet, so that it has no batch.
+    /// Returns whether the compacted segment is still empty: no batch has been added, and no offset has been skipped.
     pub(crate) fn is_empty(&self) -> bool {
         self.next == self.name.base_offset
     }

@@ -6,11 +6,12 @@ use crate::history::ValueId;
 
 /// Number of offsets in one page of an [`OffsetMap`].
 const PAGE: usize = 512;
-/// Sentinel for an offset that holds no value. Real value ids count up from 0 and never reach it.
+/// Marks an offset at which no record value is known. The checker numbers record values from 0 upwards, so no value
+/// ever gets this number.
 const NONE: u64 = u64::MAX;
 
-/// Maps offsets to value ids. Memory is allocated in pages of consecutive offsets, at 8 bytes per offset, so sparse
-/// offsets waste memory.
+/// Maps each offset to the id of the record value at that offset. Memory is allocated in pages of consecutive offsets,
+/// at 8 bytes per offset, so sparse offsets waste memory.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct OffsetMap {
     pages: BTreeMap<i64, Box<[u64; PAGE]>>,

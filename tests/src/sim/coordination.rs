@@ -215,7 +215,7 @@ pub(crate) struct LocalReplica {
     pub peers: Arc<[(ReplicaId, BrokerId)]>,
     /// How the replica begins: with an empty log, or as a copy of another replica.
     pub start: Start,
-    /// Whether control batches in the replica's log take offsets.
+    /// Log format of the replica: whether its internal control batches, such as Raft no-ops, occupy offsets.
     pub control_format: ControlFormat,
 }
 
@@ -304,7 +304,8 @@ impl Command {
         Self(PartitionCommand::Metadata(command))
     }
 
-    /// Returns the command that writes the bootstrap record, with `voters` as the initial voters of the metadata.
+    /// Returns the command that bootstraps a cluster by writing the first record of its metadata log. `voters` are the
+    /// initial Raft voters of that log.
     pub(crate) fn found(cluster: ClusterId, voters: &[ReplicaPlace], feature_level: u32) -> Self {
         Self::metadata(MetadataCommand::Found {
             cluster,

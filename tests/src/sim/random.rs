@@ -14,8 +14,9 @@ pub(crate) fn mix(mut x: u64) -> u64 {
 }
 
 impl Random {
-    /// Creates a generator for one purpose. The generators of a run are independent: drawing more numbers from one does
-    /// not change the numbers of the others.
+    /// Creates a random generator from the simulation's `seed`. Each use of randomness passes its own number as
+    /// `purpose` and gets an independent generator: drawing more numbers from one does not change the numbers of the
+    /// others.
     pub(crate) fn new(seed: u64, purpose: u64) -> Self {
         Self(mix(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ mix(purpose.wrapping_add(0x5eed))))
     }

@@ -1,6 +1,6 @@
-//! Lets scenario tests run transactions and offset commits step by step. A simulated cluster has one compacted test
-//! topic, and these transactions write to it, because the check for client-visible anomalies at the end of a run
-//! ignores that topic.
+//! Lets scenario tests run transactions and offset commits step by step. These transactions write to the simulated
+//! cluster's only compacted test topic. That topic is used because it is exempt from the check at the end of a run that
+//! looks for anomalies in what clients have seen.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -51,7 +51,8 @@ fn passes(answer: &Answer) -> bool {
 }
 
 impl World {
-    /// Returns the index of the first partition whose topic has this kind.
+    /// Finds the simulated topic of the given kind, such as the topic of group coordinators. Returns the position of
+    /// that topic's first partition in the simulation's list of all partitions.
     fn partition_of(&self, kind: Kind) -> usize {
         self.group_with(kind).expect("the plan has such a topic")
     }
@@ -214,8 +215,8 @@ impl World {
         self.start_broker(leader);
     }
 
-    /// Commits an offset for a consumer group that has no members. To commit within a transaction, pass the
-    /// transactional id and its producer in `of`.
+    /// Commits an offset for a consumer group that has no members. To commit within a transaction, set the argument
+    /// `of` to the transactional id and its producer id and epoch.
     ///
     /// # Errors
     /// The coordinator's error code.

@@ -1,4 +1,5 @@
-//! Remembers the most recent different denials, for `ListDenials` and `flowstone acl suggest`.
+//! Remembers the operations that were most recently denied for lack of a permission, without duplicates. The call
+//! `ListDenials` and the command `flowstone acl suggest` report them.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -12,10 +13,11 @@ pub(super) const DENIALS_MAX: usize = 10_000;
 
 type Key = Arc<(Client, Action)>;
 
-/// The last [`DENIALS_MAX`] different denials. A repeated denial becomes the newest one again.
+/// The last [`DENIALS_MAX`] distinct operations that were denied for lack of a permission. If the same client is denied
+/// the same operation again, the existing entry becomes the newest one.
 #[derive(Debug, Default)]
 pub(super) struct RecentDenials {
-    /// Position of each denial in `by_age`.
+    /// For each denied combination of client and operation: the key of its entry in the map `by_age`.
     positions: HashMap<Key, u64>,
     by_age: BTreeMap<u64, Denial>,
     next_position: u64,
@@ -43,7 +45,7 @@ impl RecentDenials {
         }
     }
 
-    /// Returns the denials, oldest first.
+    /// Returns the remembered permission denials as protobuf messages, oldest first.
     pub(super) fn to_pb(&self) -> Vec<pb::Denial> {
         let denials = self.by_age.values().map(|Denial { key, count, last }| {
             let (client, action) = &**key;

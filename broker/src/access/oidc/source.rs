@@ -21,20 +21,22 @@ use crate::config::OidcConfig;
 const MAX_BYTES: usize = 1024 * 1024;
 const TOO_LARGE: &str = "the document is larger than 1 MiB";
 
-/// Location of the provider's keys.
+/// File or HTTPS URL from which the broker gets the public keys of the OIDC identity provider.
 #[derive(Debug)]
 pub(super) enum Source {
     File(PathBuf),
     Https {
         url: Uri,
-        /// File with the CAs of the server. Empty for the system's CAs.
+        /// File with the CA certificates that are trusted when downloading from `url`. If the path is empty, the
+        /// operating system's CAs are trusted.
         ca: PathBuf,
     },
 }
 
 impl Source {
-    /// Checks the configuration, and returns the source with its first keys. A URL has no keys yet, because a broker
-    /// must be able to start while the provider is down.
+    /// Validates the setting `oidc.jwks`, which says where the identity provider's public keys are. Returns that
+    /// location and the initial keys. Keys in a file are read now. For a URL the returned key set is empty, because a
+    /// broker must be able to start while the provider is down.
     pub(super) fn open(config: &OidcConfig) -> Result<(Self, KeySet), String> {
         let jwks = &config.jwks;
         if !jwks.contains("://") {

@@ -35,7 +35,7 @@ use crate::metrics::Api;
 use crate::net::receiving::CallReservations;
 use crate::node::{Node, shutting_down};
 
-/// Maximum number of answers that wait to be sent on one session.
+/// Maximum number of responses queued for sending on the gRPC stream of one consumer group member.
 const ANSWERS_MAX: usize = 4;
 /// Maximum number of commits of one session that are in progress at the same time.
 const COMMITS_MAX: usize = 64;
@@ -44,7 +44,8 @@ const JOIN_MAX: Duration = Duration::from_secs(30);
 
 type Answers = mpsc::Sender<Result<pb::SessionResponse, Status>>;
 
-/// Starts the task of a member's session. Returns the stream of answers to the member.
+/// Spawns the task that handles the request stream of one consumer group member. Returns the stream of responses to
+/// that member.
 pub(super) fn begin(
     node: Arc<Node>,
     caller: Caller,

@@ -46,7 +46,8 @@ pub(super) async fn learn_topics(node: &Node, topics: &[TopicName]) -> bool {
         || matches!(tokio::time::timeout(CATCH_UP_MAX, node.control.caught_up()).await, Ok(Ok(())))
 }
 
-/// Returns the id of each topic, or the code for a topic that is unknown or on which `operation` is denied.
+/// Returns the id of each topic, or a Kafka error code if the topic is unknown or the client may not perform
+/// `operation` on it.
 pub(super) fn topic_ids(call: &Call, operation: Operation, topics: &[TopicName]) -> Vec<Result<TopicId, Code>> {
     let id = |topic: &TopicName| {
         call.permitted_topic(operation, topic).map_err(|error| match call.topic_code(&error) {

@@ -1,4 +1,5 @@
-//! Random sequences of events against one group, with clients that follow the protocol, leave, die and come back.
+//! Randomized tests of one consumer group under Kafka's classic protocol (`JoinGroup`, `SyncGroup`). Simulated clients
+//! join, leave, crash and return.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -24,7 +25,7 @@ enum Doing {
     Working,
 }
 
-/// A client that follows the protocol.
+/// A simulated consumer that follows Kafka's classic group protocol (`JoinGroup`, `SyncGroup`).
 #[derive(Clone, Debug)]
 struct Client {
     id: Arc<str>,

@@ -1,4 +1,4 @@
-//! Tests of single rules of classic groups.
+//! Tests of consumer groups that use Kafka's classic protocol (`JoinGroup`, `SyncGroup`). Each test covers one rule.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,7 +26,8 @@ struct World {
     next: u32,
     joins: BTreeMap<u32, Result<Joined, Refusal>>,
     syncs: BTreeMap<u32, Result<Synced, Refusal>>,
-    /// Generation that waits to be stored. `settle` stores it.
+    /// Generation of the consumer group that is complete but not stored in the coordinator's state yet. The method
+    /// `settle` stores it.
     unstored: Option<FinishedGeneration>,
     table: GroupTable,
     log_end: i64,
@@ -66,7 +67,8 @@ impl World {
         reply.map(|_| ())
     }
 
-    /// Stores the pending generation, if any, and reports the result to the group.
+    /// Stores the consumer group's newly completed generation, if any, in the coordinator's state. Then tells the group
+    /// whether storing succeeded.
     fn settle(&mut self) {
         while let Some(finished) = self.unstored.take() {
             let generation = finished.generation.id;
@@ -154,7 +156,7 @@ fn protocol(name: &str, metadata: &str) -> Protocol {
     Protocol { name: name.to_owned(), metadata: metadata.to_owned().into() }
 }
 
-/// Returns the request of a new member that gets this id.
+/// Returns a `JoinGroup` request of a new member, to which the group will give the member id `id`.
 fn joining(id: &str) -> JoinRequest {
     JoinRequest {
         member: "".into(),

@@ -117,7 +117,7 @@ pub(super) fn ensure_audit(table: &MetadataTable, topic_id: TopicId, seed: u64) 
     ensure_internal(table, shape, topic_id, seed)
 }
 
-/// The properties in which internal topics differ from each other.
+/// Name, partition count and settings of an internal topic that is to be created.
 struct InternalShape {
     name: &'static str,
     partitions: u32,
@@ -226,7 +226,7 @@ pub(super) fn add_partitions(table: &MetadataTable, add: &AddPartitions) -> Resu
     Ok((records, MetadataReply::Topic(Arc::new(altered))))
 }
 
-/// Chooses the brokers of `count` more partitions of a topic.
+/// Chooses the brokers that will hold the replicas of `count` new partitions of `topic`.
 fn place_more(
     table: &MetadataTable,
     topic: &Topic,

@@ -28,8 +28,8 @@ pub(crate) struct LogFlushes {
     /// Total size in bytes of the batches written since the last flush began. Control batches that this replica wrote
     /// while it was the leader are not counted.
     bytes_waiting: u64,
-    /// Whether the log must be flushed even if no response waits for the flush. Only replicas with
-    /// [`FlushMode::Relaxed`] need this flag.
+    /// Whether a log flush was requested although no acknowledgement is waiting for one. Only a replica that
+    /// acknowledges entries before flushing them ([`FlushMode::Relaxed`]) needs this flag.
     is_requested: bool,
     answers: AnswerRule,
 }
@@ -47,8 +47,9 @@ struct FlushInFlight {
 /// When a written entry may be acknowledged.
 #[derive(Debug)]
 enum AnswerRule {
-    /// Acknowledge entries after they are flushed ([`FlushMode::Quorum`]). After a switch from [`FlushMode::Relaxed`],
-    /// `owed` identifies the last write that was made in relaxed mode. `owed` is cleared once that write is flushed.
+    /// Entries are acknowledged after they are flushed ([`FlushMode::Quorum`]). `owed` is set after a switch from
+    /// [`FlushMode::Relaxed`], which acknowledges unflushed entries. It identifies the last write before the switch,
+    /// and is cleared once that write is flushed.
     AfterFlush { owed: Option<WriteNumber> },
     /// Acknowledge entries as soon as they are written ([`FlushMode::Relaxed`]).
     ///
@@ -164,7 +165,8 @@ impl LogFlushes {
         bytes
     }
 
-    /// Ends the flush in progress. After a failure its writes do not count as flushed.
+    /// Records that the log flush in progress has ended. The writes that it covers count as flushed only if it
+    /// succeeded.
     pub(crate) fn end(&mut self, has_succeeded: bool) {
         let FlushInFlight { covers, .. } = self.in_flight.take().expect("a flush completes once");
         if !has_succeeded {

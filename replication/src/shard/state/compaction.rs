@@ -23,12 +23,14 @@ pub(crate) struct Compacting {
     pub(crate) at: Option<Instant>,
     pub(crate) round_began: Instant,
     pub(crate) slot: u32,
-    /// Whether the current scan found a log whose compaction is blocked only by a missing checkpoint.
+    /// Whether the shard's current search for logs to compact found a log that can be compacted as soon as its replica
+    /// has written a checkpoint.
     pub(crate) awaits_checkpoint: bool,
     /// Compaction pass in progress, and the replica whose log the pass compacts. The field `at` has the time at which
     /// the pass resumes.
     pub(crate) pass: Option<(SlotKey, Box<Compaction>)>,
-    /// Uncompacted bytes and total bytes in sealed segments, summed over the logs visited in the current scan.
+    /// Size in bytes of sealed segments: first the part that is not compacted yet, then the total. Both are summed over
+    /// the logs that the shard's current search for logs to compact has visited.
     pub(crate) dirty: (u64, u64),
 }
 

@@ -9,7 +9,7 @@ use crate::shard::config::ShardsConfig;
 
 /// Delay between a shard's startup and its first scan for damaged data. Keeps the scan from slowing down startup.
 const FIRST_ROUND_AFTER: Duration = Duration::from_secs(60);
-/// Minimum number of bytes that are read at once to find damage.
+/// Minimum number of bytes that the background scan for damaged data reads from a segment in one step.
 const PIECE_BYTES_MIN: u64 = 64 << 10;
 const PIECE_BYTES_MAX: u64 = 1 << 20;
 
@@ -24,7 +24,8 @@ pub(crate) struct Scrubbing {
     pub(crate) round_began: Instant,
     pub(crate) slot: u32,
     pub(crate) position: ScrubPosition,
-    /// Indexes in the shard of the replicas whose logs are being checked because a read found damage.
+    /// Replicas whose logs are being checked because a read found corrupt data. Each is identified by its position in
+    /// the shard's list of replicas.
     pub(crate) looking: BTreeSet<u32>,
 }
 

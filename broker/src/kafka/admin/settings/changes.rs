@@ -1,4 +1,5 @@
-//! Translates Kafka's operations on settings to the values that the controller sets and unsets.
+//! Translates Kafka's config operations (set, delete, append, subtract) into the settings that the controller must set
+//! or unset.
 
 use std::collections::HashSet;
 
@@ -19,7 +20,8 @@ const DELETE: i8 = 1;
 const APPEND: i8 = 2;
 const SUBTRACT: i8 = 3;
 
-/// Maximum number of operations on one resource. Kafka's brokers have fewer settings than this.
+/// Maximum number of config operations that a request may contain for one resource, such as a topic. The limit exceeds
+/// the number of settings that a Kafka broker has.
 const EDITS_MAX: usize = 1_000;
 
 /// One operation of `IncrementalAlterConfigs` on one setting: set, delete, append or subtract.
