@@ -25,8 +25,8 @@ impl Readiness {
         Self { reasons: Arc::default(), replicas }
     }
 
-    /// Marks the broker as not ready. `reason` is stored under the key `concern`, such as `shutdown`, and replaces any
-    /// earlier reason under that key.
+    /// Marks the broker as not ready, with the explanation `reason`. `concern` is a key for the cause, such as
+    /// `shutdown`. A later call with the same key replaces the explanation.
     pub(crate) fn hold(&self, concern: &'static str, reason: impl Into<String>) {
         let mut reasons = self.reasons.write();
         reasons.retain(|(held, _)| *held != concern);

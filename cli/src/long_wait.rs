@@ -18,7 +18,7 @@ pub(crate) struct LongWait {
 }
 
 impl LongWait {
-    /// Creates the "waiting for" display and starts its clock.
+    /// Creates the display that shows what a command is waiting for. The waiting time is measured from now.
     pub(crate) fn new() -> Self {
         Self { progress: Progress::new(), said: PrintedNote { began: Instant::now(), last: None } }
     }

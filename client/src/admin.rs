@@ -341,9 +341,9 @@ impl Admin {
         }
     }
 
-    /// Detects whether an earlier attempt of `request` created the topic although its response was lost, and returns
-    /// the topic if so. This is assumed if the existing topic matches `request` and is new: its id differs from
-    /// `before`, the id that the name had before the first attempt.
+    /// Returns the topic if an earlier attempt of the create-topic `request` succeeded but its response was lost. This
+    /// is assumed if an existing topic matches `request` and its id differs from `before`. `before` is the id of the
+    /// topic that had this name before the first attempt, if any.
     async fn created_before(
         &self,
         request: &pb::CreateTopicRequest,

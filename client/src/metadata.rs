@@ -26,7 +26,7 @@ pub(crate) struct TopicInfo {
     pub(crate) leaders: Vec<Option<i32>>,
     /// Leader epoch of each partition, by partition number.
     epochs: Vec<i32>,
-    /// Ids of the live brokers that hold a replica, indexed by partition number.
+    /// For each partition, by partition number: the ids of the live brokers that hold one of its replicas.
     alive: Vec<Box<[i32]>>,
     pub(crate) internal: bool,
 }
@@ -183,8 +183,8 @@ impl Snapshot {
         }
     }
 
-    /// Merges a metadata response for specific topics into the snapshot. Returns whether a leader changed or a topic
-    /// was created or deleted.
+    /// Merges a metadata response for specific topics into the client's cached metadata. Returns whether a leader
+    /// changed or a topic was created or deleted.
     pub(crate) fn learn(&mut self, answer: &pb::MetadataResponse) -> bool {
         if self.cluster_id != answer.cluster_id {
             return false;
@@ -267,8 +267,8 @@ impl Snapshot {
         heeded
     }
 
-    /// Returns the new leader that `error` names for a partition. Returns `None` if the snapshot already has that
-    /// broker as the leader, or if the broker's address is not known.
+    /// Returns the broker that `error` names as a partition's new leader. Returns `None` if the client's cached
+    /// metadata already has that leader, or if the broker's address is not known.
     pub(crate) fn usable_hint(&self, topic: &str, partition: i32, error: &Error) -> Option<Hint> {
         let (broker, address) = error.leader_hint().filter(|(broker, _)| *broker >= 0)?;
         let leaders = &self.topics.get(topic)?.leaders;
@@ -297,8 +297,8 @@ impl Snapshot {
     }
 }
 
-/// Returns a key that sorts metadata responses from oldest to newest: by the last forced recovery of the metadata log,
-/// and then by the offset in that log.
+/// Returns a key that sorts metadata responses from oldest to newest. It consists of the number of the metadata log's
+/// last forced recovery (which may discard records), and then the offset in that log.
 fn reach(told: &pb::MetadataResponse) -> (i64, i64) {
     (told.metadata_recovery, told.metadata_offset)
 }
@@ -321,7 +321,7 @@ mod tests {
         led_since(name, id, &leaders.iter().map(|leader| (*leader, 1)).collect::<Vec<_>>())
     }
 
-    /// Returns a topic whose partitions have these leaders and epochs.
+    /// Builds the metadata of a test topic. `leaders` has one (leader's broker id, leader epoch) pair per partition.
     fn led_since(name: &str, id: u8, leaders: &[(i32, i32)]) -> pb::TopicMetadata {
         let partitions = leaders.iter().zip(0..).map(|((leader, epoch), partition)| pb::PartitionMetadata {
             partition,

@@ -73,7 +73,8 @@ pub trait StateMachine: Clone + Debug + Send + Sync + 'static {
     type Record: LoggedRecord;
 
     /// Turns a command into records to append (none if nothing changes) and a reply. The reply is sent once the records
-    /// are committed. Time must come from `now`, and random values from the command.
+    /// are committed. Implementations must be deterministic: they take the time from `now`, and any random values from
+    /// the command.
     fn decide(&self, command: Self::Command, now: Timestamp) -> (Vec<Self::Record>, Result<Self::Reply, Error>);
 
     /// Applies the record at offset `at` to the state.
@@ -104,8 +105,8 @@ pub trait StateMachine: Clone + Debug + Send + Sync + 'static {
 /// View of a coordinator's committed state, for readers on any thread.
 #[derive(Debug)]
 pub struct Published<S> {
-    /// The committed state. Only the thread of the replica's shard writes it, one record at a time. Readers copy what
-    /// they need, and do not `await` while they hold the lock.
+    /// The coordinator's committed state. Only the thread that runs the replica writes it, one record at a time.
+    /// Readers copy what they need, and do not `await` while they hold the lock.
     state: Arc<RwLock<S>>,
     /// Offset after the last applied committed record.
     version: Arc<watch::Sender<Offset>>,
@@ -153,7 +154,8 @@ impl<S> Published<S> {
     }
 }
 
-/// Runs one state machine behind a replica's log.
+/// Runs a coordinator's state machine on one replica of an internal topic's partition. Commands become records in the
+/// partition's log, and the records are applied to the state.
 #[derive(Debug)]
 pub struct Coordinator<S: StateMachine> {
     committed: Published<S>,
@@ -175,9 +177,9 @@ impl<S: StateMachine> Coordinator<S> {
         (Self { committed: committed.clone(), live: None, replayed: None, broken: None }, committed)
     }
 
-    /// Returns a coordinator that publishes its committed state to an existing `view`. Readers of `view` do not fall
-    /// back to an older state while the log is replayed. Used when a replica is replaced while the process keeps
-    /// running.
+    /// Creates a coordinator that publishes its committed state through the existing handle `view`. Readers of `view`
+    /// keep seeing the previous state, not an older one, while the new coordinator replays the log. Used when a replica
+    /// is replaced without a restart of the process.
     pub fn behind(view: &Published<S>) -> Self {
         Self { committed: view.clone(), live: None, replayed: None, broken: None }
     }
@@ -220,7 +222,8 @@ impl<S: StateMachine> Coordinator<S> {
         }
     }
 
-    /// Replaces the state that readers see by the state that was rebuilt from the log after the replica was reopened.
+    /// Makes the state that was rebuilt by replaying the log visible to readers, in place of the previous state. Such a
+    /// replay follows the reopening of a replica.
     fn publish(&mut self) {
         let Some(replayed) = self.replayed.take() else { return };
         let (recovery, end) = (replayed.recovery(), replayed.applied().next());

@@ -59,7 +59,7 @@ impl ControlFormat {
         self as i16
     }
 
-    /// Returns the number of offsets that a control batch takes.
+    /// Returns how many log offsets one control batch occupies in this format: 1 or 0.
     pub const fn offsets(self) -> i64 {
         match self {
             Self::WithOffset => 1,
@@ -247,7 +247,8 @@ pub fn decode_control(batch: &[u8]) -> Result<ControlRecord, BatchError> {
 pub struct Marker {
     /// Producer of the transaction.
     pub producer_id: ProducerId,
-    /// Epoch of the producer's next transaction. Later writes with a lower epoch are refused.
+    /// Producer epoch that the producer will use for its next transaction. Once this marker is written, the partition
+    /// refuses the producer's writes with a lower epoch.
     pub producer_epoch: ProducerEpoch,
     /// Number that distinguishes this transaction from other transactions with the same producer epoch. `None` if the
     /// end of the transaction bumps the epoch, which makes a number unnecessary.

@@ -345,7 +345,7 @@ struct Span {
 trait Source {
     /// Returns the next byte.
     fn byte(&mut self) -> Result<u8, SourceError>;
-    /// Skips `bytes`.
+    /// Advances the reader by `bytes` bytes without returning them.
     fn skip(&mut self, bytes: usize) -> Result<(), SourceError>;
     /// Returns the number of bytes read so far.
     fn position(&self) -> usize;
@@ -371,7 +371,7 @@ impl SourceError {
     }
 }
 
-/// A reader of records in memory.
+/// Reader of a batch's record bytes that are completely in memory.
 struct Slice<'a> {
     bytes: &'a [u8],
     at: usize,

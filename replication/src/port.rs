@@ -84,12 +84,13 @@ pub(crate) enum Message<M: Machine> {
         slot: SlotKey,
     },
     HardStatesFlushed {
-        /// Number that identifies the flushed file among the shard's files of Raft hard states (terms and votes).
+        /// Number of the flushed file. A shard stores the Raft hard states (terms and votes) of its replicas in
+        /// numbered files.
         file: u32,
         done: HardStateFlushDone,
     },
-    /// A replica's log has been closed. `says` holds the replica's final hard state, if any. `is_clean` is false if
-    /// closing failed or acknowledged data may not have reached the disk.
+    /// A replica's log has been closed. The field `says` is the replica's final Raft hard state, if any. `is_clean` is
+    /// false if closing failed, or if acknowledged data may not have reached the disk.
     LogClosed {
         slot: SlotKey,
         says: Option<HardState>,
@@ -132,8 +133,8 @@ pub(crate) enum Message<M: Machine> {
     },
     Repaired {
         slot: SlotKey,
-        /// Sequence number of the log repair's request or job that produced this result. Used to ignore outdated
-        /// results.
+        /// Sequence number of the step of a log repair (a request or a background job) whose result this message
+        /// carries. Used to ignore the results of outdated steps.
         number: u64,
         outcome: Repaired,
     },
@@ -252,9 +253,8 @@ pub(crate) struct Copied {
     /// instead of fetching them. `None` once this log has no more usable entries.
     pub(crate) kept: Option<Box<KeptLog>>,
     pub(crate) bytes: u64,
-    /// Raft index of the last entry that the replica's existing log cannot supply. A snapshot transfer reuses entries
-    /// of that log where it can. It must fetch the entries up to this index from other replicas, and may reuse local
-    /// entries again after it.
+    /// Raft index up to which a snapshot transfer must fetch entries from other replicas, because the replica's
+    /// existing log lacks them. After this index, the transfer may again copy entries from the existing log.
     pub(crate) missing: Option<RaftIndex>,
     /// Disk-full error that stopped a snapshot transfer from copying entries out of the replica's existing log. `None`
     /// if the disk is not full.
@@ -264,7 +264,7 @@ pub(crate) struct Copied {
 /// Result of one job that repairs damaged log data.
 #[derive(Debug)]
 pub(crate) enum Repaired {
-    /// Another broker has responded to a request for an intact copy of the damaged data.
+    /// Another broker's response to a request for intact data, with which to replace a damaged part of the local log.
     Answered(Result<PullAnswer, Error>),
     /// A job tried to write a chunk fetched from another replica into the file that will replace the damaged file.
     /// Carries an error if the write failed.

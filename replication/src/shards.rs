@@ -43,10 +43,10 @@ pub struct Shards<M: Machine> {
 }
 
 impl<M: Machine> Shards<M> {
-    /// Starts the shards' threads. No replica is open yet.
+    /// Starts the shards, which are the threads that run this broker's replicas. No replica is open yet.
     ///
     /// # Errors
-    /// The hard states cannot be read, or threads cannot be started.
+    /// The files with the Raft hard states (terms and votes) cannot be read, or threads cannot be started.
     pub fn start(
         config: ShardsConfig,
         data_dir: Arc<DataDir>,
@@ -66,7 +66,8 @@ impl<M: Machine> Shards<M> {
         Ok(all)
     }
 
-    /// Creates the shards without running them. The caller runs them on threads or steps them manually.
+    /// Creates the shards (event loops that run replicas) without starting them. The caller either gives each one a
+    /// thread or runs its iterations manually.
     fn assemble(
         config: &ShardsConfig,
         data_dir: Arc<DataDir>,
@@ -265,10 +266,10 @@ pub struct ManualShards<M: Machine> {
 }
 
 impl<M: Machine> ManualShards<M> {
-    /// Starts the shards like [`Shards::start`], but without threads.
+    /// Creates the shards like [`Shards::start`], but without threads: the caller runs their event loops.
     ///
     /// # Errors
-    /// The hard states cannot be read.
+    /// The files with the Raft hard states (terms and votes) cannot be read.
     pub fn start(
         config: &ShardsConfig,
         data_dir: Arc<DataDir>,
@@ -280,7 +281,8 @@ impl<M: Machine> ManualShards<M> {
         Ok(Self { shards, cores, finished: None, clean: true })
     }
 
-    /// Returns the wrapped `Shards`, for opening replicas and delivering messages.
+    /// Returns the ordinary `Shards` interface of these manually driven shards, for opening replicas and delivering
+    /// messages.
     pub fn shards(&self) -> &Shards<M> {
         &self.shards
     }

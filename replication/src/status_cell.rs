@@ -101,8 +101,9 @@ impl StatusCell {
         Some(self.quiesced_since.load(Ordering::Acquire)).filter(|&since| since != 0)
     }
 
-    /// Marks the idle Raft group as quiesced at tick `since`, or as active if `since` is `None`. A group that is
-    /// already quiesced keeps its earlier tick. Only the shard thread calls this.
+    /// Records that the Raft group has been quiesced (idle, without heartbeats of its own) since the clock tick
+    /// `since`. `None` marks the group as active. A group that is already quiesced keeps its earlier tick. Only the
+    /// thread that runs the replica calls this.
     pub(crate) fn rests(&self, since: Option<u64>) {
         match since {
             None => self.quiesced_since.store(0, Ordering::Release),

@@ -20,7 +20,7 @@ const VOTERS: [u64; 3] = [11, 22, 33];
 /// Three replicas of one Raft group. Their flushes run only when the test calls for them.
 struct Group {
     nodes: Vec<Shell<Ledger>>,
-    /// Index of a replica that receives no messages.
+    /// Index of the replica, if any, for which the test drops all incoming messages.
     away: Option<usize>,
     written: i32,
 }
@@ -44,7 +44,7 @@ impl Group {
         group
     }
 
-    /// Delivers all messages, including those that result from them.
+    /// Delivers the Raft messages between the test's replicas, and the responses to them, until none are left.
     fn deliver(&mut self) {
         loop {
             let sent: Vec<PeerMessage> =

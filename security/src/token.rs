@@ -104,7 +104,7 @@ impl Unverified {
         self.claims.issuer
     }
 
-    /// Returns the id of the key.
+    /// Returns the id of the key that the token claims to be signed with.
     pub fn key_id(&self) -> u64 {
         self.claims.key_id
     }

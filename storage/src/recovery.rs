@@ -26,7 +26,8 @@ pub struct Answered {
 }
 
 impl From<RaftIndex> for Answered {
-    /// Creates the value for a replica that has acknowledged only flushed entries, up to the Raft index `flushed`.
+    /// Describes the acknowledged entries of a replica that has acknowledged only flushed entries, up to the Raft index
+    /// `flushed`.
     fn from(flushed: RaftIndex) -> Self {
         Self { flushed, written: false }
     }
@@ -83,12 +84,13 @@ pub fn keeps_spare(older: CheckpointFact, same_members: bool, log_first: Option<
     older.valid && same_members && log_first.is_some_and(|first| first <= older.applied.next())
 }
 
-/// Facts about a segment's index file, from which recovery decides how much of it to trust.
+/// Counts that log recovery uses to decide how many entries of a segment's index file it can trust.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct IndexFacts {
     /// Number of index entries in the valid blocks at the beginning of the file.
     pub valid: usize,
-    /// Number of the segment's log entries that are covered by the checkpoint from which the log is opened.
+    /// Number of log entries, counted from the start of this segment, that the checkpoint used for recovery already
+    /// includes.
     pub applied: usize,
     /// Number of valid index entries whose batches are within the length of the log file.
     pub within_file: usize,

@@ -63,7 +63,8 @@ impl Walker {
         self
     }
 
-    /// Returns the bytes of the batch that was read last, which begins at `position`.
+    /// Returns the bytes of the batch that the reader has just read. `position` is the batch's position in the segment
+    /// file, and `bytes` is its length.
     pub(crate) fn batch_at(&mut self, position: u64, bytes: usize) -> io::Result<&[u8]> {
         self.bytes(position, bytes as u64)
     }
@@ -173,9 +174,9 @@ pub(crate) fn check(
     check_placed(batch, header, offset, Some(index), epoch)
 }
 
-/// Validates a batch like [`check`], but does not check the Raft index if the expected index is unknown, as in a
-/// compacted segment. The leader epoch is still checked, because a compacted segment keeps the Raft no-op that begins
-/// each epoch.
+/// Validates a batch like [`check`], but the expected Raft index is optional. Pass `None` for a compacted segment,
+/// where it is unknown. The leader epoch is checked even then, because compaction keeps the Raft no-op that begins each
+/// epoch.
 pub(crate) fn check_placed(
     batch: &[u8],
     header: &BatchHeader,

@@ -28,7 +28,7 @@ pub(crate) struct Caller(Sender);
 
 #[derive(Clone)]
 enum Sender {
-    /// A broker that calls for itself. It may do everything.
+    /// Another broker that sends a request on its own behalf, not for a client. It has all permissions.
     Broker(BrokerId),
     Client(Arc<Client>),
 }
@@ -52,7 +52,8 @@ impl Client {
         self.is_local() || rules.is_admin(&self.identity.principals)
     }
 
-    /// Returns the decision of the ACLs if they deny the operation. Returns `None` if they allow it or do not apply.
+    /// Checks this client's `operation` on `resource` against the ACLs, and returns the decision if it is a denial.
+    /// Returns `None` if the ACLs allow the operation or do not apply to this client.
     fn denial<'a>(&self, rules: &'a AccessRules, operation: Operation, resource: Resource<'_>) -> Option<Decision<'a>> {
         if self.mode(rules) == Mode::Open || self.is_local() {
             return None;
@@ -61,7 +62,8 @@ impl Client {
         (!decision.is_allowed()).then_some(decision)
     }
 
-    /// Checks the rules for internal topics, which hold in every mode.
+    /// Refuses client operations that change an internal topic, and reads of the metadata log by non-administrators.
+    /// This check applies even if ACLs are not enforced.
     fn check_internal(&self, rules: &AccessRules, operation: Operation, resource: Resource<'_>) -> Result<(), Error> {
         use Operation::{Alter, AlterConfigs, Create, Delete, Read, Write};
 
@@ -112,7 +114,8 @@ impl Caller {
         self.as_client().is_none_or(|client| !client.identity.is_anonymous())
     }
 
-    /// Returns the user's `credential_version` if the caller has logged in with a password.
+    /// Returns the version that the user's credentials had when the caller logged in. `None` unless the caller has
+    /// logged in with a password.
     pub(super) fn credential_version(&self) -> Option<u64> {
         match self.as_client()?.identity.proof {
             Proof::Password { credential_version } => Some(credential_version),
@@ -142,8 +145,8 @@ impl Caller {
         if is_enforced { Err(denied(&client.identity, operation, resource, denial.acl())) } else { Ok(()) }
     }
 
-    /// Like [`Self::check`], for a request that changes something. Unless the mode is `open`, also writes the allowed
-    /// `request` to the audit log.
+    /// Checks the caller's permission like [`Self::check`], for a request that changes something. Also writes an
+    /// allowed `request` to the audit log, unless permission checks are off (access mode `open`).
     pub(crate) fn check_change(
         &self,
         operation: Operation,
@@ -157,7 +160,8 @@ impl Caller {
         Ok(())
     }
 
-    /// Writes a change to the audit log, in every mode. `detail` must not contain a secret.
+    /// Writes a change that this caller requested to the audit log, even if permission checks are off. `detail`
+    /// describes the change and must not contain a secret.
     pub(crate) fn record_change(&self, operation: Operation, resource: Resource<'_>, mut detail: String) {
         let Some(client) = self.as_client() else { return };
         detail.truncate(detail.floor_char_boundary(DETAIL_BYTES_MAX));
@@ -172,8 +176,8 @@ impl Caller {
             && (client.mode(&rules) != Mode::Enforce || client.denial(&rules, operation, resource).is_none())
     }
 
-    /// Returns the caller's level of trust. It decides whether the caller may change administrators and the setting
-    /// `security.access`.
+    /// Returns the caller's privilege level: operator, administrator, or user of the broker's Unix socket. The level
+    /// decides whether the caller may change administrators and the setting `security.access`.
     pub(crate) fn authority(&self) -> Authority {
         let Some(client) = self.as_client() else { return Authority::Admin };
         let rules = client.policy.rules();
@@ -200,7 +204,8 @@ impl Caller {
     /// Checks that the caller may continue to use its stream or connection.
     ///
     /// # Errors
-    /// `UNAUTHENTICATED` if its login has ended; the error of [`Self::must_log_in`].
+    /// `UNAUTHENTICATED` if the caller's login is no longer valid. Also fails if [`Self::must_log_in`] refuses the
+    /// caller for being anonymous.
     pub(crate) fn still_valid(&self) -> Result<(), Error> {
         let Some(client) = self.as_client() else { return Ok(()) };
         client.identity.check_valid(&client.policy.rules())?;
@@ -237,7 +242,7 @@ impl Caller {
         policy.quotas.throttle(&policy.rules(), user, client.origin.ip(), usage, amount, Instant::now())
     }
 
-    /// Counts a connection against the quotas of the caller's user, until the result is dropped.
+    /// Counts a connection against the quotas of the caller's user, until the returned guard is dropped.
     ///
     /// # Errors
     /// The user has too many connections, or opens them too quickly.
@@ -249,7 +254,8 @@ impl Caller {
         policy.quotas.admit_user(&policy.rules(), client.identity.principal(), Instant::now())
     }
 
-    /// Returns the client's identity for a call that is forwarded to another broker. `None` for a broker.
+    /// Returns the client's identity, to be attached to a request that is forwarded to another broker. `None` if the
+    /// caller is itself a broker.
     pub(crate) fn to_forwarded(&self) -> Option<ForwardedClient> {
         let client = self.as_client()?;
         Some(ForwardedClient {
@@ -260,7 +266,7 @@ impl Caller {
         })
     }
 
-    /// Describes the client to itself, for `WhoAmI`.
+    /// Builds the response to `WhoAmI`, which tells a client its principal, its memberships and how it logged in.
     pub(crate) fn describe(&self) -> pb::WhoAmIResponse {
         let Some(client) = self.as_client() else { return pb::WhoAmIResponse::default() };
         let rules = client.policy.rules();
@@ -282,7 +288,8 @@ impl Caller {
 #[derive(Debug)]
 pub(crate) struct CallerWatch {
     caller: Caller,
-    /// `None` if the caller is a broker, whose permissions never change.
+    /// Receiver that is notified when the access rules change. `None` if the caller is a broker, whose permissions
+    /// never change.
     changes: Option<watch::Receiver<()>>,
 }
 

@@ -13,7 +13,8 @@ pub(super) fn login_needed() -> Error {
     Error::new(ErrorCode::PermissionDenied, format!("this cluster serves only clients that have logged in; {LOG_IN}"))
 }
 
-/// Returns the error for a denied operation. `denying` is the ACL that denies it; `None` if no ACL allows it.
+/// Builds the error for a denied operation. `denying` is the ACL that explicitly denies the operation, or `None` if the
+/// operation is denied only because no ACL allows it.
 pub(super) fn denied(
     identity: &Identity,
     operation: Operation,
@@ -53,7 +54,8 @@ pub(super) fn denied(
     }
 }
 
-/// Formats a resource in two ways: for an error message, and as a flag of `flowstone acl`.
+/// Formats the name of a resource, such as a topic, in two ways: as text for an error message, and as a flag for a
+/// `flowstone acl` command.
 fn named(kind: &str, flag: &str, name: &str) -> (String, String) {
     let name = repeated(name).to_string();
     let separator = if name.starts_with('-') { '=' } else { ' ' };
@@ -74,7 +76,8 @@ fn words(operation: Operation) -> (&'static str, &'static str) {
     }
 }
 
-/// Returns whether `flowstone acl` would take `name` for exactly this name. A final `*` would allow many names instead.
+/// Returns whether a resource name can be put unchanged into a suggested `flowstone acl` command. For example, a name
+/// that ends in `*` cannot, because the command would treat it as a wildcard.
 fn is_literal(name: &str) -> bool {
     !name.ends_with('*') && !name.contains(char::is_control) && repeated(name) == name
 }
@@ -84,7 +87,8 @@ fn is_shell_word(text: &str) -> bool {
     !text.is_empty() && !text.starts_with('-') && text.chars().all(is_plain)
 }
 
-/// Quotes a name for a shell. Clients choose the names, and administrators paste the command.
+/// Quotes a name for use in a shell command that an error message suggests. This is needed because clients choose the
+/// names, and administrators paste such commands into a shell.
 fn quoted(text: &str) -> String {
     if is_shell_word(text) { text.to_owned() } else { format!("'{}'", text.replace('\'', r"'\''")) }
 }

@@ -1,4 +1,5 @@
-//! The access rules that this broker applies at the moment, with the audit log and the quotas that all callers share.
+//! Holds this broker's current access rules, such as ACLs, together with the audit log and the quota usage. All
+//! requests share them.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,10 +14,11 @@ use super::audit::Audit;
 use super::origin::Origin;
 use super::quotas::Quotas;
 
-/// Everything that a permission check needs besides the caller's identity.
+/// State that all permission checks on this broker share: the access rules, the audit log and the quota usage.
 #[derive(Debug)]
 pub(super) struct Policy {
-    /// The rules from the metadata. Checks read them here without a lock, also while they hold the metadata's lock.
+    /// Copy of the access rules in the cluster metadata. Permission checks read it without a lock, so they can run
+    /// while the metadata is locked.
     rules: ArcSwap<AccessRules>,
     /// Notified after `rules` was replaced.
     changes: watch::Sender<()>,
@@ -27,7 +29,8 @@ pub(super) struct Policy {
 }
 
 impl Policy {
-    /// Creates a policy without rules. With `is_cautious`, it enforces permissions until [`Self::trust_rules`].
+    /// Creates a policy with no access rules yet. If `is_cautious` is set, permissions are enforced on all connections
+    /// until [`Self::trust_rules`] is called.
     pub(super) fn new(audit: Arc<Audit>, is_cautious: bool) -> Self {
         Self {
             rules: ArcSwap::default(),
@@ -47,12 +50,13 @@ impl Policy {
         self.changes.subscribe()
     }
 
-    /// Returns whether permissions are ignored, observed or enforced on the connection `origin`.
+    /// Returns the access mode for the connection `origin`: permissions are not checked, violations are only recorded,
+    /// or permissions are enforced.
     pub(super) fn mode(&self, rules: &AccessRules, origin: &Origin) -> Mode {
         if origin.is_exposed || self.is_cautious.load(Ordering::Acquire) { Mode::Enforce } else { rules.mode() }
     }
 
-    /// Copies the rules from the metadata, and wakes all open streams if the rules have changed.
+    /// Copies the access rules from the cluster metadata. If they have changed, notifies all open client streams.
     pub(super) fn refresh(&self, table: &Published<MetadataTable>) {
         // Storing under the metadata's lock keeps a slow caller from replacing newer rules by older ones.
         let has_changed = table.with(|table| {
@@ -67,7 +71,8 @@ impl Policy {
         }
     }
 
-    /// Lets `security.access` decide from now on. Call this once the metadata is up to date.
+    /// Stops enforcing permissions unconditionally: from now on, the setting `security.access` decides whether they are
+    /// enforced. Call this once the broker's cluster metadata is up to date.
     pub(super) fn trust_rules(&self) {
         self.is_cautious.store(false, Ordering::Release);
     }

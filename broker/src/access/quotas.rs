@@ -24,7 +24,7 @@ const ACCOUNTS_MAX: usize = 100_000;
 /// Minimum interval between two searches for idle users and addresses, whose quota usage can be forgotten.
 const SWEEP_EVERY: Duration = Duration::from_secs(10);
 
-/// What a client is charged for.
+/// Kind of usage that counts against a client's quota: bytes in, bytes out, or requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Usage {
     BytesIn,
@@ -42,7 +42,7 @@ impl Usage {
     }
 }
 
-/// What users and addresses have used on this broker.
+/// Quota usage of each user and each IP address on this broker.
 #[derive(Debug, Default)]
 pub(crate) struct Quotas {
     users: Mutex<Accounts<String>>,
@@ -72,7 +72,7 @@ impl Quotas {
         of_user.max(of_address).unwrap_or_default()
     }
 
-    /// Counts a connection of a user until the result is dropped.
+    /// Counts a connection against the user's quotas, until the returned guard is dropped.
     ///
     /// # Errors
     /// `OVERLOADED` if the user has too many connections, or opens them too quickly.
@@ -87,7 +87,7 @@ impl Quotas {
         Ok(ConnectionQuota { quotas: Arc::clone(self), owner: Owner::User(user.to_owned()) })
     }
 
-    /// Counts a connection from an address until the result is dropped.
+    /// Counts a connection against the quotas of its IP address, until the returned guard is dropped.
     ///
     /// # Errors
     /// `OVERLOADED` if the address has too many connections, or opens them too quickly.
@@ -163,7 +163,8 @@ struct Bucket {
 }
 
 impl Bucket {
-    /// Returns the bucket after `amount` tokens were taken from `before`. `None` stands for a full bucket.
+    /// Takes `amount` tokens from the token bucket `before`, and returns the resulting bucket. If `before` is `None`,
+    /// starts from a full bucket.
     fn charged(before: Option<Self>, rate: u64, amount: usize, now: Instant) -> Self {
         let from = before.filter(|bucket| bucket.rate == rate).map_or(now, |bucket| bucket.full_at.max(now));
         let nanos = amount as u128 * 1_000_000_000 / u128::from(rate.max(1));
@@ -186,7 +187,8 @@ struct Account {
 }
 
 impl Account {
-    /// Returns whether there is no open connection and all token buckets are full. The account can then be deleted.
+    /// Returns whether this user or IP address has no open connection and all its token buckets are full. Its quota
+    /// usage can then be forgotten.
     fn is_idle(&self, now: Instant) -> bool {
         self.connections == 0 && self.buckets.iter().flatten().all(|bucket| bucket.full_at <= now)
     }
@@ -206,8 +208,8 @@ impl<K> Default for Accounts<K> {
 }
 
 impl<K: Hash + Eq> Accounts<K> {
-    /// Takes `amount` tokens from a token bucket of `owner`, a user or an IP address. Returns how long `owner` has to
-    /// wait.
+    /// Charges `amount` to the quota `key` of `owner`, which is a user or an IP address. Returns how long `owner` must
+    /// be throttled.
     fn charge<Q>(&mut self, owner: &Q, key: QuotaKey, rate: u64, amount: usize, now: Instant) -> Duration
     where
         K: Borrow<Q>,
@@ -260,7 +262,7 @@ impl<K: Hash + Eq> Accounts<K> {
         }
     }
 
-    /// Deletes idle accounts, unless that was done recently.
+    /// Forgets the quota usage of idle users or IP addresses. Does nothing if the last such cleanup was recent.
     fn sweep(&mut self, now: Instant) {
         if self.swept_at.is_none_or(|at| now >= at + SWEEP_EVERY) {
             self.accounts.retain(|_, account| !account.is_idle(now));

@@ -27,7 +27,8 @@ use crate::partitions::open::LocalReplica;
 
 /// Timeout for asking another broker to transfer the leadership of a partition. A healthy Raft group needs less.
 const TRANSFER_MAX: Duration = Duration::from_secs(10);
-/// Maximum time that an admin response is delayed so that this broker can learn the outcome, such as the new leader.
+/// Maximum time that an admin request waits for this broker to learn of recent changes, such as the new leader after a
+/// leadership transfer.
 const FOLLOW_UP_MAX: Duration = Duration::from_secs(2);
 /// Maximum number of brokers that a leadership transfer tries while it follows redirects to the current leader.
 const HOPS_MAX: usize = 4;

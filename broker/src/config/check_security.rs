@@ -8,8 +8,8 @@ use super::settings::{Config, TlsMode};
 use super::tls_files::TlsFiles;
 
 impl Config {
-    /// Checks that the listener `listen.{name} = {address}` on `host` is on loopback or requires TLS, unless
-    /// `security.insecure` is set.
+    /// Checks that a listener either binds to a loopback address or requires TLS. Always passes if `security.insecure`
+    /// is set. `name` is the listener's key under `listen`, and `host` is the host part of its `address`.
     pub(super) fn check_protected(&self, name: &str, address: &str, host: &str) -> Result<(), ConfigError> {
         let (key, mode) =
             if name == "peer" { ("tls.peers", self.tls.peers) } else { ("tls.clients", self.tls.clients) };

@@ -54,17 +54,18 @@ pub(super) struct Received {
     pub(super) at: std::time::Instant,
 }
 
-/// Which frames a connection takes at the moment.
+/// Which request frames the broker currently reads from a Kafka client's connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Accept {
     All,
-    /// A frame that needs buffer space stays in the socket.
+    /// Only small request frames are read. A frame that is large enough to need reserved buffer space is left unread
+    /// for now.
     Small,
-    /// A frame above [`LOGIN_BYTES_MAX`] is an error.
+    /// The client has not logged in yet, so a request frame larger than [`LOGIN_BYTES_MAX`] is an error.
     Login,
 }
 
-/// Reads frames from a socket.
+/// Reads length-prefixed Kafka request frames from a client's socket.
 pub(super) struct Frames<S> {
     socket: S,
     space: BufferSpace,

@@ -31,7 +31,7 @@ pub(crate) struct MembershipExchange {
 pub(crate) struct Progress {
     pub(crate) may_remove: bool,
     pub(crate) removed: Vec<ReplicaId>,
-    /// Target replica set of the move that this progress belongs to.
+    /// Replicas that the partition should have once its reassignment is complete.
     pub(crate) wanted: Vec<ReplicaId>,
 }
 

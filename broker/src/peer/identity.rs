@@ -16,13 +16,13 @@ pub struct PeerIdentity {
     pub broker: BrokerId,
     /// Id of the broker's data directory.
     pub directory: DirectoryId,
-    /// Random number that identifies the broker's process. Each start draws a new one.
+    /// Random number that identifies one run of the broker's process. It changes with every restart.
     pub incarnation: u64,
     /// Cluster of the broker. `None` until the broker has joined one.
     pub cluster: Option<ClusterId>,
 }
 
-/// Condition that the caller must meet before a broker answers a call.
+/// Condition that a calling broker must meet before this broker answers its call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Trust {
     /// Any broker with the same protocol version may call. Used for `Hello`, which brokers send before they have joined
@@ -85,10 +85,11 @@ impl PeerIdentity {
     }
 }
 
-/// Checks whether this broker, whose identity is `own`, may answer the caller. Returns the caller's identity.
+/// Checks that the broker that sent a call meets the condition `trust`, and meant to reach this broker. `own` is this
+/// broker's identity. Returns the calling broker's identity.
 ///
 /// # Errors
-/// The caller does not meet a requirement. The error names it and says what to do.
+/// The calling broker does not meet a requirement. The error names the requirement and says what to do.
 pub(crate) fn check_caller(
     own: &PeerIdentity,
     book: &PeerBook,

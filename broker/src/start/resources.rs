@@ -22,8 +22,8 @@ const OTHER_REQUESTS_MAX: usize = 1 << 16;
 /// reached.
 const PARKED_READS_MAX: usize = 1 << 16;
 
-/// Opens or creates the data directory. `alone` means that this broker forms a cluster by itself. The cluster id is
-/// then saved right away, so that an interrupted start continues with the same id.
+/// Opens or creates the data directory. If this broker forms a cluster by itself (`alone`), also generates and saves a
+/// cluster id unless one exists. An interrupted start thus continues with the same id.
 pub(super) async fn open_data_dir(disk: Arc<dyn Disk>, path: PathBuf, alone: bool) -> Result<DataDir, StartError> {
     let opening = tokio::task::spawn_blocking(move || {
         let refused = |reason: String| StartError::DataDir { path: path.clone(), reason };

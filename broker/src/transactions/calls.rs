@@ -160,11 +160,11 @@ pub(crate) struct Filter {
     pub(crate) open_longer_than: Option<Duration>,
     /// Producer ids of the transactions to return; empty for all.
     pub(crate) producers: BTreeSet<ProducerId>,
-    /// Pattern that the transactional ids must match.
+    /// Regular expression that a transactional id must match for its transaction to be listed.
     pub(crate) pattern: Option<Regex>,
 }
 
-/// A transaction as shown to clients.
+/// Summary of one transaction, for the response to a request that lists transactions.
 #[derive(Clone, Debug)]
 pub(crate) struct Listed {
     pub(crate) id: Arc<str>,
@@ -245,7 +245,8 @@ pub(crate) async fn describe(node: &Node, caller: &Caller, id: &str) -> Result<D
     Ok(Described { listed, partitions: it.partitions.clone(), groups: it.groups.clone(), pending_markers })
 }
 
-/// Submits a command to the coordinator of the transactional id `id`, which must be on this broker.
+/// Submits a command to the transaction coordinator for the transactional id `id`, and waits for the reply. This broker
+/// must be that coordinator.
 async fn decided(node: &Node, id: &str, command: TransactionCommand) -> Result<TransactionReply, Error> {
     let partition = coordinator(node, InternalTopic::Transactions, id)?;
     let command = PartitionCommand::Transactions(command);
@@ -277,8 +278,8 @@ impl Clocks<'_> {
     }
 }
 
-/// Calls `read` with the transactions in a partition of `__transaction_state`, and with clocks that tell how long each
-/// has been open.
+/// Runs the closure `read` on the transactions of one `__transaction_state` partition. The closure also gets a `Clocks`
+/// value, from which it can compute how long each transaction has been open.
 fn measured<R>(
     node: &Node,
     partition: &OpenPartition,

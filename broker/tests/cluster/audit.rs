@@ -9,7 +9,8 @@ use serde_json::Value;
 use crate::secured::{change_of, local_channel};
 use crate::world::{Topic, World, until};
 
-/// Creates the user `{round}-{id}` through each running broker, and waits until `__audit` has all these events.
+/// Creates one user through each running broker, and waits until the topic `__audit` has an event for each creation.
+/// Each user's name consists of the prefix `round` and the broker's id.
 async fn create_users_everywhere(world: &World, round: &str) {
     for (id, broker) in &world.running {
         let mut security = SecurityClient::new(local_channel(broker.local_socket.clone().expect("a socket")).await);

@@ -33,7 +33,8 @@ fn write(world: &mut World, id: i32, key: &str, text: &str) {
     world.set(id, key, path.to_str().expect("UTF-8"));
 }
 
-/// Gives broker `id` a certificate of `signer`, and makes it trust `trusted`. A running broker reloads its files.
+/// Gives broker `id` a certificate signed by the CA `signer`, and makes the broker trust the CAs in `trusted`. If the
+/// broker is running, it reloads its certificates.
 async fn install(world: &mut World, id: i32, signer: &Authority, trusted: &[&Authority]) {
     let issued = certificate(world, id, signer);
     write(world, id, "tls.certificate", &issued.certificate);
@@ -50,7 +51,7 @@ async fn create(world: &World, replicas: i32) -> Topic {
     until("a topic", async || world.any().create("orders", 1, replicas).await.map_err(|error| error.to_string())).await
 }
 
-/// Restarts broker `id`, and waits until the cluster commits a record that is larger than all buffers of TLS.
+/// Restarts broker `id`, then produces a record that is larger than any TLS buffer and waits until it is committed.
 async fn restart(world: &mut World, id: i32, topic: &Topic) {
     world.stop(id).await;
     world.start(id).await;
@@ -100,7 +101,8 @@ async fn brokers_with_different_cas_stay_connected_while_tls_is_optional() {
     world.produce(&create(&world, 2).await, 0, "x").await;
 }
 
-/// Sends `message` as the call `method` of the service `Peer`, and returns the error with which the call ends.
+/// Calls `method` of the inter-broker gRPC service `Peer` with the encoded request `message`. Returns the call's error,
+/// if any.
 async fn call(
     socket: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     method: &str,

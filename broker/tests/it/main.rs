@@ -1,5 +1,5 @@
-//! Tests with one broker, which has free ports and its own data directory. The tests' clients use only the generated
-//! gRPC code.
+//! Tests against a single broker, which listens on unused ports and has its own data directory. The tests call it
+//! through the generated gRPC code only.
 
 mod admin_port;
 mod audit;

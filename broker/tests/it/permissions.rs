@@ -24,7 +24,7 @@ const OPERATIONS: [AclOperation; 8] = [Read, Write, Create, Delete, Alter, Descr
 /// The name of the test's topic, group and transactional id.
 const NAME: &str = "guarded";
 
-/// One call with a request, and the permissions that this request needs.
+/// A test case: one gRPC method, a request for it, and the permissions that this request needs.
 struct Case {
     path: &'static str,
     request: Bytes,
@@ -52,7 +52,7 @@ macro_rules! message {
     }};
 }
 
-/// Returns the calls that read and write records, offsets and transactions. `id` is the id of the test's topic.
+/// Returns the test cases for gRPC calls on records, offsets and transactions. `id` is the id of the test's topic.
 fn data_cases(id: &Bytes) -> Vec<Case> {
     let produce = message!(ProduceRequest, topic_id: id.clone(), batch: batch(&["x"]));
     let builder = RecordBatchBuilder::new(Compression::None).transactional();
@@ -202,7 +202,7 @@ fn admin_cases() -> Vec<Case> {
     cases
 }
 
-/// Returns every permission that neither is nor implies `missing`.
+/// Returns all permissions except `missing` and those that imply it (as `Read` implies `Describe`).
 fn all_but(missing: Permission) -> Vec<Permission> {
     let implies = |(operation, resource): Permission| match missing {
         (Describe, of) if of == resource => matches!(operation, Describe | Read | Write | Delete | Alter),
@@ -221,7 +221,7 @@ enum Outcome {
     Unauthenticated,
 }
 
-/// Sends the request of `case`, and tells by the first answer whether it was allowed.
+/// Sends the request of a test case. Returns whether the broker allowed it, judging by the first response.
 async fn call(channel: &Channel, token: Option<&str>, case: &Case) -> Outcome {
     let requests = stream::iter([case.request.clone()]);
     // A session would end before its first answer if the client closed its half of the stream.

@@ -41,7 +41,8 @@ async fn stalled_handshake(secured: &Secured) -> TcpStream {
     socket
 }
 
-/// Sends a GET request with the header lines `headers`. Returns the status and the whole response.
+/// Sends an HTTP GET request for `path`, with the header lines `headers`. Returns the status code and the whole
+/// response.
 async fn http(mut socket: impl AsyncRead + AsyncWrite + Unpin, path: &str, headers: &[&str]) -> (u16, String) {
     let host = headers.iter().all(|line| !line.starts_with("host:")).then_some("host: localhost:7072");
     let lines: String = headers.iter().copied().chain(host).map(|line| format!("{line}\r\n")).collect();

@@ -1,4 +1,4 @@
-//! Settings of topics and brokers.
+//! Tests Kafka's APIs for the settings of topics and brokers.
 
 use flowstone_kafka::ErrorCode as Code;
 use flowstone_kafka::messages::*;
@@ -7,7 +7,7 @@ use crate::client::{Client, start};
 use crate::topics::{configured, create};
 use crate::world::batch;
 
-/// Type and name of a resource.
+/// A resource that has settings, such as a topic or a broker: Kafka's number for its type, and its name.
 type Resource = (i8, &'static str);
 const ORDERS: Resource = (2, "orders");
 const BROKER: Resource = (4, "1");
@@ -30,7 +30,7 @@ async fn describe(client: &mut Client, (resource_type, name): Resource, keys: &[
     client.call(4, &request).await.results.remove(0)
 }
 
-/// Returns the settings that come from `source`, as `key=value`.
+/// Returns the settings of `resource` as `key=value`. Includes only those whose Kafka config source equals `source`.
 async fn settings(client: &mut Client, resource: Resource, source: i8) -> Vec<String> {
     let described = describe(client, resource, &[]).await;
     assert_eq!(described.error_code, Code::NONE);

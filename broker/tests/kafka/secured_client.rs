@@ -37,7 +37,7 @@ pub(crate) async fn create_topic(secured: &Secured, name: &str) -> Uuid {
     id
 }
 
-/// Returns a request for partition 0 from offset 0, which does not wait.
+/// Builds a `Fetch` request for partition 0 of a topic, from offset 0. The request does not wait for new records.
 pub(crate) fn fetch_request(topic: &str, topic_id: Uuid) -> FetchRequest {
     let partitions = vec![FetchPartition { partition_max_bytes: 16 << 20, ..Default::default() }];
     let topics = vec![FetchTopic { topic: topic.into(), topic_id, partitions }];
@@ -115,7 +115,7 @@ impl Client {
         response
     }
 
-    /// Returns the error code with which `Metadata` describes a topic.
+    /// Sends a `Metadata` request for a topic, and returns the topic's error code from the response.
     pub(crate) async fn sees(&mut self, topic: &str) -> Code {
         self.call(12, &metadata_request(topic)).await.topics[0].error_code
     }

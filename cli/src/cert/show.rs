@@ -23,7 +23,7 @@ struct Described {
     valid_now: bool,
     serial: String,
     sha256: String,
-    /// The time until the end of the validity, or why the certificate is not valid now.
+    /// Text that shows the time left until the certificate expires, or why it is not valid now.
     #[serde(skip)]
     state: String,
 }

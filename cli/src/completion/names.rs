@@ -37,7 +37,8 @@ fn is_plain(name: &str) -> bool {
     !name.starts_with('-') && name.chars().all(|letter| letter.is_ascii_alphanumeric() || "._-/".contains(letter))
 }
 
-/// Fetches the cluster's topics, groups, transactional ids or users. Returns `None` on an error or a timeout.
+/// Fetches names of one `kind` from the cluster for tab completion: topics, consumer groups, transactional ids or
+/// users. Returns `None` on an error or a timeout.
 fn asked(kind: Kind) -> Option<Vec<String>> {
     let common = profile::settle_quietly(common(std::env::args_os())?)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().ok()?;

@@ -73,7 +73,7 @@ impl Row for LeftOut {
     }
 }
 
-/// Output of the command: what it wrote to the archive.
+/// Output of `flowstone debug bundle`: the archive's file name and size, what it contains, and what is missing from it.
 #[derive(Debug, Serialize)]
 struct Written {
     file: String,
@@ -300,8 +300,8 @@ async fn of_cluster(contents: &mut Contents, admin: &Admin) {
     describe(contents, "groups.json", groups, group).await;
 }
 
-/// Calls `ask` to describe each topic or consumer group in `names`, and adds the descriptions to the archive as `file`.
-/// Failed requests are noted as left out.
+/// Describes each topic or consumer group in `names` by calling the closure `ask`. Adds the descriptions to the debug
+/// archive under the name `file`. Failed requests go on the archive's list of missing items.
 async fn describe<T: Serialize, F: Future<Output = (String, flowstone_client::Result<T>)>>(
     contents: &mut Contents,
     file: &str,

@@ -20,7 +20,8 @@ const PATIENCE: [Duration; 2] = [Duration::from_secs(30), Duration::from_secs(2)
 /// Time to wait before the next send after the client library's producer has refused to accept a record.
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// Starts the producers. After `stop` is signalled, each one waits for its in-flight records and then exits.
+/// Starts the producers of `flowstone verify`. After `stop` is signalled, each one waits for its in-flight records and
+/// then exits.
 pub(super) async fn start(bench: &Arc<Workbench>, args: &VerifyArgs, stop: &Stop) -> Outcome<JoinSet<Outcome>> {
     let mut tasks = JoinSet::new();
     let lines = u32::from(args.producers) * bench.logs.len() as u32;
@@ -50,7 +51,8 @@ pub(super) struct Line {
 }
 
 impl Line {
-    /// Creates a writer without a rate limit, used to check whether the partition `log` accepts records.
+    /// Creates a writer for one partition, given by `log`, without a rate limit. It is used to check whether that
+    /// partition accepts records.
     pub(super) fn new(bench: &Arc<Workbench>, producer: Producer, sender: SenderId, log: Log) -> Self {
         Line { bench: bench.clone(), producer, sender, log, interval: Duration::ZERO }
     }
@@ -81,10 +83,10 @@ impl Line {
         Ok(())
     }
 
-    /// Sends the next value and adds it to the history.
+    /// Produces the next test record, and notes the send in the event history that `flowstone verify` checks.
     ///
     /// # Errors
-    /// The producer's reason for refusing the record. Nothing was sent then.
+    /// The producer refused the record. Nothing was sent then.
     async fn send(&self) -> flowstone_client::Result<(ValueId, Ack)> {
         let bench = &self.bench;
         let value = bench.history().send(self.sender, self.log.id, bench.elapsed());

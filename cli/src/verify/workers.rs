@@ -32,7 +32,8 @@ const TRANSACTION_TIMEOUT: Duration = Duration::from_secs(10);
 /// Pause of a worker after an error.
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// The tasks that copy records to an output topic in transactions, and the tasks that read that topic.
+/// Tasks of `flowstone verify` that test transactions: workers that copy records to an output topic, and readers of
+/// that topic.
 pub(super) struct Workers {
     pipe: Arc<Pipe>,
     tasks: JoinSet<()>,
@@ -51,8 +52,8 @@ struct Pipe {
     made_of: Mutex<HashMap<ValueId, (i32, i64)>>,
 }
 
-/// Creates an output topic and starts the workers that copy records to it. They keep running after the producers stop,
-/// to copy the remaining records.
+/// Creates an output topic, and starts workers that copy the records of `topic` to it. The workers outlive the
+/// producers that write to `topic`, so that they can copy the remaining records.
 pub(super) async fn start(
     args: &VerifyArgs,
     bench: &Arc<Workbench>,
@@ -119,7 +120,8 @@ impl Pipe {
         self.made_of.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Reports an anomaly for each input record that the workers did not copy to the output topic exactly once.
+    /// Checks that the workers copied each record of the input topic to the output topic exactly once. Reports an
+    /// anomaly for each record that is missing or duplicated.
     fn judge(&self, ends: &[(Log, i64)]) {
         let made_of = self.made_of();
         let mut history = self.out.history();
@@ -204,7 +206,7 @@ struct Worker<'a> {
     reader: ReaderId,
 }
 
-/// Values that were sent in one transaction, with their acknowledgements.
+/// Records that were sent in one transaction: the id of each record's value, and a future for its acknowledgement.
 type Sent = Vec<(ValueId, Ack)>;
 
 impl Worker<'_> {
@@ -238,8 +240,8 @@ impl Worker<'_> {
         dice.below(2) == 0
     }
 
-    /// Copies a batch in one transaction, which is then committed or aborted. Returns whether the transaction ended as
-    /// planned.
+    /// Copies a batch to the output topic in one transaction. Tries to commit the transaction if `commit` is set, and
+    /// aborts it otherwise. Returns whether the transaction ended as planned.
     async fn write_on(&mut self, batch: &RecordBatch, commit: bool) -> bool {
         let Ok(transaction) = self.producer.begin().await else { return false };
         let id = self.pipe.out.history().transaction();
@@ -263,9 +265,9 @@ impl Worker<'_> {
         whole && end == if commit { TransactionEnd::Committed } else { TransactionEnd::Aborted }
     }
 
-    /// Tests fencing: starts a second producer with the same transactional id in the middle of a transaction, then
-    /// tries to continue and commit that transaction, which must fail. Returns the id under which the workload's
-    /// history knows the second producer.
+    /// Tests fencing: starts a second producer with the same transactional id in the middle of a transaction. The first
+    /// producer then tries to continue and commit, which must fail. Returns the second producer's id in the event
+    /// history that `flowstone verify` checks.
     async fn be_fenced(mut self) -> Option<SenderId> {
         let batch = tokio::time::timeout(PAUSE * 5, self.consumer.next_batch()).await.ok()??.ok()?;
         let transaction = self.producer.begin().await.ok()?;

@@ -1,4 +1,4 @@
-//! Tests a cluster as a user sees it: producing and consuming while brokers die, and the commands for operators.
+//! Tests a cluster through the `flowstone` command: producing and consuming while brokers die, and the admin commands.
 
 use crate::daemon::Daemon;
 use crate::dev_cluster::{DevCluster, runs, until, until_told};

@@ -31,9 +31,10 @@ pub(crate) struct BrokerChannel {
 pub(super) enum Admission {
     /// Calls are sent without preparation: the client is anonymous, or its certificate identifies it.
     Direct,
-    /// The call needs a token.
+    /// Each call must carry a login token, which is obtained from these credentials.
     Token(Arc<Credentials>),
-    /// The channel leads to a local socket, whose broker must be the one for which the call is meant.
+    /// The connection uses a local Unix socket. Before a call is sent, the client checks that the socket belongs to the
+    /// intended broker.
     Socket(Arc<LocalSocket>),
 }
 
@@ -118,7 +119,7 @@ impl BrokerChannel {
     }
 }
 
-/// Returns the broker's error if it has refused the call as `UNAUTHENTICATED`.
+/// Returns the error in a broker's response if its code is `UNAUTHENTICATED`; `None` for any other response.
 fn refusal(response: &Response<Body>) -> Option<Error> {
     let status = Status::from_header_map(response.headers())?;
     let error = Error::from(flowstone_protocol::Error::from_status(&status)?);

@@ -1,5 +1,5 @@
-//! State shared by a group consumer and its session task: the membership, how far each partition is processed and
-//! committed, and messages in both directions.
+//! State shared by a group consumer and the background task that talks to the group coordinator. It holds the
+//! membership, each partition's processed and committed offsets, and the messages between consumer and task.
 //!
 //! ```text
 //!   consumer: returns records,            --- MemberState (one short lock) ---   task: stream, heartbeats, commits
@@ -26,7 +26,7 @@ use crate::offsets::LogPosition;
 /// An assignment change that the consumer must apply before it returns more records.
 #[derive(Debug)]
 pub(crate) enum Change {
-    /// Start reading a partition of `topic`. The field `place` has the start offset and its leader epoch.
+    /// The consumer must start reading a partition of `topic`, at the offset and leader epoch given in `place`.
     Begin { topic: Arc<crate::metadata::TopicInfo>, place: LogPosition },
     /// Stop reading this partition.
     End,
@@ -47,8 +47,8 @@ pub(crate) enum StartOrigin {
 #[derive(Debug)]
 pub(crate) struct OwnedPartition {
     pub(crate) topic: Arc<str>,
-    /// Number that changes each time the partition is assigned to this member. Records returned under an earlier
-    /// assignment cannot be committed.
+    /// Number that identifies the current assignment of the partition to this member; each new assignment gets another
+    /// number. Offsets of records that the application received under an earlier assignment cannot be committed.
     pub(crate) serial: u64,
     /// Position up to which the program has processed all records.
     pub(crate) processed: LogPosition,
@@ -105,25 +105,29 @@ impl OwnedPartition {
 /// Maximum number of unread events. If the program reads events more slowly, the stream of events ends.
 const EVENTS_MAX: usize = 1024;
 
-/// A partition whose start position must be looked up, with its topic's name and a number that identifies this lookup.
+/// A request to look up the offset at which to start reading a newly assigned partition. Holds the partition, its
+/// topic's name, and a number that identifies the lookup.
 pub(crate) type StartLookup = (Part, String, u64);
 
-/// An event about the member's partitions, for the program. Partitions are given as topic and partition number.
+/// A rebalance event for the application: partitions were assigned, are being revoked, or were lost. Each partition is
+/// given as topic name and partition number.
 #[derive(Debug)]
 pub(crate) enum Notice {
     /// The member reads these partitions from now on.
     Assigned(Vec<(String, i32)>),
-    /// These partitions are being revoked from the member. They are released when the guard is dropped.
+    /// These partitions are being revoked from the member. The member hands them back to the group coordinator only
+    /// after the enclosed `Guard` is dropped.
     Revoking(Guard, Vec<(String, i32)>),
     /// The member has lost these partitions, which may already belong to another member.
     Lost(Vec<(String, i32)>),
 }
 
-/// Delays the release of revoked partitions until the guard is dropped.
+/// While this guard exists, the group member does not hand certain revoked partitions back to the coordinator.
 #[derive(Debug)]
 pub(crate) struct Guard {
     shared: Arc<SharedMember>,
-    /// Revoked partitions, each with a serial number that changes whenever the partition is assigned to this member.
+    /// Revoked partitions that this guard keeps the member from handing back. Each has the number of its assignment to
+    /// this member, to detect that the partition was lost and assigned again.
     parts: Vec<(Part, u64)>,
 }
 
@@ -180,7 +184,7 @@ pub(crate) struct MemberState {
 pub(crate) struct SharedMember {
     /// The group member's state. Locked only briefly, never across an await.
     state: Mutex<MemberState>,
-    /// Notifies the session task about new work.
+    /// Wakes the background task that talks to the group coordinator when there is new work for it.
     pub(crate) work: Notify,
     /// Notified after each change of the state, to wake tasks that wait for a commit to finish.
     answered: Notify,
@@ -283,13 +287,13 @@ impl SharedMember {
         drop(events);
     }
 
-    /// Carries out the actions of the membership state machine: sends requests, and starts, revokes or drops
-    /// partitions.
+    /// Carries out the `steps` that the state machine for group membership has returned: sends requests to the
+    /// coordinator, and starts reading, revokes or drops partitions.
     pub(crate) fn perform(self: &Arc<Self>, steps: Vec<Step>, now: Instant) {
         self.update(|state| state.perform(steps, now));
     }
 
-    /// Handles a message from the coordinator.
+    /// Handles a response from the group coordinator, such as a new assignment or the result of an offset commit.
     pub(crate) fn heard(self: &Arc<Self>, response: pb::SessionResponse, now: Instant) -> SessionStatus {
         use pb::session_response::Response;
         self.update(|state| {
@@ -320,7 +324,8 @@ impl SharedMember {
         })
     }
 
-    /// Continues the release of revoked partitions after the application has dropped their `Revocation`.
+    /// Called when the application drops a `Revocation`, the guard that delays handing revoked partitions back to the
+    /// coordinator. Continues handing back the partitions in `parts`.
     fn unguard(self: &Arc<Self>, parts: &[(Part, u64)], now: Instant) {
         self.update(|state| {
             let mut free = Vec::new();
@@ -335,8 +340,8 @@ impl SharedMember {
         });
     }
 
-    /// Waits until the member has no pending offset commit for this partition. No new commit can start meanwhile if
-    /// transactions have taken over committing the partition's offsets.
+    /// Waits until the member has no pending offset commit for this partition. If the partition's offsets are now
+    /// committed through transactions, the member starts no new commit during the wait.
     pub(crate) async fn commits_answered(&self, part: &Part) {
         loop {
             let answered = self.answered.notified();
@@ -453,13 +458,14 @@ impl MemberState {
         }
     }
 
-    /// Records the error of a lookup that did not find a start position.
+    /// Stores the error of a failed attempt to look up where to start reading a newly assigned partition.
     pub(crate) fn delayed(&mut self, by: &Error, now: Instant) {
         let since = self.delay.take().map_or(now, |(_, since)| since);
         self.delay = Some((by.clone(), since));
     }
 
-    /// Returns why owned partitions are not being read yet, and since when; `None` if nothing delays them.
+    /// Returns the error that keeps the member from finding the start offsets of newly assigned partitions, and the
+    /// time of the first failure. `None` if no such lookup is failing.
     pub(crate) fn delay(&self) -> Option<(Error, Instant)> {
         self.delay.clone().filter(|_| !self.beginning.is_empty())
     }
@@ -479,8 +485,8 @@ impl MemberState {
         self.membership.is_settled(self.held.len()) && self.changes.is_empty()
     }
 
-    /// Releases the revoked partitions among `parts` that the application has finished with. Commits their positions
-    /// first.
+    /// Starts handing revoked partitions back to the coordinator, committing their processed offsets first. Skips those
+    /// in `parts` that the application is still using.
     fn release(&mut self, parts: &[Part], now: Instant) {
         let mut done = Vec::new();
         for part in parts {
@@ -513,8 +519,8 @@ impl MemberState {
         self.forfeited.take()
     }
 
-    /// Hands revoked partitions back to the coordinator: those in `done`, and those whose final offset commits have
-    /// completed.
+    /// Tells the coordinator that this member has given up revoked partitions. These are the partitions in `done`, plus
+    /// all revoked partitions whose final offset commit has been answered.
     fn give_up(&mut self, mut done: Vec<Part>, now: Instant) {
         let answered: Vec<Part> = self.leaving.iter().filter(|part| !self.commits.has(part)).cloned().collect();
         for part in answered {
@@ -585,9 +591,9 @@ impl MemberState {
         self.commit(offsets, Some(reply));
     }
 
-    /// Returns the positions from seeks that may lie beyond the end of the log, and so must be validated before a
-    /// commit. Each value holds the topic name, the number that identifies the partition's assignment to this member,
-    /// and the position.
+    /// Returns the partitions in which the application has sought to an offset that may lie beyond the end of the log.
+    /// Such an offset must be validated before it is committed. Each map value holds the topic name, the number of the
+    /// partition's assignment to this member, and the seek position.
     pub(crate) fn unseen(&self) -> BTreeMap<Part, (String, u64, LogPosition)> {
         let unseen = self.held.iter().filter(|(_, held)| !held.in_transactions && held.is_unseen(held.returned));
         unseen.map(|(part, held)| (part.clone(), (held.topic.to_string(), held.serial, held.returned))).collect()
@@ -652,7 +658,7 @@ impl MemberState {
         }
     }
 
-    /// Records errors of commits for which no caller waits.
+    /// Logs and stores the errors of failed offset commits whose result no caller is waiting for.
     fn note_failed_commits(&mut self, unasked: impl IntoIterator<Item = Error>) {
         for error in unasked {
             tracing::warn!(group = self.membership.group(), %error, "a commit was refused");
@@ -670,7 +676,7 @@ impl MemberState {
         !self.commits.is_empty()
     }
 
-    /// Queues the last commits of a closing member. Does nothing when called again.
+    /// Queues the final offset commits of a group member that is closing. Does nothing when called again.
     pub(crate) fn begin_closing(&mut self) {
         if self.life.begins_last_commits() {
             self.commit_processed(None);
@@ -735,8 +741,8 @@ impl MemberState {
         }
     }
 
-    /// Moves the partition's position to `offset` after a seek. `is_seen` is false if the offset may lie beyond the end
-    /// of the log.
+    /// Sets the partition's position to `offset` after a seek. Pass `is_seen = true` only if `offset` is known not to
+    /// lie beyond the end of the log.
     pub(crate) fn moved_to(&mut self, part: &Part, offset: i64, is_seen: bool) {
         self.processing.take_if(|known| known == part);
         if let Some(held) = self.held.get_mut(part) {
@@ -814,7 +820,7 @@ mod tests {
         LogPosition { offset, epoch: 3 }
     }
 
-    /// A group member, and the requests that it sends.
+    /// Test fixture: the state of one group member, and the test's current time.
     struct Member {
         shared: Arc<SharedMember>,
         now: Instant,
@@ -871,7 +877,7 @@ mod tests {
             self.shared.state().finish_processing(self.now);
         }
 
-        /// Commits these (partition, offset) pairs, simulating an explicit commit by the application.
+        /// Simulates an explicit offset commit by the application. `offsets` holds (partition, offset) pairs.
         fn commit_at(&self, offsets: &[(i32, i64)]) -> oneshot::Receiver<Result<()>> {
             let (reply, answered) = oneshot::channel();
             let offsets = offsets.iter().map(|&(partition, offset)| (part(partition), place(offset))).collect();

@@ -89,7 +89,8 @@ pub(crate) struct ProducerCore {
     outstanding: AtomicUsize,
     /// First delivery error since the last flush. The next flush returns it.
     failure: Mutex<Option<Error>>,
-    /// Reports to the application why batches cannot be sent or are not answered. The lock is held only to access it.
+    /// Reporter that tells the application why batches are delayed, such as an unresponsive broker. Locked only
+    /// briefly.
     waiting: Mutex<Waiting>,
     pub(crate) counters: Counters,
     report_unanswered: ReportUnanswered,
@@ -246,8 +247,8 @@ impl ProducerCore {
         }
     }
 
-    /// Waits until this much buffer space is free, and reserves it. The caller returns unused space with
-    /// [`ProducerCore::release_space`].
+    /// Waits until `bytes` bytes of the producer's buffer are free, and reserves them. The caller must give back unused
+    /// space with [`ProducerCore::release_space`].
     pub(crate) async fn wait_for_space(&self, bytes: usize) -> Result<usize> {
         if bytes > self.settings.buffer_bytes {
             let most = self.settings.buffer_bytes;
@@ -285,8 +286,8 @@ impl ProducerCore {
         let _ = stop.wait_for(|stop| *stop).await;
     }
 
-    /// Waits until the produce streams to all brokers have closed. By then, every batch sent was either received or
-    /// lost.
+    /// Waits until the produce streams to all brokers have closed. After that, no batch is still on its way to a
+    /// broker.
     pub(crate) async fn left(&self) {
         let mut running = self.links_running.subscribe();
         // This producer holds the sender, so only a change of the value ends this wait.
@@ -407,7 +408,7 @@ impl ProducerCore {
         link.clone()
     }
 
-    /// Sends the batches of a partition that are due, on the calling thread.
+    /// Sends those batches in a partition's queue that are ready to be sent. Runs on the calling thread.
     pub(crate) fn dispatch(&self, queue: &Arc<PartitionQueue>) {
         loop {
             if self.stopped.load(Ordering::SeqCst) {
@@ -736,7 +737,8 @@ impl ProducerCore {
         }
     }
 
-    /// Builds the "waiting for broker" notice that the application receives while the broker of `link` is unresponsive.
+    /// Builds the notice that tells the application that the producer is waiting for a broker to respond. `link` is the
+    /// producer's connection to that broker.
     fn answer_of(&self, link: &Link) -> WaitFor {
         let address = self.cluster.snapshot().address(link.broker).map(ToString::to_string);
         WaitFor::Broker { address: address.unwrap_or_else(|| format!("an unknown address (broker {})", link.broker)) }
@@ -759,7 +761,7 @@ impl ProducerCore {
     }
 }
 
-/// Returns the abort reason for a transaction in which a record failed with this error.
+/// Converts the error of a failed record into the error that tells the application to abort the record's transaction.
 fn abort_reason_for(error: &Error) -> Error {
     let message = format!("a record of the transaction failed ({error}); abort it and begin again");
     let code = match error.code() {

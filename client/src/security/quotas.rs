@@ -26,7 +26,7 @@ pub enum QuotaKind {
 }
 
 impl QuotaKind {
-    /// Every value of this type.
+    /// All kinds of quota.
     pub const ALL: &'static [Self] =
         &[Self::BytesIn, Self::BytesOut, Self::Requests, Self::Connections, Self::ConnectionRate];
 

@@ -1,4 +1,4 @@
-//! Logins: their renewal, which the program does not notice, and their refusal, which it notices at once.
+//! Tests that the client renews logins without the application noticing, and reports a refused login at once.
 
 use flowstone_client::security::{Operation, Resource};
 use flowstone_client::{Acks, Client, ErrorCode, Login, NewTopic, Record, Secret};

@@ -93,7 +93,7 @@ impl Secured {
         self.anonymous().login(Login::password("billing", Secret::new(PASSWORD))).connect().await.unwrap()
     }
 
-    /// Allows `billing` these operations.
+    /// Adds ACLs that grant these permissions to the test user `billing`.
     pub(crate) async fn allow(&self, permissions: impl IntoIterator<Item = (Operation, Resource)>) {
         let acls = permissions.into_iter().map(|(operation, resource)| Acl::allow("billing", operation, resource));
         self.local.security().add_acls(acls).await.unwrap();
@@ -121,7 +121,7 @@ pub(crate) async fn next_value(consumer: &mut Consumer) -> Result<String> {
     Ok(within("a record", consumer.next_record()).await.unwrap()?.value_text().into_owned())
 }
 
-/// Waits for `call`, and checks that it fails fatally with this code and with `text` in its message.
+/// Awaits the future `call`, and asserts that it returns a fatal error with this `code` and with `text` in its message.
 pub(crate) async fn fails<T: Debug>(call: impl Future<Output = Result<T>>, code: ErrorCode, text: &str) -> Error {
     let error = within(text, call).await.expect_err(text);
     assert_eq!((error.code(), error.kind()), (code, ErrorKind::Fatal), "{error:?}");

@@ -132,9 +132,10 @@ pub enum AdminFault {
     None,
     /// The broker carries out the next request, but its answer is lost.
     LoseAnswer,
-    /// The next request is lost.
+    /// The next admin request is dropped: the broker does not carry it out.
     LoseRequest,
-    /// The next admin request is lost, and meanwhile each leaderless partition elects its first replica as leader.
+    /// The broker drops the next admin request. At the same time, each partition without a leader gets its first
+    /// replica as leader.
     LeadAgain,
 }
 
@@ -604,7 +605,8 @@ impl Service {
         if fault == AdminFault::LoseAnswer { Err(lost()) } else { done.map(Response::new) }
     }
 
-    /// Answers a read-only admin request with the result of `look`. Injected faults do not apply.
+    /// Answers a read-only admin request by running the closure `look` on the fake cluster's state. Faults that a test
+    /// has injected do not affect such requests.
     fn tell<T>(&self, look: impl FnOnce(&mut State) -> Result<T, Error>) -> Result<Response<T>, Status> {
         let mut state = self.shared.state.lock().unwrap();
         look(&mut state).map(Response::new).map_err(|error| error.to_status())

@@ -1,4 +1,4 @@
-//! Names of principals and roles, and the checks of all names that users choose.
+//! Defines the built-in principals and roles, and validates the names of users, user groups, roles and ACL resources.
 
 use flowstone_protocol::{Error, ErrorCode};
 

@@ -1,4 +1,4 @@
-//! What is stored about a user or a group, and how one requested change alters it.
+//! The stored data of a principal (a user or a group of users), and how a requested change is applied to it.
 
 use std::fmt;
 
@@ -15,12 +15,13 @@ const SALT_BYTES_MAX: usize = 128;
 /// Maximum number of roles of one principal.
 const ROLES_MAX: usize = 32;
 
-/// A user or a group. Its `Debug` output omits the keys.
+/// Stored data of a user or a group of users. Its `Debug` output omits the SCRAM keys.
 #[derive(Clone, Default, PartialEq)]
 pub struct Principal {
-    /// At most one key for each hash, sorted by hash. Empty if the principal has no password.
+    /// SCRAM keys derived from the password: at most one per hash function, sorted by hash function. Empty if the
+    /// principal has no password.
     pub keys: Vec<pb::ScramKey>,
-    /// Names of roles without `Role:`, sorted.
+    /// Sorted names of the roles granted to this principal, without the prefix `Role:`.
     pub roles: Vec<String>,
     pub disabled: bool,
     /// Version of the user's credentials: 0 at first, and a new number whenever `keys` or `disabled` change. The
@@ -43,7 +44,8 @@ impl Principal {
         self.roles.iter().any(|role| role == ADMIN)
     }
 
-    /// Returns a principal after one change. `None` stands for a principal that does not exist, before or after.
+    /// Applies `change` to the principal `before`, and returns the result. `before` is `None` if the principal does not
+    /// exist yet. The result is `None` if the change deletes the principal.
     pub(super) fn changed(before: Option<Self>, change: &pb::PrincipalChange) -> Result<Option<Self>, Error> {
         let name = &change.principal;
         check_storable(name)?;
@@ -107,7 +109,8 @@ impl Principal {
     }
 }
 
-/// Checks that `name` is one user or one group.
+/// Checks that the principal `name` denotes a single user or a group of users. Roles, `User:*` and the anonymous user
+/// are refused.
 fn check_storable(name: &str) -> Result<(), Error> {
     check_principal(name)?;
     if name == ANONYMOUS || name == EVERY_USER {

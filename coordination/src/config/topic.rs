@@ -89,7 +89,8 @@ pub struct TopicKey {
     pub default: &'static str,
     /// Description for the configuration reference.
     pub doc: &'static str,
-    /// Converts a value to its canonical form, or returns why the value is invalid.
+    /// Function that normalizes a value of this setting, such as `7d` to milliseconds, or returns why the value is
+    /// invalid.
     canonical: fn(&str) -> Result<String, String>,
 }
 
@@ -193,7 +194,8 @@ pub const TOPIC_KEYS: &[TopicKey] = &[
     },
 ];
 
-/// Settings of one topic, or the defaults for all topics: values in canonical form, by key.
+/// Explicitly configured settings of one topic, or the cluster's defaults for all topics. Maps each key to its
+/// normalized value, such as milliseconds instead of `7d`.
 pub type TopicOverrides = BTreeMap<String, String>;
 
 /// Returns the topic setting with this name; `None` if there is none.
@@ -307,7 +309,8 @@ impl TopicConfig {
         Ok(config)
     }
 
-    /// Checks that all brokers of a cluster at this feature level support the settings.
+    /// Checks that the cluster's feature level, which gates what older brokers do not support, permits these topic
+    /// settings.
     ///
     /// # Errors
     /// `INVALID_CONFIG` if `segment.bytes` is below `max.message.bytes` and the feature level is too low for that.

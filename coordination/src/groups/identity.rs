@@ -1,27 +1,29 @@
-//! The identity of a group member, which limits the topics that its pattern matches.
+//! The authenticated identity of a consumer group member. A subscription by pattern matches only the topics that this
+//! identity may read.
 
 use std::net::IpAddr;
 
 use crate::access::{ANONYMOUS, AccessRules, Mode, Operation, Resource};
 
-/// Who a member is, as far as its permissions depend on it.
+/// Identity of a consumer group member, used to check which topics it may read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Identity {
-    /// The member's user, then its groups.
+    /// Principals of the consumer group member: first its user, then the user groups to which that user belongs.
     pub principals: Vec<String>,
     /// Whether the member's listener enforces permissions, whatever `security.access` says.
     pub is_exposed: bool,
-    /// Whether the member uses the local socket, and may therefore read every topic.
+    /// Whether the member is connected through the broker's Unix socket. Such a member may read every topic.
     pub is_local: bool,
 }
 
 impl Identity {
-    /// Returns the identity of a member for which none is stored.
+    /// Returns the identity of an anonymous client. It is used for group members that have no stored identity.
     pub fn anonymous() -> Self {
         Self { principals: vec![ANONYMOUS.to_owned()], is_exposed: false, is_local: false }
     }
 
-    /// Returns whether a broker would let this member read the topic.
+    /// Returns whether the access rules let this consumer group member read the topic. Always `true` if permissions are
+    /// not enforced for the member.
     pub fn may_read(&self, rules: &AccessRules, host: Option<IpAddr>, topic: &str) -> bool {
         let is_enforced = !self.is_local && (self.is_exposed || rules.mode() == Mode::Enforce);
         !is_enforced || rules.authorize(&self.principals, host, Operation::Read, Resource::Topic(topic)).is_allowed()

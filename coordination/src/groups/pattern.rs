@@ -7,7 +7,7 @@ use std::sync::Arc;
 use flowstone_protocol::{Error, ErrorCode, TopicName};
 use regex::{Regex, RegexBuilder};
 
-/// Longest pattern, in bytes.
+/// Maximum length in bytes of a regular expression with which a consumer subscribes to topics.
 const PATTERN_BYTES_MAX: usize = 1 << 10;
 /// Maximum size of a compiled pattern, in bytes. Without a limit, nested repetitions could use any amount of memory.
 const COMPILED_BYTES_MAX: usize = 1 << 20;
@@ -40,7 +40,7 @@ pub fn compile(pattern: &str) -> Result<Regex, Error> {
         })
 }
 
-/// Cache of compiled patterns.
+/// Cache of the compiled regular expressions with which consumers subscribe to topics.
 #[derive(Debug, Default)]
 pub struct Patterns {
     kept: HashMap<String, Option<Arc<Regex>>>,

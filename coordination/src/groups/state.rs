@@ -13,7 +13,7 @@ use flowstone_protocol::{
 
 use super::identity::Identity;
 
-/// Smaller than the offset of any record.
+/// Placeholder for the log offset of something that has not been written yet. Smaller than the offset of any record.
 const NEVER: Offset = Offset::new(i64::MIN);
 
 /// Limits and defaults for consumer groups, from this broker's configuration.
@@ -127,8 +127,8 @@ impl Member {
         self.given_at.is_some()
     }
 
-    /// Returns whether the member may use the member epoch `epoch` in requests about offsets. The current epoch is
-    /// always valid. A member that polls for its assignment may also use an earlier one.
+    /// Returns whether `epoch` is an acceptable member epoch in this member's offset requests. The current epoch always
+    /// is. An earlier epoch is accepted only from a member that learns its assignment by polling with heartbeats.
     pub fn may_use(&self, epoch: i32) -> bool {
         epoch == self.epoch || (self.polls() && (1..self.epoch).contains(&epoch))
     }
@@ -159,7 +159,7 @@ impl Member {
         words.into_iter().chain(&self.topics).chain(principals).map(|word| word.len() + 4).sum()
     }
 
-    /// Returns the partitions in `owned`, then those in `revoking`.
+    /// Returns the partitions that the member owns, followed by those that it was asked to give up but still holds.
     pub fn held(&self) -> impl Iterator<Item = TopicPartition> {
         self.owned.iter().chain(&self.revoking).copied()
     }
@@ -186,7 +186,7 @@ pub struct PendingOffset {
 /// later one compares greater.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct TransactionEnd {
-    /// Producer epoch that the producer uses for its next transaction.
+    /// Producer epoch in the marker that ended the transaction. The producer uses this epoch for its next transaction.
     pub epoch: ProducerEpoch,
     /// Number that distinguishes the ended transaction from others with the same producer epoch. `None` if ending the
     /// transaction bumped the producer epoch.
@@ -194,8 +194,8 @@ pub struct TransactionEnd {
 }
 
 impl TransactionEnd {
-    /// Returns whether the producer's transaction with this `epoch` and `number` has ended. It has if `self` describes
-    /// the commit or abort marker of that transaction, or of a later one.
+    /// Returns whether this commit or abort marker proves that the producer's transaction with the given producer
+    /// `epoch` and transaction `number` has ended. It does if it belongs to that transaction or to a later one.
     pub fn covers(self, epoch: ProducerEpoch, number: Option<TransactionNumber>) -> bool {
         epoch < self.epoch || (epoch == self.epoch && number.is_some() && number <= self.number)
     }
@@ -207,7 +207,8 @@ pub struct Generation {
     pub id: i32,
     /// Kafka's protocol type of the group, such as `consumer` or `connect`. All members use the same type.
     pub protocol_type: String,
-    /// Protocol that the members use among themselves, such as the name of an assignor; empty without members.
+    /// Name of the protocol that the classic group selected in `JoinGroup`, such as an assignor's name. Empty if the
+    /// group has no members.
     pub protocol: String,
     /// Member id of the leader; empty without members.
     pub leader: Arc<str>,
@@ -235,7 +236,7 @@ pub struct Group {
     pub changed_at: Offset,
 
     // Derived from the members and the pending offsets:
-    /// Member that holds each partition.
+    /// For each partition, the id of the member that owns it or has yet to give it up.
     holders: HashMap<TopicPartition, Arc<str>>,
     /// Target assignment: for each partition, the id of the member that should own it.
     targets: HashMap<TopicPartition, Arc<str>>,

@@ -46,8 +46,9 @@ impl UnreadTopics {
         }
     }
 
-    /// Updates the set of topics for which a group has committed offsets but which no member consumes. Removes the
-    /// topics in `read`, which members do consume. Adds the group's other topics only if `is_complete` is set.
+    /// Updates a group's unread topics: those for which it has committed offsets but which no member consumes. `read`
+    /// lists the topics that members do consume, and these stop counting as unread. Other topics start counting as
+    /// unread only if `is_complete` is set.
     fn set(&mut self, name: &Arc<str>, group: &Group, read: &HashSet<TopicId>, is_complete: bool, now: Instant) {
         let committed: HashSet<TopicId> = group.offsets.keys().map(|tp| tp.topic).collect();
         let unread = self.0.entry(Arc::clone(name)).or_default();
@@ -64,7 +65,8 @@ impl UnreadTopics {
         self.0.retain(|name, _| stays(name));
     }
 
-    /// Returns the topics that no member has read for at least `retention`.
+    /// Returns, for each consumer group, the topics with committed offsets that no member has read for at least the
+    /// duration `retention`.
     pub fn expired(&self, retention: Duration, now: Instant) -> ExpiredTopics {
         let is_expired = |since: &Instant| now.saturating_duration_since(*since) >= retention;
         let mut expired = ExpiredTopics::new();
@@ -79,7 +81,8 @@ impl UnreadTopics {
     }
 }
 
-/// Returns the topic of every partition that the member owns, should own, or has yet to give up.
+/// Returns the topics of a group member's partitions: those that it owns, those in its target assignment, and those
+/// that it has yet to give up. A topic appears once per partition.
 fn topics_of(member: &Member) -> impl Iterator<Item = TopicId> + '_ {
     member.target.iter().chain(&member.owned).chain(&member.revoking).map(|tp| tp.topic)
 }

@@ -102,9 +102,9 @@ impl GroupGoal {
         others.filter(|(_, host)| !full.contains(host)).map(|(replica, _)| *replica).find(|replica| is_able(*replica))
     }
 
-    /// Returns the partition's preferred leader if it could take over now. It must be an in-sync follower, its broker
-    /// must not be in the set `unfit`, and no reassignment may be running. The caller transfers leadership only after
-    /// that replica has stayed in sync for a while.
+    /// Returns the partition's preferred leader if leadership could be transferred to it now. That replica must be an
+    /// in-sync voter, its broker must not be in `unfit` (full or slow disk), and no reassignment may be running. The
+    /// caller transfers leadership only after the replica has stayed in sync for a while.
     pub fn preferred_successor(&self, view: &GroupStatus, unfit: &HashSet<BrokerId>) -> Option<(BrokerId, ReplicaId)> {
         let (broker, preferred) = self.preferred?;
         let member = view.members.iter().find(|member| member.replica == preferred)?;
@@ -138,7 +138,8 @@ mod tests {
         ReplicaId::new(id)
     }
 
-    /// Returns the status of a Raft group that replica 1 leads. `in_sync` lists the in-sync followers.
+    /// Builds the status of a test Raft group with voters 1 to 3, led by replica 1. `in_sync` lists the ids of the
+    /// in-sync followers.
     fn view(in_sync: &[u64]) -> GroupStatus {
         let members = [2, 3].map(|id| MemberStatus {
             replica: replica(id),

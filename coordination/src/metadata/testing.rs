@@ -199,7 +199,8 @@ impl Cluster {
         }
     }
 
-    /// Reports that the broker's replica has become the partition's leader.
+    /// Records in the test cluster's metadata that the replica on `broker` leads the partition `tp` in this leader
+    /// epoch.
     pub(super) fn lead(&mut self, tp: TopicPartition, broker: i32, epoch: i32) {
         let broker = BrokerId::new(broker);
         let entry = self.table.partition(tp).expect("there");

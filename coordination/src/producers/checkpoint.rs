@@ -15,7 +15,7 @@ use super::producer::{BATCHES_MAX, Batch, Continuation, Ended, Producer};
 use super::transactions::Aborted;
 use super::{Known, LoggedStart};
 
-/// Encodes the state. Equal states have equal checkpoints.
+/// Encodes a partition's state of producers and transactions as a checkpoint. Equal states give equal bytes.
 pub(super) fn encode(known: &Known) -> Bytes {
     let mut producers: Vec<ProducerState> = known.producers.iter().map(|(id, producer)| state(*id, producer)).collect();
     producers.sort_by_key(|producer| producer.producer_id);
@@ -67,7 +67,7 @@ fn state(id: ProducerId, producer: &Producer) -> ProducerState {
     }
 }
 
-/// Decodes a checkpoint.
+/// Decodes a partition's state of producers and transactions from a checkpoint.
 ///
 /// # Errors
 /// `CORRUPT_LOG` if the bytes are not a valid checkpoint.

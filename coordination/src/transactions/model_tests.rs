@@ -42,7 +42,7 @@ struct Write {
     value: u64,
 }
 
-/// A message in the network.
+/// A message between the model's clients, transaction coordinator and partitions, sent over a simulated network.
 #[derive(Clone, Debug)]
 enum Message {
     Init {
@@ -174,7 +174,7 @@ impl Partition {
     }
 }
 
-/// The coordinator, its log, and its committed state.
+/// The model's transaction coordinator: its log, its committed state, and its state including uncommitted records.
 struct Coordinator {
     live: TransactionTable,
     log: Vec<Vec<TransactionRecord>>,
@@ -203,7 +203,8 @@ enum Fault {
     AcknowledgesEarly,
     /// Partitions accept a transaction's batches without first being added to that transaction.
     AddsNothing,
-    /// Markers are written before the decision is committed, so another coordinator may decide differently.
+    /// The coordinator writes transaction markers before its decision to commit or abort is committed in its own log. A
+    /// later coordinator may then decide differently.
     MarksEarly,
 }
 
@@ -550,7 +551,8 @@ impl Model {
         partition.stable = stable;
     }
 
-    /// Stops the clients, and completes everything that is in progress.
+    /// Ends a run of the model: no client acts any more, and the coordinator and the partitions finish the remaining
+    /// transactions.
     fn settle(&mut self) {
         self.network.clear();
         self.now += 1_000_000;

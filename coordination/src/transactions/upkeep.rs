@@ -1,5 +1,5 @@
-//! Decisions for the transaction coordinator's background work, without I/O. The broker and the simulator both use
-//! them.
+//! Decides the transaction coordinator's background work, such as writing markers and aborting timed-out transactions.
+//! Does no I/O, so that the broker and the simulator can both use it.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -28,8 +28,9 @@ pub fn due(
     due_of(table, &mut OpenTimes::default(), (wall, Instant::now()), forgets.then_some(wall), fresh)
 }
 
-/// Returns commands that abort timed-out transactions and, if `forget_by` is set, remove the transactional ids that had
-/// expired by then. `fresh` generates random producer ids, for producers whose epochs are exhausted.
+/// Returns commands that abort timed-out transactions. If the time `forget_by` is given, also returns commands that
+/// remove the transactional ids that had expired by that time. The closure `fresh` generates a random producer id, for
+/// a producer whose epoch cannot be bumped any further.
 pub fn due_of(
     table: &TransactionTable,
     times: &mut OpenTimes,

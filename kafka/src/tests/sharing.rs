@@ -1,4 +1,5 @@
-//! Tests that large values share the frame's memory and are not copied.
+//! Tests that large fields of Kafka messages, such as record batches, share memory with the encoded message instead of
+//! being copied.
 
 use std::ops::Range;
 

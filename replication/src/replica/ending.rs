@@ -40,7 +40,8 @@ impl<M: Machine> Replica<M> {
         fx
     }
 
-    /// Closes the replica. Returns effects that fail all pending requests with `error`.
+    /// Closes the replica. Returns the actions that the caller must carry out to fail all pending requests with
+    /// `error`.
     pub fn close(&mut self, error: &Error) -> Effects<M> {
         let mut fx = Effects::default();
         self.fail_all_callers(error, &mut fx);

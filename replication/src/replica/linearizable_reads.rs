@@ -10,7 +10,7 @@ use crate::raft_adapter;
 use crate::state_machine::Machine;
 
 impl<M: Machine> Replica<M> {
-    /// Holds back the response `waiting` until a majority confirms that this replica is still the leader.
+    /// Queues the request `waiting`, to be answered once a majority confirms that this replica is still the leader.
     pub(super) fn linearize(&mut self, waiting: Linearizable, fx: &mut Effects<M>) {
         let refusal = self.unavailable().or_else(|| {
             (self.linearizable.len() >= PARKED_MAX).then(|| self.overloaded("too many linearizable reads are waiting"))
@@ -40,7 +40,8 @@ impl<M: Machine> Replica<M> {
         Ok(())
     }
 
-    /// Handles completed ReadIndex rounds, in which a majority confirmed that this replica is still the leader.
+    /// Handles the results of Raft ReadIndex requests. Each result confirms that this replica is still the leader, for
+    /// the responses that were held back for that request.
     pub(super) fn confirm_leadership(&mut self, states: Vec<raft::ReadState>) {
         for state in states {
             if let Some(request) = raft_adapter::request_of(&state.request_ctx) {

@@ -34,7 +34,8 @@ impl<M: Machine> Replica<M> {
         self.flushes.is_dirty() || self.log().is_flush_due()
     }
 
-    /// Returns whether the replica may have acknowledged unflushed data.
+    /// Returns whether the replica may have acknowledged entries before flushing them to disk, as the relaxed flush
+    /// mode allows.
     pub fn is_relaxed(&self) -> bool {
         self.flushes.is_relaxed()
     }

@@ -1,4 +1,5 @@
-//! Types that hold the state of a shard's background work. The logic is in the other modules of `shard`.
+//! Data types for the background work of a shard, which is a thread that runs many replicas. The logic is in the other
+//! modules of `shard`.
 
 pub(crate) mod compaction;
 pub(crate) mod places;

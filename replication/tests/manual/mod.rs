@@ -7,7 +7,7 @@ use std::time::Instant;
 use flowstone_replication::{JobKind, Workers};
 use flowstone_storage::flush::Job;
 
-/// Jobs that wait until the test runs them, and the manual clock.
+/// Queue of background jobs that run only when the test asks for it. Also holds a clock that the test sets by hand.
 #[derive(Default)]
 pub(crate) struct Jobs {
     waiting: Mutex<VecDeque<(JobKind, Job)>>,

@@ -23,12 +23,13 @@ pub struct ClientLogin {
     hash: Hash,
     password: Secret,
     nonce: String,
-    /// The first message without its header.
+    /// The client's first SCRAM message without its GS2 header: only the user name and the nonce.
     first_message: String,
 }
 
 impl ClientLogin {
-    /// Starts an exchange, and returns the first message. `nonce` comes from [`nonce`](super::nonce).
+    /// Starts a SCRAM login. Returns the login's state and the first message for the server. Generate the `nonce`
+    /// argument with the function [`nonce`](super::nonce).
     pub fn start(hash: Hash, user: &str, password: &Secret, nonce: &str) -> (ClientLogin, Vec<u8>) {
         let first_message = format!("n={},r={nonce}", escape_name(user));
         let message = format!("{HEADER}{first_message}").into_bytes();
@@ -102,7 +103,8 @@ pub struct ClientProof {
 }
 
 impl ClientProof {
-    /// Verifies the server's last message. The client must not trust the server unless this succeeds.
+    /// Verifies the signature in the server's final SCRAM message. The client must not trust the server unless this
+    /// succeeds.
     pub fn finish(self, message: &[u8]) -> Result<(), SaslError> {
         let message = sasl::text(message, sasl::MAX_MESSAGE_BYTES)?;
         if message.starts_with("e=") {

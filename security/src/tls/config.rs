@@ -1,4 +1,4 @@
-//! Chooses the settings of rustls.
+//! Builds the rustls configurations for TLS clients and servers.
 
 use std::sync::Arc;
 
@@ -45,7 +45,8 @@ pub fn client_config(roots: &Roots, identity: Option<&Identity>, alpn: &[&[u8]])
     Arc::new(config)
 }
 
-/// Returns the configuration of a server. A client that offers no ALPN name is accepted too.
+/// Builds the rustls configuration of a TLS server. `alpn` lists the application protocols that the server offers. A
+/// client that does not use ALPN is accepted too.
 pub fn server_config(identity: &Identity, clients: ClientCertificates<'_>, alpn: &[&[u8]]) -> Arc<ServerConfig> {
     let builder = ServerConfig::builder_with_provider(provider())
         .with_protocol_versions(VERSIONS)

@@ -22,7 +22,7 @@ pub(crate) type Grouping = Option<(Term, GroupDuty)>;
 #[derive(Debug, Clone)]
 pub(crate) struct Committing {
     pub(crate) group: String,
-    /// Member id and member epoch. `None` for a group without members.
+    /// Id and epoch of the group member that commits the offset. `None` if the commit is for a group without members.
     pub(crate) member: Option<(String, i32)>,
     pub(crate) tp: TopicPartition,
     pub(crate) offset: Offset,

@@ -131,8 +131,8 @@ pub(crate) struct Transacting {
     /// Attempts in progress to write a transaction's commit or abort markers. Each attempt lists the partitions that
     /// have not answered yet.
     turns: BTreeMap<u64, (EndTurn, BTreeSet<TopicPartition>)>,
-    /// Cache that records, for each partition and producer, the transaction to which the partition was added: its
-    /// producer epoch and transaction number. The simulator sometimes keeps an entry after the transaction has ended,
+    /// The broker's cache of the partitions that were added to transactions. Maps (partition, producer id) to the
+    /// transaction's producer epoch and number. The simulator sometimes keeps an entry after its transaction has ended,
     /// to test writes with an outdated transaction number.
     added: BTreeMap<(TopicPartition, ProducerId), (ProducerEpoch, Option<TransactionNumber>)>,
     /// Time at which this broker is scheduled to run `coordinate`, its background work as transaction coordinator.
@@ -157,7 +157,8 @@ pub(crate) fn nobody_there() -> Error {
 }
 
 impl World {
-    /// Randomly chooses the transaction protocol version for a newly initialized producer. Kafka clients use version 1.
+    /// Randomly chooses version 1 or 2 of the transaction protocol (KIP-890) for a newly initialized producer. Version
+    /// 1 simulates a Kafka client.
     pub(crate) fn transaction_version(&mut self) -> TransactionVersion {
         match self.feature_level >= feature_level::KAFKA_CLIENTS && self.random.one_in(2) {
             true => TransactionVersion::V1,
@@ -588,8 +589,8 @@ impl World {
         self.coordinates_after(broker, Duration::from_millis(1));
     }
 
-    /// Returns the simulator's index of the partition that `request` is sent to, if the request may still take effect
-    /// after its client has stopped waiting. Returns `None` for other requests.
+    /// Returns the simulator's index of the partition that `request` targets. Returns `None` unless the request can
+    /// still take effect after its client has stopped waiting for it.
     pub(crate) fn group_of_request(&self, request: &Request) -> Option<usize> {
         match request {
             Request::Transact { group, .. } => Some(*group),

@@ -8,14 +8,14 @@ use serde_json::Value;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
-/// Maximum length of a principal or of the reason of a failed login, in bytes.
+/// Maximum length in bytes of two texts in an audit event: the principal's name, and the reason why a login failed.
 const TEXT_BYTES_MAX: usize = 512;
 
-/// The client that caused an event.
+/// The client whose action an audit event records.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Client {
     pub(super) principal: String,
-    /// `None` on the local socket.
+    /// IP address of the client; `None` if it is connected through the broker's Unix socket.
     pub(super) address: Option<IpAddr>,
 }
 
@@ -39,7 +39,8 @@ impl Action {
         Self { operation, resource_type, name: name[..name.floor_char_boundary(NAME_BYTES_MAX)].to_owned() }
     }
 
-    /// Returns the fields `operation` and `resource`, such as `Write` and `topic orders`.
+    /// Returns the values of an audit event's JSON fields `operation` and `resource`, such as `Write` and
+    /// `topic orders`.
     fn to_fields(&self) -> (String, Value) {
         let kind = Resource::from_pb(self.resource_type, &self.name).map_or("", Resource::kind);
         let resource = if self.name.is_empty() { kind.to_owned() } else { format!("{kind} {}", self.name) };
@@ -55,7 +56,7 @@ pub(super) enum Event {
     Change { client: Client, action: Action, detail: Option<String> },
 }
 
-/// Cuts a text that a client may have chosen, so that every event has a bounded size.
+/// Truncates a text that a client may have chosen, so that every audit event has a bounded size.
 pub(super) fn shortened(text: &str) -> String {
     text[..text.floor_char_boundary(TEXT_BYTES_MAX)].to_owned()
 }

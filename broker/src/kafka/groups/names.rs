@@ -1,4 +1,4 @@
-//! Kafka's names for the states and properties of groups.
+//! Translates the states and properties of consumer groups into the names that Kafka clients expect.
 
 use bytestring::ByteString;
 use flowstone_coordination::groups::assignment::Assignor;

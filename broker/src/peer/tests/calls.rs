@@ -106,7 +106,7 @@ async fn address_without_the_brokers_directory_counts_as_left() {
     assert!(client.has_left(&nowhere.to_string(), directory(2)).await);
 }
 
-/// Returns a fake snapshot transfer response that is derived from `request`.
+/// Answers a request of a snapshot transfer with fake data, which is computed from the request's fields.
 fn range(request: PullRequest) -> Result<PullAnswer, Error> {
     Ok(match request.what {
         PullWhat::Checkpoint => PullAnswer::Checkpoint {

@@ -9,7 +9,7 @@ use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use super::super::QueueLimits;
 use super::*;
 
-/// What a proxy does with the bytes between a broker and the server to which it connected.
+/// Whether the test's proxy between two brokers forwards, drops or holds back their traffic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Way {
     Pass,

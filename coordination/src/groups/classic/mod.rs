@@ -98,7 +98,7 @@ pub struct SyncRequest {
     /// the client does not send them.
     pub protocol_type: Option<String>,
     pub protocol: Option<String>,
-    /// Assignments by member id.
+    /// Each member's id and assignment, as computed by the group leader. Only the leader's request contains them.
     pub assignments: Vec<(Arc<str>, Bytes)>,
 }
 
@@ -123,7 +123,7 @@ pub struct Sender<'a> {
 }
 
 impl Sender<'_> {
-    /// Returns whether the request names no member at all.
+    /// Returns whether the request comes from outside the group: it has no generation, member id or instance id.
     pub fn is_anonymous(&self) -> bool {
         self.generation < 0 && self.member.is_empty() && self.instance.is_empty()
     }
@@ -140,9 +140,10 @@ pub enum Refusal {
     OtherGeneration,
     /// A rebalance is in progress, and the client must rejoin.
     Rebalancing,
-    /// The member has no protocol in common with the rest of the group, or the group uses server-side assignment.
+    /// The joining member offers no protocol (such as an assignor) that all other members support. Also returned if the
+    /// group uses server-side assignment instead of the classic protocol.
     NoCommonProtocol,
-    /// The member has to join again with this id.
+    /// Kafka's `MEMBER_ID_REQUIRED`: the new member must repeat its `JoinGroup` request with this member id.
     NeedsId(Arc<str>),
     /// The session timeout is outside of the broker's limits.
     InvalidSessionTimeout,

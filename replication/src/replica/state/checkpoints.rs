@@ -5,7 +5,7 @@ use flowstone_protocol::{Offset, RaftIndex};
 
 use super::log_flushes::WriteNumber;
 
-/// Number of entries since the last checkpoint, and the progress of the next checkpoint.
+/// Tracks when a replica needs its next checkpoint, and the progress of the checkpoint that is being taken.
 #[derive(Debug, Default)]
 pub(crate) struct Checkpoints {
     /// Number of entries that were applied since the last checkpoint was taken. The field `bytes` has the total size of
@@ -13,7 +13,8 @@ pub(crate) struct Checkpoints {
     entries: u64,
     bytes: u64,
     is_wanted: bool,
-    /// Whether writing the last checkpoint failed. The checkpoint is retried when retention next runs.
+    /// Whether writing the last checkpoint failed. It is retried at the next periodic check of the log's retention
+    /// limits.
     has_failed: bool,
     progress: Progress,
 }
@@ -27,14 +28,14 @@ enum Progress {
     Writing,
 }
 
-/// Content of a checkpoint: the replica's state after the entry `applied`.
+/// Content of a checkpoint: the replica's state after applying all log entries up to the Raft index `applied`.
 #[derive(Debug)]
 pub(crate) struct CheckpointState {
     pub(crate) applied: RaftIndex,
     pub(crate) log_start: Offset,
     pub(crate) membership: Bytes,
     pub(crate) machine: Bytes,
-    /// Sequence number of the log write that must be flushed before the checkpoint may be written.
+    /// Sequence number of a write to the log. The log must be flushed up to this write before the checkpoint is saved.
     pub(crate) write: WriteNumber,
 }
 
@@ -69,7 +70,8 @@ impl Checkpoints {
         self.is_wanted |= std::mem::take(&mut self.has_failed);
     }
 
-    /// Returns whether to take a checkpoint now. At most one checkpoint is in progress.
+    /// Returns whether to take a checkpoint now: one was requested, or `entries_max` entries or `bytes_max` bytes were
+    /// applied since the last one. Always `false` while a checkpoint is in progress, or if no entry was applied.
     pub(crate) fn is_due(&self, entries_max: u64, bytes_max: u64) -> bool {
         matches!(self.progress, Progress::None)
             && self.entries > 0
@@ -98,7 +100,7 @@ impl Checkpoints {
         }
     }
 
-    /// Ends the checkpoint in progress. `has_succeeded` says whether its file was written.
+    /// Marks the checkpoint in progress as finished. `has_succeeded` is whether its file was written.
     pub(crate) fn end(&mut self, has_succeeded: bool) {
         self.progress = Progress::None;
         if !has_succeeded {

@@ -23,8 +23,8 @@ pub(crate) struct QuiescedState {
     pub(crate) own: ReplicaId,
     /// Broker of the Raft group's leader.
     pub(crate) broker: BrokerId,
-    /// Whether this cached Raft state is current. Cleared when the replica gets an event, after which the state is read
-    /// again.
+    /// Whether this cached copy of a replica's Raft state is up to date. Any event for the replica clears the flag, so
+    /// that the copy is refreshed.
     pub(crate) is_certain: bool,
     /// Tick at which the Raft group's state last changed.
     pub(crate) since: u64,
@@ -41,7 +41,8 @@ pub(crate) struct QuiescedState {
 }
 
 impl QuiescedState {
-    /// Returns this replica's peers in its Raft group, each with its index in the per-peer array `lanes`.
+    /// Returns the ids of this replica's peers in its Raft group, each with its position in the list of peers. The
+    /// array `lanes` is indexed by the same positions.
     pub(crate) fn others(&self) -> impl Iterator<Item = (usize, ReplicaId)> {
         self.rest.others.into_iter().enumerate().take_while(|(_, other)| other.get() != 0)
     }
@@ -62,7 +63,7 @@ impl QuiescedState {
 /// A shard's sessions with remote shards. Each session exchanges one heartbeat for many idle Raft groups.
 #[derive(Debug)]
 pub(crate) struct HeartbeatSessions {
-    /// Number of the shard, counted from 1.
+    /// Number of the local shard (a thread that runs replicas) within this broker, counted from 1.
     pub(crate) own: u32,
     /// Id for the next heartbeat session that this shard opens. In such a session, it sends another shard one combined
     /// heartbeat for many idle Raft groups. The id increases with every session, also across restarts.
@@ -76,8 +77,8 @@ pub(crate) struct HeartbeatSessions {
 }
 
 impl HeartbeatSessions {
-    /// Creates the heartbeat state of shard `shard`, with no sessions yet. Session ids are derived from `start`, which
-    /// must increase with every broker restart.
+    /// Creates a shard's state for heartbeat sessions, in which two shards exchange one heartbeat for many idle Raft
+    /// groups. Session ids are derived from the number `start`, which must increase with every broker restart.
     pub(crate) fn new(shard: usize, start: u64) -> Self {
         let own = u32::try_from(shard + 1).unwrap_or(u32::MAX);
         Self { own, next_session: start << 20, told: BTreeMap::new(), heard: BTreeMap::new() }
@@ -91,9 +92,8 @@ impl HeartbeatSessions {
 }
 
 impl HeartbeatSessions {
-    /// Stops covering a Raft group by the combined heartbeat that this shard and a remote shard exchange for their idle
-    /// groups. `row` identifies the group, and `lane` the remote shard. `leads` is true if the local replica is the
-    /// group's leader.
+    /// Removes the Raft group `row` from the set of idle groups that share one heartbeat between this shard and the
+    /// remote shard `lane`. `leads` is true if the local replica is the group's leader.
     pub(crate) fn left(&mut self, lane: Lane, leads: bool, row: RestingGroup) {
         if leads {
             if let Some(told) = self.told.get_mut(&lane) {
@@ -123,14 +123,14 @@ pub(crate) struct HeartbeatSender {
     /// Checksum of the set of idle Raft groups that share one heartbeat to the remote shard. It is computed from each
     /// group's partition, leader, follower and term.
     pub(crate) sum: u64,
-    /// Raft groups to add to the set of idle groups that share one heartbeat to the remote shard. They are added with
-    /// the next heartbeat, if they are still idle by then. Each element has the local leader's index in this shard and
-    /// the follower's id.
+    /// Idle Raft groups that wait to join the combined heartbeat, one message that this shard sends to a remote shard
+    /// for many idle groups. They join with the next such message if they are still idle. Each element holds the
+    /// leader's index in this shard's replica table, and the follower's id.
     pub(crate) joins: Vec<(u32, ReplicaId)>,
     pub(crate) leaves: Vec<RestingGroup>,
-    /// Index, in this shard, of the replica whose partition served as the address of the last combined heartbeat. Such
-    /// a heartbeat covers many idle Raft groups, but messages are routed by partition, so it must name one of them.
-    /// This replica is tried first for the next heartbeat.
+    /// Index of the local replica in whose name the last combined heartbeat (one message for many idle Raft groups) was
+    /// sent. Messages between brokers are routed by partition, so even a combined heartbeat must name one partition.
+    /// The next heartbeat tries this replica first.
     pub(crate) carrier: u32,
 }
 

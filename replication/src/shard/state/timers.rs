@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 use crate::shard::config::ShardsConfig;
 use crate::wall_clock::WallClock;
 
-/// Number of slices into which a shard divides its replicas, to spread out retention checks. One slice is checked at a
-/// time.
+/// Number of subsets into which a shard divides its replicas for checking log retention. It checks one subset at a
+/// time, to spread the work.
 pub(crate) const RETENTION_SLICES: u32 = 32;
 
 /// Deadlines of a shard's timers, and the replicas that wait for each timer. Replicas are listed by their index in the

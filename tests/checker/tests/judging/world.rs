@@ -93,8 +93,8 @@ pub(crate) struct World {
     observers: Vec<(ObserverId, Vec<usize>)>,
     values: Vec<Sent>,
     transactions: Vec<Fate>,
-    /// Pending queries for an offset such as the high watermark. Each element has the query's token, the index of the
-    /// queried log, the value that the offset had when the query was sent, and which kind of offset is queried.
+    /// Unanswered client queries for a log's offset, such as its high watermark. Each element holds the query's id in
+    /// the history, the log's index, the offset at the time of the query, and the kind of offset.
     asked: Vec<(Asked, usize, usize, Mark)>,
 }
 
@@ -267,7 +267,7 @@ impl World {
         self.values[value.get() as usize].ended = true;
     }
 
-    /// Acknowledges a random value that is committed.
+    /// Picks a random committed record whose sender is still waiting, and records its acknowledgement in the history.
     fn acknowledge(&mut self) {
         let open: Vec<(ValueId, usize)> = self
             .logs
@@ -386,8 +386,8 @@ impl World {
         self.did("ask");
     }
 
-    /// Answers a pending query for an offset such as the high watermark. The result lies between that offset's value at
-    /// query time and its value now.
+    /// Answers a random pending client query for a log's offset, such as its high watermark. The answer is a random
+    /// offset between the correct one at the time of the query and the correct one now.
     fn tell(&mut self) {
         if self.asked.is_empty() {
             return;

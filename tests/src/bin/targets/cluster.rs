@@ -28,7 +28,7 @@ const SETTLED_WITHIN: Duration = Duration::from_secs(900);
 const LOOK_EVERY: Duration = Duration::from_secs(5);
 /// Number of repetitions of each failover measurement: killing the leader, and transferring leadership.
 const FAILOVERS: usize = 10;
-/// Time limit for each wait.
+/// Timeout for the cluster to become healthy, and for a write to be acknowledged.
 const PATIENCE: Duration = Duration::from_secs(180);
 const POLL: Duration = Duration::from_millis(20);
 /// Duration of one producer benchmark. Such benchmarks run back to back while a restarted broker catches up.
@@ -236,12 +236,12 @@ impl Cluster {
         Ok(self.brokers.len())
     }
 
-    /// Stops the broker with this number cleanly.
+    /// Shuts down one broker of the cluster gracefully. Brokers are numbered from 1.
     pub(crate) fn stop_one(&mut self, broker: usize) -> Result<(), Failure> {
         terminate(&mut self.brokers[broker - 1].child)
     }
 
-    /// Returns a metric of the broker with this number, summed over all its labels.
+    /// Reads the metric `name` from one broker, and returns its sum over all labels. Brokers are numbered from 1.
     pub(crate) fn metric(&self, broker: usize, name: &str) -> Result<f64, Failure> {
         let mut socket = TcpStream::connect(self.brokers[broker - 1].admin)?;
         write!(socket, "GET /metrics HTTP/1.1\r\nhost: broker\r\nconnection: close\r\n\r\n")?;
