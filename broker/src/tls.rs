@@ -17,11 +17,11 @@ use crate::clock::now;
 use crate::config::{Config, ConfigError, TlsFiles, TlsMaterial, split_address};
 use crate::metrics::Metrics;
 
-/// Interval at which the files are compared with the loaded ones.
+/// Interval at which the broker checks whether its certificate, key and CA files have changed.
 const RELOAD_EVERY: Duration = Duration::from_secs(10);
 const DAY_MS: f64 = 86_400_000.0;
 
-/// What a listener serves. Each kind has its own TLS settings.
+/// Kind of listener: gRPC clients, Kafka clients, admin HTTP, or other brokers. Each kind has its own TLS settings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Service {
     Grpc,
@@ -48,13 +48,14 @@ pub(crate) struct Certificates {
     config: Config,
     principal: PrincipalField,
     loaded: ArcSwap<Loaded>,
-    /// Why the last reload failed; `None` if it did not. Locked during a reload, so that reloads do not overlap.
+    /// Error of the last reload of the TLS files; `None` if it succeeded. Locked during a reload, so that reloads do
+    /// not overlap.
     failure: Mutex<Option<String>>,
     /// Days until the broker's certificate expires.
     days_left: Gauge<f64, AtomicU64>,
 }
 
-/// TLS settings that were built from one version of the files.
+/// TLS settings built from the certificate, key and CA files as they were at one time.
 #[derive(Debug)]
 struct Loaded {
     files: TlsFiles,
@@ -63,7 +64,7 @@ struct Loaded {
     kafka: Arc<ServerConfig>,
     admin: Arc<ServerConfig>,
     peer: Arc<ServerConfig>,
-    /// Settings for connections to other brokers; `None` without `tls.ca`.
+    /// TLS settings for connections to other brokers; `None` if `tls.ca` is not configured.
     to_peers: Option<Arc<ClientConfig>>,
 }
 
@@ -87,7 +88,8 @@ impl Loaded {
 }
 
 impl Certificates {
-    /// Loads the files in the section `[tls]`. Returns `None` if `tls.certificate` is not set.
+    /// Loads the certificate, key and CA files that the configuration section `[tls]` names. Returns `None` if
+    /// `tls.certificate` is not set.
     ///
     /// # Errors
     /// A file cannot be used. The error names it and says why.
@@ -125,7 +127,7 @@ impl Certificates {
         })
     }
 
-    /// Returns the settings for a connection to another broker; `None` without `tls.ca`.
+    /// Returns the TLS settings for connecting to another broker; `None` if `tls.ca` is not configured.
     pub(crate) fn peer_client_config(&self) -> Option<Arc<ClientConfig>> {
         self.loaded.load().to_peers.clone()
     }
@@ -145,7 +147,8 @@ impl Certificates {
         metrics.register(|registry| registry.register("tls_certificate_expiry_days", help, self.days_left.clone()));
     }
 
-    /// Reloads changed files every [`RELOAD_EVERY`], until the task is aborted.
+    /// Reloads the certificate, key and CA files if they have changed, every [`RELOAD_EVERY`] until the task is
+    /// aborted.
     pub(crate) async fn reload_forever(self: Arc<Self>) {
         loop {
             tokio::time::sleep(RELOAD_EVERY).await;
@@ -153,7 +156,8 @@ impl Certificates {
         }
     }
 
-    /// Loads the files again if they have changed. If they cannot be used, logs why and keeps the old certificates.
+    /// Reloads the certificate, key and CA files if they have changed. If the new files are unusable, logs why and
+    /// keeps the old certificates.
     pub(crate) async fn reload(self: &Arc<Self>) {
         let this = Arc::clone(self);
         // An error means that the runtime is shutting down.

@@ -46,7 +46,7 @@ impl Secret {
         Self(Source::Text(Arc::new(flowstone_security::Secret::generate())))
     }
 
-    /// Returns the text, for example to hand a generated password to its user.
+    /// Returns the secret as plain text, for example to hand a generated password to its user.
     ///
     /// # Errors
     /// `INVALID_REQUEST` if the secret's file cannot be read or is empty.
@@ -54,7 +54,8 @@ impl Secret {
         Ok(self.text().await?.expose().to_owned())
     }
 
-    /// Returns the current text. Reads a file on the blocking pool.
+    /// Returns the secret's current text. If the secret is stored in a file, reads the file on the thread pool for
+    /// blocking work.
     pub(crate) async fn text(&self) -> Result<SecretText> {
         match &self.0 {
             Source::Text(text) => Ok(text.clone()),
@@ -65,7 +66,8 @@ impl Secret {
         }
     }
 
-    /// Returns the current text. Reads a file on the calling thread.
+    /// Returns the secret's current text. If the secret is stored in a file, blocks the calling thread to read the
+    /// file.
     pub(crate) fn text_blocking(&self) -> Result<SecretText> {
         match &self.0 {
             Source::Text(text) => Ok(text.clone()),

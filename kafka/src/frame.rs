@@ -82,7 +82,8 @@ impl Frame {
         }
     }
 
-    /// Returns the first error code in the message, at any depth; [`ErrorCode::NONE`] if it reports no error.
+    /// Returns the first error code in the encoded Kafka message, including its nested structures; [`ErrorCode::NONE`]
+    /// if there is none.
     pub fn first_error(&self) -> ErrorCode {
         self.first_error
     }

@@ -46,7 +46,8 @@ pub(crate) struct Written {
 }
 
 impl HardStateWriter {
-    /// Opens the hard-state file `number`. Returns its writer and any damage found. A damaged file must not be written
+    /// Opens the hard-state file with this number; such files store the Raft terms and votes of many replicas. Returns
+    /// the file's writer, and a description of the damage if the file is corrupt. A corrupt file must not be written
     /// to.
     fn open(disk: &Arc<dyn Disk>, dir: &Path, number: u32) -> Result<(Self, Option<HardStateDamage>), OpenError> {
         let (file, _, rot) = HardStateFile::open(Arc::clone(disk), dir, number)?;
@@ -121,8 +122,9 @@ impl HardStateWriter {
         if self.in_flight.is_some() || self.failed.is_some() { None } else { self.unflushed_since }
     }
 
-    /// Appends the queued hard states to the file. Returns a flush job to run if a replica waits for a flush, if
-    /// `sync_flushed_indexes` is set, or if the file is almost full. Returns no job while another flush is running.
+    /// Appends the queued hard states to the file. Also returns a flush job if no flush is running and one of these
+    /// holds: a replica waits for a flush, the file is almost full, or the caller sets `sync_flushed_indexes` to make
+    /// the logs' recorded flush positions durable.
     pub(crate) fn write(&mut self, sync_flushed_indexes: bool) -> Result<Written, StorageError> {
         if self.failed.is_some() {
             return Ok(Written::default());
@@ -168,8 +170,8 @@ impl HardStateWriter {
         std::mem::take(&mut self.waiting)
     }
 
-    /// Reopens the file after a failure. Writes and flushes the latest states of all replicas, because the file may
-    /// contain older ones.
+    /// Reopens the hard-state file after an I/O error. Writes and flushes the latest hard states of all replicas,
+    /// because the file may contain older ones.
     pub(crate) fn reopen(&mut self, disk: &Arc<dyn Disk>, dir: &Path) -> Result<(), String> {
         let (mut anew, rot) = Self::open(disk, dir, self.number).map_err(|error| error.to_string())?;
         if rot.is_some() {

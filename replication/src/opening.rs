@@ -64,7 +64,7 @@ pub(crate) enum Opened<M: Machine> {
         /// Log that was already in the replica's directory. The snapshot transfer can take valid entries from this log
         /// instead of fetching them from other brokers.
         kept: Option<Box<KeptLog>>,
-        /// Id of the earlier replica whose log was found in the directory.
+        /// Id of a previous replica whose log is still in this replica's directory, if there is one.
         replaces: Option<ReplicaId>,
     },
     /// The file system failed. The shard tries to open the replica again.
@@ -387,8 +387,8 @@ impl OpenJob {
         HardState { term: Term::new(term.get() + RECOVERED_TERMS), vote: None, flushed: log.checkpoint().applied }
     }
 
-    /// Reads the `relaxed` marker file to learn whether the replica may have acknowledged unflushed data, and whether
-    /// that was before the last reboot.
+    /// Returns whether the replica may have acknowledged unflushed data, and whether that was before the last reboot.
+    /// This is recorded in the marker file `relaxed` in the replica's directory.
     fn relaxed_in(&self) -> Relaxed {
         let path = self.spec.dir.join(RELAXED_FILE);
         let read = || if self.disk.exists(&path)? { read_note(&*self.disk, &path).map(Some) } else { Ok(None) };

@@ -65,10 +65,10 @@ pub enum PeerBody {
         index: RaftIndex,
         /// Commit index of the follower.
         commit: RaftIndex,
-        /// Whether the follower rejected the append because its log has no entry with `previous_index` and
-        /// `previous_term`.
+        /// Whether the follower rejected the append, because its log does not contain the entry that precedes the sent
+        /// entries (Raft's consistency check).
         reject: bool,
-        /// If `reject` is set: index that the leader should try next.
+        /// If the follower rejected the append: the log index that the leader should try next.
         reject_hint: RaftIndex,
         /// If `reject` is set: term of the follower's entry at `reject_hint`.
         hint_term: Term,
@@ -129,15 +129,15 @@ pub enum PeerBody {
     SnapshotOffer {
         /// Index of the leader's newest checkpoint.
         index: RaftIndex,
-        /// Term of the entry at `index`.
+        /// Term of the last entry that the offered snapshot covers.
         index_term: Term,
     },
     /// Response to [`PeerBody::SnapshotOffer`].
     SnapshotAnswer {
         /// Index of the last entry of the snapshot that the leader offered.
         index: RaftIndex,
-        /// Whether the snapshot transfer failed. If it did not, the follower's log has every entry up to `index`,
-        /// flushed.
+        /// Whether the snapshot transfer failed. After a successful transfer, the follower has flushed every entry that
+        /// the offered snapshot covers.
         failed: bool,
     },
     /// A heartbeat that asks the follower to confirm that the sender is still the leader, for a linearizable read.

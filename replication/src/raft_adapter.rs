@@ -75,7 +75,7 @@ pub(crate) struct RaftAdapter {
     ticks: u64,
     /// Ticks since the last heartbeats were sent. Used only by a leader.
     beat: u64,
-    /// Tick of the last snapshot offers to followers.
+    /// Clock tick at which this leader last told lagging followers to copy a snapshot.
     offered_at: u64,
     /// Ids of the voters, in ascending order.
     voters: Vec<u64>,
@@ -111,20 +111,20 @@ pub(crate) struct QuiescedGroup {
 /// Result of the fast path that handles a message to an idle Raft group without running the full `Replica::step`.
 #[derive(Debug)]
 pub(crate) enum Quick {
-    /// The fast path cannot handle the message: `Replica::step` must.
+    /// The fast path for idle Raft groups cannot handle the message, so the caller must pass it to `Replica::step`.
     Step,
     /// The message is handled and needs no response.
     Done,
-    /// The message is handled. Send this response.
+    /// The fast path for idle Raft groups has handled the message, and the caller must send this response.
     Answer(PeerMessage),
 }
 
-/// Result of handling clock ticks on the fast path, without `Replica::step`.
+/// Result of handling clock ticks on the fast path for idle Raft groups, which avoids a full `Replica::step`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Ticked {
     /// The clock ticks were handled, and they left no work for `Replica::step`.
     Done,
-    /// The ticks caused work that needs a call of `Replica::step`.
+    /// The clock ticks caused Raft work, so the caller must run the replica's main processing, `Replica::step`.
     Step,
 }
 
@@ -508,7 +508,7 @@ impl RaftAdapter {
         }
     }
 
-    /// Restarts the election timeout from tick `at`, at which the leader sent a message.
+    /// Records that this follower heard from its leader at clock tick `at`, and counts the election timeout from then.
     pub(crate) fn heard_leader(&mut self, at: u64) {
         self.pass(at.saturating_sub(self.ticks));
         let since = usize::try_from(self.ticks - at.min(self.ticks)).unwrap_or(usize::MAX);
@@ -629,8 +629,8 @@ impl RaftAdapter {
         self.call(|node| node.report_unreachable(replica.get()))
     }
 
-    /// Tells Raft that this member could not copy the offered snapshot. The leader probes the member's log again and
-    /// sends another offer.
+    /// Tells Raft that the follower `replica` failed to copy a snapshot. The leader then probes that follower's log
+    /// again and offers another snapshot.
     pub(crate) fn snapshot_failed(&mut self, replica: ReplicaId) -> Result<(), Panicked> {
         self.call(|node| node.report_snapshot(replica.get(), SnapshotStatus::Failure))
     }
@@ -777,7 +777,7 @@ fn sorted(membership: &Membership) -> Vec<u64> {
     voters
 }
 
-/// Stores the tick of a member's last message.
+/// Records in the list `heard` that the last message from the Raft member `id` arrived at clock tick `ticks`.
 fn hear(heard: &mut Vec<(u64, u64)>, id: u64, ticks: u64) {
     if let Some((_, at)) = heard.iter_mut().find(|(other, _)| *other == id) {
         *at = ticks;

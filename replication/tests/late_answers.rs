@@ -23,7 +23,7 @@ use tokio::sync::oneshot;
 
 const TP: TopicPartition = TopicPartition::new(TopicId::new(9), PartitionId::new(0));
 
-/// Transport that keeps all requests, so that the test can answer them later.
+/// Test transport that holds back the reply handles of snapshot transfer requests, so that the test can answer later.
 #[derive(Debug, Default)]
 struct Asked(Mutex<Vec<Reply<Result<PullAnswer, Error>>>>);
 

@@ -220,7 +220,7 @@ enum Phase {
 /// Result of one step of a compaction pass.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CompactionStep {
-    /// Number of bytes that the step read and wrote.
+    /// Number of bytes that this step of the compaction pass read and wrote.
     pub bytes: u64,
     /// Whether the compaction pass is finished.
     pub is_done: bool,
@@ -354,8 +354,8 @@ impl Log {
         self.compaction.cleaning.clean_to
     }
 
-    /// Records that another replica cannot copy from this log until the log is compacted up to `offset`. A compaction
-    /// pass then becomes due regardless of the dirty ratio.
+    /// Requests compaction up to `offset`, because another replica cannot copy from this log until then. A compaction
+    /// pass then becomes due even if only a small share of the log is uncompacted.
     pub fn want_clean_to(&mut self, offset: Offset) {
         self.compaction.wanted_to = self.compaction.wanted_to.max(offset);
     }
@@ -492,7 +492,7 @@ impl Compaction {
         Ok(CompactionStep { bytes, is_done: matches!(self.phase, Phase::Ended) })
     }
 
-    /// Returns the totals of the pass so far.
+    /// Returns the statistics of this compaction pass so far, such as the sizes before and after compaction.
     pub fn totals(&self) -> CompactionTotals {
         self.totals
     }

@@ -182,7 +182,7 @@ impl Default for RealDisk {
     }
 }
 
-/// List of open files, which enforces the limit for their number.
+/// Tracks the files of one disk, and limits how many of them have an open descriptor.
 #[derive(Debug)]
 struct OpenFiles {
     open_files_max: usize,
@@ -510,7 +510,7 @@ impl Disk for RealDisk {
     }
 }
 
-/// Writes all parts, one after another.
+/// Writes the buffers in `parts` to `file`, one after another, starting at byte `position`.
 fn write_parts(file: &File, parts: &[IoSlice<'_>], position: u64) -> io::Result<()> {
     let mut position = position;
     for parts in parts.chunks(PARTS_MAX) {

@@ -91,7 +91,8 @@ pub struct Log {
     pub(crate) is_roll_overdue: bool,
     /// Message of the first failed write or flush. Once it is set, the log accepts no writes.
     pub(crate) poison: Option<String>,
-    /// Tracks the age of segments with future timestamps; `None` if there are none. See `age.rs`.
+    /// Tracks how long the log has held records with future timestamps, so that they still age; `None` if there are no
+    /// such records. See `age.rs`.
     pub(crate) ahead: Option<Box<Ahead>>,
     pub(crate) _counted: OpenLog,
 }

@@ -80,8 +80,8 @@ impl Log {
         Ok(log)
     }
 
-    /// Recovers a log from the files in `found`, starting at `checkpoint`. Fails if any entry that the replica has
-    /// acknowledged (`answered`) is missing.
+    /// Recovers a log from the files in `found`, starting at `checkpoint`. `answered` describes which entries the
+    /// replica has acknowledged; recovery fails if any of them is missing.
     #[allow(clippy::too_many_arguments, reason = "the arguments are independent, and there are only two callers")]
     pub(crate) fn open_from(
         disk: Arc<dyn Disk>,
@@ -210,7 +210,7 @@ pub(crate) struct FoundFiles {
     /// Applied indexes of the checkpoints, in descending order.
     checkpoints: Vec<RaftIndex>,
     temporary: Vec<String>,
-    /// Whether the directory has the progress file of a snapshot install.
+    /// Whether the directory contains the file that records the progress of installing a snapshot from another replica.
     was_installed: bool,
 }
 
@@ -552,8 +552,8 @@ struct LogWalk<'a> {
     disk: &'a Arc<dyn Disk>,
     dir: &'a Path,
     durable: RaftIndex,
-    /// Whether log recovery must find the unflushed entries too, because the replica acknowledged entries before
-    /// flushing them; see [`Answered::written`].
+    /// Whether the replica acknowledged entries before flushing them. If so, log recovery fails if such an entry is
+    /// missing; see [`Answered::written`].
     written: bool,
     checkpoint: &'a Checkpoint,
     /// Leader epochs that log recovery has found so far, beginning with those stored in the checkpoint.

@@ -89,7 +89,7 @@ impl ReadBytes {
         self.chunks.iter().map(Bytes::len).sum()
     }
 
-    /// Returns whether there are no bytes, because the requested offset was the high watermark.
+    /// Returns whether the read returned no batches, which happens if it started at the high watermark.
     pub fn is_empty(&self) -> bool {
         self.chunks.iter().all(Bytes::is_empty)
     }
@@ -143,8 +143,8 @@ impl ReadBytes {
     }
 }
 
-/// A read to run on a thread pool. The ticket stays valid whatever happens to the log, but reading fails if the data
-/// was deleted meanwhile.
+/// A deferred log read, to run on a thread pool. It is safe to run even if the log has changed since, but fails if the
+/// data was deleted.
 #[derive(Debug)]
 pub struct ReadTicket(Ticket);
 
@@ -227,7 +227,7 @@ impl ReadTicket {
         }
     }
 
-    /// Reads the bytes. Waits for the disk.
+    /// Performs this deferred log read and returns the batches. Blocks on disk I/O.
     pub fn run(self) -> Result<ReadBytes, ReadError> {
         let (source, extent) = match self.0 {
             Ticket::Bytes { source, extent } => (source, extent),
@@ -258,8 +258,8 @@ pub(crate) fn read_now(source: Source, extent: Extent) -> Read {
 /// exceeds this counts as damaged.
 pub const DECOMPRESSED_BYTES_MAX: usize = 256 << 20;
 
-/// A lookup to run on a thread pool. The ticket stays valid whatever happens to the log, but the lookup fails if the
-/// data was deleted meanwhile.
+/// A deferred offset lookup, to run on a thread pool. It is safe to run even if the log has changed since, but fails if
+/// the data was deleted.
 #[derive(Debug)]
 pub struct LookupTicket(pub(crate) Question);
 
@@ -286,7 +286,7 @@ pub(crate) enum Span {
 }
 
 impl LookupTicket {
-    /// Runs the lookup. Waits for the disk.
+    /// Performs this deferred offset lookup. Blocks on disk I/O.
     pub fn run(self) -> Result<Option<FoundRecord>, ReadError> {
         match self.0 {
             Question::Timestamp { timestamp, from, spans } => {
@@ -339,7 +339,7 @@ impl LookupTicket {
 /// Number of records between two offsets, without control records.
 #[derive(Debug)]
 pub enum RecordCount {
-    /// The exact number.
+    /// The exact number of records, known without reading from the disk.
     Exact(u64),
     /// An estimate of the number of records, and a job that computes the exact number. Returned if a segment's index is
     /// not in memory. The estimate assumes that the segment's records are spread evenly over its offsets.
@@ -347,7 +347,7 @@ pub enum RecordCount {
 }
 
 impl RecordCount {
-    /// Returns the exact number of records. May wait for the disk.
+    /// Returns the exact number of records. If only an estimate is known so far, blocks on disk I/O to count them.
     pub fn wait(self) -> Result<u64, ReadError> {
         match self {
             Self::Exact(records) => Ok(records),
@@ -445,8 +445,8 @@ impl Scan {
         Ok(None)
     }
 
-    /// Returns the first record with the highest timestamp. `limit` is a known upper bound on the timestamps, so the
-    /// scan stops early on reaching it.
+    /// Returns the record with the highest timestamp, or the first such record if several tie. `limit` is a known upper
+    /// bound on the timestamps, so the scan stops early on reaching it.
     fn latest_record(mut self, limit: Timestamp) -> Result<Option<FoundRecord>, ReadError> {
         let (mut highest, mut batch) = (Timestamp::NONE, None);
         while highest < limit
@@ -487,7 +487,8 @@ impl Scan {
         Ok(None)
     }
 
-    /// Reads a batch, and returns its records from the offset `from` on.
+    /// Reads the batch at byte `position` of the segment, and returns its records, except those before the scan's start
+    /// offset.
     fn records(&self, position: u64, header: &BatchHeader) -> Result<Vec<FoundRecord>, ReadError> {
         let corrupt = |error: BatchError| self.source.corrupt(position, header.base_offset, error.to_string());
         let mut batch = vec![0; header.total_bytes()];

@@ -20,7 +20,7 @@ pub(crate) struct Login {
     expects: Expects,
 }
 
-/// The client's next message of a login.
+/// Kind of SASL message that the broker expects next from a client that is logging in.
 enum Expects {
     Password,
     Jwt,

@@ -117,7 +117,7 @@ impl Runs<calls::AddTopicPartitions> for Node {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Created {
     pub(crate) id: TopicId,
-    /// Total number of partitions.
+    /// Number of partitions that the topic has now, including the new ones.
     pub(crate) partitions: usize,
 }
 
@@ -127,7 +127,8 @@ impl Created {
     }
 }
 
-/// Waits until this broker knows the topics. Then waits until their partitions have leaders, but at most for `timeout`.
+/// Waits until this broker's metadata contains `topics`. Then waits until their partitions have leaders, but at most
+/// for `timeout`.
 pub(crate) async fn wait_for_leaders(node: &Node, topics: Vec<Created>, timeout: Duration) {
     if topics.is_empty() {
         return;

@@ -1,4 +1,4 @@
-//! Reads and changes users, roles, ACLs and quotas, and explains decisions.
+//! Reads and changes users, roles, ACLs and quotas, and explains why an operation is allowed or denied.
 //!
 //! A change goes to the audit log before it is submitted. Otherwise a client could hide it by disconnecting.
 
@@ -37,7 +37,7 @@ impl Runs<calls::AlterPrincipals> for Node {
     }
 }
 
-/// Describes a change of a principal for the audit log, without its keys.
+/// Describes a change of a principal for the audit log. Leaves out the SCRAM keys that are derived from a password.
 fn describe_change(change: &pb::PrincipalChange) -> String {
     let principal = &change.principal;
     if change.delete {
@@ -137,7 +137,7 @@ pub(crate) async fn list_quotas(
     Ok(pb::ListQuotasResponse { quotas: node.access.rules().quotas() })
 }
 
-/// Explains whether the ACLs allow an operation.
+/// Handles `TestAccess`: reports whether the given principals may perform an operation on a resource, and why.
 pub(crate) async fn test_access(
     node: &Node,
     caller: &Caller,
@@ -164,7 +164,7 @@ pub(crate) async fn test_access(
     })
 }
 
-/// Collects the denials of all brokers, and adds up the equal ones.
+/// Collects from all brokers their records of requests that lacked a permission, and merges equal records.
 pub(crate) async fn list_denials(
     node: &Node,
     caller: &Caller,
@@ -200,7 +200,7 @@ async fn decide(node: &Node, command: AccessCommand) -> Result<(), Error> {
     node.control.command(MetadataCommand::Access(command)).await.map(drop)
 }
 
-/// Returns the value of `security.access`.
+/// Returns the cluster setting `security.access`, which says whether brokers check and enforce permissions.
 fn access(node: &Node) -> String {
     node.access.rules().mode().as_str().to_owned()
 }

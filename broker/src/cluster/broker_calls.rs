@@ -42,9 +42,10 @@ pub(crate) trait BrokerCall: Clone + Send + Sync + Sized {
     fn from_message(message: ForwardRequest) -> Result<Self, Error>;
 }
 
-/// Implements the call `C` on the broker that executes it.
+/// Handler for the broker-to-broker call `C`, on the broker that executes the call.
 pub(crate) trait Runs<C: BrokerCall> {
-    /// Runs `call`. `caller` is the client that sent it, or a broker that calls for itself.
+    /// Executes `call` on this broker. `caller` is the client on whose behalf the call is made, or the calling broker
+    /// if no client is involved.
     fn run(&self, caller: &Caller, call: C) -> impl Future<Output = Result<C::Response, Error>> + Send;
 }
 
@@ -66,7 +67,7 @@ impl<M: Message + Default> Response for M {
     }
 }
 
-/// Position up to which the metadata is committed.
+/// Position in the metadata log up to which records are committed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct MetadataPosition {
     /// Id of the last forced recovery of the metadata log; 0 if there was none. Offsets from before and after a
@@ -132,8 +133,8 @@ macro_rules! forwarded {
     ($($(#[$doc:meta])* $name:ident($request:ty) -> $response:ty, $again:ident, $wire:literal $(, id = $id:ident)?;)*) => {
         declare! { $($(#[$doc])* $name($request) -> $response, $again, $wire $(, id = $id)?;)* }
 
-        /// Runs a forwarded call on this broker, whose id is `me`. `here` implements the calls. Returns the encoded
-        /// response.
+        /// Executes a call that another broker has forwarded, and returns the encoded response. `me` is this broker's
+        /// id, and `here` has the handlers of all calls.
         ///
         /// # Errors
         /// `UNSUPPORTED` if this release does not know the call; otherwise the error of the call.
@@ -160,7 +161,7 @@ macro_rules! forwarded {
 forwarded! {
     /// Asks the controller up to which position the metadata is committed.
     MetadataEnd(()) -> MetadataPosition, Harmless, "MetadataEnd";
-    /// Creates a topic. The request must have the id of the new topic in its field `request_id`.
+    /// Creates a topic. The request's field `request_id` must be set; it also becomes the id of the new topic.
     CreateTopic(pb::CreateTopicRequest) -> pb::CreateTopicResponse, Harmless, "CreateTopic", id = request_id;
     /// Creates one of the internal topics of the coordinators if it does not exist. Clients cannot call this.
     EnsureInternalTopic(pb::CreateTopicRequest) -> pb::CreateTopicResponse, Harmless, "EnsureInternalTopic";
@@ -192,11 +193,11 @@ forwarded! {
     AlterPrincipals(pb::AlterPrincipalsRequest) -> (), Harmful, "AlterPrincipals";
     AlterAcls(pb::AlterAclsRequest) -> (), Harmless, "AlterAcls";
     AlterQuotas(pb::AlterQuotasRequest) -> (), Harmless, "AlterQuotas";
-    /// Returns when the called broker applies the newest users, ACLs and quotas.
+    /// Waits until the called broker has applied the newest users, ACLs and quotas.
     ApplyRules(()) -> (), Harmless, "ApplyRules";
-    /// Asks a broker for the denials that it remembers.
+    /// Asks a broker for its records of requests that lacked a permission.
     ListDenials(()) -> pb::ListDenialsResponse, Harmless, "ListDenials";
-    /// Asks a broker for the keys of the tokens that it has issued.
+    /// Asks a broker for the keys with which it signs the tokens that clients get when they log in.
     FetchTokenKeys(()) -> TokenKeys, Harmless, "FetchTokenKeys";
     /// Appends events to the topic `__audit`. The called broker must be the topic's leader.
     AppendAudit(AuditEvents) -> (), Harmful, "AppendAudit";
@@ -219,7 +220,7 @@ async fn run<C: BrokerCall, N: Runs<C> + Sync>(
     Ok(here.run(caller, C::from_message(message)?).await?.to_bytes())
 }
 
-/// Runs a call on broker `to` and returns the response.
+/// Sends `call` to the broker `to`, which executes it, and returns the response.
 ///
 /// # Errors
 /// The error of the call. `NO_LEADER` if the broker cannot be reached, `TIMED_OUT` if it does not answer in time.
@@ -232,7 +233,8 @@ pub(crate) async fn send<C: BrokerCall>(
     pass_on(peers, to, call.to_message(), deadline).await
 }
 
-/// Like [`send`], for the call of a client. Broker `to` checks the client's permissions again.
+/// Like [`send`], but sends the call on behalf of the client `caller`. The receiving broker checks that client's
+/// permissions again.
 pub(crate) async fn send_for<C: BrokerCall>(
     caller: &Caller,
     peers: &PeerClient,

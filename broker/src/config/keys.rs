@@ -1,4 +1,4 @@
-//! The table of all configuration keys.
+//! Lists all keys of the broker's configuration, with their defaults and descriptions.
 
 use std::fmt;
 
@@ -20,7 +20,7 @@ pub struct Key {
     pub name: &'static str,
     /// Default value, in the form that the configuration accepts.
     pub default: &'static str,
-    /// Description of the key for the reference.
+    /// Description of the key, as shown in the configuration reference `docs/configuration.md`.
     pub doc: &'static str,
     pub(super) set: fn(&mut Config, &str) -> Result<(), String>,
     pub(super) show: fn(&Config) -> String,

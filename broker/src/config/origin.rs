@@ -67,7 +67,7 @@ pub enum ConfigError {
     UnknownKey {
         /// The key as written in the configuration.
         key: String,
-        /// Source that contains the key.
+        /// Where the unknown key was set, such as the configuration file or an environment variable.
         origin: Origin,
         /// Existing key with the most similar name, if there is one.
         suggestion: Option<String>,

@@ -119,9 +119,9 @@ pub struct SecurityConfig {
 pub enum LocalSocket {
     /// `admin.sock` in the data directory. The broker runs without the socket if it cannot create it there.
     InDataDir,
-    /// The socket has this path. The broker does not start if it cannot create it.
+    /// The Unix socket for administrators has this path. The broker does not start if it cannot create the socket.
     At(PathBuf),
-    /// The broker has no socket.
+    /// The broker opens no Unix socket for administrators.
     Off,
 }
 
@@ -142,7 +142,8 @@ pub struct TlsConfig {
     pub client_ca: PathBuf,
     /// Field of a client certificate that has the user's name: `cn`, `uri`, `dns` or `dn`.
     pub principal: String,
-    /// Hosts on which brokers may join, besides those in `cluster.seeds`. `*.example.com` is a pattern.
+    /// Hosts from which brokers may join the cluster, in addition to the hosts in `cluster.seeds`. Patterns such as
+    /// `*.example.com` are allowed.
     pub peer_names: Vec<String>,
 }
 
@@ -170,11 +171,12 @@ pub struct OidcConfig {
     pub issuer: String,
     /// Value that a token's claim `aud` must contain.
     pub audience: String,
-    /// Location of the provider's public keys: an `https://` URL, or the path of a file.
+    /// Location of the OIDC identity provider's public keys: an `https://` URL, or the path of a file.
     pub jwks: String,
-    /// Claim that has the user's name.
+    /// Name of the claim in an OIDC token that contains the user's name.
     pub principal: String,
-    /// PEM file with the CAs that sign the certificate of the server in `jwks`. Without it, the system's CAs are used.
+    /// PEM file with the CAs to trust when downloading the identity provider's keys from the URL `oidc.jwks`. If this
+    /// is not set, the system's CAs are used.
     pub ca: PathBuf,
 }
 

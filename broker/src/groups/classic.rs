@@ -36,7 +36,8 @@ pub(crate) struct ClassicGroups {
     /// State machine of each group, keyed by group name; `None` once this broker stops leading the partition. Never
     /// locked across an `await`.
     machines: Mutex<Option<HashMap<Arc<str>, Machine>>>,
-    /// Notified when the first classic group appears, so that the background task starts checking its timeouts.
+    /// Notified when the first group with Kafka's classic protocol appears, so that a background task starts checking
+    /// the timeouts of such groups.
     pub(super) has_groups: Notify,
     rules: ClassicRules,
 }
@@ -48,7 +49,8 @@ impl ClassicGroups {
         Self { machines: Mutex::new(Some(HashMap::new())), has_groups: Notify::new(), rules }
     }
 
-    /// Rebuilds the state machine of every classic group that has members in the committed state `view`.
+    /// Rebuilds the state machine of each group that has members using Kafka's classic protocol. `view` is the group
+    /// coordinator's committed state.
     pub(super) fn restore(&self, view: &Published<GroupTable>, now: Instant) {
         let mut machines = self.machines.lock();
         let Some(machines) = machines.as_mut() else { return };
@@ -135,7 +137,8 @@ impl LedGroups {
         Ok(result)
     }
 
-    /// Calls `handle` on the state machine of group `name`, then carries out the effects that `handle` returns.
+    /// Passes an event to the group `name`, which uses Kafka's classic protocol. Calls `handle` on the group's state
+    /// machine, then sends the responses and stores any new generation that `handle` returns.
     ///
     /// # Errors
     /// `UnknownMember` if the group has no classic members.

@@ -14,7 +14,7 @@ use crate::cluster::joined_cluster::JoinedCluster;
 use crate::cluster::recovery;
 use crate::readiness::Readiness;
 
-/// HTTP path of the only call that is answered before the broker has joined its cluster.
+/// HTTP path of `RecoverPartition`, the only admin call that a broker answers before it has joined its cluster.
 pub(crate) const RECOVER_PATH: &str = "/flowstone.v1.Admin/RecoverPartition";
 
 /// Implements `flowstone.v1.Admin` until the broker has joined its cluster.

@@ -48,10 +48,10 @@ const READY_BYTES_MAX: usize = 1 << 20;
 /// Hard limit on the size of a fetch stream's unsent responses. Read results that exceed it are dropped and read again
 /// later.
 const ARRIVED_BYTES_MAX: usize = 4 << 20;
-/// Maximum number of requests that a session handles before it sends responses again.
+/// Maximum number of client requests that a fetch stream handles in a row before it sends responses again.
 const REQUESTS_PER_TURN: usize = 64;
-/// Number of extra entries that a fetch stream's queue may hold before its stale entries are purged. The purge happens
-/// when the queue is longer than twice the number of partitions plus this value.
+/// Threshold for purging outdated entries, such as those of removed partitions, from a fetch stream's queue. The queue
+/// is purged when its length exceeds twice the number of partitions plus this value.
 const STALE_MAX: usize = 64;
 
 /// State of one `Fetch` call: receives the client's partitions and credit, and returns a stream of batches.
@@ -76,14 +76,15 @@ pub(crate) struct FetchSession {
     /// because the client has removed or replaced the partition.
     waiting: VecDeque<(u32, Generation)>,
     arrivals: Arc<Arrivals>,
-    /// Responses whose checksums are verified and that wait for flow control credit, oldest first. An entry is stale if
-    /// the client has since removed or replaced its partition.
+    /// Responses whose checksums are verified and that wait for flow control credit, oldest first. May include outdated
+    /// responses for partitions that the client has since removed from the stream or requested anew.
     ready: VecDeque<Ready>,
     ready_bytes: usize,
-    /// Error responses that can be sent immediately, because no earlier response for the partition is queued. An entry
-    /// is stale if the client has since removed or replaced its partition.
+    /// Error responses that can be sent immediately, because no earlier response for the partition is queued. May
+    /// include outdated errors for partitions that the client has since removed from the stream or requested anew.
     errors: VecDeque<Ready>,
-    /// Maximum number of bytes that the running reads will return. Reads that wait for new records are not included.
+    /// Upper bound on the total bytes that this stream's log reads in progress will return. Reads that wait for new
+    /// records are not counted.
     reading_bytes: usize,
     /// Flow control credit: how many more bytes the client allows the broker to send. It may become negative, because a
     /// response may be larger than the remaining credit.
@@ -119,7 +120,7 @@ pub(crate) struct Fetched {
     pub(crate) throttled_ms: u32,
 }
 
-/// A response that was not sent yet.
+/// A fetch response that is queued for sending to the client.
 struct Ready {
     generation: Generation,
     fetched: Fetched,
@@ -340,8 +341,8 @@ impl FetchSession {
         self.waiting.push_back((fetch_id, generation));
     }
 
-    /// Stops reading a partition and queues `error` for the client. `in_line` is the number of the partition's queued
-    /// responses, which must be sent first.
+    /// Stops reading a partition and queues `error` for the client. `in_line` is the number of responses that are
+    /// already queued for this partition; they must be sent before the error.
     fn fail(&mut self, fetch_id: u32, session: u32, generation: Generation, in_line: usize, error: Error) {
         self.node.metrics.refused(Api::Fetch, &error);
         self.forget(fetch_id);
@@ -426,7 +427,8 @@ impl FetchSession {
         }
     }
 
-    /// Sends reads to the shards, in the order of the queue `waiting`, while there is buffer space for their results.
+    /// Starts log reads for the partitions in the queue `waiting`, oldest first, while the client has granted flow
+    /// control credit and there is buffer space for the results.
     fn start_reads(&mut self) {
         let response_bytes = self.node.config.limits.fetch_response_bytes;
         while self.credit > 0 && self.ready_bytes + self.reading_bytes < READY_BYTES_MAX {

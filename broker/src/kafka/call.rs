@@ -24,7 +24,7 @@ pub(super) struct Call {
     /// Name of the listener that the client uses. The client is told the addresses that brokers advertise under this
     /// name.
     pub(super) listener: Arc<str>,
-    /// The pause that the caller's quotas require because of this request.
+    /// How long the client must be throttled because this request exceeded its quotas.
     pub(super) throttle: Throttle,
 }
 

@@ -88,7 +88,7 @@ impl HttpBody for CountedBody {
     }
 }
 
-/// Makes the connection's [`ConnectionCalls`] available to every request on it.
+/// Gives each request on this socket access to [`ConnectionCalls`], which tracks the connection's open calls.
 impl Connected for GuardedSocket {
     type ConnectInfo = ConnectionCalls;
 

@@ -54,14 +54,15 @@ pub(crate) struct MembershipDriver {
     /// For each partition that waits to return to its preferred leader: the time since which that replica has been in
     /// sync.
     in_sync_since: HashMap<TopicPartition, Instant>,
-    /// Partitions whose Raft group did not match the metadata at the last check of all groups.
+    /// Partitions whose Raft members differed from the replicas assigned in the metadata, as of the last periodic
+    /// check.
     mismatched: HashSet<TopicPartition>,
     /// Idle Raft groups that the periodic membership check skips, because their members matched the metadata at the
     /// offset in the field `settled_by`. Each value is the Raft tick at which the group became idle (quiesced).
     settled: HashMap<TopicPartition, u64>,
     settled_by: Offset,
     steps: JoinSet<()>,
-    /// Id of the task that is changing the members of each partition's Raft group, while there is one.
+    /// Maps each partition whose Raft members are being changed to the id of the task that changes them.
     stepping: HashMap<TopicPartition, task::Id>,
     /// Transfers of leadership to preferred leaders that are in progress.
     transfers: JoinSet<()>,

@@ -41,8 +41,8 @@ pub(crate) struct MetadataReplacement {
 }
 
 impl MetadataReplacement {
-    /// Replaces this broker's metadata replica: persists the new id `next`, closes the `earlier` replica, and opens the
-    /// new one.
+    /// Replaces this broker's replica of the metadata log. Persists `next`, the id of the new replica, then closes the
+    /// old replica `earlier` and opens the new one.
     pub(super) async fn take(
         self,
         next: ReplicaId,
@@ -102,7 +102,8 @@ pub(crate) fn metadata_spec(data_dir: &DataDir, replica: ReplicaId, peers: Peers
     }
 }
 
-/// Returns all replicas of the metadata: voters, members that are being removed, and observers.
+/// Returns the locations of all replicas of the metadata log: voters, replicas that are being removed, and non-voting
+/// observers.
 pub(super) fn metadata_places(table: &MetadataTable) -> impl Iterator<Item = ReplicaLocation> {
     let voters = table.partition(METADATA_PARTITION).into_iter().flat_map(|entry| entry.places().copied());
     voters.chain(table.observers())

@@ -123,7 +123,8 @@ impl PeerBook {
         }
     }
 
-    /// Returns the incarnation with which a broker is registered. Returns `None` if it is unknown.
+    /// Returns the incarnation id of a broker's registered process, which changes with every restart. Returns `None` if
+    /// it is unknown.
     pub fn incarnation_of(&self, broker: BrokerId) -> Option<u64> {
         self.inner.processes.lock().get(&broker).map(|start| start.incarnation)
     }

@@ -64,7 +64,8 @@ impl Link {
         self.queue.waiting()
     }
 
-    /// Cuts the current reconnect backoff short. If none is in progress, the next one is skipped.
+    /// Makes the stream reconnect now instead of waiting for its backoff to end. If the stream is not backing off, its
+    /// next backoff is skipped.
     pub(crate) fn retry_now(&self) {
         self.retry.notify_one();
     }

@@ -1,5 +1,6 @@
-//! Decides when to log that another broker cannot be reached or is refused. Short interruptions are not logged, because
-//! they are normal while brokers start. A longer interruption is logged once, even if it affects both streams.
+//! Decides when to log that another broker is unreachable, or that this broker refuses its calls. Short interruptions
+//! are not logged, because they are normal while brokers start. A longer interruption is logged once, even if it
+//! affects both Raft streams to that broker (votes and appends).
 
 use std::time::{Duration, Instant};
 
@@ -43,8 +44,8 @@ impl Reachability {
         Some(lasts)
     }
 
-    /// Records that a stream is open. Returns whether an interruption was logged before, so that its end can be logged
-    /// too.
+    /// Records that a Raft stream to the other broker has connected. Returns whether a warning about that broker being
+    /// unreachable was logged, so that the caller can log the recovery too.
     pub(crate) fn opens(&mut self) -> bool {
         // The other stream is opened only when there is something to send, which may take hours. So its interruption
         // counts as over too.

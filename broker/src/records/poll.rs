@@ -33,7 +33,7 @@ const WAIT_MAX: Duration = Duration::from_secs(30);
 /// batch.
 const READS_AT_ONCE: usize = 32;
 
-/// Settings of a poll that apply to all its partitions.
+/// Settings that apply to all partitions of one long-polling fetch.
 #[derive(Debug)]
 pub(crate) struct PollSettings {
     /// The poll stops waiting once it has read this many bytes.
@@ -78,7 +78,7 @@ pub(crate) async fn poll(
     results
 }
 
-/// State of one call of [`poll`].
+/// State of one fetch while it reads its partitions and waits for records in [`poll`].
 struct LongPoll<'a> {
     node: &'a Node,
     settings: &'a PollSettings,

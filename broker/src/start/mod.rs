@@ -375,7 +375,7 @@ fn serve_peers(
     life.peers_serving = Some(life.serve("peer", serving));
 }
 
-/// Returns the settings of the state machines that the coordinators' internal topics use.
+/// Builds the settings of the group coordinator and the transaction coordinator from the broker's configuration.
 fn machine_rules(config: &Config) -> MachineRules {
     let groups = GroupRules {
         members_max: config.group.members,

@@ -17,8 +17,8 @@ use crate::groups::calls::well_named;
 use crate::names::repeated;
 use crate::node::Node;
 
-/// Maximum time to wait for the markers of the producer's previous transaction to be written. Waiting for these few
-/// flushes is much faster than making the client back off and retry.
+/// Maximum time to wait until the commit or abort markers of the producer's previous transaction are written. Writing
+/// them takes only a few flushes, so waiting is much faster than making the client back off and retry.
 const ENDING_MAX: Duration = Duration::from_secs(1);
 
 /// Why partitions could not be added to a transaction.
@@ -84,7 +84,7 @@ fn check(caller: &Caller, transaction: &OpenTransaction) -> Result<(), Error> {
     caller.check(Operation::Write, Resource::TransactionalId(&transaction.id))
 }
 
-/// Returns the partition, if it exists and the caller may write to it.
+/// Resolves a topic name and partition number. Fails if the partition does not exist or `caller` may not write to it.
 fn writable(node: &Node, caller: &Caller, name: &str, partition: PartitionId) -> Result<TopicPartition, Error> {
     caller.check(Operation::Write, Resource::Topic(name))?;
     node.table.with(|table| {

@@ -11,7 +11,7 @@ use crate::access::{Caller, Operation};
 use crate::node::{Node, shutting_down};
 use crate::routing::find;
 
-/// Returns the producers that a partition remembers, sorted by id.
+/// Returns the idempotent and transactional producers for which a partition keeps state, sorted by producer id.
 ///
 /// # Errors
 /// `NOT_LEADER` if this broker does not lead the partition; otherwise the errors of [`find`].

@@ -248,7 +248,8 @@ async fn restarted_broker_that_missed_nothing_is_in_sync() {
     }
 }
 
-/// Returns the id of the broker that is expected to relay the heartbeats of broker 4 if `controller` is the controller.
+/// Returns the id of the broker through which broker 4 is expected to send its heartbeats when it cannot reach the
+/// controller directly. `controller` is the controller's broker id.
 fn relaying_broker(controller: i32) -> i32 {
     if controller == 1 { 2 } else { 1 }
 }
@@ -359,8 +360,8 @@ async fn copied_metadata_voter_neither_votes_nor_takes_address() {
     assert_eq!(world.copy(3, &topic, 0).await, ["before", "after"]);
 }
 
-/// Sends the call `Hello` to the broker at `address`, and returns the response. Uses the identity `caller`, or that of
-/// an unknown broker.
+/// Sends the broker-to-broker call `Hello` to `address`, and returns the response. The call claims to come from
+/// `caller`, or from a broker outside the cluster if `caller` is `None`.
 pub(crate) async fn hello(address: &str, caller: Option<peer::Caller>) -> Result<peer::HelloResponse, String> {
     let stranger = || peer::Caller {
         protocol_version: 1,

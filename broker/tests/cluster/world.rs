@@ -235,7 +235,7 @@ impl World {
         .await;
     }
 
-    /// Returns a description of the topic from broker `ask`. Waits until all its partitions have a leader that is
+    /// Asks the broker with the id `ask` to describe the topic. Retries until every partition has a leader that is
     /// confirmed by a majority.
     pub(crate) async fn described(&self, ask: i32, topic: &str) -> pb::TopicDescription {
         until("a description by the leaders", async || {
@@ -264,8 +264,8 @@ impl World {
         .await
     }
 
-    /// Produces one value to the partition's leader, and returns its offset. Tries again until the leader acknowledges
-    /// the value.
+    /// Produces one record with this value to the partition's leader, and returns the record's offset. Retries until
+    /// the leader acknowledges the record.
     pub(crate) async fn produce(&self, topic: &Topic, partition: i32, value: &str) -> i64 {
         // If a leader is replaced, the next leader may still have its unacknowledged batch. A repeated batch must then
         // be recognised as a duplicate. So each value has its own producer id, far above the ids that brokers assign.
@@ -431,8 +431,8 @@ impl Client {
         self.read(topic, partition, end, false).await
     }
 
-    /// Returns the values of a partition from offset 0 up to `end`. Unless `any` is set, the read fails if this broker
-    /// is not the leader.
+    /// Returns the record values of a partition from offset 0 up to `end`. If `any` is true, a follower may serve the
+    /// read; otherwise the connected broker must be the leader.
     async fn read(&mut self, topic: &Topic, partition: i32, end: i64, any: bool) -> Result<Vec<String>, Error> {
         let set = pb::FetchPartition {
             fetch_id: 1,

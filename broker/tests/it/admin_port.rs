@@ -8,7 +8,7 @@ use crate::world::*;
 /// Maximum number of connections that the admin HTTP server keeps open.
 const CONNECTIONS_MAX: usize = 128;
 
-/// Opens a connection and sends only the beginning of a request.
+/// Connects to the admin HTTP server and sends an incomplete request.
 async fn unfinished(world: &World) -> TcpStream {
     let mut socket = TcpStream::connect(world.broker.admin_addr).await.expect("connected");
     socket.write_all(b"GET /metrics HTTP/1.1\r\nhost:").await.expect("sent");

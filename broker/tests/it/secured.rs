@@ -38,7 +38,7 @@ pub(crate) struct Secured {
 }
 
 impl Secured {
-    /// Starts the broker. `sets` are further configuration keys.
+    /// Starts the broker. `sets` holds additional configuration as pairs of key and value.
     pub(crate) async fn start(sets: &[(&str, &str)]) -> Secured {
         let dir = tempfile::tempdir().expect("a temporary folder");
         let authority = Authority::create("Test CA", Validity::days(2)).expect("a CA");
@@ -87,7 +87,8 @@ impl Secured {
         response.into_inner().topic.expect("described").topic_id
     }
 
-    /// Creates a user with [`PASSWORD`], or gives an existing user new keys for it.
+    /// Creates a user with the password [`PASSWORD`] and these roles. An existing user gets new SCRAM keys for that
+    /// password.
     pub(crate) async fn create_user(&self, name: &str, roles: &[&str]) {
         self.change(user_with_password(name, roles)).await;
     }
@@ -109,8 +110,8 @@ impl Secured {
         self.security().alter_acls(pb::AlterAclsRequest { add: Vec::new(), remove }).await.expect("removed");
     }
 
-    /// Returns the TLS configuration of a client that trusts the broker. With `user`, it has a certificate of that
-    /// name.
+    /// Returns the TLS configuration of a client that trusts the broker. If `user` is given, the client presents a
+    /// certificate with that user name.
     pub(crate) fn client_config(&self, user: Option<&str>, alpn: &[&[u8]]) -> Arc<ClientConfig> {
         let identity = user.map(|user| {
             let issued = self.authority.client(user, Validity::days(2)).expect("a certificate");
@@ -120,7 +121,8 @@ impl Secured {
         tls::client_config(&roots, identity.as_ref(), alpn)
     }
 
-    /// Connects to the gRPC listener with TLS. With `user`, the client shows a certificate of that name.
+    /// Connects to the gRPC listener with TLS. If `user` is given, the client presents a certificate with that user
+    /// name.
     pub(crate) async fn channel(&self, user: Option<&str>) -> Channel {
         let (config, address) = (self.client_config(user, &[tls::ALPN_H2]), self.broker.client_addr);
         let connector = Connector(move || connect_tls(Arc::clone(&config), address));
@@ -144,7 +146,7 @@ pub(crate) async fn login(channel: Channel, user: &str, password: &str) -> Resul
     Ok(response.token)
 }
 
-/// An open call of `Auth.Login`.
+/// Request and response streams of an `Auth.Login` gRPC call in progress.
 pub(crate) struct LoginCall {
     requests: mpsc::Sender<pb::LoginRequest>,
     responses: tonic::Streaming<pb::LoginResponse>,
@@ -166,7 +168,7 @@ impl LoginCall {
     }
 }
 
-/// Returns the change that gives a user new keys for [`PASSWORD`], and grants it roles.
+/// Builds a `PrincipalChange` that sets a user's password to [`PASSWORD`] and grants the user these roles.
 pub(crate) fn user_with_password(name: &str, roles: &[&str]) -> pb::PrincipalChange {
     let set_keys = [(Hash::Sha256, pb::ScramHash::Sha256), (Hash::Sha512, pb::ScramHash::Sha512)].map(|(hash, id)| {
         let Keys { salt, iterations, stored_key, server_key, .. } = Keys::generate(hash, &Secret::new(PASSWORD));
@@ -177,7 +179,7 @@ pub(crate) fn user_with_password(name: &str, roles: &[&str]) -> pb::PrincipalCha
     pb::PrincipalChange { set_keys: set_keys.into(), grant_roles, ..change_of(name) }
 }
 
-/// Returns a change of the user `name` that changes nothing yet.
+/// Builds an empty `PrincipalChange` for the user `name`, for the caller to fill in.
 pub(crate) fn change_of(name: &str) -> pb::PrincipalChange {
     pb::PrincipalChange { principal: format!("User:{name}"), ..Default::default() }
 }
@@ -215,7 +217,7 @@ pub(crate) async fn local_channel(path: PathBuf) -> Channel {
     Endpoint::from_static("http://localhost").connect_with_connector(connector).await.expect("connected")
 }
 
-/// Lets tonic open its connections with a function.
+/// Adapter that lets tonic open its connections by calling the wrapped function.
 struct Connector<F>(F);
 
 impl<F, C, S> tonic::codegen::Service<http::Uri> for Connector<F>

@@ -1,4 +1,5 @@
-//! Sends a request of every API, in its oldest and newest version, as every kind of principal.
+//! Tests permission checks: sends a request of every Kafka API, in its oldest and newest version, as every kind of
+//! principal.
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -24,7 +25,7 @@ const OPERATIONS: [AclOperation; 8] = [Read, Write, Create, Delete, Alter, Descr
 /// APIs that a client may use before it has logged in.
 const BEFORE_LOGIN: [ApiKey; 3] = [ApiKey::ApiVersions, ApiKey::SaslHandshake, ApiKey::SaslAuthenticate];
 
-/// Creates a message whose other fields have their defaults.
+/// Builds a Kafka message from the given fields, with default values for all other fields.
 macro_rules! new {
     ($name:ident { $($field:ident: $value:expr),* $(,)? }) => {
         $name { $($field: $value,)* ..$name::default() }
@@ -40,7 +41,7 @@ struct Case {
     /// has logged in may send the request.
     needs: Vec<Permission>,
     encode: Box<dyn Fn(i16) -> Bytes>,
-    /// Returns the first error code of a response, and all of the response as text.
+    /// Function that decodes a response, and returns its first error code and its `Debug` text.
     decode: fn(i16, Bytes) -> (Code, String),
 }
 
@@ -77,7 +78,8 @@ impl Case {
         )
     }
 
-    /// Sends the request until the response has no error after which a client would try again.
+    /// Sends this test case's request, and repeats it while the response has a retriable error. Returns the final
+    /// response's error code and text.
     async fn send(&self, client: &mut Client, version: i16) -> (Code, String) {
         until(&format!("a final response to {}", self.api), async || {
             client.send_bytes(&(self.encode)(version)).await;
@@ -87,8 +89,8 @@ impl Case {
         .await
     }
 
-    /// Returns the code for a client that lacks a permission. A topic's id is unknown to a client that may not
-    /// describe the topic.
+    /// Returns the error code that a client gets for this request if it lacks the given permission. If the request
+    /// names the topic by id and the client may not describe the topic, the code is `UNKNOWN_TOPIC_ID`.
     fn denial(&self, version: i16, (_, resource): Permission, may_describe_topic: bool) -> Code {
         match resource {
             Topic if self.has_topic_id(version) && !may_describe_topic => Code::UNKNOWN_TOPIC_ID,
@@ -105,8 +107,8 @@ fn commit_request(name: &str, topic_id: Uuid) -> OffsetCommitRequest {
     new!(OffsetCommitRequest { group_id: GROUP.into(), topics: vec![topic] })
 }
 
-/// Returns the requests for the topic with the name [`TOPIC`] and this id. Their order matters, because some
-/// delete the group or the topic.
+/// Returns all test cases, each a request with the permissions that it needs. `id` is the id of the topic [`TOPIC`].
+/// The order matters, because some requests delete the consumer group or the topic.
 fn cases(id: Uuid) -> Vec<Case> {
     [record_cases(id), group_cases(id), transaction_cases(), cluster_cases(), topic_cases(id)]
         .into_iter()
@@ -183,7 +185,7 @@ fn transaction_cases() -> Vec<Case> {
     ]
 }
 
-/// Returns the requests for the settings of one resource.
+/// Returns the test cases that describe and alter the configuration of one resource.
 fn settings_cases(kind: ResourceType, resource_type: i8, name: &str) -> Vec<Case> {
     let described = DescribeConfigsResource { resource_type, resource_name: name.into(), configuration_keys: None };
     let replaced = AlterConfigsResource { resource_type, resource_name: name.into(), configs: Vec::new() };
@@ -249,7 +251,7 @@ fn implies(granted: Permission, needed: Permission) -> bool {
     }
 }
 
-/// Returns all permissions that do not allow `missing`.
+/// Returns all permissions except `missing` and those that imply `missing`.
 fn all_but(missing: Permission) -> Vec<Permission> {
     let kinds = [Topic, Group, TransactionalId, Cluster].into_iter();
     let all = kinds.flat_map(|kind| OPERATIONS.map(|operation| (operation, kind)));
@@ -281,7 +283,8 @@ impl Users<'_> {
     }
 }
 
-/// Commits an offset in another topic, so that the group exists, and starts both coordinators.
+/// Starts the group coordinator and the transaction coordinator. Also creates the test's consumer group, by committing
+/// an offset for a separate topic.
 async fn prepare_coordinators(secured: &Secured, root: &mut Client) {
     let other = create_topic(secured, "other").await;
     for (kind, key) in [(0, GROUP), (1, TRANSACTION)] {

@@ -35,7 +35,7 @@ pub(crate) struct Selection {
     host: Option<String>,
 }
 
-/// An operation, or a shortcut for several.
+/// An ACL operation as given on the command line, or the shortcut `produce` or `consume` for several operations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Action {
     One(Operation),
@@ -56,7 +56,8 @@ impl Action {
         }
     }
 
-    /// Parses a name. Kafka's spellings, such as `DescribeConfigs` and `DESCRIBE_CONFIGS`, work too.
+    /// Parses the name of an ACL operation or shortcut. Kafka's spellings, such as `DescribeConfigs` and
+    /// `DESCRIBE_CONFIGS`, work too.
     fn parse(text: &str) -> Result<Action, String> {
         let letters = |name: &str| name.to_ascii_lowercase().replace(['-', '_'], "").into_bytes();
         let typed = letters(text);
@@ -148,7 +149,7 @@ pub(super) fn pattern(acl: &Acl) -> String {
 }
 
 impl Selection {
-    /// Returns each named resource, and whether its name is a prefix.
+    /// Returns each resource given on the command line, and whether its name is a prefix (written with a trailing `*`).
     fn resources(&self) -> Vec<(Resource, bool)> {
         let of = |patterns: &[String], resource: fn(String) -> Resource| -> Vec<_> {
             let read = |pattern: &String| match pattern.strip_suffix('*') {
@@ -166,12 +167,14 @@ impl Selection {
         .concat()
     }
 
-    /// Returns the ACLs for all combinations of operation and resource, even those that mean nothing.
+    /// Returns an ACL for each combination of the selected operations and resources, even if the operation does not
+    /// apply to that type of resource.
     pub(super) fn acls(&self, denies: bool) -> Outcome<Vec<Acl>> {
         self.combine(denies, |_, _| true)
     }
 
-    /// Returns the ACLs for the combinations of operation and resource that mean something.
+    /// Returns an ACL for each combination of the selected operations and resources in which the operation applies to
+    /// that type of resource.
     ///
     /// # Errors
     /// Fails if an operation fits none of the resources, or a resource none of the operations.
@@ -227,7 +230,7 @@ mod tests {
     use super::*;
     use clap::FromArgMatches;
 
-    /// Returns the ACLs for the arguments in `line`, or the error message.
+    /// Parses the command line `line`, and returns the ACLs that it selects as text, or else the error message.
     fn acls(line: &str, denies: bool) -> String {
         let command = Selection::augment_args(clap::Command::new("allow").no_binary_name(true));
         let selection = match command.try_get_matches_from(line.split(' ')) {

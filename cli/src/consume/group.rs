@@ -139,8 +139,8 @@ struct Reading {
     waiting_since: Option<Instant>,
     /// Whether the command has printed what it is waiting for.
     is_wait_reported: bool,
-    /// When the group's progress was last checked, and the offsets of `-e` or `--until` that the group had not reached
-    /// then.
+    /// Time of the last check of the group's progress, and the stop offsets (set by `-e` or `--until`) that the group
+    /// had not reached at that time.
     asked: Option<(Instant, Vec<Position>)>,
     admin: Admin,
     /// Committed offsets last seen for the partitions that the group is still reading. A change counts as progress.

@@ -30,8 +30,8 @@ impl Reader {
         Reader { consumers: vec![consumer], turn: 0, later: None, by_pattern: false }
     }
 
-    /// Makes the reader pick up topics that are created later and match a pattern in `topics`. They are read from the
-    /// beginning. `known` holds the name and id of each topic that is being read already.
+    /// Makes the reader also read topics that are created later and match a pattern in `topics`. Such topics are read
+    /// from the beginning. `known` holds the name and id of each topic that is being read already.
     pub(super) fn with_later_topics(
         mut self,
         client: &Client,

@@ -7,8 +7,8 @@ use crate::credentials::Credentials;
 use crate::failure::{Failure, Outcome};
 use crate::login::{Asking, Prepared};
 
-/// Resolves the broker addresses, the timeout and the login from flags, environment and profile, and returns the
-/// updated `common`. Asks for a password on the terminal if necessary.
+/// Resolves the broker addresses, the timeout and the login from flags, environment and profile. Returns `common`, the
+/// options that all commands share, with the resolved values. Asks for a password on the terminal if necessary.
 ///
 /// # Errors
 /// Fails if a profile was named that does not exist, if the profiles file is needed but invalid, or if the login is
@@ -18,12 +18,14 @@ pub(crate) fn settle(common: Common) -> Outcome<Common> {
     with_login(settle_with(common, open)?, Asking::Allowed)
 }
 
-/// Does the same as [`settle`], without printing to stderr and without asking for a password.
+/// Resolves the connection settings like [`settle`], but prints nothing and never asks for a password. Returns `None`
+/// on failure.
 pub(crate) fn settle_quietly(common: Common) -> Option<Common> {
     with_login(settle_with(common, |_| Profiles::open().map(Some)).ok()?, Asking::Never).ok()
 }
 
-/// Combines the flags for TLS and login with the variables and with `stored`, the settings of the profile.
+/// Merges the TLS and login settings from three sources: command-line flags, environment variables, and the profile
+/// (`stored`).
 fn with_login((mut common, stored): (Common, Credentials), asking: Asking) -> Outcome<Common> {
     let (typed, variables) = (common.typed.clone(), Credentials::of_variables(|name| std::env::var_os(name))?);
     let credentials = match common.given.profile {

@@ -16,7 +16,8 @@ use toml_edit::{DocumentMut, Item, Table, TableLike, value};
 
 const CURRENT: &str = "current";
 const PROFILES: &str = "profiles";
-/// Key that marks a profile of `flowstone dev --secure`, which that command may replace and delete.
+/// Key in the profiles file that marks a profile as created by `flowstone dev --secure`. That command may replace and
+/// delete such a profile.
 const OF_DEV: &str = "created_by_dev";
 
 #[derive(Clone, Debug, Default)]
@@ -192,8 +193,8 @@ impl Profiles {
         }
     }
 
-    /// Replaces the settings for TLS and login of a profile that exists, and notes whether the profile belongs to
-    /// `flowstone dev --secure`. Stores paths as absolute ones, and never stores a password.
+    /// Replaces the TLS and login settings of an existing profile. `is_of_dev` marks the profile as created by
+    /// `flowstone dev --secure`. Stores absolute paths, and never stores a password.
     ///
     /// # Errors
     /// Fails if a path cannot be made absolute, or is not UTF-8.

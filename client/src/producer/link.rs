@@ -60,7 +60,7 @@ struct LinkState {
     /// Id of the newest produce request at the time of the last periodic check for stalled requests. A pending request
     /// with this id or a lower one has been unanswered for a whole check interval.
     looked_at: u64,
-    /// Time until which missing answers are put down to throttling by a quota; `None` if the broker has not throttled
+    /// Time until which missing responses are attributed to quota throttling; `None` if the broker has not throttled
     /// this stream.
     throttled_until: Option<Instant>,
 }

@@ -8,7 +8,8 @@ use super::{AccessMode, Security, principal};
 use crate::error::{Error, ErrorCode, Result};
 use crate::secret::Secret;
 
-/// The hashes for which a password is stored. Kafka's clients may use either.
+/// Hash functions for which SCRAM keys are derived from each password. Both are stored, because Kafka clients may use
+/// either.
 const HASHES: [(Hash, pb::ScramHash); 2] =
     [(Hash::Sha256, pb::ScramHash::Sha256), (Hash::Sha512, pb::ScramHash::Sha512)];
 
@@ -31,7 +32,7 @@ impl PrincipalChange {
         Self::new(name.as_ref(), pb::Existence::Existing)
     }
 
-    /// Changes a principal, and creates it first if necessary.
+    /// Builds a change of the principal `name` that creates the principal if it does not exist.
     pub fn create_or_change(name: impl AsRef<str>) -> Self {
         Self::new(name.as_ref(), pb::Existence::Any)
     }
@@ -82,7 +83,7 @@ impl PrincipalChange {
         self
     }
 
-    /// Returns the change as a message. Hashes the password on the blocking pool.
+    /// Converts this change into its protobuf message. Hashes a new password on the thread pool for blocking work.
     async fn into_pb(mut self) -> Result<pb::PrincipalChange> {
         let Some(password) = self.password else { return Ok(self.change) };
         let password = password.text().await?;
@@ -124,12 +125,14 @@ pub struct PrincipalDescription {
 }
 
 impl Security {
-    /// Applies all of these changes or none, and returns the cluster's access mode.
+    /// Applies all of these changes or none. Returns the cluster's access mode, which says whether permissions are
+    /// enforced.
     ///
     /// # Errors
-    /// `INVALID_REQUEST` for an invalid name, or if a change requires that a principal exists or does not exist. A
-    /// creation or deletion can fail in this way although it took effect: the client repeats a call whose answer was
-    /// lost. `PERMISSION_DENIED` if a client that is no administrator changes an administrator.
+    /// - `INVALID_REQUEST` if a name is invalid, a principal to create exists already, or a principal that must exist
+    ///   does not. The client retries a call whose response was lost, so a creation or deletion can fail in this way
+    ///   although it took effect.
+    /// - `PERMISSION_DENIED` if a client that is not an administrator changes an administrator.
     pub fn alter_principals(
         &self,
         changes: impl IntoIterator<Item = PrincipalChange>,
@@ -147,7 +150,7 @@ impl Security {
         Ok(AccessMode::from_name(&answer.await?.access))
     }
 
-    /// Creates a user with a password, and returns the cluster's access mode.
+    /// Creates a user with a password. Returns the cluster's access mode, which says whether permissions are enforced.
     ///
     /// # Errors
     /// As [`alter_principals`](Self::alter_principals).
@@ -155,7 +158,8 @@ impl Security {
         self.apply(vec![PrincipalChange::create(name).password(password.clone())]).await
     }
 
-    /// Replaces the password of a user, and returns the cluster's access mode. The user's clients must log in again.
+    /// Replaces the password of a user, whose clients must then log in again. Returns the cluster's access mode, which
+    /// says whether permissions are enforced.
     ///
     /// # Errors
     /// As [`alter_principals`](Self::alter_principals).
@@ -163,8 +167,10 @@ impl Security {
         self.apply(vec![PrincipalChange::existing(name).password(password.clone())]).await
     }
 
-    /// Disables a user, and returns the cluster's access mode. To disable a user of certificates or JWTs that the
-    /// cluster does not store, use [`PrincipalChange::create_or_change`].
+    /// Disables a user. Returns the cluster's access mode, which says whether permissions are enforced.
+    ///
+    /// A user who logs in with a certificate or JWT need not be stored in the cluster. To disable such a user, use
+    /// [`PrincipalChange::create_or_change`].
     ///
     /// # Errors
     /// As [`alter_principals`](Self::alter_principals).
@@ -172,7 +178,7 @@ impl Security {
         self.apply(vec![PrincipalChange::existing(name).disabled(true)]).await
     }
 
-    /// Enables a disabled user, and returns the cluster's access mode.
+    /// Enables a disabled user. Returns the cluster's access mode, which says whether permissions are enforced.
     ///
     /// # Errors
     /// As [`alter_principals`](Self::alter_principals).
@@ -180,7 +186,8 @@ impl Security {
         self.apply(vec![PrincipalChange::existing(name).disabled(false)]).await
     }
 
-    /// Deletes a user, and returns the cluster's access mode. The user's ACLs and quotas stay.
+    /// Deletes a user, but not the user's ACLs and quotas. Returns the cluster's access mode, which says whether
+    /// permissions are enforced.
     ///
     /// # Errors
     /// As [`alter_principals`](Self::alter_principals).
@@ -188,8 +195,11 @@ impl Security {
         self.apply(vec![PrincipalChange::delete(name)]).await
     }
 
-    /// Grants a role to a user or a group, and returns the cluster's access mode. The principal is created if
-    /// necessary, because users of certificates and JWTs need not be stored.
+    /// Grants a role to a user or a group. Returns the cluster's access mode, which says whether permissions are
+    /// enforced.
+    ///
+    /// The principal is created if it does not exist, because a user who logs in with a certificate or JWT need not be
+    /// stored in the cluster.
     ///
     /// # Errors
     /// As [`alter_principals`](Self::alter_principals).
@@ -197,7 +207,8 @@ impl Security {
         self.apply(vec![PrincipalChange::create_or_change(to).grant_role(role)]).await
     }
 
-    /// Revokes a role from a user or a group, and returns the cluster's access mode.
+    /// Revokes a role from a user or a group. Returns the cluster's access mode, which says whether permissions are
+    /// enforced.
     ///
     /// # Errors
     /// As [`alter_principals`](Self::alter_principals).

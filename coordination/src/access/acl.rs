@@ -10,12 +10,12 @@ use super::resource::{Operation, operation_name, type_name};
 
 /// Stands for all hosts, or for all resources of a type.
 pub(super) const WILDCARD: &str = "*";
-/// Name of the cluster in Kafka's ACLs.
+/// Resource name that Kafka's ACLs use for the cluster itself.
 const KAFKA_CLUSTER: &str = "kafka-cluster";
 
 /// Allows or denies a principal one operation on some resources.
 ///
-/// ACLs are sorted by their fields, in this order. The index of ACLs depends on that.
+/// ACLs are ordered by comparing their fields in declaration order. Looking up ACLs depends on that order.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Acl {
     pub principal: String,
@@ -84,8 +84,8 @@ impl Acl {
         }
     }
 
-    /// Returns whether the ACL applies to `operation`. A permission to use a resource includes the permission to
-    /// describe it. A denial includes nothing else.
+    /// Returns whether the ACL applies to `operation`. An ACL that allows using a resource also allows describing it.
+    /// An ACL that denies an operation implies no other operation.
     pub(super) fn covers(&self, operation: Operation) -> bool {
         use pb::AclOperation::{All, Alter, AlterConfigs, Delete, Read, Write};
 
@@ -110,7 +110,8 @@ impl fmt::Display for Acl {
     }
 }
 
-/// Refuses a name that matches no possible topic. A denial with such a name would protect nothing, unnoticed.
+/// Rejects an ACL's topic name or prefix if no valid topic name can match it. A deny ACL with such a name would
+/// silently protect nothing.
 fn check_topic(name: &str, is_prefix: bool) -> Result<(), Error> {
     let is_legal = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-');
     if name.chars().all(is_legal) || (name == WILDCARD && !is_prefix) {

@@ -84,7 +84,7 @@ pub enum Resource<'a> {
 }
 
 impl<'a> Resource<'a> {
-    /// Returns the type and the name. The cluster's name is empty.
+    /// Returns the resource's protobuf type and its name. The name is empty for the cluster resource.
     pub fn to_pb(self) -> (pb::ResourceType, &'a str) {
         match self {
             Self::Topic(name) => (pb::ResourceType::Topic, name),

@@ -16,7 +16,8 @@ use crate::access::Mode;
 
 /// Config key for the log level of all brokers. If it is unset, each broker uses the level in its configuration file.
 const LOG_LEVEL: &str = "log.level";
-/// Config key for what brokers do about permissions. Its values are the names of [`Mode`].
+/// Config key that sets whether brokers skip permission checks, only record violations, or deny requests. Its values
+/// are the names of [`Mode`].
 pub const SECURITY_ACCESS: &str = "security.access";
 /// Prefix of the keys for topic defaults.
 pub const TOPIC: &str = "topic.";

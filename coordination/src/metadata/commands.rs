@@ -80,7 +80,7 @@ pub enum MetadataCommand {
     ReplaceReplica { tp: TopicPartition, replica: ReplicaId, seed: u64 },
     /// Reports the progress of a change of replicas, sent by the partition's leader. Outdated reports are ignored.
     MoveProgress(MoveProgress),
-    /// Reports the partitions whose leader is now on `broker`. Outdated reports are ignored.
+    /// Reports partitions whose leadership has moved to `broker`. The controller ignores outdated reports.
     LeadersChanged { broker: BrokerId, leaders: Vec<Leadership> },
     /// Recovers a partition whose majority is lost for good: the log of one replica becomes the partition's log.
     RecoverPartition(RecoverPartition),
@@ -95,7 +95,7 @@ pub struct Registration {
     pub peer_address: String,
     pub rack: String,
     pub version: String,
-    /// Number that the broker draws at random at each start.
+    /// Random id of the broker's process, drawn anew at each start.
     pub incarnation: u64,
     /// Incarnation (random process id) of the broker's earlier registration, which this registration may replace;
     /// `None` if there was none. The controller has checked that the earlier process no longer runs at its address.
@@ -123,7 +123,7 @@ pub struct AlterClusterConfig {
     /// Cluster settings to set, as keys and values exactly as the user wrote them.
     pub set: Vec<(String, String)>,
     pub unset: Vec<String>,
-    /// Authority of the sender. It matters only for `security.access`.
+    /// Privilege level of the client that requests the change. It is checked only if `security.access` changes.
     pub authority: Authority,
     pub validate_only: bool,
 }
@@ -134,9 +134,9 @@ pub struct CreateTopic {
     pub name: String,
     /// Number of partitions that the client requested, not validated yet; 0 for the default.
     pub partitions: i32,
-    /// Replication factor from the user, unchecked; 0 for the default.
+    /// Replication factor that the client requested, not validated yet; 0 for the default.
     pub replication_factor: i32,
-    /// Keys and values as the user wrote them.
+    /// Settings of the new topic, as keys and values exactly as the user wrote them.
     pub configs: Vec<(String, String)>,
     pub topic_id: TopicId,
     pub seed: u64,
@@ -188,8 +188,9 @@ pub struct MoveProgress {
     pub may_remove: bool,
     /// Replicas that have left the Raft group for good.
     pub removed: Vec<ReplicaId>,
-    /// Target replicas of the reassignment that the leader is working on. If the metadata has a different target, the
-    /// report's field `may_remove` is ignored.
+    /// Replicas that the partition will have after the reassignment, as far as the reporting leader knows. If the
+    /// metadata has a different target by now, the controller removes no old replicas because of this report (it
+    /// ignores `may_remove`).
     pub wanted: Vec<ReplicaId>,
     /// Random seed for a new replica id. A broker needs one when it stops being a voter of the metadata partition,
     /// because it continues as an observer (a non-voting replica).
@@ -209,10 +210,10 @@ pub struct Leadership {
 pub struct RecoverPartition {
     pub tp: TopicPartition,
     pub survivor: ReplicaId,
-    /// New id under which the surviving replica continues; `None` to generate one. Set only for the metadata partition,
-    /// whose surviving replica already runs under its new id.
+    /// New replica id for the surviving replica from which the partition is recovered; `None` to generate one. Set only
+    /// for the metadata partition, whose surviving replica already runs under its new id.
     pub survives_as: Option<ReplicaId>,
-    /// Replicas that can never vote again although their brokers are alive, because they lost data.
+    /// Replicas of the partition that have lost data and so can never vote again, although their brokers are alive.
     pub known_lost: Vec<ReplicaId>,
     /// Who requested the recovery and why; kept in the metadata.
     pub reason: String,

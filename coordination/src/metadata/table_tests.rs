@@ -1,4 +1,4 @@
-//! Tests of the metadata state machine inside its coordinator: deciding, applying, checkpoints and replay.
+//! Tests the state machine of the cluster metadata: handling commands, applying records, checkpoints and replay.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Commands of the transaction coordinator, and its decisions.
+//! Commands to the transaction coordinator, and the logic that turns each command into state changes and a reply.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -27,12 +27,13 @@ pub enum TransactionCommand {
     /// `fresh` is a random producer id, used if the transactional id is new or the epochs are exhausted.
     Init { id: String, timeout: Duration, fresh: ProducerId },
     /// Bumps the epoch of an existing producer, and aborts its open transaction. A retry gets the same reply. `known`
-    /// is the producer's current id and epoch. `fresh` is a random producer id, used if a new one is needed.
+    /// is the producer's current id and epoch. `fresh` is a new producer id, used if the transactional id has expired
+    /// or the epoch cannot be bumped any further.
     Renew { id: String, known: (ProducerId, ProducerEpoch), timeout: Duration, fresh: ProducerId },
     /// Adds partitions and consumer groups to transactions, before a producer writes to them.
     Add(Vec<Addition>),
-    /// Commits or aborts a transaction at its producer's request. `fresh` is the producer id to switch to if the epochs
-    /// are exhausted.
+    /// Commits or aborts a transaction at its producer's request. `fresh` is a new producer id, used if the current
+    /// id's epoch cannot be bumped any further.
     End {
         id: String,
         producer: ProducerId,
@@ -41,13 +42,13 @@ pub enum TransactionCommand {
         version: TransactionVersion,
         fresh: ProducerId,
     },
-    /// Aborts a transaction that has timed out. `owner` holds its producer id, epoch and transaction number. `fresh` is
-    /// the producer id to switch to if the epochs are exhausted.
+    /// Aborts a transaction that has timed out. `owner` identifies the transaction by producer id, epoch and
+    /// transaction number. `fresh` is a new producer id, used if the current id's epoch cannot be bumped any further.
     TimeOut { id: Arc<str>, owner: Owner, fresh: ProducerId },
-    /// Aborts a transaction at an operator's request. `fresh` is the producer id to switch to if the epochs are
-    /// exhausted.
+    /// Aborts a transaction at an operator's request. `fresh` is a new producer id, used if the current id's epoch
+    /// cannot be bumped any further.
     Abort { id: String, fresh: ProducerId },
-    /// Completes a transaction, after every partition has its marker.
+    /// Completes a transaction after its commit or abort marker has been written to all its partitions.
     Written { id: Arc<str>, decision: Decision },
     /// Removes the given transactional ids if they are still unused and have expired. Expiry is judged at `by`, the
     /// time at which the caller selected the ids, because the clock may have jumped forward since.
@@ -81,8 +82,9 @@ pub enum AdditionKind {
 }
 
 impl AdditionKind {
-    /// Returns what a broker asks the coordinator before it appends a transactional batch. Under transaction protocol
-    /// version 1, it only verifies that the partition is in the transaction. Under version 2, it adds the partition.
+    /// Returns the kind of request that a broker sends to the transaction coordinator before appending a transactional
+    /// batch. Under transaction protocol version 1, the request only verifies that the partition is in the transaction.
+    /// Under version 2, it adds the partition.
     pub const fn before_write(version: TransactionVersion) -> Self {
         match version {
             TransactionVersion::V1 => Self::VerifyOnly,
@@ -91,9 +93,9 @@ impl AdditionKind {
     }
 }
 
-/// Result of adding a partition or consumer group to a transaction. Under transaction protocol version 1 (KIP-890),
-/// success holds the number that tells the open transaction apart from the producer's other transactions. Under version
-/// 2, success holds `None`.
+/// Result of adding a partition or consumer group to a transaction. Under transaction protocol version 1, `Ok` holds a
+/// number that distinguishes this transaction from the producer's other transactions. Under version 2 (KIP-890), it
+/// holds `None`.
 pub type Added = Result<Option<TransactionNumber>, Error>;
 
 /// Reply to a [`TransactionCommand`].
@@ -115,7 +117,8 @@ pub enum TransactionReply {
 /// and the reply.
 pub(super) type Decided = (Vec<(Arc<str>, Option<Transaction>)>, TransactionReply);
 
-/// Returns the changes and the reply for a command in the current state.
+/// Computes the changes of transaction state that `command` causes, and the reply to it. `table` holds the current
+/// state of all transactions.
 ///
 /// # Errors
 /// If the command is refused. It then changes nothing.
@@ -272,8 +275,9 @@ const fn producer(producer: ProducerId, epoch: ProducerEpoch) -> TransactionRepl
     TransactionReply::Producer { producer, epoch }
 }
 
-/// Returns the producer id and epoch for the next transaction. Normally this bumps the epoch. If the current id has no
-/// epochs left, returns the id `fresh` with epoch 0. The highest epoch is reserved for a transaction marker.
+/// Returns the producer id and epoch for the producer's next transaction: normally the same id with the epoch plus one.
+/// If the epoch would reach `i16::MAX`, which is reserved for transaction markers, returns the new id `fresh` with
+/// epoch 0.
 fn next_of(transaction: &Transaction, fresh: ProducerId) -> (ProducerId, ProducerEpoch) {
     if transaction.epoch.get() < i16::MAX - 1 {
         (transaction.producer, ProducerEpoch::new(transaction.epoch.get() + 1))
@@ -289,8 +293,8 @@ fn decided(transaction: &Transaction, commit: bool, cut: ForcedEnd, fresh: Produ
     decided_with(transaction, commit, cut, next_of(transaction, fresh))
 }
 
-/// Returns the state after the decision to commit or abort. The next transaction will use producer id `next` and
-/// `epoch`.
+/// Returns a transaction's state after the decision to commit or abort it. The producer's next transaction will use the
+/// producer id `next` and the producer epoch `epoch`.
 fn decided_with(
     transaction: &Transaction,
     commit: bool,

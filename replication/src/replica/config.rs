@@ -12,7 +12,7 @@ pub struct ReplicaConfig {
     pub tp: TopicPartition,
     /// Id of the replica.
     pub replica: ReplicaId,
-    /// When a log entry counts as persisted.
+    /// Whether a log entry counts as persisted only after `fdatasync`, or as soon as it is in the page cache.
     pub flush: FlushMode,
     /// Limits of age and size after which segments are deleted.
     pub retention: RetentionConfig,

@@ -1,4 +1,4 @@
-//! Flushes of the logs, on the thread pool or on the shard's own thread.
+//! Flushes the logs of a shard's replicas to disk, either on a thread pool or on the shard's own thread.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

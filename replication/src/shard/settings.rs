@@ -1,5 +1,5 @@
-//! Applies changed settings to a replica. Maintains the marker file that records that the replica may acknowledge
-//! unflushed data.
+//! Applies changed settings to a replica. If the settings let the replica acknowledge data before flushing it, records
+//! that in a marker file.
 
 use std::path::Path;
 use std::sync::Arc;

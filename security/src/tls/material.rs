@@ -15,15 +15,15 @@ use rustls::{InconsistentKeys, RootCertStore};
 use super::explain::explain_own;
 use crate::pem;
 
-/// Returns the cryptography for rustls. It is always passed explicitly: rustls panics when it has to choose in a
-/// program that links two providers.
+/// Returns the rustls `CryptoProvider`. It is always passed explicitly, because rustls panics if it has to pick a
+/// default in a program that links two providers.
 pub(super) fn provider() -> Arc<CryptoProvider> {
     static PROVIDER: LazyLock<Arc<CryptoProvider>> =
         LazyLock::new(|| Arc::new(rustls::crypto::aws_lc_rs::default_provider()));
     PROVIDER.clone()
 }
 
-/// Which file is unusable, and why. The message fits after "cannot use PATH: ".
+/// Error in loading a certificate, key or CA file. The message is worded to follow "cannot use PATH: ".
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TlsError {
     /// The file with the certificate that this broker or client presents is unusable.
@@ -42,9 +42,11 @@ pub enum TlsError {
 pub struct Identity(Arc<CertifiedKey>);
 
 impl Identity {
-    /// Loads the contents of two PEM files, which may be the same file. The own certificate must come first.
+    /// Loads a certificate chain and its private key from the contents of two PEM files, which may be the same file.
+    /// The leaf certificate must come first.
     ///
-    /// Checks that the key matches. Does not check the dates: see [`Identity::verify_as_server`].
+    /// Checks that the key matches the certificate. Does not check the validity period: see
+    /// [`Identity::verify_as_server`].
     pub fn from_pem(certificate: &[u8], key: &[u8]) -> Result<Identity, TlsError> {
         let chain = pem::certificates(certificate).map_err(TlsError::Certificate)?;
         let key = pem::private_key(key).map_err(TlsError::Key)?;
@@ -131,7 +133,7 @@ impl Roots {
         Ok(Roots(Arc::new(store)))
     }
 
-    /// Returns the CAs of both sets.
+    /// Returns the union of these trusted CAs and those in `other`.
     pub fn with(&self, other: &Roots) -> Roots {
         let mut store = RootCertStore::clone(&self.0);
         store.roots.extend(other.0.roots.iter().filter(|root| !self.0.roots.contains(root)).cloned());

@@ -14,7 +14,7 @@ use super::*;
 use crate::authority::{Authority, Issued, Validity};
 use crate::certificate::{Certificate, PrincipalField};
 
-/// January 2020.
+/// Validity period of an expired certificate: January 2020.
 const PAST: Validity = Validity { from_ms: 1_577_836_800_000, until_ms: 1_580_515_200_000 };
 
 fn new_ca() -> Authority {
@@ -38,7 +38,8 @@ fn block(label: &str, der: &[u8]) -> String {
     format!("-----BEGIN {label}-----\n{}\n-----END {label}-----\n", STANDARD.encode(der))
 }
 
-/// Returns the server's connection, or the explanation of the first error on either side.
+/// Runs a TLS handshake in memory. Returns the server's side of the connection, or the explanation of the first error
+/// on either side.
 fn handshake(client: &Arc<ClientConfig>, server: &Arc<ServerConfig>, host: &str) -> Result<Connection, String> {
     fn send(from: &mut Connection, to: &mut Connection) -> Result<(), String> {
         let mut bytes = Vec::new();

@@ -46,8 +46,8 @@ pub(crate) struct CleanedSegment {
 /// The offsets up to which a log, or a part of a log, is compacted.
 ///
 /// Combining parts of two replicas' logs could resurrect a deleted record: one part still has the record, while the
-/// other has already dropped its tombstone. Combining is safe if each part's `dropped_to` is at most the other part's
-/// `clean_to`.
+/// other has already dropped its tombstone. Combining is safe if each part has dropped tombstones (`dropped_to`) only
+/// below the offset up to which the other part has removed superseded records (`clean_to`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Cleanness {
     /// Offset below which compaction has removed every record that a later record or tombstone with the same key
@@ -64,8 +64,8 @@ impl Cleanness {
         Self { clean_to: end, dropped_to: Offset::ZERO }
     }
 
-    /// Combines the compaction progress of two parts of a log: `self`, and `other`, whose part ends at the offset
-    /// `end`.
+    /// Returns the compaction progress of a log that is assembled from two parts. `self` and `other` are the progress
+    /// of each part, and `end` is the end offset of the part that `other` describes.
     pub(super) fn and(self, other: Self, end: Offset) -> Self {
         Self { clean_to: self.clean_to.min(other.clean_to), dropped_to: self.dropped_to.max(other.dropped_to.min(end)) }
     }

@@ -40,10 +40,11 @@ impl Mark {
 /// observations the query's result must not contradict.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum View {
-    /// The result must not contradict anything that any client observed before the request. For linearizable requests.
+    /// The queried offset must not contradict anything that any client observed before the query. Used for linearizable
+    /// queries.
     Fresh,
-    /// The result must not contradict earlier results of the same client. For requests to a replica that may lag behind
-    /// the leader.
+    /// The queried offset must not contradict offsets that the same client observed earlier. Used for queries to a
+    /// replica that may lag behind the leader.
     Session(ObserverId),
 }
 

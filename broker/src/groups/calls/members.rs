@@ -62,7 +62,7 @@ pub(crate) struct Assignment {
     pub(crate) member_epoch: i32,
     pub(crate) group_epoch: i32,
     pub(crate) partitions: Vec<NamedPartitions>,
-    /// Partitions that the member gets when their current owners have given them up.
+    /// Partitions that will be assigned to this member once their current owners have released them.
     pub(crate) pending: Vec<NamedPartitions>,
     /// Offset in `__consumer_offsets` of the latest change to this member.
     pub(crate) changed_at: Offset,
@@ -118,7 +118,8 @@ pub(super) async fn join_with(
     Ok(Joined { member: Membership { led, group, id, session }, epoch, session_timeout_ms, heartbeat_interval })
 }
 
-/// Checks that the caller may see the topics that a subscription names. Its assignment would reveal their partitions.
+/// Checks that `caller` may describe every topic in `subscription`. Otherwise the member's assignment would reveal
+/// partitions of topics that the caller may not see.
 fn check_subscription(caller: &Caller, subscription: &Subscription) -> Result<(), Error> {
     subscription.topics.iter().try_for_each(|topic| caller.check(Operation::Describe, Resource::Topic(topic)))
 }
@@ -129,7 +130,7 @@ pub(super) fn heartbeat_interval(node: &Node, session_timeout: Duration) -> Dura
 }
 
 impl Membership {
-    /// Checks that the caller may still be a member of the group.
+    /// Checks that `caller` still has the permission to read the consumer group, which every member needs.
     pub(crate) fn check_permission(&self, caller: &Caller) -> Result<(), Error> {
         caller.check(Operation::Read, Resource::Group(&self.group))
     }
@@ -144,11 +145,11 @@ impl Membership {
         self.led.end_stream(&self.group, &self.id, &self.session);
     }
 
-    /// Handles what a member reports in a heartbeat: the partitions that it owns, and a changed subscription. `epoch`
-    /// is the last member epoch that the member has applied. Returns the current member epoch.
+    /// Handles a member's heartbeat, which may report the partitions that the member owns and a changed subscription.
+    /// `epoch` is the last member epoch that the member has applied. Returns the current member epoch.
     ///
     /// # Errors
-    /// The reason why the membership has ended.
+    /// Fails if the new subscription is invalid or not permitted, or if the member is no longer in the group.
     pub(crate) async fn heartbeat(
         &self,
         node: &Node,
@@ -180,11 +181,12 @@ impl Membership {
         epoch.ok_or_else(|| self.no_member())
     }
 
-    /// Returns the member's current assignment, or `None` if it is unchanged. `seen` is the `changed_at` of the
-    /// assignment that the caller already has.
+    /// Returns the member's current assignment, or `None` if the caller already has it. `seen` identifies the
+    /// assignment that the caller has: it is that assignment's `changed_at`, the log offset of the member's latest
+    /// change.
     ///
     /// # Errors
-    /// The reason for which the membership has ended.
+    /// Fails if the member is no longer in the group. The error says why.
     pub(crate) fn assignment(&self, node: &Node, seen: Option<Offset>) -> Result<Option<Assignment>, Error> {
         if let Some(why) = self.session.ended() {
             return Err(why.clone());
@@ -213,9 +215,9 @@ impl Membership {
         Ok(Some(Assignment { member_epoch, group_epoch, partitions, pending, changed_at, is_whole }))
     }
 
-    /// Submits offsets that the member commits under `epoch`, its member epoch. Commits take effect in the order of the
-    /// calls. The returned future completes when the offsets are committed, and returns the partitions whose offsets
-    /// were refused.
+    /// Submits an offset commit for this member, whose member epoch is `epoch`. Commits take effect in the order in
+    /// which this function is called. The returned future completes when the offsets are committed, and yields the
+    /// partitions whose offsets were refused.
     ///
     /// # Errors
     /// The future fails if no offset was committed.

@@ -30,8 +30,8 @@ impl Driver {
         self.node.table.with(|table| committed.into_iter().filter(|topic| table.topic(*topic).is_none()).collect())
     }
 
-    /// Removes the committed offsets of deleted topics, with several commands if there are many. After a failure, the
-    /// next call continues.
+    /// Removes the committed offsets of deleted topics, in several steps if there are many. If a step fails, the next
+    /// call of this function removes the remaining offsets.
     pub(super) async fn forget_deleted_topics(&mut self) {
         let is_left = |table: &GroupTable| {
             table.groups().any(|(_, group)| group.offsets.keys().any(|tp| self.deleted_topics.contains(&tp.topic)))

@@ -14,7 +14,7 @@ use crate::cluster_view::{ClusterView, PartitionView};
 use crate::kafka::call::Call;
 use crate::kafka::topic_names::{TopicName, topic_id};
 
-/// Snapshot of the cluster for the client of one call.
+/// Cluster metadata as it is shown to the Kafka client that sent one request.
 pub(super) struct ClientView<'a> {
     call: &'a Call,
     cluster: ClusterView,
@@ -37,7 +37,7 @@ pub(super) struct PartitionState {
 }
 
 impl<'a> ClientView<'a> {
-    /// Returns the newest metadata that this broker has.
+    /// Creates the view of the cluster for the client that sent `call`, from this broker's newest metadata.
     pub(super) fn of(call: &'a Call) -> Self {
         let cluster = ClusterView::of(&call.node);
         let endpoints = cluster.brokers.iter();

@@ -66,8 +66,8 @@ pub(super) async fn fetch(call: &Call, request: FetchRequest) -> FetchResponse {
     FetchResponse { node_endpoints, throttle_time_ms, ..response }
 }
 
-/// Reads records from each of `positions`; `partitions` has the partition of each position. Returns no records to a
-/// client that has lost its login or its permission while it waited for records.
+/// Reads records for a `Fetch` request. `positions[i]` says where to start reading the partition `partitions[i]`.
+/// Returns no records to a client that has lost its login or its permission while it waited for records.
 async fn poll_permitted(
     call: &Call,
     settings: &PollSettings,

@@ -22,7 +22,7 @@ use crate::kafka::topic_names::{TopicName, topic_id};
 use crate::records::offsets::{QUERIES_AT_ONCE, look_up_at_leader};
 use crate::routing::is_known;
 
-/// Maximum time for all lookups of a request.
+/// Maximum total time for the offset lookups of one request.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 // Timestamps with a special meaning in `ListOffsets`.
@@ -113,7 +113,7 @@ pub(super) async fn offset_for_leader_epoch(
     OffsetForLeaderEpochResponse { topics: topics.collect(), ..OffsetForLeaderEpochResponse::default() }
 }
 
-/// Returns the result of each lookup, in the same order.
+/// Looks up an offset for each entry of `lookups`, and returns the results in the same order.
 async fn look_up_all(
     call: &Call,
     lookups: Vec<Lookup<'_>>,

@@ -1,4 +1,4 @@
-//! The transactions as a state machine behind the log: applies records, and restores checkpoints.
+//! The transaction coordinator's replicated state machine: applies log records, and restores state from checkpoints.
 
 use std::sync::Arc;
 

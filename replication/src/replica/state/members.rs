@@ -13,8 +13,8 @@ pub(crate) struct Members {
     /// Membership of the Raft group, including changes that are committed but not applied yet. `None` once the replica
     /// has applied all changes that were in the log at startup.
     ahead: Option<Ahead>,
-    /// Whether the last applied membership entry was a no-op. Such a no-op proves, even after a restart, that the
-    /// preceding membership change is committed: see [`Members::open`].
+    /// Whether the last applied membership entry changed nothing. Such a no-op entry in the log proves, even after a
+    /// restart, that the membership change before it is committed: see [`Members::open`].
     is_change_known: bool,
 }
 

@@ -27,8 +27,8 @@ pub(crate) struct ReplicaSlot<M: Machine> {
     /// Events queued for the next call of `Replica::step`.
     pub(crate) events: Vec<Event<M>>,
     pub(crate) touched: bool,
-    /// Whether the replica is in the shard's queue for a delayed flush, which only the relaxed flush mode uses. The
-    /// field `awaits_disk_space` is true if the replica is in the queue for a check of free disk space.
+    /// Whether the replica is queued for a delayed flush, which happens only if it acknowledges data before flushing
+    /// it. Likewise, `awaits_disk_space` says whether the replica is queued for a check of free disk space.
     pub(crate) awaits_flush: bool,
     pub(crate) awaits_disk_space: bool,
     /// Number of the replica's jobs in progress, such as flushes, checkpoints and openings. Flushes of its hard states
@@ -43,7 +43,7 @@ pub(crate) struct ReplicaSlot<M: Machine> {
     pub(crate) opened: Option<Reply<Result<OpenedSlot, Error>>>,
     pub(crate) closing: Option<Closing>,
     pub(crate) places: Places,
-    /// The replica's snapshot transfer in progress.
+    /// Snapshot transfer that is copying log data to this replica, if one is in progress.
     pub(crate) pull: Option<Box<Pull>>,
     /// Broker on which the partition's leader was last known to be. Used while the replica has no log and so cannot
     /// learn the leader through Raft.

@@ -26,12 +26,12 @@ const USER: &str = "User:";
 /// Timeout for altering passwords, since the request carries none. It equals the Java client's default.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The mechanisms and iterations of each user that has keys.
+/// Maps each user that has SCRAM credentials to the mechanism and iteration count of each credential.
 type Users = BTreeMap<ByteString, Vec<CredentialInfo>>;
 
-/// A change of one key of a user.
+/// Sets or removes a user's credential for one SCRAM mechanism.
 enum Change {
-    /// Removes the key of the mechanism with this number.
+    /// Removes the user's credential for one SCRAM mechanism, given by its number in Kafka's protocol.
     Remove(i8),
     Set(ScramCredentialUpsertion),
 }
@@ -142,7 +142,8 @@ fn to_change(user: &ByteString, changes: Vec<Change>, known: &Users) -> Result<p
     Ok(wanted)
 }
 
-/// Returns the hash function for Kafka's number of a SCRAM mechanism, both as a `Hash` and as a protobuf value.
+/// Returns the hash function of a SCRAM mechanism, both as a `Hash` and as a protobuf value. `mechanism` is the
+/// mechanism's number in Kafka's protocol.
 fn hash_of(mechanism: i8) -> Result<(Hash, pb::ScramHash), Refusal> {
     match pb::ScramHash::try_from(i32::from(mechanism)) {
         Ok(number @ pb::ScramHash::Sha256) => Ok((Hash::Sha256, number)),
@@ -154,7 +155,8 @@ fn hash_of(mechanism: i8) -> Result<(Hash, pb::ScramHash), Refusal> {
     }
 }
 
-/// Derives the stored keys from a salted password, which is not stored: it would be enough to log in.
+/// Derives SCRAM's stored key and server key from the salted password that a client sent. The salted password itself is
+/// not stored, because anyone who read it could log in.
 fn to_key(hash: Hash, number: pb::ScramHash, sent: &ScramCredentialUpsertion) -> Result<pb::ScramKey, Refusal> {
     let iterations = u32::try_from(sent.iterations).unwrap_or_default();
     let keys = Keys::from_salted_password(hash, &sent.salted_password, &sent.salt, iterations)

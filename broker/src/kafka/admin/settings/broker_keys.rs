@@ -20,7 +20,7 @@ struct BrokerKey {
     value_type: ValueType,
     /// Name of the equivalent Flowstone configuration key; `None` if the value is fixed.
     own_name: Option<&'static str>,
-    /// Returns the value; empty if there is none.
+    /// Function that returns the current value of this broker setting, or an empty string if it has no value.
     value: fn(&Node) -> String,
 }
 
