@@ -45,7 +45,7 @@ pub(crate) struct Node {
     /// session with the controller.
     pub(crate) stops: watch::Receiver<bool>,
     pub(crate) metrics: Arc<Metrics>,
-    /// Clock that coordinators use to delete expired data.
+    /// Clock by which the group and transaction coordinators decide that their data has expired and can be deleted.
     pub(crate) expiry_clock: ExpiryClock,
     /// Free disk space of the data directory.
     pub(crate) disk_space: DiskSpace,

@@ -370,7 +370,8 @@ fn remark_unread(topics: &BTreeSet<String>) {
     }
 }
 
-/// Prints a note that missing permissions may be why no partition is listed. Prints nothing without a login.
+/// Prints a note that the output omits topics which the user may not describe, to explain an empty list of partitions.
+/// Prints nothing if the command runs without credentials or over a broker's local socket.
 fn remark_hidden(common: &Common) {
     let credentials = &common.login.credentials;
     let has_login = credentials.user.is_some() || credentials.cert.is_some() || credentials.token_file.is_some();

@@ -222,8 +222,8 @@ fn path(model: &Command, arguments: &[OsString]) -> String {
     path.join(" ")
 }
 
-/// Looks up the tip for the unknown word `typed` in the subcommand `path`. For a flag, falls back to the tips of the
-/// parent commands.
+/// Returns the hint to print when a user passes the unknown word `typed` to the subcommand `path`, such as `group
+/// seek`. If the word is a flag, the hints of the parent commands are searched too.
 fn tip(path: &str, typed: &str) -> Option<&'static str> {
     // `--flag=value` and `--flag value` are the same mistake.
     let typed = typed.split('=').next().unwrap_or(typed);

@@ -1,4 +1,4 @@
-//! `flowstone whoami`: shows as whom the cluster knows this client.
+//! `flowstone whoami`: shows the principal as which the cluster has authenticated this client.
 
 use crate::args::Common;
 use crate::connect::connect;

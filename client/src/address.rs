@@ -17,7 +17,8 @@ pub(crate) struct ServerAddress {
 const SOCKET_PREFIX: &str = "unix:";
 
 impl ServerAddress {
-    /// Parses `HOST:PORT`. Addresses that brokers send are parsed with this, so they never name a local socket.
+    /// Parses `HOST:PORT`, and rejects `unix:PATH`. Addresses received from brokers go through this function, so a
+    /// broker cannot direct the client to a local socket.
     pub(crate) fn parse(text: &str) -> Result<Self> {
         let refuse = |why: &str| {
             Err(Error::new(
@@ -69,8 +70,8 @@ impl ServerAddress {
         }
     }
 
-    /// Parses a comma-separated list of addresses and drops duplicates. An empty list is an error. So is a socket
-    /// among other addresses.
+    /// Parses a comma-separated list of addresses and drops duplicates. Fails if the list is empty, or if it combines a
+    /// `unix:PATH` address with any other address.
     pub(crate) fn parse_list(text: &str) -> Result<Vec<Self>> {
         let mut list = Vec::new();
         for part in text.split(',').map(str::trim).filter(|part| !part.is_empty()) {
@@ -102,8 +103,8 @@ impl ServerAddress {
         self.text.rsplit_once(':').map_or("", |(host, _)| host.trim_matches(['[', ']']))
     }
 
-    /// Returns whether the host is `localhost` or a loopback address. Other names are not looked up: the answer could
-    /// differ from the one that the connection gets.
+    /// Returns whether the host is `localhost` or a loopback IP address. Other host names are not resolved, because DNS
+    /// could give a different answer when the client connects.
     pub(crate) fn is_loopback(&self) -> bool {
         let host = self.host();
         host.eq_ignore_ascii_case("localhost") || host.parse().is_ok_and(|ip: IpAddr| ip.to_canonical().is_loopback())

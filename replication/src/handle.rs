@@ -129,8 +129,8 @@ impl<M: Machine> ReplicaHandle<M> {
         self.append(Produce { batch, header, number: None, acks, permit, reply });
     }
 
-    /// Appends a client's validated batch. Unlike [`Self::produce`], this lets the caller pass the number that the
-    /// transaction coordinator assigned to the batch's transaction.
+    /// Appends a client's validated batch. Unlike [`Self::produce`], this also accepts a transaction serial number, by
+    /// which the coordinator distinguishes transactions that share a producer epoch.
     pub fn append(&self, produce: Produce) {
         self.send(Event::Produce(produce));
     }

@@ -58,7 +58,8 @@ const HELD_MAX: usize = 4_096;
 /// Produce requests are limited by bytes instead.
 const PARKED_MAX: usize = 1 << 16;
 
-/// One replica of a partition: its log, its Raft state and its state machine. See the module's documentation.
+/// One replica of a partition: its log, its Raft state and its state machine. It has no threads or clock of its own;
+/// the caller drives it by passing events to `Replica::step`.
 #[derive(Debug)]
 pub struct Replica<M: Machine> {
     config: ReplicaConfig,
@@ -78,7 +79,7 @@ pub struct Replica<M: Machine> {
     flushes: LogFlushes,
     unflushed: UnflushedReadies,
     truncation: Truncation,
-    /// Events held back until the log has been truncated.
+    /// Requests and Raft messages that are queued while a truncation of the log is pending.
     held: Vec<Event<M>>,
 
     machine: M,
@@ -217,8 +218,8 @@ impl<M: Machine> Replica<M> {
         self.raft.damaged_tail().map_or(Ok(()), |error| Err(Ended::Storage(error)))
     }
 
-    /// Replaces any hard state that `fx` (the replica's pending actions) would write with the current hard state. On
-    /// disk the last write wins, so writing a stale state could undo a vote or a log truncation.
+    /// If the replica's pending actions `fx` include a write of the Raft hard state, updates that write to the current
+    /// hard state. On disk the last write wins, so a stale one could undo a vote or a log truncation.
     fn keep_newest_hard_state(&self, fx: &mut Effects<M>) {
         if self.has_ended {
             return;
@@ -350,8 +351,8 @@ impl<M: Machine> Replica<M> {
         Ok(())
     }
 
-    /// Processes pending Raft work until none can proceed. Then requests the necessary flushes and disk reads through
-    /// `fx`.
+    /// Processes pending Raft work until no further progress is possible. Then adds the necessary flushes and disk
+    /// reads to `fx`, the actions that the caller must perform.
     fn settle(&mut self, now: Timestamp, fx: &mut Effects<M>) -> Result<(), Ended> {
         loop {
             self.propose_all()?;

@@ -132,7 +132,7 @@ pub(crate) struct Shard<M: Machine> {
     answers: Vec<Answer<M>>,
     /// Messages to send to each broker at the end of the current event-loop iteration.
     outgoing: BTreeMap<BrokerId, Vec<GroupMessage>>,
-    /// Reusable buffer for heartbeats. Empty between calls.
+    /// Scratch buffer for Raft heartbeat messages, kept to avoid allocations. Empty when not in use.
     heartbeats: Vec<PeerMessage>,
     /// The shard's logical clock, in ticks. The field `wakes` has the tick at which each replica's next timer expires.
     ticks: u64,

@@ -92,7 +92,7 @@ struct Life {
     hard_state_file: HardStateFile,
     flush: Option<FlushOrder>,
     checkpoint: Option<CheckpointJob>,
-    /// Hard states with votes that are written to the hard-state file, but not flushed.
+    /// Sequence numbers of the Raft hard-state writes that record a vote and have not been flushed yet.
     votes: Vec<HardStateNumber>,
     votes_in_flight: Option<(HardStateFlushJob, Vec<HardStateNumber>)>,
     hard_state: Option<HardState>,
@@ -183,7 +183,7 @@ impl World {
         }
     }
 
-    /// Kills the process. The power may also fail.
+    /// Crashes the simulated process. If the run includes power failures, half of these crashes are power failures.
     fn die(&mut self) {
         let power = self.setup.power && self.random.one_in(2);
         self.known.seen.power_failures += u64::from(power);
@@ -244,7 +244,7 @@ impl World {
         Ok(())
     }
 
-    /// Elects the replica and checks all guarantees.
+    /// Makes the replica win an election, and then checks that its log still contains every acknowledged batch.
     fn lead(&mut self, life: &mut Life) -> Result<(), Over> {
         self.step(life, [Event::Campaign])?;
         self.settle(life)?;

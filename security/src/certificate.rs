@@ -21,11 +21,11 @@ pub enum PrincipalField {
     /// The common name in the subject.
     #[default]
     Cn,
-    /// The first URI among the alternative names, such as a SPIFFE id.
+    /// The first URI among the certificate's subject alternative names, such as a SPIFFE id.
     Uri,
-    /// The first DNS name among the alternative names.
+    /// The first DNS name among the certificate's subject alternative names.
     Dns,
-    /// The whole subject as Kafka writes it, such as `CN=billing,O=Example`.
+    /// The certificate's whole subject (distinguished name) in Kafka's format, such as `CN=billing,O=Example`.
     Dn,
 }
 
@@ -59,7 +59,7 @@ pub struct Certificate {
     pub subject: String,
     /// The CA's distinguished name.
     pub issuer: String,
-    /// The DNS names among the alternative names.
+    /// The DNS names among the certificate's subject alternative names.
     pub dns_names: Vec<String>,
     /// The IP addresses among the alternative names.
     pub addresses: Vec<IpAddr>,
@@ -132,7 +132,8 @@ impl Certificate {
         self.dns_names.iter().cloned().chain(self.addresses.iter().map(IpAddr::to_string)).collect()
     }
 
-    /// Returns whether an alternative name covers `host`, by the rules of a TLS client. The common name never counts.
+    /// Returns whether one of the certificate's subject alternative names matches `host`, as a TLS client would check
+    /// it. The certificate's common name is ignored.
     pub fn is_valid_for(&self, host: &str) -> bool {
         match (ParsedCertificate::try_from(&self.der), tls::server_name(host)) {
             (Ok(certificate), Ok(name)) => verify_server_name(&certificate, &name).is_ok(),
@@ -152,7 +153,8 @@ impl Certificate {
         Ok(())
     }
 
-    /// Returns the user name in `field`, without `User:`.
+    /// Returns the user name that this certificate has in `field`, such as its common name. The result does not have
+    /// the prefix `User:`.
     pub fn principal(&self, field: PrincipalField) -> Result<String, String> {
         let (name, description) = match field {
             // Programs disagree about which of several common names counts, so the CA may have checked another one.
@@ -176,8 +178,8 @@ pub fn format_time(ms: i64) -> String {
     time.and_then(|time| time.format(&Rfc3339).ok()).unwrap_or_else(|| format!("{ms} ms after 1970"))
 }
 
-/// Formats a name by RFC 2253, as Java does. Separators in values are escaped, so a value cannot imitate two
-/// attributes.
+/// Formats an X.509 distinguished name according to RFC 2253, as Java does. Separators inside an attribute's value are
+/// escaped, so that one value cannot pass for two attributes.
 fn distinguished_name(name: &X509Name<'_>) -> String {
     let mut parts: Vec<String> =
         name.iter().map(|part| part.iter().map(format_attribute).collect::<Vec<_>>().join("+")).collect();

@@ -17,7 +17,7 @@ const MAX_FILE_BYTES: usize = 64 * 1024;
 pub struct Secret(Zeroizing<String>);
 
 impl Secret {
-    /// Wraps `text`.
+    /// Creates a secret from `text`, such as a password.
     pub fn new(text: impl Into<String>) -> Secret {
         Secret(Zeroizing::new(text.into()))
     }
@@ -58,7 +58,7 @@ impl Secret {
         Secret::new(bytes.iter().map(|byte| char::from(ALPHABET[usize::from(byte % 32)])).collect::<String>())
     }
 
-    /// Returns the text. Never log it.
+    /// Returns the secret in plain text. Never log the result.
     pub fn expose(&self) -> &str {
         &self.0
     }

@@ -17,8 +17,8 @@ use crate::disk::Disk;
 use crate::log::Log;
 use crate::segment::Sealed;
 
-/// Longest gap between two calls of [`Log::note_time`] that counts towards the age of records. A longer gap means that
-/// the clock was set or the machine slept.
+/// Limit on how much one call of [`Log::note_time`] adds to the age of records whose timestamps are missing or in the
+/// future. A longer gap between two calls means that the clock was changed or the machine slept.
 const PASSED_MAX: Duration = Duration::from_secs(600);
 
 /// Returns the time between two timestamps; zero if `to` is earlier.
@@ -26,8 +26,8 @@ fn between(from: Timestamp, to: Timestamp) -> Duration {
     Duration::from_millis(u64::try_from(to.get().saturating_sub(from.get())).unwrap_or(0))
 }
 
-/// Returns the age of records with this timestamp. If the timestamp is missing or in the future, returns `ahead_for`
-/// instead: the time for which the log has held the records with such a timestamp.
+/// Returns the age of records at `now`, which is normally the time since `timestamp`. If the timestamp is missing or in
+/// the future, returns `ahead_for` instead, which is how long the log has held these records.
 pub(crate) fn age(timestamp: Timestamp, ahead_for: Option<Duration>, now: Timestamp) -> Duration {
     match ahead_for {
         Some(ahead_for) if timestamp > now || timestamp == Timestamp::NONE => ahead_for,
@@ -50,10 +50,11 @@ fn unchanged_for(disk: &dyn Disk, path: &Path, now: Timestamp) -> Duration {
 /// Tracks how long a log has held records with future timestamps, so that they still age.
 #[derive(Debug)]
 pub(crate) struct Ahead {
-    /// When the ages of segments with future timestamps were last updated.
+    /// When `Log::note_time` last ran. It ages the segments whose timestamps are in the future by the time elapsed
+    /// since then.
     noted_at: Timestamp,
-    /// How long the active segment's latest record timestamp has been ahead of the local clock. The time is counted
-    /// from the last append.
+    /// Age to use for the active segment while its latest record timestamp is in the future: how long that has been the
+    /// case, counted from the last append.
     pub(crate) active_for: Option<Duration>,
 }
 

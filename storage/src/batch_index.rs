@@ -136,10 +136,11 @@ fn field<const N: usize>(bytes: &[u8], at: usize) -> [u8; N] {
     out
 }
 
-/// A cached block of a sealed segment's index, with its key: the segment's first index and the block's number.
+/// A block of a sealed segment's index file, cached in memory. Consists of the cache key (the segment's first Raft
+/// index and the block's number) and the block's entries, one per batch.
 pub(crate) type IndexBlock = ((RaftIndex, u32), Box<[Slot]>);
 
-/// Returns the number of blocks that are needed for `slots` slots.
+/// Returns how many blocks of an index file are needed to hold `slots` index entries (one per batch).
 pub(crate) fn blocks_of(slots: usize) -> usize {
     slots.div_ceil(BLOCK_SLOTS)
 }
@@ -214,7 +215,8 @@ pub(crate) fn valid_prefix(segment: SegmentName, file: &[u8]) -> Vec<Slot> {
     slots
 }
 
-/// Writes the blocks with the numbers `blocks` to an index file.
+/// Writes part of a segment's index to its index file. `slots` holds all entries of the index, and `blocks` is the
+/// range of fixed-size file blocks to write.
 pub(crate) fn write_blocks(
     file: &dyn DiskFile,
     name: SegmentName,

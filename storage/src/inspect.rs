@@ -76,7 +76,8 @@ impl SegmentInspector {
         self.name
     }
 
-    /// Returns what follows the last valid batch, or `None` if iteration has not finished.
+    /// Returns whether the segment file ends cleanly or has invalid bytes after its last valid batch. Returns `None`
+    /// until the iteration over the batches has finished.
     pub fn end(&self) -> Option<&InspectedEnd> {
         self.end.as_ref()
     }

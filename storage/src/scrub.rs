@@ -61,7 +61,8 @@ pub struct DamagedRange {
 pub struct Scrubbed {
     /// Number of bytes read and checked.
     pub bytes: u64,
-    /// Position at which the next scrub job should start; `None` if this job reached the end of the sealed segments.
+    /// Position at which the next job should continue to check the log for corruption; `None` if this job reached the
+    /// end of the sealed segments.
     pub next: Option<ScrubPosition>,
     /// The first damaged batches that the job found, if any. The next job begins after them.
     pub rotten: Option<DamagedRange>,
@@ -74,8 +75,8 @@ pub struct ScrubJob {
     view: View,
     from: From,
     bytes_max: u64,
-    /// Raft index at which the next segment begins. `None` unless that segment can be scrubbed (checked for damage)
-    /// too.
+    /// First Raft index of the segment after the one that this job checks for damage. `None` if that next segment
+    /// cannot be checked yet.
     behind: Option<RaftIndex>,
     /// Follow-up job that checks the next segment, and runs only if this job finds no damage. Set if a read reported
     /// damage at an offset on the boundary between the two segments.
@@ -84,7 +85,7 @@ pub struct ScrubJob {
 
 #[derive(Clone, Copy, Debug)]
 enum From {
-    /// Start scrubbing at the batch with this position in the segment.
+    /// Start checking for damage at the segment's nth batch, counted from 0.
     Batch(usize),
     /// Start scrubbing at the batch that contains this offset. If control batches that occupy no offset directly
     /// precede that batch, start at the first of them.
@@ -140,8 +141,9 @@ impl Log {
         })
     }
 
-    /// Returns whether a segment ending before `end_index` is fully committed, which scrubbing requires. Uncommitted
-    /// entries may still be truncated, and other replicas may not have them.
+    /// Returns whether a segment may be checked for damage, which requires all its entries to be committed. `end_index`
+    /// is the Raft index after its last entry. Uncommitted entries may still be truncated, and other replicas may not
+    /// have them.
     fn is_scrubbable(&self, end_index: RaftIndex) -> bool {
         end_index <= self.committed.next()
     }
@@ -251,7 +253,8 @@ impl ScrubJob {
         Ok(Scrubbed { bytes, next: self.position_of(number), rotten: Some(rotten) })
     }
 
-    /// Returns whether the batch with this number is valid and matches its index entry.
+    /// Checks that the segment's batch `number` (counted from 0) is valid and matches `slot`, its index entry. The
+    /// inner error describes the damage.
     fn check_batch(
         &self,
         reader: &mut BatchReader,
@@ -315,8 +318,8 @@ impl ScrubJob {
         Ok(Scrubbed { bytes: self.view.end, next, rotten: None })
     }
 
-    /// Returns the position at which scrubbing continues after this segment's first `number` batches. Returns `None` if
-    /// these are all of its batches and the next segment cannot be scrubbed.
+    /// Returns the log position after this segment's first `number` batches, where the check for damage continues.
+    /// Returns `None` if that is the end of the segment and the next segment cannot be checked yet.
     fn position_of(&self, number: usize) -> Option<ScrubPosition> {
         if number < self.view.batches {
             return Some(ScrubPosition(self.files.name.first_index.plus(number as u64)));

@@ -40,7 +40,7 @@ struct Stretch {
 
 #[derive(Debug)]
 enum BatchLocation {
-    /// A sealed segment. Its index is searched on the thread pool.
+    /// The batches are in a sealed segment. They are located later through the segment's index, on a thread pool.
     Sealed { files: Arc<SealedFiles>, view: View },
     /// Batches in the active segment: `count` consecutive batches, beginning at byte `position`. The first batch
     /// contains the offset `from`.
@@ -70,11 +70,12 @@ pub struct AbortedRecords {
     batches_max: usize,
 }
 
-/// Search for the `n`th record before an offset, skipping control records and aborted transactions.
+/// Search for the `n`th record counted backwards from a given offset. Control records and records of aborted
+/// transactions are not counted.
 #[derive(Debug)]
 pub struct VisibleFromEnd {
     n: u64,
-    /// Offset to return if the log has fewer records than requested.
+    /// Log start offset, which is the search's result if the log has too few records to count back that far.
     start: Offset,
     all: AbortedRecords,
     /// Whether older batches of the active segment were left out, because the search for a record may read only a
@@ -205,9 +206,9 @@ impl Log {
 }
 
 impl Stretch {
-    /// Locates the last `count_max` batches of this range of a segment. Returns `None` if the range is in the active
-    /// segment and has more than `count_max` batches. Skipping the earlier batches would need the active segment's
-    /// index, which is not accessible from the thread pool that runs this function.
+    /// Locates the last `count_max` batches in this offset range of one segment. Returns `None` if the segment is the
+    /// active one and the range has more batches than that. Skipping them would need the active segment's index, which
+    /// this function cannot access because it runs on a thread pool.
     fn last_batches(self, count_max: usize) -> Result<Option<Batches>, ReadError> {
         let Self { place, from, to } = self;
         match place {
@@ -234,8 +235,8 @@ impl Stretch {
     }
 }
 
-/// Locates the newest `count_max` batches in the segment ranges `stretches`, and returns them oldest first. Also
-/// returns a flag that is true if these are all batches of the ranges.
+/// Locates the newest `count_max` batches in `stretches`, a list of offset ranges that each lie in one segment. Returns
+/// those batches oldest first, and a flag that is true if no older batch was left out.
 fn last_batches(stretches: Vec<Stretch>, count_max: usize) -> Result<(Vec<Batches>, bool), ReadError> {
     let mut found = Vec::new();
     let mut left = count_max;
@@ -256,7 +257,8 @@ fn last_batches(stretches: Vec<Stretch>, count_max: usize) -> Result<(Vec<Batche
 }
 
 impl Batches {
-    /// Calls `give` with the file, byte position and header of each batch.
+    /// Reads the header of each batch in this range, and calls `give` with the file, the batch's byte position and the
+    /// header.
     fn walk(self, mut give: impl FnMut(&Source, u64, &BatchHeader) -> Result<(), ReadError>) -> Result<(), ReadError> {
         let Self { source, mut position, mut offset, to, .. } = self;
         let file = source.file()?;
@@ -353,7 +355,8 @@ impl VisibleFromEnd {
     }
 }
 
-/// Returns the offset of the record at the 0-based position `before` in a batch.
+/// Returns the offset of the record that has `before` records ahead of it in its batch. The batch begins at byte
+/// `position` of the file `source`.
 fn offset_of(source: &Source, position: u64, header: &BatchHeader, before: u64) -> Result<Offset, ReadError> {
     if header.data_records() == header.offsets() as u64 {
         return Ok(header.base_offset.plus(before as i64));

@@ -27,14 +27,14 @@ fn segments(sim: &SimDisk, suffix: &str) -> Vec<PathBuf> {
     names.into_iter().filter(|name| name.ends_with(suffix)).map(|name| Path::new(DIR).join(name)).collect()
 }
 
-/// Returns the file of a sealed segment with more than 1 700 bytes.
+/// Returns the path of a sealed segment's log file that is larger than 1,700 bytes.
 fn large_segment(sim: &SimDisk) -> PathBuf {
     let mut files = segments(sim, ".log");
     files.pop();
     files.into_iter().find(|path| sim.bytes(path).is_some_and(|bytes| bytes.len() > 1_700)).expect("a large one")
 }
 
-/// Scrubs the whole log once. Returns the number of bytes and the damage that was found.
+/// Checks the log's sealed segments for damage once. Returns the number of bytes checked, and the damaged ranges.
 fn scrub(log: &Log, max_bytes: u64) -> (u64, Vec<DamagedRange>) {
     let (mut bytes, mut rotten) = (0, Vec::new());
     let mut at = Some(ScrubPosition::START);

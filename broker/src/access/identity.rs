@@ -15,7 +15,7 @@ const NAME_BYTES_MAX: usize = 1024;
 /// The principals of a client, and the proof that it gave for them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Identity {
-    /// The user, then its groups. Never empty.
+    /// The client's principals: first its user, such as `User:billing`, then the groups of that user. Never empty.
     pub(super) principals: Vec<String>,
     pub(super) proof: Proof,
 }
@@ -32,7 +32,8 @@ pub(super) enum Proof {
     Password {
         credential_version: u64,
     },
-    /// A JWT, which expires at `expires_ms`, in milliseconds since 1970.
+    /// The client has logged in with an OpenID Connect JWT. `expires_ms` is the JWT's expiry time, in milliseconds
+    /// since 1970.
     Oidc {
         expires_ms: i64,
     },
@@ -93,7 +94,7 @@ impl Identity {
         Some(Duration::from_millis(u64::try_from(expires_ms.saturating_sub(now().get())).unwrap_or(0)))
     }
 
-    /// Checks that the proof still holds.
+    /// Checks that the credentials with which the client logged in are still valid.
     ///
     /// # Errors
     /// `UNAUTHENTICATED` if the user is disabled, its password has changed, or its JWT has expired.

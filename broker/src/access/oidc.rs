@@ -1,4 +1,5 @@
-//! Verifies JWTs of the identity provider in `[oidc]`, and keeps the provider's keys up to date.
+//! Verifies JWTs issued by the OpenID Connect identity provider that the configuration section `[oidc]` names. Keeps
+//! the provider's signing keys up to date.
 
 mod source;
 #[cfg(test)]
@@ -15,7 +16,8 @@ use self::source::Source;
 use crate::clock::now;
 use crate::config::OidcConfig;
 
-/// Time between two regular refreshes. A key that the provider has removed stays valid for this long at most.
+/// Time between two scheduled reloads of the identity provider's signing keys. A key that the provider has removed
+/// stays valid for at most this long.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(3600);
 /// Time until a failed refresh is repeated. Also the shortest time between two refreshes for tokens with unknown keys.
 const RETRY_INTERVAL: Duration = Duration::from_secs(30);
@@ -27,7 +29,8 @@ const LOAD_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) struct Oidc {
     expected: Expected,
     keys: Arc<ProviderKeys>,
-    /// Start of the last refresh for a token with an unknown key. The lock is held during every refresh.
+    /// When a token signed with an unknown key last triggered a reload of the identity provider's keys. The lock is
+    /// held during every reload, whatever triggered it.
     last_demand: Arc<Mutex<Option<Instant>>>,
 }
 
@@ -38,10 +41,11 @@ struct ProviderKeys {
 }
 
 impl Oidc {
-    /// Returns `None` if `oidc.issuer` is not set. Reads files, but does not contact the provider.
+    /// Creates the verifier for the identity provider's JWTs, or returns `None` if `oidc.issuer` is not set. Reads
+    /// local files, but does not contact the provider.
     ///
     /// # Errors
-    /// A key of `[oidc]` is missing or invalid, or names an unusable file.
+    /// A setting in the section `[oidc]` is missing or invalid, or names an unusable file.
     pub(crate) fn new(config: &OidcConfig) -> Result<Option<Arc<Self>>, String> {
         if config.issuer.is_empty() {
             return Ok(None);
@@ -79,8 +83,9 @@ impl Oidc {
         })
     }
 
-    /// Reloads the identity provider's keys because a token's key is missing from the key set `outdated`. Does nothing
-    /// if that set has been replaced, or if another token has caused a reload recently.
+    /// Reloads the identity provider's signing keys after a token was signed with an unknown key. `outdated` is the key
+    /// set in which the lookup failed. Does nothing if that set has since been replaced, or if another token caused a
+    /// reload recently.
     async fn refresh_on_demand(&self, outdated: &Arc<KeySet>, now: Instant) {
         let mut last_demand = Arc::clone(&self.last_demand).lock_owned().await;
         let is_recent = last_demand.is_some_and(|last| now.saturating_duration_since(last) < RETRY_INTERVAL);
@@ -97,7 +102,7 @@ impl Oidc {
         .await;
     }
 
-    /// Loads the keys if there are none yet, and then every hour. Never returns.
+    /// Reloads the identity provider's signing keys every hour, starting at once if none are loaded yet. Never returns.
     pub(crate) async fn refresh_forever(self: Arc<Self>) {
         let mut pause = if self.keys.current.load().is_empty() { Duration::ZERO } else { REFRESH_INTERVAL };
         loop {
@@ -109,7 +114,8 @@ impl Oidc {
 }
 
 impl ProviderKeys {
-    /// Replaces the keys, and returns true. Keeps the old keys if the new ones cannot be loaded.
+    /// Reloads the identity provider's signing keys, and returns whether that succeeded. On failure, the old keys stay
+    /// in use.
     async fn refresh(&self) -> bool {
         let loaded = self.source.load(LOAD_TIMEOUT).await.map(|keys| self.current.store(Arc::new(keys)));
         if let Err(why) = &loaded {

@@ -12,7 +12,7 @@ use flowstone_security::{Secret, random};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
-/// Number of passwords that are hashed at the same time.
+/// Maximum number of login passwords that the broker hashes concurrently.
 const MAX_HASHING: usize = 2;
 /// Maximum number of logins whose password is being hashed or waits to be hashed. At 4 ms for each hash, the last login
 /// waits 8 s.
@@ -23,12 +23,13 @@ const MAX_CACHED: usize = 16_384;
 const FREE_FAILURES: u32 = 3;
 const FIRST_DELAY: Duration = Duration::from_millis(200);
 const MAX_DELAY: Duration = Duration::from_secs(10);
-/// Failures are forgotten after this time without a new one.
+/// The count of failed logins for a client address and user is reset after this time without another failure.
 const FORGET_AFTER: Duration = Duration::from_secs(15 * 60);
-/// Number of pairs of address and user whose failures are counted.
+/// Maximum number of (client address, user name) pairs for which failed logins are counted.
 const MAX_COUNTED: usize = 16_384;
 
-/// Verifies passwords that clients send as they are. SCRAM does not need this: there the client does the hashing.
+/// Verifies passwords that clients send unhashed, as in SASL PLAIN. SCRAM logins do not use this, because the client
+/// hashes the password.
 pub(super) struct Passwords {
     waiting: Semaphore,
     hashing: Arc<Semaphore>,
@@ -56,9 +57,10 @@ impl fmt::Debug for Passwords {
 }
 
 impl Passwords {
-    /// Returns whether `password` matches `keys`. Also returns false if too many logins wait for a hash.
+    /// Returns whether `password` matches `keys`, the user's stored SCRAM keys. Also returns false if too many logins
+    /// are already queued for password hashing.
     ///
-    /// Only right passwords are cached, so all wrong ones take the same time.
+    /// Only correct passwords are cached, so every wrong password takes the same time to check.
     pub(super) async fn verify(&self, keys: Keys, password: &Secret) -> bool {
         let tag = keys.cache_tag(password, &self.cache_key);
         if self.verified.lock().contains(&tag) {
@@ -83,10 +85,12 @@ impl Passwords {
     }
 }
 
-/// Counts failed logins per address and user. Accounts are never locked, because anybody could then lock out a user.
+/// Counts failed logins per client address and user name, in order to delay further attempts. Accounts are never
+/// locked, because anybody could then lock out a user.
 #[derive(Debug, Default)]
 pub(super) struct Failures {
-    /// The keys are hashes of address and user, so that long names take no more memory.
+    /// Number of failed logins per client address and user name. The map key is a hash of the two, so that long names
+    /// take no extra memory.
     counts: Mutex<HashMap<u64, FailureCount>>,
     hasher: RandomState,
 }
@@ -105,7 +109,8 @@ impl FailureCount {
 }
 
 impl Failures {
-    /// Returns how long the answer to a login has to wait: 0.2 s after three failures, doubling to 10 s.
+    /// Returns how long to delay the response to a login by `user` from `address`. The delay is 0.2 s after three
+    /// failed logins, and doubles with each further failure up to 10 s.
     pub(super) fn delay(&self, address: Option<IpAddr>, user: &str, now: Instant) -> Duration {
         let count = self.counts.lock().get(&self.key(address, user)).map_or(0, |failures| failures.at(now));
         match count.checked_sub(FREE_FAILURES) {
@@ -125,7 +130,7 @@ impl Failures {
         counts.insert(key, FailureCount { count, last: now });
     }
 
-    /// Forgets the failures of this address and user.
+    /// Resets the count of failed logins for this client address and user, after a successful login.
     pub(super) fn succeeded(&self, address: Option<IpAddr>, user: &str) {
         self.counts.lock().remove(&self.key(address, user));
     }

@@ -1,7 +1,7 @@
-//! The keys that sign the tokens of gRPC logins.
+//! Keys that sign the tokens which a broker issues to gRPC clients at login.
 //!
-//! Each broker signs with keys of its own, and keeps them in memory only. So a stolen disk cannot forge tokens, and
-//! logins do not depend on the controller. A proxy may send a token to another broker than its issuer. That broker
+//! Each broker signs with its own keys, and keeps them in memory only. So tokens cannot be forged with a stolen disk,
+//! and logins do not depend on the controller. A proxy may send a token to a broker that did not issue it. That broker
 //! then fetches the issuer's keys.
 
 use std::collections::HashMap;
@@ -15,37 +15,39 @@ use flowstone_security::token::Key;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 
-/// How long a token is valid, and how long a key signs new tokens. A key is therefore needed for twice this time.
+/// How long a login token is valid, and also how long a signing key is used for new tokens. Each key must therefore be
+/// kept for twice this time, until the last token that it signed has expired.
 pub(super) const LIFETIME: Duration = Duration::from_secs(30 * 60);
 /// Minimum interval between two requests for the keys of one broker. Forged tokens cannot cause more of them.
 const FETCH_EVERY: Duration = Duration::from_secs(1);
 
-/// Fetches the token keys of other brokers.
+/// Fetches the keys with which other brokers sign login tokens.
 pub(crate) trait KeySource: fmt::Debug + Send + Sync {
     /// Returns whether `broker` is a member of the cluster.
     fn is_member(&self, broker: BrokerId) -> bool;
 
-    /// Returns the keys of `broker`; `None` if it does not answer.
+    /// Returns the keys with which `broker` signs login tokens; `None` if that broker does not answer.
     fn fetch(&self, broker: BrokerId) -> BoxFuture<'_, Option<Vec<Key>>>;
 }
 
-/// This broker's token keys, and those that it has fetched from other brokers.
+/// Keys that sign login tokens: this broker's own keys, and those that it has fetched from other brokers.
 pub(super) struct TokenKeys {
     me: BrokerId,
-    /// This broker's keys with the times of their creation, the newest last.
+    /// This broker's keys for signing login tokens, each with its creation time. The newest key is last.
     own: Mutex<Vec<(Key, Instant)>>,
-    /// Fetched keys by broker. The inner lock is held during a fetch, so that concurrent calls share it.
+    /// Token-signing keys that were fetched from each other broker. A broker's entry stays locked during a fetch, so
+    /// that concurrent calls share one fetch.
     others: Mutex<HashMap<BrokerId, Arc<tokio::sync::Mutex<Fetched>>>>,
     source: OnceLock<Box<dyn KeySource>>,
 }
 
-/// The keys of one other broker.
+/// Cached copy of the keys with which one other broker signs login tokens.
 #[derive(Default)]
 struct Fetched {
     keys: Vec<Key>,
-    /// When `keys` was fetched.
+    /// When the other broker's token-signing keys were last fetched successfully.
     fetched_at: Option<Instant>,
-    /// When this broker last tried to fetch the keys.
+    /// When this broker last tried to fetch the other broker's token-signing keys.
     tried_at: Option<Instant>,
 }
 
@@ -60,7 +62,8 @@ impl TokenKeys {
         Self { me, own: Mutex::default(), others: Mutex::default(), source: OnceLock::new() }
     }
 
-    /// Sets where the keys of other brokers come from. Until then, their tokens are refused.
+    /// Sets the source from which other brokers' token-signing keys are fetched. Until this is called, login tokens
+    /// issued by other brokers are refused.
     pub(super) fn attach(&self, source: Box<dyn KeySource>) {
         self.source.get_or_init(|| source);
     }
@@ -77,7 +80,7 @@ impl TokenKeys {
         key
     }
 
-    /// Returns this broker's keys that may have signed a valid token.
+    /// Returns this broker's signing keys that are recent enough to have signed a login token that is still valid.
     pub(super) fn own(&self, now: Instant) -> Vec<Key> {
         let own = self.own.lock();
         let in_use = own.iter().filter(|(_, created)| now.duration_since(*created) < 2 * LIFETIME);

@@ -14,7 +14,8 @@ use crate::readiness::Readiness;
 #[derive(Debug)]
 pub(crate) struct ClusterSession {
     readiness: Readiness,
-    /// Error that every client call returns while there is no session. `None` during a session. Locked only briefly.
+    /// Error that every client call returns while this broker has no session with the controller; `None` while it has
+    /// one. Locked only briefly.
     refusal: RwLock<Option<Error>>,
     /// True when the open streams of clients must end.
     ends: watch::Sender<bool>,
@@ -47,7 +48,8 @@ impl ClusterSession {
         self.ends.send_replace(true);
     }
 
-    /// Returns a receiver whose value becomes true when the clients' streams must end.
+    /// Returns a watch channel that becomes true when open client streams must be closed, because this broker is
+    /// stopping or has lost its session with the controller.
     pub(crate) fn ends(&self) -> watch::Receiver<bool> {
         self.ends.subscribe()
     }

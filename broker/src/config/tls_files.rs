@@ -10,7 +10,7 @@ use super::origin::ConfigError;
 use super::settings::Config;
 use super::values::split_address;
 
-/// Contents of the files in `[tls]`.
+/// Unparsed contents of the certificate, key and CA files named in the `[tls]` section of the configuration.
 #[derive(PartialEq, Eq)]
 pub(crate) struct TlsFiles {
     certificate: Vec<u8>,
@@ -19,7 +19,7 @@ pub(crate) struct TlsFiles {
     client_ca: Option<Vec<u8>>,
 }
 
-/// Leaves out the contents, because they include the private key.
+/// Omits the contents of the TLS files from debug output, because they include the private key.
 impl fmt::Debug for TlsFiles {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("TlsFiles").finish_non_exhaustive()
@@ -32,13 +32,13 @@ pub(crate) struct TlsMaterial {
     pub(crate) identity: Identity,
     /// The broker's own certificate.
     pub(crate) certificate: Certificate,
-    /// The CAs of brokers.
+    /// Certificate authorities that are trusted to sign brokers' certificates.
     pub(crate) ca: Option<Roots>,
     pub(crate) client_ca: Option<Roots>,
 }
 
 impl TlsFiles {
-    /// Reads the files. `config` must have a certificate.
+    /// Reads the certificate, key and CA files named in the `[tls]` section of `config`. `tls.certificate` must be set.
     pub(crate) fn read(config: &Config) -> Result<Self, ConfigError> {
         let read = |key: &str, path: &Path| {
             std::fs::read(path)
@@ -86,7 +86,8 @@ impl TlsFiles {
     }
 }
 
-/// Checks that other brokers accept `certificate` from a broker at `peer_address`.
+/// Checks that `certificate` is valid for the host in `peer_address`, the address at which other brokers reach this
+/// one.
 fn check_peer_host(certificate: &Certificate, peer_address: &str) -> Result<(), String> {
     let (host, _) = split_address(peer_address)?;
     if certificate.is_valid_for(&host) {

@@ -28,9 +28,9 @@ impl Runs<ListOffsetsOnceNew> for Node {
     }
 }
 
-/// Long-polls for new records. Each query in `request` carries the last known end offset of a partition in
-/// `records_from`. Waits until some partition's high watermark differs from that offset. Returns the high watermark of
-/// every requested partition, or -1 for a partition that this broker does not lead.
+/// Handles a `ListOffsets` request that long-polls for new records. The field `records_from` of each query is the end
+/// offset that the client last saw in a partition. Waits until some partition's high watermark differs from that
+/// offset. Returns the high watermark of every requested partition, or -1 for one that this broker does not lead.
 async fn once_new(node: &Node, request: pb::ListOffsetsRequest) -> Result<pb::ListOffsetsResponse, Error> {
     let known = request.queries.iter().map(|query| {
         let end = match query.at {

@@ -17,14 +17,16 @@ pub(super) struct Session {
     caller: Caller,
     calls: ConnectionCalls,
     has_sasl_login: bool,
-    /// Completes when the caller's login ends. Set by a SASL login, or by the first request that needs permissions.
+    /// Future that completes when the client's login is no longer valid. `None` until a SASL login, or until the first
+    /// request that needs permissions.
     revoked: Option<BoxFuture<'static, Error>>,
     /// Why the login has ended. No request starts once this is set.
     ended: Option<Error>,
 }
 
 impl Session {
-    /// Identifies the client of a connection whose first bytes have arrived.
+    /// Creates the login state of a new Kafka connection, once its first bytes have arrived. The client starts as the
+    /// user of its TLS certificate, or as anonymous.
     pub(super) fn new(access: &Arc<Access>, calls: ConnectionCalls) -> Result<Self, Closed> {
         if calls.refusal().is_some() {
             return Err(Closed::NeedsTls);
@@ -47,13 +49,14 @@ impl Session {
         self.revoked.is_none() && self.caller.must_log_in().is_err()
     }
 
-    /// Replaces the caller after a SASL login. Fails if the user's quotas allow no further connection.
+    /// Makes `caller` the user of this connection after a SASL login. Fails if that user's connection quota is
+    /// exhausted.
     pub(super) fn logged_in(&mut self, caller: Caller) -> Result<(), Closed> {
         (self.caller, self.has_sasl_login) = (caller, true);
         self.accept_caller()
     }
 
-    /// Counts the connection against the caller's quotas, and starts to watch for the end of its login.
+    /// Counts this connection against its user's quotas, and starts watching for that user's login to become invalid.
     fn accept_caller(&mut self) -> Result<(), Closed> {
         let caller = self.caller.clone();
         let counted = self.calls.hold_quota(caller.principal(), || caller.admit_connection());
@@ -65,8 +68,9 @@ impl Session {
         Ok(())
     }
 
-    /// Returns whether a request of `api` may start; `false` if the login has just ended. Fails if the client never
-    /// logged in although it has to, or if its quotas allow no further connection.
+    /// Returns whether a request to `api` may start on this connection; `false` if the client's login is no longer
+    /// valid. Fails if a login is required and the client never logged in, or if the user's connection quota is
+    /// exhausted.
     pub(super) fn admit(&mut self, api: ApiKey) -> Result<bool, Closed> {
         if self.revoked.is_none() {
             self.caller.must_log_in().map_err(|_| Closed::NeedsLogin(api))?;
@@ -88,7 +92,7 @@ impl Session {
         self.ended.is_some()
     }
 
-    /// Fails if the login has ended.
+    /// Fails if this connection's login was found to be expired or revoked.
     pub(super) fn check_not_ended(&self) -> Result<(), Closed> {
         self.ended.as_ref().map_or(Ok(()), |error| Err(Closed::Revoked(error.message.clone())))
     }

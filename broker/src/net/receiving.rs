@@ -110,13 +110,13 @@ struct MeteredBody {
     prefix_bytes: usize,
     /// Number of bytes of the current message that have not arrived yet.
     rest: usize,
-    /// State of a message that is waiting for buffer space; `None` if no message is waiting. Holds the future that
-    /// reserves the space, and the number of the message's bytes (including its gRPC prefix) that the decoder has yet
-    /// to receive.
+    /// The incoming gRPC message that is waiting for buffer space, if any. Holds the future that reserves the space,
+    /// and how many bytes of the message (including its length prefix) have not been passed to the decoder yet.
     waiting: Option<(BoxFuture<'static, Reserved>, usize)>,
     /// Number of bytes received since `deadline` was set.
     progress_bytes: usize,
-    /// Time at which the call ends if the client stays silent. `None` unless the broker waits for the client.
+    /// Time at which the gRPC call fails if the client sends nothing more. `None` while the broker is not waiting for
+    /// bytes from the client.
     deadline: Option<Pin<Box<Sleep>>>,
 }
 
@@ -282,7 +282,8 @@ mod tests {
         frame.map(|frame| frame.into_data().expect("bytes"))
     }
 
-    /// Meters `body` as the request of a streaming call.
+    /// Applies the memory and time limits of `receiving` to `body`, as if it were the request of a client-streaming
+    /// call.
     fn meter(receiving: &Receiving, body: Body) -> (Body, CallReservations) {
         receiving.meter(STREAMS[0], body)
     }

@@ -24,14 +24,15 @@ pub(crate) enum StatusDetails {
 }
 
 impl StatusDetails {
-    /// Returns the encoding that the sender of this request can read.
+    /// Returns the encoding of gRPC error details that the sender of `request` can read.
     pub(crate) fn of<B>(request: &http::Request<B>) -> Self {
         let user_agent = request.headers().get(USER_AGENT);
         let is_client = user_agent.is_some_and(|name| name.as_bytes().starts_with(CLIENT_USER_AGENT));
         if is_client || request.uri().path().starts_with(PEER_PATHS) { Self::Bare } else { Self::Standard }
     }
 
-    /// Converts the error details in `headers` to this encoding. Does nothing if there are no details.
+    /// Re-encodes the gRPC error details in `headers` in the format that `self` selects. Does nothing if there are
+    /// none.
     pub(crate) fn apply(self, headers: &mut HeaderMap) {
         if self == Self::Standard || !headers.contains_key(Status::GRPC_STATUS_DETAILS) {
             return;

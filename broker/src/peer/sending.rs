@@ -60,7 +60,7 @@ const REPORT_EVERY: Duration = Duration::from_millis(100);
 const WRONG_BROKER_PAUSE: Duration = Duration::from_secs(5);
 
 const _: () = assert!(MESSAGE_ITEMS_MAX < wire::ITEMS_MAX);
-/// Capacity that a stream's buffer of outgoing Raft messages keeps after a burst.
+/// Capacity, in messages, to which a stream's buffer of outgoing Raft messages is shrunk after a burst.
 const GROUP_KEPT: usize = 256;
 
 /// Reason why a stream to another broker ended.
@@ -165,9 +165,9 @@ impl Link {
         }
     }
 
-    /// Reports to the shards (`peer_gone`) that the other broker's process has exited, if `end`, the reason why this
-    /// stream ended, shows that. There are two streams to each broker, for votes and for appends. Only the one for
-    /// votes reports, so that the shards are told once.
+    /// Sends the event `peer_gone` to this broker's shard threads if `end` shows that the remote broker has exited or
+    /// is shutting down. Of the two streams to each broker (votes and appends), only the vote stream does this, so that
+    /// the event is sent once.
     fn report_end(&self, shared: &NetworkState, end: &End) {
         let is_gone = match end {
             End::Gone(_) => true,

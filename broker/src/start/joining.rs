@@ -20,7 +20,8 @@ use crate::config::Config;
 use crate::peer::PeerNetwork;
 use crate::readiness::Readiness;
 
-/// Time without an answer after which a seed counts as unreachable.
+/// How long a starting broker waits for a seed (a broker that it contacts to find the cluster) before treating the seed
+/// as unreachable.
 const HELLO_MAX: Duration = Duration::from_secs(2);
 /// How long a refused registration is retried, as a multiple of the session timeout. This gives the session of an
 /// earlier process with the same broker id time to expire.
@@ -91,7 +92,7 @@ impl Joining {
         Ok((data_dir, identity))
     }
 
-    /// Returns the request with which this process registers.
+    /// Builds the request with which this broker registers with the controller.
     pub(super) fn registration(&self) -> RegisterRequest {
         RegisterRequest {
             caller: None,
@@ -179,7 +180,8 @@ impl Joining {
 pub(super) struct AbortOnDrop(pub(super) JoinHandle<()>);
 
 impl AbortOnDrop {
-    /// Returns the task's plain handle, which does not abort the task when dropped.
+    /// Lets the task keep running: consumes this guard and returns a `JoinHandle`, which does not abort the task on
+    /// drop.
     pub(super) fn keep(self) -> JoinHandle<()> {
         let mut kept = tokio::spawn(std::future::ready(()));
         let mut this = self;
@@ -199,8 +201,8 @@ pub(super) fn metadata_replicas(response: &RegisterResponse) -> Vec<MetadataMemb
     response.metadata_replicas.iter().filter_map(member_from_message).collect()
 }
 
-/// Saves the cluster identity in the data directory. The identity is durable when this returns. It must not be sent to
-/// other brokers before that.
+/// Durably saves this broker's cluster identity (which cluster it belongs to) in the data directory. The identity must
+/// not be sent to other brokers until this function has returned.
 async fn note(
     mut data_dir: DataDir,
     founding: BootstrapRecord,

@@ -107,7 +107,8 @@ pub(super) fn bind_local(config: &Config) -> Result<Option<LocalListener>, Start
     }
 }
 
-/// Returns the advertised address: `advertise` if it is set, otherwise `listen` with the port that was bound.
+/// Returns the address that a listener advertises. This is the configured address `advertise` if it is not empty.
+/// Otherwise it is the host of the configured address `listen`, with the port that was actually bound.
 pub(super) fn advertised(advertise: &str, listen: &str, bound: SocketAddr) -> String {
     if !advertise.is_empty() {
         return advertise.to_owned();

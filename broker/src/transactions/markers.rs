@@ -25,8 +25,9 @@ use crate::routing::local_replica;
 /// Maximum duration of a call that writes markers on another broker.
 const CALL_MAX: Duration = Duration::from_secs(5);
 
-/// Returns those of the partitions `unknown` that have been deleted: they are missing from this broker's metadata even
-/// after it has caught up with the controller. Returns an empty list if catching up fails.
+/// Determines which of the partitions in `unknown` have been deleted. Waits until this broker's metadata has caught up
+/// with the controller, and returns the partitions that are missing from it. Returns an empty list if catching up
+/// fails.
 pub(super) async fn gone(node: &Node, unknown: Vec<TopicPartition>) -> Vec<TopicPartition> {
     if unknown.is_empty() || node.control.caught_up().await.is_err() {
         return Vec::new();

@@ -19,13 +19,14 @@ use crate::partitions::open::OpenPartition;
 pub(crate) struct Transactions {
     /// Queued requests to add partitions to transactions. Their coordinators may be on any broker.
     pub(super) additions: WaitingAdditions,
-    /// Notified when a transaction on this broker may have to be ended.
+    /// Wakes the background task that ends transactions, when a transaction coordinated by this broker may need ending.
     pub(super) decided: Notify,
     /// Maps the transactional id of each transaction being ended to the partitions that still need its marker. Locked
     /// only briefly.
     pub(super) pending: Mutex<HashMap<Arc<str>, BTreeSet<TopicPartition>>>,
-    /// Start times of the open transactions in each partition of `__transaction_state` that this broker leads, valid
-    /// for one leader epoch. Lock order: this lock first, then the partition's transaction table.
+    /// Start times of open transactions, for each partition of `__transaction_state` that this broker leads. Each entry
+    /// is valid only for the leader epoch stored with it. Take this lock before the lock of the partition's transaction
+    /// table.
     open_times: Mutex<HashMap<TopicPartition, (LeaderEpoch, OpenTimes)>>,
 }
 
@@ -56,7 +57,8 @@ impl Transactions {
         read(times)
     }
 
-    /// Removes the start times for partitions that are not in `led`, because this broker no longer coordinates them.
+    /// Discards the start times of open transactions, except for those in `led`: the partitions of
+    /// `__transaction_state` that this broker still leads.
     pub(super) fn retain_open_times(&self, led: &[(Arc<OpenPartition>, Published<TransactionTable>)]) {
         self.open_times.lock().retain(|tp, _| led.iter().any(|(partition, _)| partition.tp == *tp));
     }

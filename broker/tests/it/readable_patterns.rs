@@ -1,4 +1,4 @@
-//! Tests that a group member's topic pattern follows the member's permissions.
+//! Tests that a consumer group member that subscribes by pattern gets only the topics that it is permitted to read.
 
 use flowstone_protocol::pb::AclOperation::{Describe, Read};
 use flowstone_protocol::pb::ResourceType::{Group, Topic};

@@ -1,4 +1,4 @@
-//! Logins with SASL and with certificates, their failures, and their end.
+//! Tests logins by Kafka clients with SASL and with certificates, including logins that fail, expire or are revoked.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;

@@ -1,7 +1,8 @@
-//! `flowstone acl suggest`: turns the denials that the brokers remember into commands that would allow the requests.
+//! `flowstone acl suggest`: prints `flowstone acl allow` commands that would permit requests which the brokers have
+//! denied.
 //!
-//! Clients choose the names in denials, and an administrator may run the output in a shell. So every name is quoted,
-//! and a name that would read as a pattern gets no command.
+//! The names in denied requests are chosen by clients, and an administrator may run the output in a shell. So every
+//! name is quoted, and no command is printed for a name that an ACL would treat as a wildcard pattern.
 
 use super::selection::{flag, topic};
 use crate::args::Common;
@@ -33,9 +34,9 @@ struct Suggestion {
     count: u64,
     /// Time of the last denied request, in RFC 3339.
     last: String,
-    /// The command that allows the operations.
+    /// The `flowstone acl allow` command that would grant the denied operations.
     command: String,
-    /// Whether the command is printed as a comment, because it would allow everyone who has not logged in.
+    /// Whether the suggested command is printed commented out, because it would grant access to all anonymous clients.
     #[serde(skip)]
     is_comment: bool,
 }
@@ -105,8 +106,9 @@ pub(super) async fn run(only: Option<&str>, common: &Common) -> Outcome {
     output::print(common.output, &Script(suggestions))
 }
 
-/// Returns `denial` if the denied request still lacks a permission. Returns `None` if the request is allowed by now, if
-/// an ACL denies it on purpose, or if it has a name that is not valid in an ACL.
+/// Tests a previously denied request against the current ACLs. Returns `denial` if the request still lacks a
+/// permission. Returns `None` if it is now allowed, if an ACL explicitly denies it, or if it contains a name that is
+/// not valid in an ACL.
 async fn lacking_permission(security: &Security, denial: Denial) -> Outcome<Option<Denial>> {
     let test = AccessTest::new(&denial.principal, denial.operation, denial.resource.clone());
     let test = if denial.host.is_empty() { test } else { test.host(&denial.host) };
@@ -117,7 +119,8 @@ async fn lacking_permission(security: &Security, denial: Denial) -> Outcome<Opti
     }
 }
 
-/// Returns the command that allows exactly these operations, or `None` if there is no such command.
+/// Returns the `flowstone acl allow` command that grants `principal` exactly `operations` on `resource`. Returns `None`
+/// if no command can do that, for example because a name would be treated as a wildcard.
 fn command(principal: &str, operations: &[Operation], resource: &Resource) -> Option<String> {
     // A control character could hide a part of the command on a terminal.
     let is_exact = |name: &str| !name.is_empty() && !name.ends_with('*') && !name.contains(char::is_control);

@@ -21,12 +21,14 @@ use tempfile::TempDir;
 
 /// Name of the administrator.
 const USER: &str = "admin";
-/// Folder in the data directory for certificates and the password.
+/// Name of the folder in a development cluster's data directory that holds the certificates and the administrator's
+/// password.
 const FOLDER: &str = "tls";
 /// File with the administrator's password. It is written first, so it also shows that `flowstone dev --secure` has used
 /// the folder.
 const PASSWORD_FILE: &str = "admin.password";
-/// Longest path of a data directory in which the brokers' sockets fit. The system allows 107 bytes for a socket's path.
+/// Maximum length in bytes of a data directory's path such that the brokers' Unix sockets can be created inside it. The
+/// operating system limits a socket's path to 107 bytes.
 const DATA_DIR_BYTES_MAX: usize = 107 - "/broker-99/admin.sock".len();
 /// Time limit for creating the administrator.
 const SETUP_MAX: Duration = Duration::from_secs(60);
@@ -40,7 +42,8 @@ pub(super) struct Secure {
     sockets: Option<TempDir>,
 }
 
-/// What a client needs in order to connect. Dropping this value deletes the profile.
+/// Credentials and settings with which clients connect to a secure development cluster. Dropping this value deletes the
+/// CLI connection profile that was stored for the cluster.
 #[derive(Debug, Serialize)]
 pub(super) struct Access {
     pub(super) ca: String,
@@ -48,7 +51,7 @@ pub(super) struct Access {
     pub(super) password_file: String,
     /// File with the settings for kcat and other programs that use librdkafka.
     pub(super) kafka_properties: String,
-    /// Name of the profile; `None` if it could not be stored.
+    /// Name of the CLI connection profile for this development cluster; `None` if the profile could not be stored.
     pub(super) profile: Option<String>,
     #[serde(skip)]
     _stored: Option<DevProfile>,
@@ -60,7 +63,8 @@ pub(super) fn has_used(data_dir: &Path) -> bool {
 }
 
 impl Secure {
-    /// Writes a certificate for `hosts`, which all brokers share. Keeps the CA and the password of an earlier run.
+    /// Writes one TLS certificate that is valid for `hosts` and is shared by all brokers of the development cluster.
+    /// Reuses the CA and the administrator's password from an earlier run, if there was one.
     pub(super) fn prepare(data_dir: &Path, hosts: &[String]) -> Outcome<Self> {
         let cannot_make = |error: io::Error| {
             let remedy = if error.kind() == io::ErrorKind::AlreadyExists { "; choose another --data-dir" } else { "" };
@@ -115,8 +119,9 @@ impl Secure {
         }
     }
 
-    /// Creates the administrator through a broker's socket, turns permissions on, and stores the settings for clients.
-    /// `server` and `kafka` are the addresses for the two kinds of clients.
+    /// Creates the administrator account through a broker's Unix socket, turns on permission checks, and stores the
+    /// connection settings for clients. `server` is the address for Flowstone clients, and `kafka` the one for Kafka
+    /// clients.
     pub(super) async fn set_up(&self, socket: &Path, server: &str, kafka: &str) -> Outcome<Access> {
         self.enforce(socket).await.map_err(|error| Failure::from(error).context("cannot create the user admin"))?;
         let properties = self.folder.join("kafka.properties");

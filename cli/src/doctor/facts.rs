@@ -15,12 +15,13 @@ use std::net::{IpAddr, SocketAddr, TcpListener};
 use std::time::{Duration, Instant};
 use tokio::net::TcpStream;
 
-/// Time limit for each broker, so that a dead broker does not delay the answers of the others.
+/// Maximum time that `flowstone doctor` waits for each broker's answer, so that a dead broker does not hold up the
+/// report.
 const ANSWER_MAX: Duration = Duration::from_secs(5);
 /// Maximum length of an answer from an admin listener. The metrics of the largest brokers have 100 000 series of a few
 /// hundred bytes each.
 const ADMIN_ANSWER_BYTES_MAX: u64 = 64 << 20;
-/// Why a broker's metrics are missing if its admin listener refuses the request.
+/// Reason that `flowstone doctor` gives for missing metrics when a broker's admin HTTP listener refuses `/metrics`.
 pub(super) const METRICS_REFUSED: &str = "its admin HTTP refuses /metrics";
 /// A transaction that stays open for this long is reported as hanging, because it blocks `read_committed` consumers.
 pub(super) const HANGING: Duration = Duration::from_secs(15 * 60);
@@ -78,7 +79,8 @@ pub(crate) struct Probe {
 pub(crate) enum Locality {
     /// A loopback address, which other machines cannot use to reach this one.
     Loopback,
-    /// The address leads to this machine, and other machines can use it too.
+    /// The address belongs to the machine that runs `flowstone doctor` and is not a loopback address, so other machines
+    /// can use it too.
     Here,
     /// The address leads to another machine, or nowhere.
     Elsewhere,
@@ -155,7 +157,7 @@ impl Facts {
         self.servers.iter().any(|server| server.address.starts_with(SOCKET_PREFIX))
     }
 
-    /// Returns the id of the cluster that is checked: the cluster of the first address that answered.
+    /// Returns the id of the cluster being diagnosed, as reported by the first bootstrap address that answered.
     pub(crate) fn cluster(&self) -> Option<&str> {
         self.servers.iter().find_map(|server| Some(server.told.as_ref().ok()?.cluster.as_str()))
     }
@@ -186,7 +188,7 @@ impl From<flowstone_client::ClusterHealth> for Health {
     }
 }
 
-/// Collects the facts from all brokers.
+/// Queries all brokers for the information that `flowstone doctor` needs for its checks.
 ///
 /// # Errors
 /// Fails if an address on the command line is invalid.

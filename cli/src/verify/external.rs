@@ -41,7 +41,8 @@ pub(super) fn start(
     Ok(tasks)
 }
 
-/// A running command, with threads that serve its pipes. Dropping this value kills the command and its children.
+/// Child process of the external client program that `flowstone verify --with` runs. Threads write to its stdin and
+/// read from its stdout. Dropping this value kills the process and its children.
 struct Program {
     child: Child,
     orders: mpsc::UnboundedSender<String>,
@@ -87,7 +88,8 @@ struct ExternalClient {
     program: Program,
     sender: SenderId,
     reader: ReaderId,
-    /// Number of `send` lines written to the program so far. Used as the id of the next one.
+    /// Number of `send` instructions (one per record to produce) written to the external program so far. Also the id of
+    /// the next instruction.
     sent: usize,
     /// Record values whose send result the external program has not reported yet. The key is the id in the `send`
     /// instruction that the program received.
@@ -171,7 +173,8 @@ impl ExternalClient {
         })
     }
 
-    /// Parses one output line of the external program and records it in the history. Returns `None` if it is invalid.
+    /// Parses one output line of the external program, and adds the send result or read that it reports to the history
+    /// that is checked for anomalies. Returns `None` if the line is invalid.
     fn record(&mut self, line: &str) -> Option<()> {
         let bench = &self.bench;
         let offset_of = |text: &str| text.parse().ok().filter(|offset: &i64| *offset >= 0);

@@ -108,7 +108,7 @@ enum Workload {
 struct Workbench {
     common: Common,
     topic: String,
-    /// The topic's partitions, by number.
+    /// Partitions of the topic that the workload writes to, indexed by partition number.
     logs: Vec<Log>,
     /// Whether other clients may write to the topic. If they do, records that are not from this run are ignored.
     /// Otherwise such records are reported as anomalies.
@@ -341,7 +341,7 @@ async fn workbench(
     })
 }
 
-/// Report of the command. `-o json` prints it, so the names and meanings of its fields must not change.
+/// Result of `flowstone verify`. `-o json` prints it, so the names and meanings of its fields must not change.
 #[derive(Debug, Serialize)]
 struct Report {
     operations: u64,

@@ -28,15 +28,18 @@ type Connection = TlsStream<BufReader<TcpStream>>;
 pub(crate) struct TlsConnections {
     files: Arc<TlsFiles>,
     connect_timeout: Duration,
-    /// The bootstrap servers whose handshake has not failed yet; `None` after the first successful handshake. Locked
+    /// Bootstrap servers with which no TLS handshake has failed yet; `None` once any handshake has succeeded. Locked
     /// only briefly.
     ///
-    /// If all bootstrap servers fail, the client's settings are probably wrong, and the error is final. Later, a broker
-    /// with a bad certificate counts as unreachable: the other brokers can still serve the program.
+    /// If the handshake fails with every bootstrap server, the client's settings are probably wrong, and the error is
+    /// not retried. After one successful handshake, a broker with a bad certificate merely counts as unreachable,
+    /// because other brokers can still serve the client.
     untried: Mutex<Option<HashSet<ServerAddress>>>,
 }
 
 impl TlsConnections {
+    /// Reads the files that `tls` names, and prepares to open TLS connections with them.
+    ///
     /// # Errors
     /// As [`TlsFiles::read`].
     pub(super) fn new(tls: Tls, bootstrap: &[ServerAddress], connect_timeout: Duration) -> Result<Self> {

@@ -273,7 +273,8 @@ pub(crate) struct WantedOffsets {
 /// transaction begins at the offset that the broker lists for it, and ends at the next abort marker of its producer.
 #[derive(Debug, Default)]
 pub(crate) struct Aborted {
-    /// Aborted transactions that decoding has not reached yet, as (first offset, producer id), in descending order.
+    /// Aborted transactions that begin after the offset being decoded, as (first offset, producer id). The one with the
+    /// lowest offset is last.
     ahead: Vec<(i64, i64)>,
     /// Ids of the producers whose aborted transaction spans the offset being decoded.
     within: Vec<i64>,
@@ -297,7 +298,7 @@ impl Aborted {
         header.attributes.is_transactional() && self.within.contains(&header.producer_id.get())
     }
 
-    /// Handles an abort marker of this producer: its aborted transaction ends here.
+    /// Handles an abort marker in a fetch response: stops treating the batches of `producer` as aborted.
     fn ended(&mut self, producer: i64) {
         self.within.retain(|within| *within != producer);
     }

@@ -52,8 +52,8 @@ pub struct GroupConsumer {
 /// Offsets to commit that the application has chosen itself, by passing them to `commit_positions` or by seeking.
 #[derive(Debug, Default)]
 struct ExplicitPositions {
-    /// For each partition: the topic name, a serial number, and the position to commit. The serial number changes each
-    /// time the partition is assigned to this member.
+    /// Positions to commit, by partition, as (topic name, assignment serial number, position). A partition gets a new
+    /// serial number each time it is assigned to this member, which reveals a reassignment before the commit.
     owned: BTreeMap<Part, (String, u64, LogPosition)>,
     /// Positions to commit that lie beyond their partition's last known high watermark. Before they are committed, the
     /// partition leaders are asked whether they are valid.
@@ -74,7 +74,8 @@ impl ExplicitPositions {
         Self { unseen: owned.iter().map(position).collect(), owned, is_seek: true }
     }
 
-    /// Commits the positions. Those beyond the known end of a log are first validated with the partition's leader.
+    /// Commits these offsets for the consumer group. An offset beyond its partition's last known high watermark is
+    /// first validated with the partition's leader.
     async fn commit(self, shared: &Arc<SharedMember>, coordinator: &Coordinator) -> Result<()> {
         let Self { mut owned, unseen, is_seek } = self;
         if owned.is_empty() {

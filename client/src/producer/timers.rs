@@ -9,7 +9,8 @@ use tokio::sync::Notify;
 use crate::locked;
 use crate::producer::link::PartitionQueue;
 
-/// The times at which a producer must check its partitions.
+/// Deadlines at which a producer must act on a partition: send a batch whose linger time is over, or retry after an
+/// error.
 #[derive(Debug, Default)]
 pub(super) struct Timers {
     state: Mutex<TimerState>,
@@ -19,8 +20,8 @@ pub(super) struct Timers {
 
 #[derive(Debug, Default)]
 struct TimerState {
-    /// Open batches as (linger deadline, batch number, partition), in order of creation. All batches linger equally
-    /// long, so the earliest deadline comes first.
+    /// Batches that are waiting for more records, as (linger deadline, batch number, partition), oldest first. All
+    /// batches have the same linger time, so the earliest deadline comes first.
     lingering: VecDeque<(Instant, u64, Arc<PartitionQueue>)>,
     /// Partitions that are backing off after an error, each with the time of its retry. The list is short.
     alarms: Vec<(Instant, Arc<PartitionQueue>)>,
@@ -43,8 +44,8 @@ impl Timers {
         self.arm(&mut state, at);
     }
 
-    /// Called for a new batch. Wakes the timer task if that task sleeps without a deadline, so that the batch's
-    /// delivery timeout is watched.
+    /// Wakes the producer's timer task if it is sleeping without a deadline. Called when a batch is created, so that
+    /// the task enforces the batch's delivery timeout.
     pub(super) fn touch(&self) {
         let state = locked(&self.state);
         if state.armed.is_none() {
@@ -52,7 +53,8 @@ impl Timers {
         }
     }
 
-    /// Records that the timer task is running. Any deadline that is added from now on triggers another wake-up.
+    /// Clears the planned wake-up time of the producer's timer task, because the task has woken up. Any deadline that
+    /// is added from now on notifies the task again.
     pub(super) fn disarm(&self) {
         locked(&self.state).armed = None;
     }
@@ -90,7 +92,8 @@ impl Timers {
         (due, state.armed)
     }
 
-    /// Returns the lingering batch that is due first. Only the timer task removes entries.
+    /// Returns the batch whose linger time ends first, as (deadline, batch number, partition). The batch stays queued:
+    /// only the producer's timer task removes batches from the queue.
     fn first_lingering(&self) -> Option<(Instant, u64, Arc<PartitionQueue>)> {
         locked(&self.state).lingering.front().cloned()
     }

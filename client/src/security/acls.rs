@@ -111,7 +111,7 @@ pub enum Resource {
     Topic(String),
     /// The consumer group with this name.
     Group(String),
-    /// This transactional id.
+    /// The transactional id with this name.
     TransactionalId(String),
     /// The cluster as a whole.
     Cluster,
@@ -260,7 +260,8 @@ impl fmt::Display for Acl {
 }
 
 impl Security {
-    /// Adds all of these ACLs or none, and returns the cluster's access mode. An ACL that exists is no error.
+    /// Adds the ACLs atomically. Adding an ACL that already exists is not an error. Returns the cluster's access mode,
+    /// which shows whether ACLs are enforced.
     ///
     /// # Errors
     /// `INVALID_REQUEST` for an invalid principal, name or host.

@@ -12,7 +12,8 @@ use crate::coordinator::StateMachine;
 use crate::metadata::commands::{AlterClusterConfig, MetadataCommand, MetadataRules};
 use crate::metadata::table::MetadataTable;
 
-/// A cluster without brokers. It applies the records of each command at once.
+/// Test stand-in for a cluster: only a metadata table, with no brokers. The records that a metadata command produces
+/// are applied to the table immediately.
 #[derive(Debug)]
 pub(crate) struct Cluster {
     pub(crate) table: MetadataTable,
@@ -34,7 +35,7 @@ impl Cluster {
         self.table.access()
     }
 
-    /// Runs a command, and returns the number of its records.
+    /// Runs a metadata command, applies the log records that it produces, and returns how many there were.
     pub(crate) fn run(&mut self, command: MetadataCommand) -> Result<usize, Error> {
         let (records, reply) = self.table.decide(command, Timestamp::new(1_700_000_000_000));
         for record in &records {
@@ -79,7 +80,7 @@ impl Cluster {
         }))
     }
 
-    /// Returns a table that was restored from a checkpoint of this one.
+    /// Takes a checkpoint of the test cluster's metadata table, and returns a new table restored from that checkpoint.
     pub(crate) fn restored(&self) -> MetadataTable {
         let mut restored = MetadataTable::new(MetadataRules::default());
         restored.restore(&self.table.checkpoint()).expect("its own checkpoint");
@@ -87,7 +88,7 @@ impl Cluster {
     }
 }
 
-/// Returns a change that creates the principal if necessary, and does nothing else.
+/// Returns a `PrincipalChange` with only the name set. Applying it creates `principal` if that does not exist yet.
 pub(crate) fn change(principal: &str) -> pb::PrincipalChange {
     pb::PrincipalChange { principal: principal.to_owned(), ..pb::PrincipalChange::default() }
 }

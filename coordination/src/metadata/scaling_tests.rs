@@ -50,8 +50,8 @@ fn grown(size: Size) -> Cluster {
     cluster
 }
 
-/// Returns the metadata commands that follow the failure of broker `dead`. Each broker that takes over some of its
-/// leaderships reports them in one command.
+/// Returns the metadata commands that record new leaders for the partitions led by the failed broker `dead`. There is
+/// one command for each broker that takes over partitions.
 fn taken_over(table: &MetadataTable, dead: BrokerId) -> Vec<MetadataCommand> {
     let mut draws = SeededRandom::from_seed(5);
     let mut by_broker = std::collections::BTreeMap::<BrokerId, Vec<Leadership>>::new();

@@ -72,7 +72,8 @@ pub enum Stage {
 }
 
 impl Stage {
-    /// Returns the stage with this number; `None` if there is none.
+    /// Returns the transaction state that has this number in the protobuf enum `TransactionState`; `None` if the number
+    /// is unknown.
     pub const fn from_number(number: i32) -> Option<Self> {
         Some(match number {
             1 => Self::Empty,
@@ -104,7 +105,7 @@ impl Stage {
 /// Why a transaction ended without a request of its producer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ForcedEnd {
-    /// The producer ended the transaction.
+    /// The transaction was not ended by force: its producer committed or aborted it.
     #[default]
     None,
     /// The transaction was open for longer than its timeout. The producer keeps the transactional id, and may begin its
@@ -112,7 +113,7 @@ pub enum ForcedEnd {
     TimedOut,
     /// An operator aborted the transaction.
     Operator,
-    /// Another instance took over the transactional id.
+    /// A new producer instance took over the transactional id, which fenced the previous producer.
     TakenOver,
 }
 
@@ -141,8 +142,8 @@ impl ForcedEnd {
 /// State of one transactional id, with its current or last transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Transaction {
-    /// Producer id that may write now. While markers are being written, this id and the field `epoch` already belong to
-    /// the next transaction.
+    /// Producer id that may currently write under this transactional id. While a transaction's commit or abort markers
+    /// are being written, this field and `epoch` already hold the values for the next transaction.
     pub producer: ProducerId,
     pub epoch: ProducerEpoch,
     /// Producer id of the previous transaction, if it differs from the current producer id.
@@ -158,7 +159,8 @@ pub struct Transaction {
     pub groups: BTreeSet<Arc<str>>,
     /// Epoch of the previous transaction, and whether it committed. Used to answer a retried `EndTxn`.
     pub last_ended: Option<(ProducerEpoch, bool)>,
-    /// What ended the previous transaction or fenced the previous producer, such as a timeout or an operator.
+    /// Why the previous transaction was ended by force or the previous producer was fenced, for example a timeout or an
+    /// operator's abort.
     pub cut: ForcedEnd,
     /// Version of the transaction protocol that the open transaction uses, or that the last one used.
     pub version: TransactionVersion,
@@ -167,17 +169,19 @@ pub struct Transaction {
     pub numbered: u64,
 }
 
-/// Producer id, epoch and number of a transaction. No other transaction has the same three values.
+/// Unique identity of a transaction: its producer id, its producer epoch and, under Kafka's transaction protocol
+/// version 1, a serial number that distinguishes transactions with the same epoch.
 pub type Owner = (ProducerId, ProducerEpoch, Option<TransactionNumber>);
 
 /// Content of the markers that end a decided transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Decision {
     pub producer: ProducerId,
-    /// Producer epoch to write in the markers: the transaction's epoch plus one. Under transaction protocol version 1,
-    /// where `number` is set, the epoch is not incremented.
+    /// Producer epoch to write in the transaction's commit or abort markers. It is the transaction's epoch plus one,
+    /// except that a producer that ends its transaction under Kafka's transaction protocol version 1 keeps its epoch.
     pub epoch: ProducerEpoch,
-    /// Transaction number, set if ending the transaction does not bump the producer epoch (protocol version 1).
+    /// Serial number that distinguishes this transaction from others with the same producer epoch. Set only if ending
+    /// the transaction does not bump the epoch, as in Kafka's transaction protocol version 1.
     pub number: Option<TransactionNumber>,
     pub commit: bool,
 }
@@ -194,7 +198,8 @@ impl Transaction {
         self.previous.unwrap_or(self.producer)
     }
 
-    /// Returns the content of the markers that are being written; `None` if there is no decided transaction.
+    /// Returns the content of the commit or abort markers that are being written for this transaction; `None` unless it
+    /// is in the state `PrepareCommit` or `PrepareAbort`.
     pub fn decision(&self) -> Option<Decision> {
         let (epoch, commit) = self.last_ended.filter(|_| self.stage.is_preparing())?;
         let producer = self.ended_producer();

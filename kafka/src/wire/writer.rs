@@ -8,7 +8,7 @@ use crate::{ErrorCode, Frame};
 /// Values of at least this many bytes are sent by reference in a vectored write. Smaller ones are cheaper to copy into
 /// the frame's buffer.
 const OWN_PART_BYTES_MIN: usize = 1 << 10;
-/// Initial size of the buffer in bytes. It is enough for most responses.
+/// Initial capacity of the buffer into which a Kafka frame is encoded, in bytes. It is enough for most responses.
 const BUFFER_BYTES: usize = 256;
 /// Size of a frame's length prefix, in bytes.
 const LENGTH_BYTES: usize = 4;
@@ -89,7 +89,8 @@ impl Writer {
         (self.version, self.flexible) = (version, flexible);
     }
 
-    /// Writes `field`, unless the version lacks it.
+    /// Writes `value` as the message field `field`. Does nothing if the API version being encoded does not have that
+    /// field.
     pub fn field<T: Value>(&mut self, value: &T, field: &'static Field) {
         if field.versions.contains(self.version) {
             self.field = field;

@@ -76,8 +76,8 @@ impl<M: Machine> Replica<M> {
         }
     }
 
-    /// Returns a summary of the Raft state if the group is idle, so that the shard can handle heartbeats without
-    /// calling the replica. Before the replica's next step, the shard must report those heartbeats through
+    /// Returns a summary of the Raft state if the Raft group is idle. With it, the shard thread that runs this replica
+    /// handles heartbeats itself. Before it next calls `Replica::step`, the thread must report those heartbeats through
     /// [`Replica::heard_leader`] and [`Replica::heard_follower`].
     pub(crate) fn rest(&self) -> Option<QuiescedGroup> {
         if self.is_idle() { self.raft.rest() } else { None }

@@ -297,7 +297,7 @@ pub fn reply<T>() -> (Reply<Result<T, Error>>, Answer<T>) {
     (Reply::from(sender), answer)
 }
 
-/// Returns the answer. Fails if it has not arrived.
+/// Returns the replica's response to a request, without waiting. Panics if the response has not arrived.
 #[track_caller]
 pub fn answered<T>(mut answer: Answer<T>) -> Result<T, Error> {
     answer.try_recv().expect("it is answered")

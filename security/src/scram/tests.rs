@@ -32,7 +32,8 @@ fn example_server(first: &str) -> (Challenge, Vec<u8>) {
     ClientFirst::parse(Hash::Sha256, first.as_bytes()).unwrap().challenge(example_keys(), SERVER_NONCE)
 }
 
-/// Sends `last` with a right proof, so that only the rest of the messages can be the reason for a refusal.
+/// Runs a SCRAM exchange with `first` and `last` as the client's two messages, and returns the server's result. Appends
+/// a correct proof to `last`, so that a refusal can only be caused by the other fields.
 fn send_with_right_proof(first: &str, last: &str) -> Result<Vec<u8>, ScramError> {
     let transcript = format!("{},{SERVER_FIRST},{last}", first.splitn(3, ',').last().unwrap());
     let proof = example_keys().mask(&Hash::Sha256.client_key(&example_salted()), &transcript);

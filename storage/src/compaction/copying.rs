@@ -49,7 +49,7 @@ struct Given {
 /// How the leader epochs of received batches are checked.
 #[derive(Debug)]
 pub(crate) enum EpochCheck {
-    /// Check the leader epochs of received batches by requiring that each epoch begins with a Raft no-op.
+    /// Require the first received batch of each new leader epoch to be a Raft no-op.
     ByNoOps,
     /// Check the leader epoch of each received batch against this list of the offsets at which epochs start. Used for
     /// logs whose Raft no-ops take no offset: such no-ops are not sent, so they cannot show where an epoch starts.
@@ -72,11 +72,12 @@ impl EpochCheck {
     }
 }
 
-/// Splits bytes received from another replica into batches and validates them. The batches must be consecutive, start
-/// at `wanted.start` and stay within `wanted`. `epoch` is the leader epoch of the preceding batch.
+/// Splits bytes received from another replica into batches and validates them. The batches must be consecutive, begin
+/// at the start of the offset range `wanted`, and stay within that range. `epoch` is the leader epoch of the batch
+/// before the range.
 ///
 /// # Errors
-/// A description of the first wrong batch.
+/// A description of the first invalid batch.
 fn given(
     bytes: Bytes,
     wanted: Range<Offset>,
@@ -109,7 +110,7 @@ fn given(
 pub struct OffsetRange {
     /// One or more consecutive record batches, whose offsets and leader epochs are set.
     pub bytes: Bytes,
-    /// Offset after the last batch, at which the next range begins.
+    /// Offset after the last batch that was read. The next read continues at this offset.
     pub next: Offset,
     /// Compaction progress of the log that the batches were read from.
     pub cleanness: Cleanness,
@@ -157,7 +158,8 @@ impl Log {
     }
 
     /// Returns whether another replica can copy the offsets `from..to` from this log without resurrecting deleted
-    /// records. `held` gives the offsets up to which that replica's data outside this range is compacted.
+    /// records. `held` is that replica's compaction progress outside this range: the offsets below which it has removed
+    /// superseded records and may have removed tombstones.
     pub fn is_compatible_with(&self, held: Cleanness, from: Offset, to: Offset) -> bool {
         let own = self.cleanness();
         // What was removed here before `from` does not matter: the other replica copied that part as it is here.
@@ -167,7 +169,7 @@ impl Log {
 }
 
 impl OffsetRangeTicket {
-    /// Reads and checks the whole range. Blocks on disk I/O.
+    /// Reads the batches of the requested offset range from the log, and verifies their checksums. Blocks on disk I/O.
     pub fn run(self) -> Result<OffsetRange, ReadError> {
         let Self { read, from, to, cleanness } = self;
         let mut read = read.run()?;
@@ -429,14 +431,16 @@ pub struct OffsetCopy {
     /// Local segments that the repair replaces.
     replaced: Vec<SegmentName>,
     headroom_bytes: u64,
-    /// Segments that are completely written.
+    /// Replacement segments that this repair of a damaged log has finished writing.
     written: Vec<CleanedSegment>,
     /// List of compacted segments and compaction progress, as they will be after the repair.
     cleaning: Cleaning,
-    /// Offset at which the log's files begin once the repair is finished. All records below it are deleted.
+    /// Offset at which the log's oldest segment will begin once the damaged segments are replaced. All records below
+    /// this offset are deleted.
     oldest: Offset,
-    /// Offsets up to which the log counts as compacted during this repair. They account for both the batches copied
-    /// from another replica and the local segments that the repair keeps.
+    /// Compaction progress of the log under repair: the offsets below which superseded records are gone, and below
+    /// which tombstones may be gone. Covers both the local segments that are kept and the batches copied so far from
+    /// another replica.
     held: Cleanness,
     swap: Option<Swap>,
     busy: Arc<Busy>,
@@ -447,10 +451,11 @@ pub struct OffsetCopy {
 struct CopyExtent {
     /// First offset that the repair copies from another replica.
     start: Offset,
-    /// Offset at which the log's files begin once the repair is finished. All records below it are deleted by then.
+    /// Offset at which the log's oldest segment will begin once the damaged segments are replaced. All records below
+    /// this offset are deleted by then.
     oldest: Offset,
-    /// Offsets up to which the log counts as compacted when the repair begins, before it has copied any batches from
-    /// another replica.
+    /// Compaction progress of the damaged log before any batches are copied from another replica: the offsets below
+    /// which superseded records are gone, and below which tombstones may be gone.
     held: Cleanness,
     segments_max: SegmentsMax,
 }
@@ -538,9 +543,9 @@ impl OffsetCopy {
         self.outputs.wanted()
     }
 
-    /// Returns the offsets up to which this replica's data is compacted. The replica that supplies batches for this
-    /// repair compares these offsets with its own. That check prevents the repaired log from keeping a deleted record
-    /// while losing the record's tombstone.
+    /// Returns the compaction progress of the log under repair: the offsets below which superseded records are gone,
+    /// and below which tombstones may be gone. The replica that supplies the intact batches compares this with its own
+    /// progress, so that the repaired log cannot keep a deleted record while losing the record's tombstone.
     pub fn held(&self) -> Cleanness {
         self.held
     }

@@ -254,7 +254,7 @@ impl World {
         self.turn_after(self.clients.len() - 1, after);
     }
 
-    /// Takes the next step of a client.
+    /// Lets the simulated client with index `client` perform its next action, such as sending a request.
     pub(crate) fn on_client(&mut self, client: usize) {
         let mut it = std::mem::replace(&mut self.clients[client], Client::Asker { group: 0 });
         let again = match &mut it {
@@ -322,8 +322,8 @@ impl World {
         again
     }
 
-    /// Returns whether all simulated producers are currently pausing on purpose. Each such pause is long enough for
-    /// retention to delete all records.
+    /// Returns whether the simulation is in one of its periodic phases in which no producer writes. Each such phase is
+    /// long enough for retention to delete all records.
     fn is_resting(&self) -> bool {
         self.plan.rests
             && self.plan.keeps_for.is_some_and(|kept| self.now.as_secs() % (4 * kept.as_secs()) >= 2 * kept.as_secs())

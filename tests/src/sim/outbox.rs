@@ -30,14 +30,14 @@ pub(crate) enum Out {
     Pulled { question: u64, answer: Result<PullAnswer, Error> },
     /// Answer to a client.
     Answered { operation: u64, answer: Answer },
-    /// Result of appending a transactional batch. `of` identifies the partition and the producer.
+    /// Result of appending a transactional batch. The field `of` holds the batch's partition and producer id.
     Transacted { operation: u64, of: (TopicPartition, ProducerId), result: Result<Produced, Error> },
     /// Result of a coordinator or controller command that the broker has submitted for its own work, not for a client.
     Commanded { result: Commanded },
     /// Response to a broker that asked to add a partition to a transaction or to write a transaction marker.
     ErrandDone { to: usize, life: u64, number: u64, result: Added },
-    /// Result of one step in which the group coordinator applies a transaction's commit or abort marker to that
-    /// transaction's pending consumer offsets. `to` is the broker that sent the marker and waits for the response.
+    /// Result of one step of committing or aborting the consumer offsets that are part of a transaction. The field `to`
+    /// is the broker that sent the transaction marker to the group coordinator and awaits the response.
     EndPending { to: usize, life: u64, number: u64, marker: Marker, result: Commanded },
     /// Whether the coordinator has recorded that all markers of a transaction were written.
     Written { turn: u64, is_written: bool },
@@ -45,7 +45,7 @@ pub(crate) enum Out {
     Reported { operation: u64, member: String, result: Commanded },
     /// Result of the Raft leadership check that the group coordinator makes before it returns a committed offset.
     Confirmed { operation: u64, of: TopicPartition, result: Result<Offset, Error> },
-    /// Answer of a coordinator to a client.
+    /// Response of a group or transaction coordinator to a client's request.
     Asked { operation: u64, result: Commanded },
     /// Status of a Raft group that this broker leads. The simulator uses the status to choose the next step of a
     /// membership change.

@@ -65,9 +65,9 @@ impl World {
         self.copies = Some(Vec::new());
     }
 
-    /// Delivers a second time the Raft messages that were recorded since `copy_appends_and_votes` was called. Delivers
-    /// only messages of the partition with index `group` whose term is older than the current one. Returns the number
-    /// of appends and the number of vote requests that were resent.
+    /// Redelivers stale Raft messages: those recorded since `copy_appends_and_votes` was called that belong to the
+    /// partition with index `group` and have an outdated term. Returns how many appends and how many vote requests were
+    /// redelivered.
     pub fn send_copies(&mut self, group: usize) -> (usize, usize) {
         let (tp, term) = (self.groups[group].tp, self.leadership(group).1);
         let mut copies = self.copies.take().unwrap_or_default();

@@ -14,7 +14,7 @@ use crate::groups::led::LedGroups;
 use crate::groups::sessions::not_coordinator;
 use crate::node::{Node, shutting_down};
 
-/// Maximum number of protocols that one member offers.
+/// Maximum number of assignment protocols that a group member may list in its `JoinGroup` request.
 const PROTOCOLS_MAX: usize = 64;
 
 /// Rejects a `JoinGroup` request that offers too many protocols or contains an overlong name.
@@ -75,10 +75,10 @@ pub(crate) async fn join(
     answered(node, answer).await
 }
 
-/// Returns a member's assignment, once the group's leader has sent it.
+/// Handles `SyncGroup`: waits until the group's leader has sent the assignments, and returns this member's.
 ///
 /// # Errors
-/// The reason for which the member has to join again.
+/// Fails with the reason why the member must rejoin the group.
 pub(crate) async fn sync(
     node: &Arc<Node>,
     caller: &Caller,

@@ -59,7 +59,7 @@ pub(crate) enum GroupKind {
     OffsetsOnly,
     /// The coordinator assigns the partitions.
     Broker,
-    /// A member assigns the partitions.
+    /// The group uses Kafka's classic protocol, in which one member (the group leader) assigns the partitions.
     Classic { protocol_type: String },
 }
 

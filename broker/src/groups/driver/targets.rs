@@ -13,7 +13,8 @@ use super::{AGAIN, Driver};
 const PAUSE_PER_MEMBER: Duration = Duration::from_micros(200);
 
 impl Driver {
-    /// Computes and submits the target assignments that are due.
+    /// Computes and submits a new target partition assignment for each consumer group whose scheduled rebalance time
+    /// has come.
     pub(super) async fn assign_due(&mut self) {
         let now = Instant::now();
         self.paused.retain(|_, until| *until > now);

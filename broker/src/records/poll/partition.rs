@@ -40,7 +40,7 @@ pub(crate) struct Polled {
 /// What a fetch has found in one partition at the offset that the client requested.
 #[derive(Debug)]
 pub(crate) enum Content {
-    /// There are no new records, or the response has no space for them.
+    /// No records are returned: the partition has no new ones, or the fetch response has no space left for them.
     Nothing,
     /// Batches with verified checksums, and the producer id and first offset of each aborted transaction among them.
     Batches { bytes: ReadBytes, aborted: Vec<(ProducerId, Offset)> },
@@ -157,13 +157,14 @@ impl PolledPartition {
         self.from.bytes_max.saturating_sub(self.bytes())
     }
 
-    /// Starts reading the partition again from the offset that the client requested. The read may return `more` bytes
-    /// more than the previous read returned.
+    /// Starts reading the partition again from the offset that the client requested. The size limit is the size of the
+    /// previous read's result plus `more` bytes.
     pub(super) fn read(&self, more: usize) -> impl Future<Output = Result<ReadAnswer, Error>> + Send + use<> {
         self.reader.read_now(self.bytes() + more)
     }
 
-    /// Stores `answer` as the batches to return, replacing those read earlier.
+    /// Stores the result of a log read as this partition's batches for the fetch response, replacing any earlier
+    /// result.
     pub(super) fn keep(&mut self, answer: ReadAnswer) {
         self.answer = Some(Box::new(answer));
     }

@@ -225,7 +225,8 @@ impl<J, S> Members<J, S> {
         })
     }
 
-    /// Returns the protocol that most members prefer among those that all support. In a tie, the first by name.
+    /// Chooses the group's assignment protocol. Each member votes for its preferred protocol among those that all
+    /// members support. The protocol with the most votes wins; a tie goes to the name that sorts first.
     pub(super) fn elected_protocol(&self) -> String {
         let mut votes: BTreeMap<&str, usize> = BTreeMap::new();
         for member in self.all.values() {

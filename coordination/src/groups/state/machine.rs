@@ -1,4 +1,5 @@
-//! The groups as a state machine behind the log: applies records, and restores checkpoints.
+//! Replicated state machine of the consumer groups: applies the group coordinator's log records, and restores the
+//! groups from checkpoints.
 
 use std::sync::Arc;
 

@@ -20,13 +20,13 @@ pub(crate) struct LinearizableReads {
     confirmed: Vec<(RaftIndex, Linearizable)>,
 }
 
-/// An answer that waits until a majority confirms the leadership.
+/// A response that is held back until a majority confirms that this replica is still the leader.
 #[derive(Debug)]
 pub(crate) enum Linearizable {
     /// The answer to a linearizable read: the high watermark.
     Read { reply: Reply<Result<Offset, Error>> },
-    /// Out-of-sequence error for a produced batch. It is sent only once leadership is confirmed, since a newer leader
-    /// may have the missing batches.
+    /// Error response for a produced batch whose sequence number shows that earlier batches are missing. It is sent
+    /// only once this replica's leadership is confirmed, since a newer leader may have those batches.
     Missing { reply: Reply<Result<Produced, Error>>, error: Error, permit: Permit },
 }
 

@@ -8,7 +8,7 @@ use flowstone_storage::DamagedRange;
 
 use crate::port::Work;
 
-/// Repairs of all replicas of a shard.
+/// Tracks which replicas on a shard thread are repairing damaged log data.
 #[derive(Debug, Default)]
 pub(crate) struct Repairs {
     /// Replicas with a running or recently finished log repair, as indexes into the shard's table of replicas.
@@ -39,8 +39,8 @@ pub(crate) struct Repairing {
     pub(crate) source: Source,
     /// Number of consecutive failures of this repair.
     pub(crate) failures: u32,
-    /// Number of consecutive replicas that refused to supply an intact copy of the damaged range, because they no
-    /// longer had it. The field `refused_since` is the time of the first of these refusals.
+    /// Number of replicas in a row that could not supply the damaged part of the log, because they no longer had it.
+    /// The field `refused_since` is the time of the first of these refusals.
     pub(crate) refusals: usize,
     pub(crate) refused_since: Option<Instant>,
 }

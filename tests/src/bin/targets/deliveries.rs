@@ -21,7 +21,7 @@ use crate::{Cli, Failure};
 
 const PARTITIONS: i32 = 8;
 const RECORD_BYTES: usize = 1000;
-/// Duration of one measurement of a producer.
+/// How long a producer runs in each throughput measurement.
 const PRODUCING: Duration = Duration::from_secs(3);
 /// Interval at which a transactional producer commits.
 const COMMIT_INTERVAL: Duration = Duration::from_millis(100);
@@ -300,7 +300,7 @@ impl Times {
         self.0.push(took);
     }
 
-    /// Returns a quantile of the durations in milliseconds. `share` is 0.5 for the median.
+    /// Returns the quantile `share` of the measured durations, in milliseconds. For example, 0.5 gives the median.
     fn at(&self, share: f64) -> f64 {
         let mut sorted = self.0.clone();
         sorted.sort_unstable();
@@ -495,7 +495,7 @@ impl Owners {
 struct Member {
     number: usize,
     leave: oneshot::Sender<()>,
-    /// Task of the member. It ends after the member has left the group.
+    /// Background task that runs this consumer group member. It ends after the member has left the group.
     _task: JoinHandle<()>,
 }
 

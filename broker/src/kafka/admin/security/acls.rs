@@ -61,13 +61,15 @@ pub(in crate::kafka::admin) async fn create(call: &Call, request: CreateAclsRequ
     CreateAclsResponse { results: results.collect(), ..Default::default() }
 }
 
-/// Validates an ACL before it is stored, so that a bad one does not fail the others.
+/// Validates one ACL of a `CreateAcls` request and converts it to protobuf. Each ACL is validated separately, so that
+/// an invalid one does not fail the whole request.
 fn validated(binding: &Binding) -> Result<pb::Acl, Refusal> {
     Ok(Acl::from_pb(&from_binding(binding)?)?.to_pb())
 }
 
-/// Removes the ACLs that the valid filters select, in one change. An ACL is reported only for the first filter that
-/// selects it, so that a small request cannot cause a huge response.
+/// Handles `DeleteAcls`: removes all ACLs that match the request's valid filters, in a single metadata change. The
+/// response lists each ACL only under the first filter that matches it, so that a small request cannot cause a huge
+/// response.
 pub(in crate::kafka::admin) async fn delete(call: &Call, request: DeleteAclsRequest) -> DeleteAclsResponse {
     let stored = deletable(call).await;
     let items = Items::new(request.filters.into_iter().enumerate());
@@ -92,7 +94,8 @@ pub(in crate::kafka::admin) async fn delete(call: &Call, request: DeleteAclsRequ
     DeleteAclsResponse { filter_results: filter_results.collect(), ..Default::default() }
 }
 
-/// Returns all ACLs, if the caller may delete ACLs.
+/// Returns all ACLs of the cluster, as the candidates for a `DeleteAcls` request. Fails if the caller lacks the `Alter`
+/// permission on the cluster.
 async fn deletable(call: &Call) -> Result<Vec<pb::Acl>, Refusal> {
     permitted(call, Operation::Alter, Resource::Cluster)?;
     Ok(list_acls(&call.node, &call.caller, pb::ListAclsRequest::default()).await?.acls)

@@ -1,6 +1,7 @@
-//! `DescribeClientQuotas` and `AlterClientQuotas`.
+//! Handles Kafka's `DescribeClientQuotas` and `AlterClientQuotas` requests.
 //!
-//! Kafka's entities `user` and `ip` are `User:NAME` and `Ip:ADDRESS` here, and its defaults are `User:*` and `Ip:*`.
+//! Flowstone stores the quota of Kafka's entity type `user` under the name `User:NAME`, and that of type `ip` under
+//! `Ip:ADDRESS`. Default quotas are stored under `User:*` and `Ip:*`.
 
 use std::collections::{BTreeMap, HashSet};
 use std::net::IpAddr;
@@ -21,11 +22,12 @@ use crate::kafka::admin::refusal::{Refusal, error_fields, permitted};
 use crate::kafka::call::Call;
 use crate::names::repeated;
 
-/// Kafka's entity types that can have quotas here, each with the prefix of its stored names.
+/// Kafka's quota entity types that Flowstone supports. Each comes with the prefix of the names under which its quotas
+/// are stored, as in `User:billing`.
 const TYPES: [(&str, &str); 2] = [("user", "User:"), (IP, "Ip:")];
 const IP: &str = "ip";
 const CLIENT_ID: &str = "client-id";
-/// Stored name of the default entity. Kafka's name for it is null.
+/// Name under which a default quota is stored, as in `User:*`. Kafka's protocol uses a null name instead.
 const DEFAULT: &str = "*";
 
 // Values of a filter's `match_type`.
@@ -36,7 +38,8 @@ const ANY_NAME: i8 = 2;
 /// Timeout for altering quotas, since the request carries none. It equals the Java client's default.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The types and names that make up one entity of a request.
+/// Whom a quota applies to, as a Kafka request gives it: pairs of an entity type, such as `user`, and a name. A name of
+/// `None` selects the default quota.
 type Entity = Vec<(ByteString, Option<ByteString>)>;
 
 pub(in crate::kafka::admin) async fn describe(
@@ -66,7 +69,8 @@ async fn selected(call: &Call, request: &DescribeClientQuotasRequest) -> Result<
     Ok(entries.collect())
 }
 
-/// Refuses malformed filters. A filter for client ids is valid and selects nothing, because tools list all types.
+/// Rejects malformed filters in a `DescribeClientQuotas` request. Client ids cannot have quotas, but a filter for them
+/// is accepted and matches nothing, because Kafka's tools query every entity type.
 fn check_filters(filters: &[QuotaFilter]) -> Result<(), Refusal> {
     let mut seen = HashSet::new();
     for QuotaFilter { entity_type, match_type, r#match } in filters {
@@ -100,7 +104,8 @@ fn to_entity(stored: &str) -> Option<QuotaEntity> {
     Some(QuotaEntity { entity_type: kind.into(), entity_name: (name != DEFAULT).then(|| name.into()) })
 }
 
-/// Returns the prefix of the stored names of an entity type.
+/// Returns the prefix of the names under which quotas of a Kafka entity type are stored: `User:` for `user`, and `Ip:`
+/// for `ip`.
 fn prefix_of(kind: &str) -> Result<&'static str, Refusal> {
     let known = TYPES.iter().find(|(known, _)| *known == kind).map(|(_, prefix)| *prefix);
     known.ok_or_else(|| {
@@ -150,7 +155,7 @@ async fn alter_one(
     Ok(())
 }
 
-/// Converts an entity from Kafka's form to its stored name.
+/// Converts a quota entity in a Kafka request to the name under which its quota is stored, such as `User:billing`.
 fn stored_name(entity: &Entity) -> Result<String, Refusal> {
     if entity.iter().any(|(kind, _)| kind == CLIENT_ID) {
         return Err(Refusal::invalid_request(
