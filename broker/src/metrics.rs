@@ -210,7 +210,8 @@ impl Metrics {
         }
     }
 
-    /// Counts the bytes of a response whose latency is recorded by [`Metrics::answered`].
+    /// Adds a response's size to the metric of sent bytes, without recording a latency. [`Metrics::answered`] records
+    /// the latency separately.
     pub(crate) fn sent_bytes(&self, api: Api, bytes: usize) {
         self.sent_bytes[api as usize].inc_by(bytes as u64);
     }

@@ -154,8 +154,8 @@ impl Common {
         self.server.starts_with(SOCKET_PREFIX)
     }
 
-    /// Returns the flags on the command line that chose the cluster and the login, each after a space. A printed
-    /// command that ends with them reaches the same cluster.
+    /// Returns the cluster and login flags that the user typed, each preceded by a space. Append the result to a
+    /// suggested command, so that the command reaches the same cluster.
     pub(crate) fn typed_flags(&self) -> String {
         let server = (self.given.server == FlagSource::Flag).then(|| ("server", Some(self.server.clone())));
         let profile = (self.given.profile == FlagSource::Flag).then(|| ("profile", self.profile.clone()));

@@ -22,7 +22,7 @@ pub(crate) enum LineEnds {
 pub(crate) struct Chunk {
     /// Whole lines, each with its line end. The last line of the input may have none.
     bytes: Vec<u8>,
-    /// Whether a `\r` before a `\n` is part of the line end.
+    /// Whether `\r\n` counts as a line ending, so that the `\r` is stripped from the line.
     carriage_returns: bool,
     /// Whether the line-ending style was guessed from the first line. If so, a `\r` stripped from a later line may have
     /// been data.
@@ -45,8 +45,8 @@ impl Chunk {
         )
     }
 
-    /// Counts the lines that lose a trailing `\r` because Windows line endings were guessed from the input's first
-    /// line.
+    /// Counts the lines of this chunk whose trailing `\r` is stripped only because the input's first line ended in
+    /// `\r\n`.
     pub(crate) fn removed_like_first(&self) -> u64 {
         if !(self.carriage_returns && self.like_first) {
             return 0;
@@ -59,7 +59,7 @@ impl Chunk {
 #[derive(Debug)]
 pub(crate) struct Lines<R> {
     input: R,
-    /// Bytes that were read after the last line end.
+    /// Start of an incomplete line: the bytes that were read after the last `\n`.
     ///
     /// ```text
     /// read so far: [ chunks handed out ... \n | rest ]

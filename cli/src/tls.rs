@@ -8,7 +8,8 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-/// Starts TLS on a connection. The other side's certificate must be valid for the host of `broker`, a `HOST:PORT`.
+/// Performs the client's TLS handshake on `stream`. `broker` is the server's `HOST:PORT`; the server's certificate must
+/// be valid for that host.
 ///
 /// # Errors
 /// Fails if a file of `credentials` cannot be used, or the handshake fails.

@@ -36,7 +36,8 @@ impl Coordinator {
     /// Returns the coordinator's address. Asks the brokers if the address is not known.
     ///
     /// # Errors
-    /// The error that the brokers return for the key, such as `INVALID_GROUP`; `TIMED_OUT` if no broker answers.
+    /// The brokers' error for this group or transactional id, such as `INVALID_GROUP`; `TIMED_OUT` if no broker
+    /// answers.
     pub(crate) async fn address(&self) -> Result<ServerAddress> {
         if let Some(known) = locked(&self.known).clone() {
             return Ok(known);
@@ -125,8 +126,8 @@ impl Coordinator {
         }
     }
 
-    /// Translates a coordinator's retriable error into what the client is waiting for, such as the end of the previous
-    /// transaction. The application is told this reason.
+    /// Converts a coordinator's retriable error into a reason for waiting that is reported to the application, such as
+    /// "the previous transaction has not ended".
     fn awaited(&self, error: &Error) -> WaitFor {
         let key = self.key.clone();
         match (self.kind, error.code()) {

@@ -1,4 +1,4 @@
-//! The client's user, and the tokens that prove it to the brokers.
+//! Logs a client in to brokers, and keeps the tokens that authenticate its calls.
 
 mod scram;
 
@@ -17,16 +17,17 @@ use crate::locked;
 use crate::secret::{Secret, SecretText};
 use scram::ScramUser;
 
-/// Age at which the token of a login is replaced. Brokers accept it for twice as long.
+/// Age at which the client replaces a token that it got by logging in. Brokers accept a token for twice this long.
 const TOKEN_RENEWED_AFTER: Duration = Duration::from_secs(15 * 60);
 /// Age at which a JWT is read from its file again, so that a new JWT is used before the old one expires.
 const JWT_READ_AFTER: Duration = Duration::from_secs(10);
-/// How long a refused password is not tried again. Brokers delay the logins of a user with many failures.
+/// How long the client waits before it retries a password that a broker has refused. The wait matters because brokers
+/// delay the logins of a user with many failed attempts.
 const REFUSAL_KEPT: Duration = Duration::from_secs(1);
 /// How long a call waits for a new login attempt with a password that the broker has refused before. After this time,
 /// the call fails with the earlier error.
 const RETRY_WAIT_MAX: Duration = Duration::from_secs(2);
-/// Time limit of one login. It exceeds the longest delay that brokers add after failures.
+/// Timeout of one login attempt. It is longer than the longest delay that a broker imposes after failed logins.
 const LOGIN_MAX: Duration = Duration::from_secs(30);
 
 /// How a client proves who it is; see [`ClientBuilder::login`](crate::ClientBuilder::login). A client with a
@@ -63,7 +64,7 @@ impl Login {
     }
 }
 
-/// The secret of one client, and its current tokens.
+/// A client's password or JWT, and the token that the client currently uses at each broker.
 #[derive(Debug)]
 pub(crate) struct Credentials {
     secret: Secret,
@@ -78,7 +79,8 @@ pub(crate) struct Credentials {
 struct BrokerLogin {
     /// Result of the last login at this broker. Locked only briefly.
     last: Mutex<LastLogin>,
-    /// Held during a login, so that concurrent calls share one.
+    /// Lock held while logging in to this broker, so that concurrent calls wait for one login instead of each starting
+    /// their own.
     turn: Arc<tokio::sync::Mutex<()>>,
 }
 
@@ -100,7 +102,8 @@ enum LastLogin {
 }
 
 impl Credentials {
-    /// Prepares `login`, and reads its secret on the calling thread.
+    /// Creates the credentials from the settings in `login`. Reads the password or JWT, which may block the calling
+    /// thread.
     ///
     /// # Errors
     /// `INVALID_REQUEST` if the secret cannot be read, or if it or the user's name is empty.
@@ -157,7 +160,7 @@ impl Credentials {
 }
 
 impl BrokerLogin {
-    /// Returns the token; `None` if there is none, or if it is due for renewal.
+    /// Returns the token from the last login at this broker; `None` if there is none, or if it is due for renewal.
     fn token(&self) -> Option<HeaderValue> {
         match &*locked(&self.last) {
             LastLogin::Accepted { token, renew_at } if Instant::now() < *renew_at => Some(token.clone()),
@@ -170,7 +173,8 @@ impl BrokerLogin {
         token
     }
 
-    /// Returns the error of the last login, if the broker refused this same password less than `within` ago.
+    /// Returns the error of the last login if the broker refused the password `current`, and the refusal is more recent
+    /// than the duration `within`.
     fn refusal(&self, current: &SecretText, within: Duration) -> Option<Error> {
         match &*locked(&self.last) {
             LastLogin::Refused { password, error, at } if password.expose() == current.expose() => {

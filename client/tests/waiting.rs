@@ -17,7 +17,7 @@ use tokio::net::TcpSocket;
 /// A timeout longer than any test runs, for calls that are expected to return without timing out.
 const NEVER: Duration = Duration::from_secs(3600);
 
-/// The waits that a client has reported.
+/// Collects the "waiting for" messages that a client reports.
 #[derive(Clone, Default)]
 struct ReportedWaits(Arc<Mutex<Vec<(WaitFor, String)>>>);
 

@@ -15,7 +15,7 @@ use crate::wire::{DecodeError, DecodeReason, EncodeError, EncodeReason, Field, R
 
 const CORRELATION_ID: &Field =
     &Field { name: "ResponseHeader.correlation_id", versions: Versions::ALL, nullable: Versions::ALL };
-/// Text that encoding and decoding errors show in place of a field name when the response's version is unsupported.
+/// Field name to show in the encoding or decoding error for an unsupported response version.
 const VERSION: &str = "response version";
 
 /// Returns whether the header contains tagged fields after the correlation id.

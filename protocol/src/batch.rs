@@ -67,7 +67,7 @@ impl Attributes {
         Self(bits)
     }
 
-    /// Returns the bits.
+    /// Returns the raw value of the batch header's `attributes` field.
     pub const fn bits(self) -> i16 {
         self.0
     }
@@ -438,7 +438,7 @@ pub enum BatchError {
     /// The batch or its header is incomplete. Retry once at least `bytes` bytes are available.
     #[error("the record batch is truncated: {bytes} bytes are needed")]
     NeedMore {
-        /// Number of bytes that are needed, from the start of the batch.
+        /// Number of bytes that must be available to continue parsing, counted from the start of the batch.
         bytes: usize,
     },
     /// The batch does not have format v2.
@@ -490,7 +490,7 @@ pub enum BatchError {
     RecordCount {
         /// Record count in the header.
         header: i32,
-        /// Number of records found, if known.
+        /// Number of records that the batch really contains, if known.
         found: Option<usize>,
     },
     /// The last offset delta is not the record count minus one.
@@ -504,7 +504,7 @@ pub enum BatchError {
     /// An attribute is set that producers must not set.
     #[error("record batch with {what} set: a producer outside a transaction must not set it")]
     NotAllowed {
-        /// Name of the attribute.
+        /// Name of the batch attribute that producers must not set.
         what: &'static str,
     },
     /// The batch has a producer id other than -1, but its producer id, producer epoch or base sequence is negative.
@@ -517,10 +517,10 @@ pub enum BatchError {
         /// Base sequence in the header.
         sequence: Sequence,
     },
-    /// The codec is unknown.
+    /// The batch's attributes name an unknown compression codec.
     #[error("record batch with unknown compression {id}: use none, gzip, snappy, lz4 or zstd")]
     UnknownCompression {
-        /// Number of the codec.
+        /// Id of the unknown compression codec.
         id: u8,
     },
     /// The records cannot be decompressed.

@@ -131,7 +131,7 @@ fn open(shards: &Shards<Ledger>, spec: ReplicaSpec) -> Opening {
     handle
 }
 
-/// Opens a thousand replicas. Returns the time until all of them lead.
+/// Opens a thousand replicas. Returns the time until each has become the leader of its partition.
 fn thousand(path: &Path) -> Duration {
     let disk: Arc<dyn Disk> = Arc::new(RealDisk::with_process_limit());
     let data_dir = Arc::new(DataDir::open_or_create(disk, path, DirectoryId::new(1), 4).expect("a data directory"));

@@ -27,7 +27,7 @@ pub enum PlanStep {
     ReportMayRemove,
     /// Report to the controller that the membership change is complete: the old replicas have left the group for good.
     Done {
-        /// Replicas that the controller may delete.
+        /// Replicas that have left the Raft group, so that the controller may delete them.
         removed: Vec<ReplicaId>,
     },
 }

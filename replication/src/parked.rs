@@ -9,7 +9,7 @@ use crate::reply::{Permit, Reply};
 use crate::request::{Produced, ReadAnswer, ReadRequest};
 use crate::state_machine::Machine;
 
-/// An answer that is sent once its log entry is committed or flushed.
+/// A response that the leader holds back until the request's log entry is committed or flushed.
 #[derive(Debug)]
 pub(crate) enum Waiting<M: Machine> {
     Produce { reply: Reply<Result<Produced, Error>>, produced: Produced, permit: Permit },
@@ -151,8 +151,8 @@ impl ParkedReads {
         self.unheard_since = None;
     }
 
-    /// Returns the tick since which reads have waited while the replica has no contact with a leader. Starts this timer
-    /// at `now` if it is not running.
+    /// Returns the tick at which the replica was first seen to have waiting reads but no contact with a leader. If no
+    /// such tick is stored yet, stores and returns `now`.
     pub(crate) fn unheard_since(&mut self, now: u64) -> u64 {
         *self.unheard_since.get_or_insert(now)
     }
@@ -162,8 +162,8 @@ impl ParkedReads {
         self.unheard_since.is_some()
     }
 
-    /// Queues a read until new records arrive. If the queue is full, first drops the reads whose callers are gone. If
-    /// it is still full, returns `reply` as the error.
+    /// Queues a read until new records arrive. If the queue is full, first drops the reads that their callers have
+    /// abandoned. If it is still full, gives `reply` back in `Err`, so that the read can be answered.
     pub(crate) fn park(
         &mut self,
         request: ReadRequest,

@@ -15,7 +15,7 @@ use crate::reply::Reply;
 pub struct GroupMessage {
     /// Partition that the Raft group replicates.
     pub tp: TopicPartition,
-    /// The message with its sender and receiver.
+    /// The message between the two replicas, including the ids of its sender and receiver.
     pub message: PeerMessage,
 }
 
@@ -35,7 +35,7 @@ pub trait PeerTransport: Debug + Send + Sync + 'static {
 /// Request for the checkpoint or a log range of a replica on another broker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PullRequest {
-    /// Partition of the replica.
+    /// Partition whose checkpoint or log range is requested.
     pub tp: TopicPartition,
     /// Id of the replica to copy from. The partition alone is ambiguous: after a recovery with data loss, a broker may
     /// hold a replica with a diverged log.
@@ -72,9 +72,9 @@ pub enum PullWhat {
         to: Offset,
         /// Maximum number of bytes to return. The first batch is returned whole even if it is longer.
         max_bytes: u32,
-        /// Offsets up to which compaction has removed records from the data that the requesting replica already has. If
-        /// combining that data with the serving replica's data could resurrect deleted records, the request fails with
-        /// `OFFSET_OUT_OF_RANGE` and the snapshot transfer must start over.
+        /// How far compaction had progressed in the log data that the requester has already copied. If adding the
+        /// serving replica's data to it could resurrect deleted records, the request fails with `OFFSET_OUT_OF_RANGE`.
+        /// The snapshot transfer must then start over.
         held: Cleanness,
     },
 }
@@ -87,12 +87,13 @@ pub enum PullAnswer {
     Checkpoint {
         /// The checkpoint file as stored.
         bytes: Bytes,
-        /// Index of the first entry that the answering replica's log still has.
+        /// Raft index of the oldest entry that is still in the source replica's log.
         first_index: RaftIndex,
-        /// Offset of the entry at `first_index`.
+        /// Offset of the oldest Raft entry that is still in the source replica's log (the entry at `first_index`).
         first_offset: Offset,
-        /// Offset and Raft index at which the source replica's log files begin. Any data from this offset up to the
-        /// field `first_offset` is compacted, and must be requested by offset instead of by Raft index.
+        /// Offset and Raft index at which the source replica's log files begin. The files may begin with compacted
+        /// data, which ends at the field `first_offset`. Compacted data must be requested by offset instead of by Raft
+        /// index.
         local_start: (Offset, RaftIndex),
     },
     /// Response to a request for a range of Raft indexes: consecutive batches in their on-disk format.
@@ -108,7 +109,7 @@ pub enum PullAnswer {
     Offsets {
         /// The copied batches.
         bytes: Bytes,
-        /// Offset after the last copied record.
+        /// Offset after the last record in this response.
         next: Offset,
         /// Offsets up to which compaction has removed superseded records and old tombstones from the answering
         /// replica's log.
@@ -117,7 +118,7 @@ pub enum PullAnswer {
 }
 
 impl PullAnswer {
-    /// Returns the copied bytes.
+    /// Returns the payload of the response: a checkpoint file or record batches.
     pub fn bytes(&self) -> &Bytes {
         match self {
             Self::Checkpoint { bytes, .. } | Self::Batches { bytes, .. } | Self::Offsets { bytes, .. } => bytes,

@@ -37,8 +37,8 @@ impl std::fmt::Display for ClockJump {
 }
 
 impl WallClock {
-    /// Compares the wall-clock time `wall` with the monotonic time `now`. If the wall clock has jumped ahead, returns
-    /// the jump for the caller to report. Must be called every few seconds.
+    /// Checks whether the wall clock (`wall`) has advanced much more than the monotonic clock (`now`) since the last
+    /// call. If so, returns the jump for the caller to report. Must be called every few seconds.
     pub fn note(&mut self, now: Instant, wall: Timestamp) -> Option<ClockJump> {
         let mut jump = None;
         if let Some((before, told)) = self.seen.replace((now, wall)) {

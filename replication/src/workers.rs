@@ -15,7 +15,7 @@ pub enum JobKind {
     Flush,
     /// Reads of old data from the disk.
     Read,
-    /// Opening a replica, writing a checkpoint, or removing files.
+    /// General disk work: opening a replica, writing a checkpoint, or removing files.
     Work,
     /// Log compaction. No request waits for these jobs.
     Clean,
@@ -95,7 +95,7 @@ mod tests {
 
     use super::*;
 
-    /// Environment variable that tells the test that it is running as the child process, which must abort.
+    /// Environment variable that marks the child process of a test. The child is expected to abort.
     const STOPS: &str = "FLOWSTONE_TEST_STOPS";
     const SIGABRT: i32 = 6;
 

@@ -776,8 +776,8 @@ impl SlowCopy {
         [(self.at + 1) % 3, (self.at + 2) % 3]
     }
 
-    /// Deletes most records, and waits until the two replicas that are not receiving the snapshot have deleted their
-    /// files. Returns the size of the log before the deletion.
+    /// Deletes most of the log's records while one replica is receiving a snapshot. Waits until the other two replicas
+    /// have deleted the corresponding files. Returns the size of the log before the deletion.
     fn trim_most(&mut self) -> u64 {
         let (others, cluster) = (self.others(), &mut self.cluster);
         let leader = cluster.leader();

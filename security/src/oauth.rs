@@ -3,7 +3,7 @@
 use crate::sasl::{self, SaslError};
 use crate::secret::Secret;
 
-/// The name of the mechanism.
+/// Name of the SASL mechanism OAUTHBEARER.
 pub const MECHANISM: &str = "OAUTHBEARER";
 
 const MAX_MESSAGE_BYTES: usize = 64 * 1024;

@@ -3,15 +3,15 @@
 use crate::sasl::{self, SaslError};
 use crate::secret::Secret;
 
-/// The name of the mechanism.
+/// Name of the SASL mechanism PLAIN.
 pub const MECHANISM: &str = "PLAIN";
 
-/// Returns the client's message.
+/// Builds the SASL PLAIN message with which a client sends its user name and password.
 pub fn message(user: &str, password: &Secret) -> Vec<u8> {
     [b"", user.as_bytes(), password.expose().as_bytes()].join(&0)
 }
 
-/// Returns the user name and the password in a client's message.
+/// Parses a client's SASL PLAIN message, and returns the user name and the password.
 pub fn parse(message: &[u8]) -> Result<(String, Secret), SaslError> {
     let parts: Vec<&str> = sasl::text(message, sasl::MAX_MESSAGE_BYTES)?.split('\0').collect();
     let [authorization_id, user, password] = parts[..] else {

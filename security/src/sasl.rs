@@ -1,12 +1,12 @@
 //! The error and the checks that all SASL mechanisms share.
 
-/// Why a SASL exchange failed, or why SCRAM keys are invalid. No message repeats what the other side sent as text.
+/// Why a SASL exchange failed, or why SCRAM keys are invalid. The error messages never quote text from the remote side.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SaslError {
     /// The client does not know the password, or the user does not exist.
     #[error("wrong user name or password")]
     WrongProof,
-    /// The server does not have the user's keys.
+    /// The server's SCRAM signature is wrong, so the server has not proved that it knows the user's password.
     #[error("the server could not prove that it knows this user's password; check the server's address")]
     WrongServerSignature,
     /// A message breaks the rules of its mechanism.
@@ -25,7 +25,7 @@ pub enum SaslError {
         /// The highest SCRAM iteration count that is accepted.
         max: u32,
     },
-    /// A salt or a key has the wrong length.
+    /// The salt or a key of a SCRAM credential has the wrong length.
     #[error("invalid SCRAM credential: {0}")]
     InvalidKeys(&'static str),
 }
@@ -40,7 +40,8 @@ pub(crate) fn text(message: &[u8], max_bytes: usize) -> Result<&str, SaslError> 
     str::from_utf8(message).map_err(|_| SaslError::Malformed("it is not UTF-8"))
 }
 
-/// Refuses names that no user can have, and that could forge lines of a log.
+/// Refuses a user name that is empty or contains control characters. Such characters could be used to forge log
+/// messages.
 pub(crate) fn check_user(user: &str) -> Result<(), SaslError> {
     if user.is_empty() || user.contains(char::is_control) {
         return Err(SaslError::Malformed("the user name is empty or contains a control character"));

@@ -12,14 +12,15 @@ use crate::error::StorageError;
 /// Suffix of the directory that receives a snapshot transfer.
 pub(crate) const INCOMING_SUFFIX: &str = ".incoming";
 
-/// Returns the directory that receives a snapshot transfer before it replaces `dir`.
+/// Returns the path of the staging directory for an incoming snapshot. Once complete, it replaces the replica's
+/// directory `dir`.
 pub(crate) fn incoming_dir(dir: &Path) -> PathBuf {
     let mut name = dir.file_name().unwrap_or_default().to_owned();
     name.push(INCOMING_SUFFIX);
     dir.with_file_name(name)
 }
 
-/// Returns whether a completely received snapshot is ready to replace `dir`.
+/// Returns whether a snapshot has been received completely and is ready to replace the replica's directory `dir`.
 pub(crate) fn is_whole(disk: &Arc<dyn Disk>, dir: &Path) -> io::Result<bool> {
     disk.exists(&incoming_dir(dir).join(MANIFEST_NAME))
 }

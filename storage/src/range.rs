@@ -21,11 +21,12 @@ use crate::slots::{ActiveSlots, SealedFiles, Slots, View, WaitingSlots};
 /// Consecutive Raft entries read from a log, each as one CRC-checked record batch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Range {
-    /// Index of the first entry.
+    /// Raft index of the first log entry in this range.
     pub first: RaftIndex,
-    /// The batches, one after the other, with their offsets and epochs. There is at least one.
+    /// The range's record batches, concatenated, with base offsets and leader epochs already set. There is at least one
+    /// batch.
     pub bytes: Bytes,
-    /// Index after the last entry, at which the next range begins.
+    /// Raft index after the last entry in this range. A further read continues there.
     pub next: RaftIndex,
 }
 
@@ -35,7 +36,7 @@ pub struct Range {
 pub struct RangeTicket {
     place: RangePlace,
     first: RaftIndex,
-    /// Leader epochs of the range, beginning with the epoch of `first`.
+    /// Leader epochs of the entries to read, beginning with the epoch of the first entry.
     epochs: Box<[EpochStart]>,
 }
 
@@ -43,12 +44,12 @@ pub struct RangeTicket {
 enum RangePlace {
     /// The batches are in a sealed segment. The index lookup may block, so it is deferred until the read runs.
     Sealed { files: Arc<SealedFiles>, view: View, numbers: std::ops::Range<usize>, bytes_max: usize },
-    /// The batches are in the active segment. Their position in the file was determined when the deferred read was
-    /// prepared, because the segment may change before the read runs.
+    /// The batches to read are in the active segment. That segment may change before the read runs on a thread pool, so
+    /// their position in the file is looked up in advance.
     Active { source: Source, extent: RangeExtent },
 }
 
-/// Position of a range's batches in their segment file.
+/// Position and size of a sequence of consecutive batches in a segment file.
 #[derive(Clone, Copy, Debug)]
 struct RangeExtent {
     position: u64,

@@ -22,7 +22,7 @@ use crate::walk::{Step, Walker};
 pub struct KeptLog {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
-    /// Names of the segments, in ascending order.
+    /// Names of the damaged log's segments, in ascending order.
     segments: Vec<SegmentName>,
     /// Segment that was read last. The next read probably continues there.
     open: Option<OpenSegment>,

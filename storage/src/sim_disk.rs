@@ -56,7 +56,7 @@ pub enum Operation {
     SyncDir,
     /// Renaming (fails with EIO).
     Rename,
-    /// Removing (fails with EIO).
+    /// A removal from the simulated file system (fails with EIO).
     Remove,
 }
 
@@ -125,8 +125,8 @@ struct DiskState {
     unreadable: Vec<(u64, Range<u64>)>,
     /// Whether non-blocking reads return no data, as if the page cache were empty.
     cold: bool,
-    /// Writes that simulated flushes do not make durable, as if they had raced with the flush. Given as a range of disk
-    /// operation numbers, with the first number exclusive and the second inclusive.
+    /// Range of disk operation numbers (start exclusive, end inclusive) whose writes are not made durable by flushes.
+    /// This simulates writes that race with a flush.
     flush_horizon: Option<(u64, u64)>,
     read_only: bool,
     locks: BTreeSet<OsString>,
@@ -179,7 +179,8 @@ fn moved(path: PathBuf, from: &Path, to: &Path) -> PathBuf {
 struct File {
     seen: Vec<u8>,
     durable: Vec<u8>,
-    /// Sectors with unflushed writes, each with the number of the operation that first changed it since the last flush.
+    /// Maps each sector with unflushed writes to the sequence number of the first disk operation that changed the
+    /// sector since the last flush.
     dirty: BTreeMap<u64, u64>,
     /// Sequence number of the disk operation that is modifying the file.
     operation: u64,
@@ -229,8 +230,8 @@ impl File {
         image[from + seen.len()..to].fill(0);
     }
 
-    /// Makes the file's writes durable, except for those that are simulated as racing with the flush. A write races if
-    /// the sequence number of its disk operation is greater than `horizon` and at most `since`.
+    /// Makes the file's writes durable, except for those whose disk operation number is greater than `horizon` and at
+    /// most `since`. The exception simulates writes that race with the flush.
     fn flush(&mut self, horizon: u64, since: u64) {
         let mut image = std::mem::take(&mut self.durable);
         image.resize(self.seen.len(), 0);
@@ -382,7 +383,7 @@ impl SimDisk {
         state.locks.clear();
     }
 
-    /// Makes one operation of this kind fail, after `go_well` successful ones.
+    /// Schedules a fault: the next `go_well` operations of the kind `operation` succeed, and the one after them fails.
     pub fn fail(&self, operation: Operation, go_well: u64) {
         self.lock().faults.push((operation, go_well));
     }
@@ -491,8 +492,8 @@ impl DiskState {
         number
     }
 
-    /// Returns whether the current operation must fail with an injected fault. If it need not, counts the operation
-    /// towards the next fault that is planned for its kind.
+    /// Returns whether an injected fault makes this disk operation fail. If not, advances the countdown of the next
+    /// fault that is scheduled for this kind of operation.
     fn is_faulty(&mut self, operation: Operation) -> bool {
         let Some(at) = self.faults.iter().position(|(planned, _)| *planned == operation) else { return false };
         if self.faults[at].1 > 0 {

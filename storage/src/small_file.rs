@@ -45,13 +45,14 @@ pub(crate) fn frame(magic: [u8; 8], version: u32, body: &[u8]) -> Bytes {
     file.freeze()
 }
 
-/// Checks a file's framing and returns its body. Fails unless the file has this magic and at most this version.
+/// Checks a file's header and checksum, and returns its body. Fails unless the file starts with `magic` and its format
+/// version is at most `version`.
 pub(crate) fn unframe(magic: [u8; 8], version: u32, file: &[u8]) -> Result<&[u8], FrameError> {
     unframe_version(magic, version, file).map(|(_, body)| body)
 }
 
-/// Checks a file's framing and returns its format version and body. Fails unless the file has this magic and at most
-/// this version.
+/// Checks a file's header and checksum, and returns its format version and body. Fails unless the file starts with
+/// `magic` and its format version is at most `version`.
 pub(crate) fn unframe_version(magic: [u8; 8], version: u32, file: &[u8]) -> Result<(u32, &[u8]), FrameError> {
     if file.len() < HEAD_BYTES + CRC_BYTES {
         return Err(FrameError::Invalid("too short"));
@@ -77,8 +78,8 @@ pub(crate) fn unframe_version(magic: [u8; 8], version: u32, file: &[u8]) -> Resu
     }
 }
 
-/// Returns the size of the framed file at the start of `bytes`, according to its length field. Fails if that size
-/// exceeds `bytes.len()`.
+/// Returns the total size (header, body and checksum) of the file at the start of `bytes`, according to the length in
+/// its header. Fails if that size exceeds `bytes.len()`.
 pub(crate) fn framed_bytes(bytes: &[u8]) -> Result<usize, FrameError> {
     let length = bytes.get(12..HEAD_BYTES).ok_or(FrameError::Invalid("too short"))?;
     let body_bytes = u32::from_le_bytes([length[0], length[1], length[2], length[3]]) as usize;
@@ -129,7 +130,7 @@ pub(crate) fn temporary_path(path: &Path) -> PathBuf {
     path.with_file_name(name)
 }
 
-/// Suffix of the name of a file that is being written.
+/// Suffix of the temporary name under which a file is written before it is renamed to its final name.
 pub(crate) const TEMPORARY_SUFFIX: &str = ".new";
 
 /// Reads fields from the body of a manifest, checkpoint or similar file. Every length is checked against the remaining

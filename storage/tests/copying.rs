@@ -29,7 +29,7 @@ fn config(tombstones_kept: Duration) -> LogConfig {
     LogConfig { segment_bytes: 3_000, headroom_bytes: 0, compaction: Some(compaction), ..LogConfig::default() }
 }
 
-/// Appends records with keys in several terms. Some of the records are tombstones.
+/// Appends random keyed records to the log, spread over several Raft terms. Some of the records are tombstones.
 fn write(log: &mut Log, random: &mut Random, batches: u64, all: &mut Records) {
     for _ in 0..batches {
         let begins_term = log.last_term() == Term::new(1) || random.one_in(20);
@@ -127,8 +127,8 @@ fn compacted_source(seed: u64, all: &mut Records) -> (SimDisk, Log, Random) {
     (sim, log, random)
 }
 
-/// Copies the offset ranges that an incoming snapshot (`install`) still lacks from the source `log`, in chunks. Calls
-/// the closure `between` before each chunk.
+/// Copies from `log`, in chunks, the offset ranges that the incoming snapshot `install` still lacks. Calls the closure
+/// `between` before each chunk.
 fn copy(log: &mut Log, install: &mut Install, mut between: impl FnMut(&mut Log, u64)) -> Result<(), StorageError> {
     let mut piece = 0;
     while let Some((from, to)) = install.wanted_offsets() {
@@ -272,7 +272,7 @@ fn wrong_or_damaged_offset_ranges_are_refused() {
     assert_eq!(install.wanted_offsets(), Some((range.next, to)));
 }
 
-/// How much compaction has been done on the slower of the two replicas in a test.
+/// In a test with two replicas, how far compaction has progressed on the replica that is less compacted.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Slow {
     Never,
@@ -445,7 +445,7 @@ fn rot(sim: &SimDisk, log: &Log) -> DamagedRange {
     damage_segment(sim, log, &segments(sim, true)[0])
 }
 
-/// Damages a sealed segment. Returns the damage that scrubbing finds.
+/// Flips a bit in a sealed segment. Returns the damaged range that the log's integrity check (scrub) then reports.
 fn damage_segment(sim: &SimDisk, log: &Log, file: &str) -> DamagedRange {
     sim.flip_bit(&Path::new(DIR).join(file), 200, 3);
     let mut position = flowstone_storage::ScrubPosition::START;
@@ -459,8 +459,8 @@ fn damage_segment(sim: &SimDisk, log: &Log, file: &str) -> DamagedRange {
     }
 }
 
-/// Runs the repair of a damaged log: reads every offset range that is still missing from the intact log `source`, and
-/// appends it to `copy`.
+/// Fetches the data for repairing a damaged log: appends to `copy` every offset range that it still lacks, read from
+/// the intact log `source`.
 fn give(source: &Log, copy: &mut OffsetCopy) -> Result<(), StorageError> {
     while let Some((from, to)) = copy.wanted() {
         assert!(source.is_compatible_with(copy.held(), from, to), "no old data is left");
@@ -768,7 +768,7 @@ fn copy_with_more_batches_than_entries_is_refused() {
     assert!(too_many > 0, "{too_many} had too many batches, {fit} fitted");
 }
 
-/// Runs a whole compaction pass, or runs it up to its first failure.
+/// Runs one compaction pass to its end. Stops at the first error and returns it.
 fn try_compact(log: &mut Log) -> Result<(), StorageError> {
     let settled = Settled::new(log.high_watermark(), Vec::new());
     let limits = CompactionLimits { up_to: RaftIndex::new(u64::MAX), memory_bytes: 1 << 20, seed: 3, now: NOW };

@@ -32,8 +32,8 @@ fn fuzz_targets_accept_their_corpus() {
     }
 }
 
-/// Writes the first inputs of the corpus. The fuzzer adds other inputs beside them. `cargo test -p flowstone-storage
-/// --test fuzz_corpus -- --ignored`
+/// Writes the seed inputs of the fuzz corpus, to which the fuzzer later adds its own. Run it with
+/// `cargo test -p flowstone-storage --test fuzz_corpus -- --ignored`.
 #[test]
 #[ignore = "writes into fuzz/corpus"]
 fn write_seeds() {

@@ -37,7 +37,7 @@ pub(crate) struct Access {
     policy: Arc<Policy>,
     pub(crate) audit: Arc<Audit>,
     token_keys: TokenKeys,
-    /// `None` if `oidc.issuer` is not set.
+    /// Verifier of JWTs from the OIDC provider. `None` if the setting `oidc.issuer` is not set.
     oidc: Option<Arc<Oidc>>,
     passwords: Passwords,
     failures: Failures,
@@ -50,13 +50,14 @@ pub(crate) struct Access {
 #[derive(Debug)]
 pub(super) struct Attempt {
     user: String,
-    /// The user's `credential_version`, or the reason why the login must fail, for the audit log.
+    /// Version of the user's credentials. `Err` if the login must fail whatever the password; it holds the reason for
+    /// the audit log.
     version: Result<u64, &'static str>,
 }
 
 impl Access {
-    /// Creates the authenticator of broker `me`. A broker that `has_tls` enforces permissions until [`Self::follow`]
-    /// gives it the cluster's rules.
+    /// Creates the authenticator of broker `me`. If `has_tls` is true, permissions are enforced until [`Self::follow`]
+    /// loads the cluster's access rules.
     pub(crate) fn new(me: BrokerId, has_tls: bool, oidc: Option<Arc<Oidc>>) -> Arc<Self> {
         let audit = Arc::new(Audit::new(me));
         Arc::new(Self {
@@ -71,7 +72,8 @@ impl Access {
         })
     }
 
-    /// Starts to apply the rules in `table`, which must be up to date. The returned future applies later changes.
+    /// Loads the users, ACLs and quotas from the cluster metadata `table`, which must be up to date. The returned
+    /// future reloads them whenever the metadata changes.
     pub(crate) fn follow(
         self: &Arc<Self>,
         table: Published<MetadataTable>,
@@ -88,7 +90,7 @@ impl Access {
         }
     }
 
-    /// Applies the rules in `table` at once.
+    /// Reloads the users, ACLs and quotas from the cluster metadata `table` immediately.
     pub(crate) fn refresh(&self, table: &Published<MetadataTable>) {
         self.policy.refresh(table);
     }
@@ -98,7 +100,7 @@ impl Access {
         Arc::clone(&self.policy.rules())
     }
 
-    /// Returns whether permissions are ignored, observed or enforced on the connection `origin`.
+    /// Returns the mode of permission checks for the client connection `origin`: ignored, only observed, or enforced.
     pub(crate) fn mode(&self, origin: &Origin) -> Mode {
         self.policy.mode(&self.policy.rules(), origin)
     }
@@ -140,7 +142,8 @@ impl Access {
         }
     }
 
-    /// Returns the client whose call another broker has verified and forwarded.
+    /// Returns the `Caller` for a request that another broker has forwarded. That broker has already authenticated the
+    /// client.
     pub(crate) fn forwarded(&self, client: ForwardedClient) -> Caller {
         let ForwardedClient { principals, address, is_exposed, is_local } = client;
         let channel = if is_local { Channel::Local } else { Channel::Plain };
@@ -153,7 +156,7 @@ impl Access {
         Caller::client(&self.policy, &origin, identity)
     }
 
-    /// Returns the caller that shows a bearer token: the token of a login at a broker, or a JWT.
+    /// Authenticates a client by a bearer token, which is either a token that a broker issued at login, or a JWT.
     ///
     /// # Errors
     /// `UNAUTHENTICATED` if the token is not valid.
@@ -168,7 +171,7 @@ impl Access {
         Ok(Caller::client(&self.policy, origin, identity))
     }
 
-    /// Returns the caller that shows a JWT of the OIDC provider.
+    /// Authenticates a client by a JWT from the OIDC provider.
     ///
     /// # Errors
     /// `UNAUTHENTICATED` if the JWT is not valid, or OIDC is not set up.
@@ -183,7 +186,7 @@ impl Access {
         self.admit(origin, "OIDC", identity)
     }
 
-    /// Returns the caller that sends its password as it is.
+    /// Authenticates a client by user name and plaintext password, as in SASL PLAIN.
     ///
     /// # Errors
     /// `UNAUTHENTICATED` if the connection has no TLS, or the login fails.
@@ -217,7 +220,8 @@ impl Access {
         (keys, Attempt { user: user.to_owned(), version })
     }
 
-    /// Ends a password login. `is_right` tells whether the password matches the keys from [`Self::begin`].
+    /// Completes a password login. `is_right` is true if the client's password matches the SCRAM keys that
+    /// [`Self::begin`] returned.
     ///
     /// # Errors
     /// `UNAUTHENTICATED`, with the same message for every cause.
@@ -280,13 +284,13 @@ impl Access {
         Ok(token::sign(&claims, &key))
     }
 
-    /// Returns the keys of this broker's valid tokens, for other brokers.
+    /// Returns the keys that other brokers need in order to verify the valid login tokens that this broker has issued.
     pub(crate) fn token_keys(&self) -> Vec<Key> {
         self.token_keys.own(Instant::now())
     }
 }
 
-/// Returns the keys of the password of `user` for `hash`. `None` if the metadata has none.
+/// Returns the stored SCRAM keys of `user` for the hash function `hash`, or `None` if the metadata has none.
 fn stored_keys(rules: &AccessRules, user: &str, hash: Hash) -> Option<Keys> {
     let wanted = match hash {
         Hash::Sha256 => pb::ScramHash::Sha256,

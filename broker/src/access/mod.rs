@@ -1,4 +1,4 @@
-//! Who calls this broker, and what the caller may do.
+//! Authenticates the clients of this broker and checks their permissions.
 //!
 //! ```text
 //!   listener --Origin--> Access --Caller--> core --Caller::check--> rules in the metadata

@@ -9,8 +9,8 @@ use flowstone_protocol::{BrokerId, Error, ErrorCode, TopicPartition, pb};
 use crate::cluster::report::Reports;
 use crate::node::Node;
 
-/// Converts planned moves of replicas to messages for clients. Each contains the maximum number of bytes that the move
-/// copies.
+/// Converts planned replica moves to protobuf messages for clients. Each message includes an upper bound on the bytes
+/// to copy: the partition's size times the number of added replicas.
 pub(super) async fn show_moves(node: &Node, moves: &[PlannedMove]) -> Vec<pb::PlannedMove> {
     if moves.is_empty() {
         return Vec::new();

@@ -141,8 +141,8 @@ impl Runs<calls::AlterTopic> for Node {
     }
 }
 
-/// Waits until a change of a topic has reached this broker and every partition has a leader. Then returns a description
-/// of the topic. If `validate_only` is set, returns `told`, the controller's description, at once.
+/// Waits until a topic change has reached this broker and every partition has a leader, then describes the topic.
+/// `told` is the description that the controller returned. If `validate_only` is set, returns `told` without waiting.
 async fn followed(
     node: &Node,
     told: Option<pb::TopicDescription>,

@@ -26,7 +26,7 @@ pub(crate) fn enter(book: &PeerBook, founder: &MetadataMember) {
 
 /// Result of probing an address with a `Hello` request.
 enum Probe {
-    /// No broker answered.
+    /// No broker answered the `Hello` request at the probed address.
     NoAnswer,
     /// The broker at the address has no cluster, or belongs to a different one.
     OtherCluster,

@@ -111,7 +111,7 @@ pub(crate) struct ThisBroker {
     pub(crate) incarnation: u64,
     /// Address at which other brokers reach this one.
     pub(crate) peer_address: String,
-    /// Cluster that the data directory has already joined, if any.
+    /// Id of the cluster to which this broker's data directory already belongs, if any.
     pub(crate) cluster: Option<ClusterId>,
     /// Newest feature level that this release supports.
     pub(crate) feature_level: i32,
@@ -212,7 +212,8 @@ impl Discovery {
         Self { me, seeds: seeds.collect() }
     }
 
-    /// Returns the index and address of each seed that is due for a `Hello` request, and marks those seeds as asked.
+    /// Returns the index and address of each seed broker to which the next `Hello` request is due. Records `now` as the
+    /// time of these requests.
     pub(crate) fn ask(&mut self, now: Instant) -> Vec<(usize, String)> {
         let due = |seed: &Seed| seed.asked.is_none_or(|asked| now.saturating_duration_since(asked) >= ASK_EVERY);
         let mut asked = Vec::new();

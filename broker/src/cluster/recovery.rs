@@ -206,8 +206,8 @@ pub(crate) fn unrecorded_survivor(control: &ControllerClient) -> Option<ReplicaI
     })
 }
 
-/// Completes a forced recovery of the metadata log by committing its `PartitionRecovered` record. Does nothing unless
-/// this broker is the controller and the record is missing.
+/// Completes a forced recovery of the metadata log, by committing the `PartitionRecovered` record that announces the
+/// recovery. Does nothing unless this broker is the controller and a recovery still lacks that record.
 ///
 /// # Errors
 /// This broker no longer leads the metadata, or is stopping.

@@ -7,7 +7,7 @@ use flowstone_protocol::{BrokerId, Error, ErrorCode};
 
 use crate::readiness::Readiness;
 
-/// Timeout of a registration.
+/// Timeout of one request by which a broker registers with the controller.
 pub(crate) const ANSWER_MAX: Duration = Duration::from_secs(5);
 /// Interval between two attempts to register.
 const REGISTER_EVERY: Duration = Duration::from_millis(100);

@@ -17,8 +17,8 @@ use super::settings::{
 };
 use super::values::EMPTY_LIST;
 
-/// Prefix of environment variables that set configuration keys. The rest of such a name must contain `__`, between
-/// section and key.
+/// Prefix of environment variables that set configuration keys. After the prefix, `__` must separate the section from
+/// the key, as in `FLOWSTONE_NODE__DATA_DIR`.
 const ENV_PREFIX: &str = "FLOWSTONE_";
 
 impl Config {
@@ -27,7 +27,7 @@ impl Config {
     /// option `--set`.
     ///
     /// # Errors
-    /// The first mistake, with its source and a correct form.
+    /// Fails at the first invalid setting. The error says where the setting came from and what a valid one looks like.
     pub fn load(
         file: Option<&Path>,
         env: impl IntoIterator<Item = (String, String)>,

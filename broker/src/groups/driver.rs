@@ -115,7 +115,7 @@ pub(crate) async fn run(node: Arc<Node>) {
 struct Driver {
     node: Arc<Node>,
     led: Arc<LedGroups>,
-    /// Groups whose target partitions must be computed again, and the earliest time to do so.
+    /// Consumer groups whose target assignment must be recomputed, each with the earliest time to do so.
     dirty: HashMap<Arc<str>, Instant>,
     /// For each recently assigned group, the earliest time at which its target assignment may be computed again.
     paused: HashMap<Arc<str>, Instant>,
@@ -327,8 +327,8 @@ impl Driver {
         }
     }
 
-    /// Schedules a new target assignment for groups with a pattern if permissions have changed. A pattern matches only
-    /// topics that its member may read.
+    /// If the access rules have changed, schedules a new target assignment for each group in which a member subscribes
+    /// by topic pattern. A pattern matches only the topics that the member may read.
     fn rules_changed(&mut self) {
         let rules = self.node.table.with(|table| Arc::clone(table.access()));
         if Arc::ptr_eq(&rules, &self.rules_seen) {

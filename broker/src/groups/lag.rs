@@ -43,7 +43,7 @@ const SERIES_MAX: usize = 10_000;
 const COUNTS_AT_ONCE: usize = 32;
 /// Maximum number of (consumer group, partition) pairs whose unread records are counted in one call to another broker.
 const COUNTS_PER_CALL: usize = 500;
-/// Maximum time to wait until another broker has counted records.
+/// Timeout of a request that asks another broker to count a consumer group's unread records.
 const COUNT_MAX: Duration = Duration::from_secs(10);
 /// Timeout of the long poll that asks another broker for new end offsets. The timeout is longer than the time after
 /// which that broker answers even without a change.
@@ -78,9 +78,9 @@ fn positions(node: &Node, group: &Group) -> BTreeMap<TopicPartition, Offset> {
     targets.chain(committed.map(|(tp, committed)| (*tp, committed.offset))).collect()
 }
 
-/// Lists the (consumer group, partition) pairs whose lag is tracked, sorted, as one `LagEntry` each. `names` lists the
-/// groups, and `read` returns a group's next offset in each partition. An entry keeps its lag from the previous list,
-/// `before`, if that offset is unchanged.
+/// Returns a sorted list with one `LagEntry` for each partition of each consumer group in `names`. The closure `read`
+/// returns a group's next offset in each partition. If that offset is the same as in the previous list `before`, the
+/// entry keeps its computed lag.
 ///
 /// Returns at most `places_max` entries. If the limit falls within one topic of a group, that whole topic is left out.
 fn places(
@@ -131,9 +131,9 @@ enum Replica {
 
 /// Long poll to another broker, which responds when a partition that it leads has a new end offset.
 struct News {
-    /// Partitions whose end offsets this broker has requested from the other broker.
+    /// Partitions whose end offsets this long poll watches.
     of: BTreeSet<TopicPartition>,
-    /// Task that awaits the other broker's response; `None` if no request is in flight.
+    /// Task that awaits the response to the long poll for end offsets; `None` if no request is in flight.
     waiting: Option<AbortHandle>,
     not_before: Instant,
 }
@@ -240,8 +240,8 @@ impl Follower {
         is_new
     }
 
-    /// Returns where the records of partition `tp` can be counted: at its leader, on this broker or on another one.
-    /// Also returns the partition's end offset if it is known.
+    /// Locates the leader of partition `tp`, which is the only replica that can count unread records. Also returns the
+    /// partition's end offset if it is known.
     fn replica(&self, tp: TopicPartition) -> Option<(Replica, Option<Offset>)> {
         if let Some(LocalReplica::Open(partition)) = self.node.replicas.get(tp) {
             let status = partition.replica.status();
@@ -356,10 +356,10 @@ impl Follower {
     }
 }
 
-/// A group's position in a partition whose lag must be recomputed.
+/// A consumer group's lag that must be recomputed, given by the partition and the group's next offset in it.
 struct Uncounted {
-    /// Index of the `LagEntry` whose lag must be recomputed. The entries of all partitions of `__consumer_offsets` are
-    /// numbered as one list.
+    /// Index of the `LagEntry` that receives the recomputed lag. The index runs over the entries of all
+    /// `__consumer_offsets` partitions, as if they were one list.
     at: usize,
     tp: TopicPartition,
     from: Offset,
@@ -367,8 +367,8 @@ struct Uncounted {
     end: Offset,
 }
 
-/// Counts a consumer group's unread records in a partition that this broker leads. Returns `place.at`, the index at
-/// which the caller stores the result, and the count (`None` if counting failed).
+/// Counts a consumer group's unread records in a partition that this broker leads. Returns the index of the `LagEntry`
+/// to update, and the count (`None` if counting failed).
 async fn count_here(partition: Arc<OpenPartition>, place: Uncounted) -> (usize, Option<Counted>) {
     let (sender, receiver) = oneshot::channel();
     partition.replica.list_offset(OffsetQuery::RecordsFrom(place.from), Reply::from(sender));
@@ -376,8 +376,8 @@ async fn count_here(partition: Arc<OpenPartition>, place: Uncounted) -> (usize, 
     (place.at, found.and_then(|found| Some((place.end, found.records?))))
 }
 
-/// Asks another broker to count consumer groups' unread records, for each (group, partition) pair in `places`. Returns,
-/// per pair, the index at which the caller stores the result, and the count (`None` if counting failed).
+/// Asks another broker to count the unread records of each (consumer group, partition) pair in `places`. Returns for
+/// each pair the index of the `LagEntry` to update, and the count (`None` if counting failed).
 async fn count_at(node: Arc<Node>, broker: BrokerId, places: Vec<Uncounted>) -> Vec<(usize, Option<Counted>)> {
     let mut counts: Vec<_> = places.iter().map(|place| (place.at, None)).collect();
     for (places, counts) in places.chunks(COUNTS_PER_CALL).zip(counts.chunks_mut(COUNTS_PER_CALL)) {

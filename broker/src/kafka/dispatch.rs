@@ -11,7 +11,7 @@ use super::{admin, cluster, groups, membership, records, transactions};
 pub(super) struct Answer {
     /// `None` if the client expects no response.
     pub(super) response: Option<Frame>,
-    /// The pause that the response announces.
+    /// Quota throttling that the response reports to the client in `throttle_time_ms`.
     pub(super) throttle: Throttle,
 }
 

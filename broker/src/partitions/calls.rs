@@ -16,7 +16,7 @@ const ANSWER_MAX: Duration = Duration::from_secs(5);
 /// Returns the status of the replica's Raft group, as this replica knows it.
 ///
 /// # Errors
-/// The replica has ended or does not answer.
+/// The replica has stopped or does not answer.
 pub(crate) async fn group(replica: &Replica) -> Result<GroupStatus, Error> {
     let (sender, receiver) = oneshot::channel();
     replica.group(Reply::from(sender));

@@ -65,7 +65,7 @@ fn batch(filled_with: u8, bytes: usize) -> Bytes {
     builder.build()
 }
 
-/// Returns the group number that [`heartbeat`] or [`append`] has put into a message.
+/// Returns the number of the Raft group for which the test helper [`heartbeat`] or [`append`] built this message.
 fn group_of(message: &GroupMessage) -> u64 {
     message.message.from.get()
 }

@@ -10,10 +10,10 @@ use flowstone_protocol::{Error, ErrorCode};
 use tonic::body::Body;
 use tonic::codegen::{BoxFuture, Service};
 
-/// Start of the path of every call between brokers.
+/// Path prefix of all gRPC methods that brokers call on each other.
 const PEER_PATHS: &str = "/flowstone.peer.";
 
-/// Which calls a listener serves.
+/// Kind of a broker's gRPC listener: for clients or for other brokers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Port {
     /// The client listener, which serves all calls except those between brokers.
@@ -22,18 +22,19 @@ pub(crate) enum Port {
     Peer,
 }
 
-/// Refuses calls that belong to the other listener. Passes all other calls on to `inner`.
+/// Wrapper of a gRPC service that refuses client calls on the peer listener, or calls between brokers on the client
+/// listener. Passes all other calls to the wrapped service.
 #[derive(Clone, Debug)]
 pub(crate) struct OnlyOn<S> {
     port: Port,
     inner: S,
-    /// Error for refused calls. It names the right listener.
+    /// Error for calls that arrive at the wrong listener. It names the listener to use instead.
     refusal: Arc<Error>,
 }
 
 impl<S> OnlyOn<S> {
-    /// Wraps `inner`, the service on `port`. `elsewhere` is the address of the other listener, or empty if that is
-    /// unknown.
+    /// Wraps `inner`, the gRPC service of the client or peer listener that `port` selects. `elsewhere` is the address
+    /// of the other of these two listeners, for error messages; it is empty if unknown.
     pub(crate) fn new(port: Port, elsewhere: &str, inner: S) -> Self {
         let at = if elsewhere.is_empty() { String::new() } else { format!(", {elsewhere}") };
         let message = match port {

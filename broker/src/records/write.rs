@@ -68,7 +68,8 @@ pub(crate) struct Writer<T> {
     caller: Caller,
     answer: Answer<T>,
     preparing: Option<Preparing<T>>,
-    /// Partitions that are being added to a transaction, each with the batches that wait for it, in order of arrival.
+    /// For each partition that is being added to a transaction: the batches that wait until it is added, in order of
+    /// arrival.
     adding: HashMap<TopicPartition, Vec<(Checked<T>, Permit)>>,
     /// Number of batches that wait for their partition to be added to a transaction.
     adding_count: usize,
@@ -77,7 +78,8 @@ pub(crate) struct Writer<T> {
 
 /// A record batch that a client sent to a partition.
 pub(crate) struct Write<T> {
-    /// The connection's tag for this batch, handed back to the [`Answer`] callback with the result.
+    /// Value by which the client connection identifies this batch. It is passed to the [`Answer`] callback together
+    /// with the result of the write.
     pub(crate) sender: T,
     pub(crate) tp: TopicPartition,
     /// When to acknowledge the batch. With [`Acks::None`], success is reported as soon as the partition's shard has the
@@ -93,8 +95,8 @@ pub(crate) struct Write<T> {
 
 /// What the most recently received batch is waiting for before it can be appended.
 enum Preparing<T> {
-    /// The batch is being validated on another thread. If validation fails, the error is returned together with the tag
-    /// that identifies the batch (`sender`).
+    /// The batch is being validated on another thread. A failure yields the error and the value that identifies the
+    /// batch to its connection.
     Check(Pending<Result<Checked<T>, (T, Error)>>),
     /// The batch waits for buffer space in its shard.
     BufferSpace(Pending<(Checked<T>, Permit)>),
@@ -213,8 +215,8 @@ impl<T: Send + 'static> Writer<T> {
         }
     }
 
-    /// Answers a batch with an error instead of writing it. A connection calls this for a batch whose partition it
-    /// could not decode.
+    /// Reports `error` as the result of a batch, without writing the batch. Used when a request names the batch's
+    /// partition in a form that cannot be decoded.
     pub(crate) fn refuse(&self, sender: T, error: Error) {
         self.node.metrics.refused(Api::Produce, &error);
         (self.answer)(sender, Err(error));

@@ -97,8 +97,8 @@ impl Transactor {
         batch.build()
     }
 
-    /// Writes one value to the partition's leader, as part of the transaction. Tries again until the leader accepts or
-    /// refuses the value.
+    /// Writes one record with this value to the partition, within the current transaction. Retries until the leader
+    /// accepts the record or refuses it permanently.
     pub(crate) async fn write(
         &mut self,
         world: &World,
@@ -149,7 +149,8 @@ impl Transactor {
     }
 }
 
-/// Sends one produce request to the broker of `client` only. Returns the offset of the batch.
+/// Sends one produce request to the broker that `client` is connected to, without retrying elsewhere. Returns the
+/// batch's base offset.
 pub(crate) async fn produce(client: &mut Client, request: pb::ProduceRequest) -> Result<i64, Error> {
     let (requests, receiver) = mpsc::channel(1);
     requests.send(request).await.expect("room");

@@ -1,4 +1,5 @@
-//! Tests that quotas slow down or refuse the clients that they name. Only lower bounds of durations are checked.
+//! Tests that clients are throttled or refused according to their quotas. Timing assertions check only minimum
+//! durations.
 
 use std::time::{Duration, Instant};
 
@@ -11,7 +12,8 @@ use tonic::transport::Channel;
 use crate::secured::{Secured, allow, connect_tls};
 use crate::world::{Topic, assert_refused, batch, error_of, position, records, soon, until};
 
-/// Byte rate of the tests' quotas. Each batch is a little larger than twice this.
+/// Rate of the quotas in these tests, in bytes per second. Each test batch holds a little more than two seconds' worth
+/// of bytes.
 const RATE: u64 = 50_000;
 
 async fn set_quota(secured: &Secured, entity: &str, key: &str, value: Option<u64>) {
@@ -19,7 +21,8 @@ async fn set_quota(secured: &Secured, entity: &str, key: &str, value: Option<u64
     secured.security().alter_quotas(pb::AlterQuotasRequest { quotas, validate_only: false }).await.expect("set");
 }
 
-/// Produces two large batches, one after the other. Returns the sum of `throttled_ms`.
+/// Produces two large batches, one after the other. Returns the total throttle time that the responses report, in
+/// milliseconds.
 async fn produce_two(channel: &Channel, topic: &Topic) -> u32 {
     let batch = batch(&[&"x".repeat(2 * RATE as usize)]);
     let request = pb::ProduceRequest { topic_id: topic.id.clone(), batch, ..Default::default() };

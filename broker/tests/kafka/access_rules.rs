@@ -135,7 +135,7 @@ async fn valid_acls_take_effect_beside_invalid_ones_until_they_are_deleted() {
     assert_eq!(left, [pb::Acl { host: "*".into(), ..expected }]);
 }
 
-/// A type of entity, and a name or `None` for the default.
+/// An entity to which a Kafka quota applies: its type, and its name (`None` for the default entity of that type).
 type Entity = (&'static str, Option<&'static str>);
 
 fn quota(entity: &[Entity], key: &str, value: Option<f64>) -> AlterableQuotas {
@@ -150,7 +150,8 @@ async fn alter(client: &mut Client, entry: AlterableQuotas, validate_only: bool)
     client.call(1, &AlterClientQuotasRequest { entries: vec![entry], validate_only }).await.entries.remove(0)
 }
 
-/// Returns the values of the quotas that a filter with this entity and match type selects.
+/// Sends `DescribeClientQuotas` and returns the values of the matching quotas. `filter` is an optional entity with
+/// Kafka's match type.
 async fn values(client: &mut Client, filter: Option<(Entity, i8)>, strict: bool) -> Vec<f64> {
     let components = filter.map(|((kind, name), match_type)| QuotaFilter {
         entity_type: kind.into(),
@@ -203,7 +204,8 @@ async fn quotas_of_users_addresses_and_defaults_are_set_described_and_removed() 
     assert_eq!(values(client, Some((("user", None), 2)), false).await, [3_000.0]);
 }
 
-/// Returns the key for SCRAM-SHA-256 of the password `pencil`, with the salt and iterations of RFC 7677's example.
+/// Returns a request entry that sets the SCRAM-SHA-256 password of `user` to `pencil`. Salt and iteration count are
+/// those of the example in RFC 7677.
 fn pencil(user: &str) -> ScramCredentialUpsertion {
     let bytes = |text| STANDARD.decode(text).expect("base64").into();
     ScramCredentialUpsertion {
@@ -215,7 +217,7 @@ fn pencil(user: &str) -> ScramCredentialUpsertion {
     }
 }
 
-/// Returns the code for each user, in the order of their names.
+/// Sends `AlterUserScramCredentials` and returns each user's error code, sorted by user name.
 async fn alter_users(
     client: &mut Client,
     deleted: &[(&str, i8)],

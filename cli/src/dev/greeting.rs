@@ -19,7 +19,7 @@ pub(super) struct Address {
     pub(super) process: u32,
     /// Address to which clients connect.
     pub(super) client: String,
-    /// Address on which the broker listens for clients.
+    /// Address to which the broker's client listener is bound. It may differ from the address to which clients connect.
     pub(super) listens: String,
     /// Address to which Kafka clients connect.
     pub(super) kafka: String,
@@ -66,8 +66,9 @@ impl Greeting {
         self.is_temporary
     }
 
-    /// Creates the administrator of a secure cluster, then prints the greeting. Ignores errors of printing, so that a
-    /// closed stdout does not stop the brokers. The cluster's profile exists until the result is dropped.
+    /// Prints the startup message of `flowstone dev`. If the cluster is secure, first creates its admin user and a
+    /// connection profile, which is deleted when the returned value is dropped. Ignores print errors, so that a closed
+    /// stdout does not stop the brokers.
     pub(super) async fn set_up_and_say(&self, brokers: &[Address], secure: Option<&Secure>) -> Outcome<Option<Access>> {
         let server = brokers.iter().map(|broker| broker.client.as_str()).collect::<Vec<_>>().join(",");
         let kafka = brokers.iter().map(|broker| broker.kafka.as_str()).collect::<Vec<_>>().join(",");

@@ -1,5 +1,5 @@
-//! A consumer group that reads during the workload. Its members join, leave, and are dropped without leaving. Checks
-//! that committed offsets never decrease, and that the members read every record before the committed offsets.
+//! The consumer group of `flowstone verify`. Its members keep joining, leaving, and disappearing without notice. This
+//! module checks that committed offsets never decrease, and that the members have read every record below them.
 
 use super::ending::{stuck, told};
 use super::reading::observe;

@@ -13,14 +13,14 @@ use crate::tls::Tls;
 /// The security settings of one client, with the state that all its connections share.
 #[derive(Clone, Debug)]
 pub(crate) struct Access {
-    /// If this is set, connections lead to the socket, without TLS and without a login.
+    /// The broker's local Unix socket, if the client uses one. All connections then go to it, without TLS or a login.
     pub(super) socket: Option<Arc<LocalSocket>>,
     pub(super) tls: Option<Arc<TlsConnections>>,
     pub(super) credentials: Option<Arc<Credentials>>,
 }
 
 impl Access {
-    /// Checks the settings and reads their files, on the calling thread.
+    /// Checks a client's TLS and login settings, and reads the files that they name. Blocks the calling thread.
     ///
     /// # Errors
     /// `INVALID_REQUEST` for an unusable file, or as [`Self::check_private`].

@@ -1,8 +1,8 @@
-//! A broker's local Unix socket, whose users are administrators.
+//! Connects a client to a broker's local Unix socket. Any client of that socket counts as an administrator.
 //!
-//! A client of the socket has no credentials for the network, so all its connections lead to the socket. The broker
-//! forwards administration. It does not forward records, offsets, or the calls of groups and transactions. Those work
-//! only if the socket's broker is the leader or coordinator.
+//! Such a client has no credentials for the network, so it sends all calls through the socket. The broker forwards
+//! admin requests to other brokers. It does not forward requests for records, offsets, groups or transactions. Those
+//! work only if this broker is itself the leader or coordinator.
 
 use std::io::ErrorKind;
 use std::sync::{Arc, Mutex};
@@ -16,11 +16,12 @@ use crate::address::ServerAddress;
 use crate::error::{Error, ErrorCode, Result};
 use crate::locked;
 
-/// The socket of a client whose server is `unix:PATH`.
+/// A broker's local Unix socket, which the client uses if its server address has the form `unix:PATH`.
 #[derive(Debug)]
 pub(crate) struct LocalSocket {
     address: ServerAddress,
-    /// `HOST:PORT` under which the metadata lists the socket's broker; `None` until it is needed. Locked only briefly.
+    /// Advertised `HOST:PORT` of the broker behind this Unix socket; `None` until it is first looked up. Locked only
+    /// briefly.
     advertised: Mutex<Option<ServerAddress>>,
 }
 
@@ -46,7 +47,8 @@ impl LocalSocket {
         })
     }
 
-    /// Checks that the broker at `wanted` is the one behind this socket. `channel` leads to the socket.
+    /// Checks that this Unix socket belongs to the broker with the address `wanted`. `channel` is a gRPC channel over
+    /// the socket.
     ///
     /// # Errors
     /// `UNSUPPORTED` if it is another broker.

@@ -36,7 +36,8 @@ impl Member {
         self.shared.commits_answered(part).await;
     }
 
-    /// Returns the number that identifies the partition assignment under which the batch was fetched.
+    /// Returns the serial number that the batch's partition had when the batch was fetched. A partition gets a new
+    /// serial number each time it is assigned to this member.
     pub(crate) fn serial(&self) -> u64 {
         self.serial
     }

@@ -143,9 +143,9 @@ enum SentState {
 /// What the sender must do next for a partition.
 #[derive(Debug)]
 pub(crate) enum Next {
-    /// Do nothing until an event occurs.
+    /// The sender has nothing to do for this partition until the partition's state changes.
     Idle,
-    /// Do nothing before this time.
+    /// The sender has nothing to do for this partition until the given time.
     At(Instant),
     /// Send this batch now, then call [`PartitionBatches::sent`].
     Send { number: u64, bytes: Bytes },
@@ -162,11 +162,12 @@ pub(crate) struct Added {
     pub(crate) index: i32,
     /// If the record started a new batch: that batch's number and the time at which its linger expires.
     pub(crate) opened: Option<(u64, Instant)>,
-    /// Whether a batch was closed because it was full.
+    /// Whether adding the record caused a full batch to be closed.
     pub(crate) sealed: bool,
 }
 
-/// Batches that were acknowledged or have failed. Their futures are completed after the partition's lock is released.
+/// Batches that were acknowledged or have failed, each with its outcome. The caller reports the outcomes to the
+/// application after it has released the partition's lock.
 pub(crate) type Ended = Vec<(Batch, Outcome)>;
 
 #[derive(Debug)]
@@ -680,7 +681,8 @@ impl PartitionBatches {
         self.last_error.as_ref()
     }
 
-    /// Stores the error that a later delivery timeout reports as its cause.
+    /// Stores the partition's latest error. If a batch later exceeds the delivery timeout, this error is reported as
+    /// the cause.
     pub(crate) fn set_trouble(&mut self, error: Error) {
         self.last_error = Some(error);
     }
@@ -809,7 +811,8 @@ mod tests {
             self.now += time;
         }
 
-        /// Returns the offset or the error code with which a delivery ended; `None` if it has not ended.
+        /// Returns the result of a batch: its base offset or its error code. Returns `None` if the batch is still
+        /// pending.
         fn outcome(&self, delivery: &Arc<Delivery>) -> Option<Result<i64, ErrorCode>> {
             let (_, outcome) = self.ended.iter().find(|(ended, _)| Arc::ptr_eq(ended, delivery))?;
             Some(match outcome {

@@ -1,4 +1,5 @@
-//! Permissions and quotas: what a user needs, what it sees without them, and how they are administered.
+//! Tests of permissions and quotas: which permissions a user needs, what a user without them sees, and how both are
+//! administered.
 
 use std::sync::{Arc, Mutex};
 

@@ -54,7 +54,8 @@ pub enum GroupCommand {
     Remove { group: Arc<str>, member: Arc<str> },
     /// Sets the partitions that each member should own.
     Install(Install),
-    /// Stores a finished generation of a classic group.
+    /// Stores the result of a completed rebalance in a group that uses Kafka's classic protocol (`JoinGroup` and
+    /// `SyncGroup`).
     StoreGeneration(FinishedGeneration),
     /// Commits offsets.
     Commit(Commit),
@@ -72,12 +73,12 @@ pub enum GroupCommand {
     /// repeated command gets the same reply.
     EndPending {
         producer: ProducerId,
-        /// Epoch of the producer's next transaction. Pending offsets with a lower epoch are committed or discarded.
-        /// Offsets with a lower epoch that arrive later are refused.
+        /// Producer epoch of the producer's next transaction. The command commits or discards the pending offsets that
+        /// have a lower producer epoch. Offset commits with a lower epoch are refused from then on.
         epoch: ProducerEpoch,
         /// Number of the transaction to end. Set only under transaction protocol version 1, where consecutive
-        /// transactions share one producer epoch. Pending offsets with exactly the epoch `epoch` are then committed or
-        /// discarded too, if their transaction number is at most this one.
+        /// transactions share one producer epoch. If set, the command also commits or discards the pending offsets
+        /// whose producer epoch equals the field `epoch` and whose transaction number is at most this number.
         number: Option<TransactionNumber>,
         commit: bool,
     },
@@ -88,10 +89,10 @@ pub enum GroupCommand {
     Delete { group: Arc<str> },
     /// Removes the committed offsets of deleted topics.
     ForgetTopics(Vec<TopicId>),
-    /// Removes expired offsets, expired groups, and expired records of ended transactions. Writes at most about
-    /// `records_max` records. A group with members loses only the offsets of topics that it has long stopped reading;
-    /// `unread` lists these topics. `by` is the time at which the caller checked for expiry. Only data that had expired
-    /// by then is removed, because the clock may have jumped forward since.
+    /// Removes expired offsets, expired groups, and expired state of ended transactions. Writes at most about
+    /// `records_max` log records. A group with members loses only the offsets of topics that it has long stopped
+    /// reading; `unread` lists these topics. Only data that had expired by the time `by` is removed. That is when the
+    /// caller checked for expiry; the clock may have jumped forward since.
     Expire { records_max: usize, unread: Arc<ExpiredTopics>, by: Timestamp },
 }
 
@@ -100,13 +101,13 @@ pub enum GroupCommand {
 pub struct Join {
     pub group: Arc<str>,
     pub member: Arc<str>,
-    /// Epoch of the membership to resume; 0 to begin a new one.
+    /// Current member epoch if an existing member is rejoining; 0 to join as a new member.
     pub epoch: i32,
     pub instance: String,
     pub client_id: String,
     pub host: String,
-    /// Who the member is, for permission checks. `None` stands for [`Identity::anonymous`]. Any other value needs the
-    /// cluster's feature level to be at least 2.
+    /// Authenticated identity of the member's client, for permission checks. `None` means [`Identity::anonymous`].
+    /// `Some` is allowed only if the cluster's feature level is at least 2.
     pub identity: Option<Arc<Identity>>,
     pub rack: String,
     pub subscription: Subscription,
@@ -138,8 +139,8 @@ pub struct Report {
     pub subscription: Option<Subscription>,
 }
 
-/// Targets of all members of a group: the partitions that each member should own. They apply only while the group epoch
-/// is `epoch`.
+/// Target assignment of a consumer group: the partitions that each member should own. It is stored only if the group
+/// epoch still equals the field `epoch`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Install {
     pub group: Arc<str>,
@@ -198,7 +199,8 @@ pub enum GroupReply {
 
 type Decided = (Vec<GroupLogRecord>, GroupReply);
 
-/// Returns the records and the reply for a command in the current state.
+/// Evaluates a consumer group command against the state in `table`. Returns the records to append to the log, and the
+/// reply to the caller.
 pub fn decide(table: &GroupTable, command: GroupCommand, now: Timestamp) -> Result<Decided, Error> {
     match command {
         GroupCommand::Join(wanted) => join(table, wanted, false, now),
@@ -313,7 +315,8 @@ fn join(table: &GroupTable, wanted: Join, polls: bool, now: Timestamp) -> Result
     begin(Draft::of(&wanted.group, group, now), wanted, polls)
 }
 
-/// Adds a new member. Its first member epoch is the new group epoch.
+/// Adds a new member to a consumer group and bumps the group epoch. The member starts with that epoch as its member
+/// epoch.
 fn begin(mut draft: Draft<'_>, wanted: Join, polls: bool) -> Result<Decided, Error> {
     draft.grow_past_displaced();
     draft.grow();
@@ -327,8 +330,8 @@ fn begin(mut draft: Draft<'_>, wanted: Join, polls: bool) -> Result<Decided, Err
     Ok((draft.into_records(), reply))
 }
 
-/// Replaces a static group member with a joining member that has the same instance id. `place` is the member id of the
-/// replaced member. The joining member inherits the replaced member's partitions.
+/// Replaces the static group member with the member id `place` by a joining member that has the same instance id. The
+/// new member inherits the old member's partitions.
 fn take_over(mut draft: Draft<'_>, place: &Arc<str>, wanted: Join, polls: bool) -> Result<Decided, Error> {
     let Some(before) = draft.member(place).cloned() else { return begin(draft, wanted, polls) };
     draft.put(place, None);
@@ -354,7 +357,8 @@ fn take_over(mut draft: Draft<'_>, place: &Arc<str>, wanted: Join, polls: bool) 
     Ok((draft.into_records(), reply))
 }
 
-/// Returns whether a member's pattern may match other topics after this join, because other ACLs apply to the member.
+/// Returns whether a member that subscribes by topic pattern rejoins with a different identity or host. Different ACLs
+/// may then apply, which can change the topics that the pattern matches.
 fn changes_pattern_matches(known: &Member, wanted: &Join) -> bool {
     let has_moved = wanted.identity.is_some() && known.host != wanted.host;
     !known.pattern.is_empty() && (known.identity != wanted.identity || has_moved)

@@ -44,7 +44,8 @@ impl MemberLiveness {
         self.revoking.values_mut().for_each(|since| *since = now);
     }
 
-    /// Sets the partitions that the member has to give up. `revoking` must be sorted.
+    /// Sets the partitions that the member has been asked to give up, and records `now` as the request time for new
+    /// ones. `revoking` must be sorted.
     pub fn asked(&mut self, revoking: &[TopicPartition], now: Instant) {
         self.revoking.retain(|tp, _| revoking.binary_search(tp).is_ok());
         for tp in revoking {

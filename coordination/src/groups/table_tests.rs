@@ -1,4 +1,5 @@
-//! Tests of the group table: single commands, and random sequences of them.
+//! Tests of `GroupTable`, the coordinator's state of consumer groups, with single commands and random sequences of
+//! commands.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -29,7 +30,7 @@ fn tp(topic: u128, partition: i32) -> TopicPartition {
     TopicPartition { topic: TopicId::new(topic), partition: PartitionId::new(partition) }
 }
 
-/// A coordinator's table, with the log that produced it.
+/// Test fixture: a group coordinator's state, and the log records that produced it.
 struct World {
     table: GroupTable,
     log: Vec<GroupLogRecord>,
@@ -215,7 +216,7 @@ impl World {
         self.clock += time;
     }
 
-    /// Removes expired data, as the broker does.
+    /// Removes expired offsets and groups, as the broker's periodic cleanup does.
     fn sweep(&mut self) {
         if let Some(group) = self.table.group(GROUP) {
             self.unread.update(&GROUP.into(), group, self.clock);
@@ -807,7 +808,8 @@ impl Life {
         }
     }
 
-    /// Breaks the member's stream and resumes. Messages in flight in both directions are lost.
+    /// Simulates a broken connection between a member and the coordinator, after which the member rejoins. Messages in
+    /// flight in both directions are lost.
     fn resume(&mut self, id: &str) {
         let believer = self.members.get_mut(id).expect("known");
         (believer.told, believer.said) = (None, None);

@@ -1,4 +1,5 @@
-//! Replica assignment of a partition, and the steps of a reassignment.
+//! Replica assignment of a partition, and the steps of a reassignment. The table shows the fields of an assignment
+//! while replica `d` replaces replica `a`:
 //!
 //! ```text
 //!             replicas  leaving  before   may_remove
@@ -115,7 +116,8 @@ impl PartitionEntry {
         self.leader = leader.unwrap_or(Leader::NONE);
     }
 
-    /// Returns the target replicas, the preferred leader first.
+    /// Returns the replicas that the partition should have once any reassignment is complete, the preferred leader
+    /// first.
     pub fn replicas(&self) -> &[ReplicaLocation] {
         &self.replicas
     }
@@ -139,7 +141,7 @@ impl PartitionEntry {
         self.unsettled.as_ref().map_or(&[], |unsettled| &unsettled.before)
     }
 
-    /// Returns whether leaving replicas may be removed from the Raft group.
+    /// Returns whether the leader may now remove from the Raft group the replicas that the current reassignment drops.
     pub fn may_remove(&self) -> bool {
         self.unsettled.as_ref().is_some_and(|unsettled| unsettled.may_remove)
     }
@@ -148,7 +150,8 @@ impl PartitionEntry {
         self.unsettled.as_ref().and_then(|unsettled| unsettled.recovered)
     }
 
-    /// Returns the initial voters of the Raft group, sorted; empty once none of them is left.
+    /// Returns the sorted ids of the Raft group's initial voters. The list is empty once all of them have left the
+    /// group.
     pub fn founders(&self) -> Vec<ReplicaId> {
         match self.unsettled.as_ref().map(|unsettled| &unsettled.founders) {
             None | Some(Founders::Replicas) => sorted(&self.replicas),
@@ -237,7 +240,7 @@ impl PartitionEntry {
 pub enum NotCancelled {
     /// No reassignment is in progress.
     AtRest,
-    /// It is too late to cancel: old replicas may already have been removed.
+    /// It is too late to cancel the reassignment: the leader may already have removed old replicas from the Raft group.
     PastReturn,
 }
 

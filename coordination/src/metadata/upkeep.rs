@@ -59,8 +59,8 @@ pub fn due(table: &MetadataTable, moves_max: usize, seed: u64) -> Vec<MetadataCo
     due
 }
 
-/// Returns commands that add replicas to at most `room` partitions of internal topics. The target is
-/// the default replication factor, capped at the number of available brokers.
+/// Returns commands that raise the replication factor of internal topics to the default, or to the number of available
+/// brokers if that is lower. Changes at most `room` partitions.
 fn raises(table: &MetadataTable, room: usize, draws: &mut SeededRandom) -> Vec<MetadataCommand> {
     let able: Vec<_> = table.brokers().filter(|broker| broker.takes_replicas()).collect();
     let wanted = able.len().min(REPLICATION_FACTOR_DEFAULT as usize);

@@ -38,7 +38,7 @@ pub(super) struct Ended {
     pub(super) epoch: ProducerEpoch,
     pub(super) commit: bool,
     pub(super) coordinator: LeaderEpoch,
-    /// Offset of the marker.
+    /// Offset of the commit or abort marker that ended the transaction.
     pub(super) offset: Offset,
     pub(super) index: RaftIndex,
     pub(super) timestamp: Timestamp,
@@ -54,7 +54,7 @@ pub(super) struct Continuation {
     pub(super) next: Sequence,
 }
 
-/// A producer of a partition, as shown to operators.
+/// Summary of one producer's state in a partition, for display to operators.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ActiveProducer {
     pub id: ProducerId,
@@ -69,7 +69,7 @@ pub struct ActiveProducer {
     pub open_since: Option<Offset>,
 }
 
-/// State of one producer.
+/// State that a partition keeps for one idempotent or transactional producer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Producer {
     pub(super) epoch: ProducerEpoch,
@@ -81,8 +81,8 @@ pub(super) struct Producer {
     /// First offset of the producer's open transaction; `None` if none is open.
     pub(super) open: Option<Offset>,
     pub(super) ended: Option<Ended>,
-    /// Number of the producer's last ended transaction, and the sequence number with which its next transaction begins.
-    /// Set once a transaction has ended in this partition without an epoch bump.
+    /// State carried over to the producer's next transaction: the number of the last ended transaction, and the next
+    /// sequence number. Set once a transaction has ended in this partition without an epoch bump.
     pub(super) continuation: Option<Continuation>,
     /// Raft index of the producer's last entry in the log.
     pub(super) last_index: RaftIndex,
@@ -96,8 +96,8 @@ pub(super) enum ProducerChange {
 }
 
 impl ProducerChange {
-    /// Returns the change of producer state for a log entry with a producer's batch; `None` for batches without a
-    /// producer id and for control batches.
+    /// Returns how the record batch in `entry` changes its producer's state. Returns `None` for control batches and for
+    /// batches without a producer id.
     pub(super) fn wrote(entry: &MachineEntry<'_>) -> Option<Self> {
         let header = entry.header;
         if header.producer_id == ProducerId::NONE || header.attributes.is_control() {
@@ -114,7 +114,7 @@ impl ProducerChange {
         Some(Self::Wrote { id, epoch, transactional: header.attributes.is_transactional(), batch })
     }
 
-    /// Returns the change of producer state for a log entry with the transaction marker `marker`.
+    /// Returns how `marker`, the commit or abort marker in the log entry `entry`, changes its producer's state.
     pub(super) fn ended(entry: &MachineEntry<'_>, marker: &Marker) -> Self {
         let ended = Ended {
             epoch: marker.producer_epoch,
@@ -135,7 +135,7 @@ impl ProducerChange {
 }
 
 impl Producer {
-    /// Returns a producer without any state.
+    /// Returns the empty state of a producer that the partition does not know: no epoch, batches or transaction.
     pub(super) fn unknown() -> Self {
         Self {
             epoch: ProducerEpoch::NONE,

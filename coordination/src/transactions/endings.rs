@@ -1,8 +1,8 @@
-//! Queue of decided transactions that need their markers written.
+//! Queue of transactions whose commit or abort is decided, but whose markers must still be written.
 //!
-//! The queue has a limited number of places, one for each transaction whose markers are being written now. A
-//! transaction with an unreachable partition gives up its place after each attempt, and gets one again after a pause.
-//! One unreachable partition therefore delays no other transaction.
+//! Only a limited number of transactions write their markers at a time; the diagram says that each of them "has a
+//! place". A transaction with an unreachable partition gives up its place after each attempt, and gets one again after
+//! a pause. One unreachable partition therefore delays no other transaction.
 //!
 //! ```text
 //!   decided --begin--> has a place --ended--> gone
@@ -86,8 +86,8 @@ impl Endings {
         Some(Turn { ending, left, pause: RETRY_MIN })
     }
 
-    /// Starts the next attempt to write a transaction's markers again, if its backoff has elapsed. Such retries may
-    /// make up only half of the maximum number of concurrent attempts.
+    /// Starts a retry of writing a transaction's markers, if its backoff has elapsed. Retries may use at most half of
+    /// the allowed number of concurrent attempts.
     pub fn begin_due(&mut self, now: Instant) -> Option<Turn> {
         if self.next_due()? > now {
             return None;
@@ -106,7 +106,8 @@ impl Endings {
         (self.room() > 0 && self.again.len() < self.places.div_ceil(2)).then_some(due)
     }
 
-    /// Removes a transaction whose markers were written, or that another coordinator has taken over.
+    /// Removes a transaction from the queue, because all its markers were written or another coordinator has taken it
+    /// over.
     pub fn ended(&mut self, ending: &Ending) {
         self.working.remove(ending);
         self.again.remove(ending);

@@ -33,7 +33,7 @@ struct Open {
 /// Start times of the open transactions in one partition of `__transaction_state`. Valid for one leader epoch.
 #[derive(Debug)]
 pub struct OpenTimes {
-    /// Offset in the coordinator's log up to which changes of transaction state are reflected in this struct.
+    /// Offset in the `__transaction_state` partition up to which transaction changes have been processed.
     seen: Offset,
     open: HashMap<Arc<str>, Open>,
     /// Transactions that are neither committed nor aborted yet, ordered by the time at which they time out.
@@ -100,7 +100,7 @@ impl OpenTimes {
     }
 }
 
-/// Returns the time from `since` to `wall`; zero if the clock was set back in between.
+/// Returns the time between the wall-clock readings `since` and `wall`; zero if `wall` is the earlier one.
 fn elapsed(since: Timestamp, wall: Timestamp) -> Duration {
     Duration::from_millis(u64::try_from(wall.get().saturating_sub(since.get())).unwrap_or(0))
 }
@@ -123,7 +123,8 @@ mod tests {
         Timestamp::new(1_800_000_000_000)
     }
 
-    /// Returns a table in which the transactional id `t` has an open transaction that began at the time `at`.
+    /// Returns a coordinator's state with one open transaction, which began at the time `at`. Its transactional id is
+    /// `"t"`.
     fn begun(at: Timestamp) -> TransactionTable {
         let mut table = table();
         let id = || "t".to_owned();

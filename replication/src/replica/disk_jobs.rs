@@ -85,7 +85,7 @@ impl<M: Machine> Replica<M> {
         number
     }
 
-    /// Returns the index of the last entry that the replica acknowledges as flushed.
+    /// Returns the index of the last flushed log entry, excluding entries that a pending truncation will remove.
     pub(super) fn flushed_index(&self) -> RaftIndex {
         self.truncation.limit(self.log().flushed_index())
     }

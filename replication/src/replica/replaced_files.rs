@@ -97,7 +97,7 @@ impl<M: Machine> Replica<M> {
         self.raft.log_mut().copied(copy);
     }
 
-    /// Removes log files that were replaced and that no reader uses any more.
+    /// Deletes log files that compaction or repair has replaced, once no reader uses them any more.
     pub fn remove_replaced(&mut self) {
         self.raft.log_mut().remove_replaced();
     }

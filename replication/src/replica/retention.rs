@@ -69,8 +69,8 @@ impl<M: Machine> Replica<M> {
         }
     }
 
-    /// Proposes an entry that moves the log start to `to`. The entry also stores the offset after the last deleted
-    /// record. That offset shows whether a reader below the new log start has missed records.
+    /// Proposes a Raft entry that moves the log start offset to `to`. The entry also stores where the deleted data
+    /// records end. A reader below the new log start has missed records only if it is also below that end.
     pub(super) fn accept_log_start(&mut self, to: Offset) -> Result<RaftIndex, Error> {
         // Records of aborted transactions count as records here. So a reader of committed transactions that stopped
         // before them gets OFFSET_OUT_OF_RANGE once they are deleted, although it has missed nothing. To exclude them,

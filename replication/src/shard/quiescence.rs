@@ -47,9 +47,9 @@ use crate::transport::GroupMessage;
 /// Number of idle ticks after which a Raft group stops sending its own heartbeats and shares one combined heartbeat
 /// with other idle groups. Without this delay, groups with occasional writes would switch back and forth all the time.
 const JOIN_AFTER_TICKS: u64 = 10;
-/// Maximum number of additions, and of removals, that one message can make to the set of idle Raft groups that share a
-/// heartbeat. Further additions wait for the next message. If there are more removals, the heartbeat session between
-/// the two shards ends.
+/// Maximum number of idle Raft groups that one message can add to, or remove from, the combined heartbeat that two
+/// shards exchange for such groups. Further additions wait for the next message. If more groups must be removed, the
+/// shards stop combining heartbeats.
 const ROWS_MAX: usize = 2_048;
 /// Maximum number of remote shards to which a shard sends combined heartbeats for idle Raft groups. The same limit
 /// applies to receiving them. Beyond the limit, idle groups keep sending their own heartbeats.
@@ -304,8 +304,8 @@ impl<M: Machine> Shard<M> {
         self.resting.told.insert(lane, told);
     }
 
-    /// Picks the Raft group to which a combined heartbeat for many idle groups is addressed. Messages are routed by
-    /// partition, so a message addressed to any of the covered groups reaches the remote shard `lane`.
+    /// Picks one of the idle Raft groups that share a combined heartbeat to the remote shard `lane`. The heartbeat is
+    /// addressed to that group's partition, because messages are routed by partition rather than by shard.
     fn carrier(&self, lane: Lane, told: &mut HeartbeatSender) -> Option<RestingGroup> {
         if told.groups == 0 {
             return None;
@@ -342,9 +342,11 @@ impl<M: Machine> Shard<M> {
         }
     }
 
-    /// Looks up the idle Raft group `row` among the groups that the combined heartbeats to or from the remote shard
-    /// `lane` cover. The local replica must be the leader if `leads` is true, and a follower if it is false. Returns
-    /// the local replica's index in the shard, and the remote replica's position in the local replica's list of peers.
+    /// Finds this shard's replica of the idle Raft group `row`. Returns the replica's index in the shard, and the index
+    /// of its peer on the remote shard `lane` in the replica's peer list.
+    ///
+    /// Returns `None` unless the combined heartbeat that the two shards exchange for idle groups covers this group. The
+    /// local replica must be the leader if `leads` is true, and a follower otherwise.
     fn find(&self, row: &RestingGroup, lane: Lane, leads: bool) -> Option<(u32, usize)> {
         let index = *self.by_partition.get(&row.tp)?;
         let quiet = self.quiet[index as usize].as_ref().filter(|quiet| quiet.rest.leads == leads)?;
@@ -352,8 +354,7 @@ impl<M: Machine> Shard<M> {
         Some((index, at))
     }
 
-    /// Stops sending the remote shard `lane` group heartbeats (single heartbeats that each cover many idle Raft
-    /// groups).
+    /// Stops sending combined heartbeats (each covers many idle Raft groups) to the remote shard `lane`.
     fn end_leader_session(&mut self, lane: Lane) {
         self.end(lane, true);
         self.resting.told.remove(&lane);

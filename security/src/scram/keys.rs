@@ -29,7 +29,7 @@ pub enum Hash {
 }
 
 impl Hash {
-    /// Both hash functions.
+    /// All hash functions that are supported for SCRAM: SHA-256 and SHA-512.
     pub const ALL: [Hash; 2] = [Hash::Sha256, Hash::Sha512];
 
     /// Returns the name of the SASL mechanism.
@@ -176,7 +176,8 @@ impl Keys {
     }
 }
 
-/// Leaves out the keys, with which passwords could be guessed offline.
+/// Debug output shows only the hash function and the iteration count. It omits the SCRAM keys, because they would allow
+/// guessing the password offline.
 impl fmt::Debug for Keys {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Keys").field("hash", &self.hash).field("iterations", &self.iterations).finish_non_exhaustive()

@@ -188,8 +188,8 @@ impl Log {
         Ok(())
     }
 
-    /// Returns the position up to which the file should be pre-filled with zeros after a write that ends at `end`.
-    /// Returns `end` if no zeros are needed.
+    /// Returns the position up to which the active segment file should be pre-filled with zeros, after a write that
+    /// ends at byte `end`. Returns `end` if no zeros are needed.
     fn zeros_wanted(&mut self, end: u64, run_bytes: u64) -> u64 {
         let is_large = self.flushes.active_bytes() + run_bytes >= LARGE_GROUP_BYTES;
         if end <= self.active.zeroed_to || is_large || self.config.zero_ahead_bytes == 0 {
@@ -208,8 +208,9 @@ impl Log {
     }
 }
 
-/// Assigns `offset` and a leader epoch to an entry. Fails if the entry is invalid or cannot follow an entry of
-/// `last_term`. With `must_agree`, the batch must already carry the assigned values.
+/// Assigns the base offset `offset` and a leader epoch to a log entry. Fails if the entry is invalid, or cannot follow
+/// a previous entry with the term `last_term`. If `must_agree` is true, also fails unless the entry's batch already has
+/// this offset and epoch.
 fn stamp(
     entry: &LogEntry,
     last_term: Term,

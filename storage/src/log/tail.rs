@@ -41,7 +41,8 @@ impl Tail {
         self.entries.push_back(entry);
     }
 
-    /// Removes the entries up to the index `committed`. `next` is the index after the log's last entry.
+    /// Drops the entries up to the commit index `committed` from this buffer of uncommitted entries. `next` is the
+    /// index after the log's last entry.
     pub(super) fn commit(&mut self, committed: RaftIndex, next: RaftIndex) {
         while self.first <= committed && self.entries.pop_front().is_some() {
             self.first = self.first.next();

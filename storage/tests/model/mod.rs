@@ -25,7 +25,8 @@ use flowstone_storage::{
     RecordCount, ReplicaIdentity, RetentionConfig, SimDisk, StorageError,
 };
 
-/// Counters of a run. If one of them is zero, the run did not test that case.
+/// Counts how often each kind of event occurred in a randomized test run. A zero means that the run did not cover that
+/// kind of event.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Counts {
     pub(crate) operations: u64,
@@ -108,8 +109,8 @@ struct Model {
     checkpoints: Vec<(u64, i64)>,
     /// Checkpoints that a newer one has superseded, oldest first. The log may keep the last of them as a fallback.
     older: Vec<(u64, i64)>,
-    /// Flushed index as recorded in the simulated hard state. It may lag behind the index up to which the log is really
-    /// flushed, but is never ahead.
+    /// Flushed index that the test pretends to have persisted in Raft's hard state. It may be lower than the log's real
+    /// flushed index, but never higher.
     hard_state: u64,
     /// Raft index of the first entry that the log still had when it was opened. The test does not compare earlier
     /// entries with its model of the log.

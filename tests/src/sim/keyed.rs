@@ -62,9 +62,9 @@ pub(crate) struct KeyedReader {
     position: Offset,
     began: Duration,
     found: BTreeMap<u64, (i64, Option<u64>)>,
-    /// Broker that served the first read of the current scan of the topic, and a count of the snapshot transfers and
-    /// log repairs before that read. If either changes during the scan, the scan may mix data from several replicas. It
-    /// may then miss a tombstone, because replicas are compacted independently.
+    /// Broker that served the first read of the current topic scan, and the number of snapshot transfers and log
+    /// repairs at that time. A later change of either means that the scan may mix data from several replicas. Such a
+    /// scan may miss a tombstone, because replicas are compacted independently.
     first: Option<(usize, u64)>,
     is_mixed: bool,
     /// Broker from which the scan must read. Set only for the final scans at the end of a simulator run; `None` in all

@@ -17,8 +17,8 @@ impl Trace {
         Self { hash: 0, prints }
     }
 
-    /// Adds an event to the trace. The hash covers `kind` and `numbers`. The text is created only if events are
-    /// printed.
+    /// Adds an event to the trace of a simulator run. The event's time, `kind` and `numbers` go into the trace's hash.
+    /// The closure `text` is called only if events are printed.
     pub(crate) fn note<D: Display>(
         &mut self,
         at: Duration,

@@ -13,7 +13,7 @@ use crate::kafka::permissions::denied_code;
 pub(super) enum Refusal {
     /// A Flowstone error. The Kafka error code that it maps to depends on the API.
     Broker(Box<Error>),
-    /// An error for which only Kafka's protocol has a code.
+    /// A Kafka error code and message, for an error that has no Flowstone error code.
     Kafka(ErrorCode, ByteString),
 }
 
@@ -52,7 +52,7 @@ pub(super) fn permitted(call: &Call, operation: Operation, resource: Resource<'_
     call.check_early(operation, resource).map_err(|error| Refusal::new(denied_code(resource), error.message))
 }
 
-/// Returns the fields `error_code` and `error_message` for a result.
+/// Converts a result to the values of `error_code` and `error_message` in a Kafka response.
 pub(super) fn error_fields<T>(call: &Call, result: &Result<T, Refusal>) -> (ErrorCode, Option<ByteString>) {
     match result {
         Ok(_) => (ErrorCode::NONE, None),

@@ -47,8 +47,8 @@ pub(in crate::kafka) struct Producing {
     /// Batches queued for the connection's `Writer`, which passes them to their partitions. Each is paired with the
     /// buffer space reserved for its request.
     waiting: VecDeque<(Write<Sender>, Arc<Reserved>)>,
-    /// Buffer space reserved for the `Produce` request whose batch is currently being validated, or is waiting for
-    /// space in its partition's shard. `None` if there is no such batch.
+    /// Memory reservation of a `Produce` request, held while one of its batches is being validated or waits for buffer
+    /// space in a shard. `None` if no batch is at that stage.
     preparing: Option<Arc<Reserved>>,
     /// Retriable errors recently returned on this connection, by partition. All unanswered `Produce` requests of the
     /// connection share this state, and complete in order.
@@ -100,14 +100,16 @@ impl Producing {
         Self { writer, waiting: VecDeque::new(), preparing: None, refusals: Arc::default() }
     }
 
-    /// Passes all further batches to `writer`, because the connection has a new caller. Batches that still wait are
-    /// dropped. Their requests have timed out, since a login begins only after all requests are answered.
+    /// Replaces the connection's batch writer after the client has logged in again, and drops the batches that are
+    /// still queued. Their requests have already timed out, because a login begins only after all requests are
+    /// answered.
     pub(in crate::kafka) fn replace_writer(&mut self, writer: Writer<Sender>) {
         (self.writer, self.preparing) = (writer, None);
         self.waiting.clear();
     }
 
-    /// Function that the connection's [`Writer`] calls with each result.
+    /// Stores the result of writing one batch in the state of its `Produce` request. The connection's [`Writer`] calls
+    /// this for each batch.
     pub(in crate::kafka) fn answer(sender: Sender, result: Result<Produced, Error>) {
         sender.batches.answer(sender.at, result);
     }
@@ -232,12 +234,12 @@ fn batch(call: &Call, records: Option<Bytes>) -> Result<Bytes, Error> {
     Ok(batch)
 }
 
-/// A topic in a `Produce` request: its name, and one pair per partition. Each pair holds the partition number and the
-/// partition's full id, or `None` as the id if the partition was refused.
+/// Name of a topic in a `Produce` request, and its partitions. Each partition is given as its number and its
+/// `TopicPartition`, which is `None` if the partition was refused.
 type Topic = (TopicName, Vec<(i32, Option<TopicPartition>)>);
 
-/// Builds the response from the results of the batches. `common_code` is the error code of all batches, if the request
-/// as a whole was refused.
+/// Builds a `Produce` response from the results of the request's batches. If the whole request was refused,
+/// `common_code` is the error code to report for every batch.
 fn written(
     call: &Call,
     topics: Vec<Topic>,

@@ -18,7 +18,7 @@ use flowstone_storage::injected_bugs::{Bug, is_injected};
 
 /// How long the end of a producer's transaction is remembered: far longer than any transaction may be open.
 const ENDED_KEPT: Duration = Duration::from_secs(86_400);
-/// How long a group without members and offsets is kept: its members may be about to restart.
+/// How long a consumer group that has neither members nor offsets is kept, in case its members are only restarting.
 const EMPTY_KEPT: Duration = Duration::from_secs(600);
 
 /// The records that one command writes, and their size. A change larger than [`PIECE_BYTES`] is split over several
@@ -321,9 +321,8 @@ pub(super) fn delete(table: &GroupTable, name: &Arc<str>) -> Result<Decided, Err
     Ok(if gone(&mut piece, name, group) { piece.done() } else { piece.more() })
 }
 
-/// Adds the log records that delete a group to `piece`, the size-limited output of one command. The records for the
-/// group's offsets and members come first, then the one for the group itself. Returns `false` if some of the records
-/// did not fit.
+/// Generates the log records that delete a consumer group: first its offsets and members, then the group itself. Adds
+/// them to `piece`, which collects one command's records up to a size limit. Returns `false` if not all fit.
 fn gone(piece: &mut Piece, name: &str, group: &Group) -> bool {
     let mut partitions: Vec<TopicPartition> = group.offsets.keys().copied().collect();
     partitions.sort_unstable();

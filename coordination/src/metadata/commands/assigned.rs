@@ -7,7 +7,8 @@ use super::super::placement::SeededRandom;
 use super::super::table::{MetadataTable, ReplicaLocation};
 use super::unknown_broker;
 
-/// Returns `count` new partitions with `replicas` replicas each, on the `assigned` brokers.
+/// Creates the metadata of `count` new partitions with `replicas` replicas each. `assigned` lists, for each partition,
+/// the brokers that the user chose.
 ///
 /// # Errors
 /// `INVALID_REPLICATION_FACTOR` if `assigned` does not have `count` lists of `replicas` brokers each, or names a broker

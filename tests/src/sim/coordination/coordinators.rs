@@ -350,8 +350,8 @@ impl TransactionDuty {
         due.into_iter().map(Command::transactions).collect()
     }
 
-    /// Starts writing markers for the transactions that wait to complete their commit or abort. Returns one write
-    /// attempt for each such transaction. At most `ENDING_MAX` transactions are handled at a time.
+    /// Starts writing markers for transactions whose commit or abort is decided. Returns one write attempt for each
+    /// started transaction. At most `ENDING_MAX` transactions are handled at a time.
     pub(crate) fn begin(&mut self, tp: TopicPartition, epoch: LeaderEpoch, view: &TransactionsView) -> Vec<EndTurn> {
         let (turns, _) = view.0.with(|table| begin_decided(&mut self.0, (tp, epoch), table));
         turns.into_iter().map(EndTurn).collect()
