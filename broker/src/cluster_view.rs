@@ -145,12 +145,12 @@ pub(crate) struct Watcher {
     changes: watch::Receiver<Offset>,
     replicas: watch::Receiver<u64>,
     include_internal: bool,
-    /// Offset up to which metadata was sent to the client; `None` before the first update.
+    /// Offset in the metadata log up to which changes were sent to the watching client; `None` before the first update.
     told: Option<Offset>,
     /// Id of the last forced recovery of the metadata log that this watcher has seen. When the id changes, the client
     /// is sent the full metadata again.
     recovery: i64,
-    /// Leader and leader epoch of each partition in the last update.
+    /// Leader and leader epoch of each partition, as last sent to the watching client.
     leaders: HashMap<TopicPartition, (Option<BrokerId>, LeaderEpoch)>,
     /// Brokers that were dead at the time of the last update.
     dead: HashSet<BrokerId>,

@@ -23,7 +23,7 @@ pub(crate) struct Led {
 }
 
 impl Led {
-    /// Returns the leader that the metadata names.
+    /// Converts the leader that the cluster metadata records for a partition (`told`) into this type.
     fn told(told: Option<Leader>) -> Self {
         let epoch = told.map_or(LeaderEpoch::NONE, |leader| leader.epoch);
         Self { by: told.map(|leader| leader.broker), epoch, is_heard: false }

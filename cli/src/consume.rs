@@ -230,8 +230,8 @@ async fn build(client: &Client, args: &ConsumeArgs, topics: &Topics) -> Outcome<
     Ok((reader, Ends::look_up(client, args, places).await?))
 }
 
-/// Checks the offset given with `--from` against a list of partitions (`places`). Returns the high watermarks of the
-/// partitions that end before `offset`.
+/// Checks that `offset`, given with `--from`, is in range for the given partitions. Returns the high watermark of each
+/// partition that ends before `offset`.
 ///
 /// The outer `Result` is an error if the offset lookup fails. The inner one is an error if `offset` is beyond the end
 /// of every partition, or below the log start of any partition. Reading would then hang or end at once.

@@ -209,7 +209,8 @@ pub(crate) async fn run(command: UserCommand, common: &Common) -> Outcome {
     output::print_done(common.output, &List(vec![Done::new(bare(&principal), result, false)]))
 }
 
-/// Applies `change` together with the new password, and prints the password if it was generated.
+/// Creates or alters a user as `change` describes, and sets the user's new password in the same request. Prints the
+/// password if it was generated.
 async fn set_password(
     security: &Security,
     principal: &str,

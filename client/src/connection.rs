@@ -92,10 +92,11 @@ impl ConnectionSettings {
             .keep_alive_while_idle(true))
     }
 
-    /// Returns the connector for `address` and what its calls need. The connector is `None` for plain TCP.
+    /// Returns the connector that opens connections to `address`, and the way in which calls on them authenticate. The
+    /// connector is `None` for plain TCP.
     ///
     /// # Errors
-    /// As [`Access::check_private`].
+    /// Fails if [`Access::check_private`] rejects `address`.
     fn route(&self, address: &ServerAddress) -> Result<(Option<Connector>, Admission)> {
         let Access { socket, tls, credentials } = &self.access;
         if let Some(socket) = socket {
@@ -121,7 +122,7 @@ impl ConnectionSettings {
         Ok(BrokerChannel { channel, address: Arc::new(address.clone()), admission })
     }
 
-    /// Returns a channel for small calls, which connects at its first use.
+    /// Returns a gRPC channel for metadata, offset and admin requests. The channel connects when it is first used.
     fn connect_lazy(&self, address: &ServerAddress) -> Result<BrokerChannel> {
         let endpoint = self
             .endpoint(address)?
@@ -135,7 +136,8 @@ impl ConnectionSettings {
         Ok(BrokerChannel { channel, address: Arc::new(address.clone()), admission })
     }
 
-    /// Returns settings whose connections lead to `address` itself, even if the client uses a local socket.
+    /// Returns a copy of these settings that connects directly to `address`, even if the client is configured to send
+    /// its requests through a local Unix socket.
     pub(crate) fn direct_to(&self, address: &ServerAddress) -> Self {
         let mut direct = self.clone();
         direct.access.socket = LocalSocket::at(address);

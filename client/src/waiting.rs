@@ -1,7 +1,8 @@
-//! Tracks what a client waits for, and reports to the program each wait that has lasted for one second.
+//! Tracks what a client is blocked on, and notifies the application of each wait that lasts at least one second.
 //!
-//! Code that may wait for something outside the program has a [`Waiting`] and records there what it waits for. One task
-//! checks all recorded waits while there are any. A wait of less than a second does not wake that task.
+//! Each operation that may block on something external holds a [`Waiting`] handle, and records in it what it waits for.
+//! A background task checks the recorded waits as long as there are any. A wait of less than a second does not wake
+//! that task.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -23,7 +24,7 @@ const REPEAT_EVERY: Duration = Duration::from_secs(60);
 /// Maximum number of recent "waiting for" messages remembered to suppress duplicates. At the limit, new messages are
 /// suppressed too.
 const REPORTS_MAX: usize = 256;
-/// Pauses that quotas impose are added up while they follow each other within this time.
+/// Maximum gap between two quota throttling pauses for their lengths to be summed and reported as one wait.
 const PAUSES_ADDED_WITHIN: Duration = Duration::from_secs(5);
 
 /// Notice that the client has been blocked for at least one second, and on what. Its [`Display`](fmt::Display) form is
@@ -101,13 +102,13 @@ pub enum WaitFor {
     /// Waiting for the previous transaction of a transactional id to complete: its markers are still being written.
     #[non_exhaustive]
     PreviousTransaction {
-        /// The transactional id of the previous transaction.
+        /// The transactional id whose previous transaction has not completed yet.
         transactional_id: String,
     },
     /// Waiting for free space in a producer's buffer.
     #[non_exhaustive]
     BufferSpace {
-        /// Size of the whole buffer, in bytes.
+        /// Total size of the producer's buffer, in bytes.
         buffer_bytes: usize,
     },
     /// A broker slows down a producer or consumer, because its user or its IP address has reached a quota.
@@ -115,8 +116,8 @@ pub enum WaitFor {
     Quota {
         /// `HOST:PORT` of the broker.
         address: String,
-        /// The byte-rate quota that applies to the producer or consumer. The quota on requests may be the real cause: a
-        /// broker does not tell which of the two was reached.
+        /// The byte-rate quota that applies to the throttled producer or consumer. The throttling may instead be due to
+        /// the request quota: brokers do not report which quota was exceeded.
         kind: QuotaKind,
     },
 }
@@ -192,7 +193,8 @@ pub(crate) struct Waits {
 #[derive(Debug, Default)]
 struct Noted {
     entries: HashMap<u64, Entry>,
-    /// Pauses that brokers have reported for quotas: their sum, and when the last one was reported.
+    /// For each quota wait, the total time for which a broker has throttled the client, and when the broker last
+    /// reported throttling.
     pauses: HashMap<WaitFor, (Duration, Instant)>,
     next_id: u64,
     /// Whether the background task that reports long waits to the application is running.
@@ -206,8 +208,8 @@ struct Entry {
     since: Instant,
     what: WaitFor,
     cause: Option<Error>,
-    /// Time at which the application turned from this wait to processing other records; `None` while it is waiting. The
-    /// wait is no longer reported once the application has been processing for a second.
+    /// Time at which the application began to process other records instead of blocking on this wait; `None` while it
+    /// is blocked. Once it has been processing for a second, the wait is no longer reported.
     set_aside: Option<Instant>,
 }
 
@@ -373,7 +375,8 @@ impl Drop for Waiting {
     }
 }
 
-/// Returns `WaitFor::Leader` if `error` says that a partition has no usable leader.
+/// Returns what the client must wait for, `WaitFor::Leader`, if `error` says that a partition has no usable leader.
+/// Returns `None` for other errors.
 fn missing(error: &Error) -> Option<WaitFor> {
     let is_leader = matches!(error.code(), ErrorCode::NoLeader | ErrorCode::NotLeader | ErrorCode::LeaderNotReady);
     let (topic, partition) = (error.topic()?, error.partition()?);

@@ -200,7 +200,7 @@ fn test_broker() {
     });
 }
 
-/// Returns the names of the public functions in a source text that return futures.
+/// Returns the names of the public functions in the Rust code `source` that are `async` or return `impl Future`.
 fn public_futures(source: &str) -> impl Iterator<Item = &str> {
     let plain = source.split("pub fn ").skip(1).filter(|rest| {
         let signature = rest.split('{').next().unwrap_or_default();

@@ -2,7 +2,7 @@
 //!
 //! For each producer id, it keeps the epoch, the last five batches, and whether a transaction is open. This state is
 //! derived from committed entries alone, so it is the same on every replica and after every restart. The leader also
-//! keeps an overlay with appended, uncommitted entries, since the next batch depends on them, too.
+//! keeps an overlay: the producer state including uncommitted entries, which it needs to validate the next batch.
 //!
 //! ```text
 //!   committed:  .. [5..7] [8..9]                    from the log, in checkpoints
@@ -23,8 +23,8 @@
 //! - The leader writes an entry that removes producers which have been idle for long ([`ControlType::ProducerExpiry`]).
 //! - Beyond `PRODUCERS_MAX` producers, the one that wrote least recently is removed.
 //!
-//! A producer with an open transaction is never removed. Of a removed producer, the partition remembers enough to tell
-//! it that its state has expired, or to let it continue if its transactions are numbered.
+//! A producer with an open transaction is never removed. After removing a producer, the partition remembers enough to
+//! answer that the producer's state has expired, or to let the producer continue if its transactions are numbered.
 
 mod checkpoint;
 mod forgotten;
@@ -60,7 +60,8 @@ const ABORTED_MAX: usize = 1 << 20;
 /// Maximum number of producers that one log entry removes.
 const EXPIRED_AT_ONCE_MAX: usize = 1_000;
 
-/// State machine of the producers that write to one partition. See the module's documentation.
+/// State machine that tracks the epoch, recent batches and open transaction of each producer that writes to one
+/// partition.
 #[derive(Debug)]
 pub struct Producers {
     committed: Known,
@@ -70,7 +71,7 @@ pub struct Producers {
     /// For each producer, the Raft index of its last entry and when the leader first noticed that entry. The leader
     /// uses this to expire idle producers.
     idle: HashMap<ProducerId, (RaftIndex, Timestamp)>,
-    /// Idle time after which a producer is removed.
+    /// Idle time after which the partition discards a producer's state.
     expiration: Duration,
 }
 
@@ -183,7 +184,8 @@ impl Producers {
     /// Default idle time after which a producer is removed.
     pub const EXPIRATION: Duration = Duration::from_secs(24 * 60 * 60);
 
-    /// Returns an empty state machine that removes producers after this idle time.
+    /// Returns a state machine without producers. It discards a producer's state once the producer has been idle for
+    /// `expiration`.
     pub fn new(expiration: Duration) -> Self {
         Self { committed: Known::default(), overlay: HashMap::new(), idle: HashMap::new(), expiration }
     }
@@ -329,7 +331,7 @@ impl Producers {
         Admission::Append
     }
 
-    /// Decides whether a marker may be appended.
+    /// Decides whether a transaction's commit or abort marker may be appended to the partition.
     pub fn admit_marker(&self, marker: &Marker) -> Admission {
         let id = marker.producer_id;
         // The markers of a producer are ordered by this pair.
@@ -395,7 +397,7 @@ impl Producers {
         ProducerChange::wrote(entry)
     }
 
-    /// Adds an entry that the leader has appended, but that is not committed yet.
+    /// Updates the leader's view of the producer state with a log entry that is appended but not committed yet.
     pub fn appended(&mut self, entry: &MachineEntry<'_>) {
         if let Some(said) = Self::said(entry) {
             let known = || self.committed.get(said.id()).map_or_else(Producer::unknown, Cow::into_owned);

@@ -32,7 +32,7 @@ pub enum Event<M: Machine> {
     Command {
         /// Command for the replica's state machine.
         command: M::Command,
-        /// Channel for the response.
+        /// Channel for the state machine's reply to the command.
         reply: Reply<Result<M::Reply, Error>>,
     },
     /// Read record batches.
@@ -46,7 +46,7 @@ pub enum Event<M: Machine> {
     ListOffset {
         /// Which offset to look up.
         query: OffsetQuery,
-        /// Channel for the offset.
+        /// Channel for the result of the offset lookup.
         reply: Reply<Result<Option<FoundOffset>, Error>>,
     },
     /// Move the log start, which deletes older records.
@@ -58,7 +58,7 @@ pub enum Event<M: Machine> {
     },
     /// Append a transaction's commit or abort marker to this partition.
     Marker {
-        /// The transaction and its outcome.
+        /// Marker to append, which identifies the transaction and says whether it commits or aborts.
         marker: Marker,
         /// Channel for the result, which is sent once the marker is committed.
         reply: Reply<Result<(), Error>>,
@@ -105,7 +105,8 @@ pub enum Event<M: Machine> {
     HardStateFlushed(HardStateNumber),
     /// The checkpoint write that [`Effects::checkpoint`] requested has finished.
     CheckpointWritten(CheckpointDone),
-    /// One tick of the election clock. A Raft group with a single replica needs no ticks.
+    /// One tick of the logical clock that drives Raft's election timeout. A Raft group with a single replica needs no
+    /// ticks.
     Tick,
     /// Message from another replica of the Raft group.
     Peer(PeerMessage),
@@ -120,7 +121,7 @@ pub enum Event<M: Machine> {
     CheckpointNow,
     /// Count the log's records again, because some log files were replaced.
     Recount,
-    /// Drop the reads that wait for new records although their callers no longer wait for a response.
+    /// Drop abandoned reads: reads that are queued for new records, but whose callers have stopped waiting.
     DropAbandoned,
 }
 
@@ -181,8 +182,9 @@ pub struct Effects<M: Machine> {
     pub send_flushed: Vec<PeerMessage>,
     /// Term and vote to append to the hard-state file and to flush. [`Event::HardStateFlushed`] must follow.
     pub hard_state: Option<(HardStateNumber, HardState)>,
-    /// Hard state with a new value for the index up to which the log is flushed. The caller must append this state to
-    /// the hard-state file and flush that file within a second. No other effect waits for this write.
+    /// Raft hard state to store because its flushed index (the index up to which the log is flushed) has changed. The
+    /// caller must append it to the hard-state file and flush that file within a second. No other effect waits for this
+    /// write.
     pub flushed: Option<HardState>,
     /// Flush of the log to run, which covers every entry written so far. [`Event::Flushed`] must follow. At most one
     /// flush of a log is in progress.
@@ -260,30 +262,30 @@ impl std::fmt::Display for Ended {
 pub enum Answer<M: Machine> {
     /// Response to a produce request.
     Produce {
-        /// Channel for the response.
+        /// Channel on which the result of the produce request is sent.
         reply: Reply<Result<Produced, Error>>,
         /// Offset of the appended batch, or the error.
         result: Result<Produced, Error>,
         /// Share of the memory budget that the request occupies. It is released when the answer is sent.
         permit: Permit,
     },
-    /// Response to a command.
+    /// Response to a command for the replica's state machine, such as a commit of consumer offsets.
     Command {
-        /// Channel for the response.
+        /// Channel on which the result of the state machine's command is sent.
         reply: Reply<Result<M::Reply, Error>>,
         /// Reply of the state machine, or the error.
         result: Result<M::Reply, Error>,
     },
     /// Response to a read.
     Read {
-        /// Channel for the response.
+        /// Channel on which the result of the read is sent.
         reply: Reply<Result<ReadAnswer, Error>>,
         /// Record batches, or the error.
         result: Result<ReadAnswer, Error>,
     },
     /// Response to an offset lookup.
     ListOffset {
-        /// Channel for the response.
+        /// Channel on which the result of the offset lookup is sent.
         reply: Reply<Result<Option<FoundOffset>, Error>>,
         /// The found offset, `None` if there is no such record, or the error.
         result: Result<Option<FoundOffset>, Error>,
@@ -297,30 +299,30 @@ pub enum Answer<M: Machine> {
     },
     /// Response to a request to append a transaction's marker.
     Marker {
-        /// Channel for the response.
+        /// Channel on which the result of appending the transaction marker is sent.
         reply: Reply<Result<(), Error>>,
         /// `Ok` if the transaction marker was appended, or else the error.
         result: Result<(), Error>,
     },
     /// Response to a change of members or to a leadership transfer.
     ChangeMembership {
-        /// Channel for the response.
+        /// Channel on which the result of the membership change or leadership transfer is sent.
         reply: Reply<Result<(), Error>>,
         /// `Ok` if the membership change or leadership transfer succeeded, or else the error.
         result: Result<(), Error>,
     },
     /// Response to a request for the Raft group's status.
     Group {
-        /// Channel for the response.
+        /// Channel on which the Raft group's status is sent.
         reply: Reply<Result<GroupStatus, Error>>,
         /// Status of the Raft group, or the error.
         result: Result<GroupStatus, Error>,
     },
     /// Response to a ReadIndex request: the high watermark, after a majority has confirmed the leader.
     ReadIndex {
-        /// Channel for the response.
+        /// Channel on which the result of the ReadIndex request is sent.
         reply: Reply<Result<Offset, Error>>,
-        /// High watermark, or the error.
+        /// High watermark after a majority has confirmed the leader, or the error of the ReadIndex request.
         result: Result<Offset, Error>,
     },
 }
@@ -360,15 +362,15 @@ pub struct FlushOrder {
 /// A read of record batches that needs the disk.
 #[derive(Debug)]
 pub struct ReadOrder {
-    /// Deferred disk read that returns the batches.
+    /// Prepared disk read. Running it returns the requested record batches.
     pub ticket: ReadTicket,
     /// Channel for the batches.
     pub reply: Reply<Result<ReadAnswer, Error>>,
     /// Log start offset to include in the response to the read.
     pub log_start: Offset,
-    /// High watermark to include in the response.
+    /// High watermark to include in the response to the read.
     pub high_watermark: Offset,
-    /// Last stable offset to include in the response.
+    /// Last stable offset to include in the response to the read.
     pub last_stable_offset: Offset,
     /// Aborted transactions that may have batches in the result.
     pub aborted: Vec<(ProducerId, Offset)>,
@@ -393,9 +395,9 @@ impl ReadOrder {
 pub struct LookupOrder {
     /// Offset lookup to run on a thread pool.
     pub work: LookupWork,
-    /// Channel for the offset.
+    /// Channel for the result of the offset lookup.
     pub reply: Reply<Result<Option<FoundOffset>, Error>>,
-    /// Leader epoch to include in the response.
+    /// Leader epoch to include in the response to the offset lookup.
     pub leader_epoch: LeaderEpoch,
 }
 
@@ -449,9 +451,9 @@ pub enum LookupWork {
     Count {
         /// Offset of the first record to count.
         from: Offset,
-        /// Count of all records from the start offset onwards, before those of aborted transactions are subtracted.
+        /// Count of all records from the requested offset onwards, including the records of aborted transactions.
         records: RecordCount,
-        /// Records of aborted transactions, which are subtracted from the count.
+        /// Records of aborted transactions, to be subtracted from the total number of records.
         aborted_records: AbortedRecords,
     },
 }
@@ -461,7 +463,7 @@ pub enum LookupWork {
 pub struct SnapshotRequest {
     /// Leader that requested the snapshot transfer.
     pub leader: ReplicaId,
-    /// Index of the last entry to copy.
+    /// Raft index of the last entry that the follower must copy in the snapshot transfer.
     pub index: RaftIndex,
     /// Term of the last entry that the follower must copy in the snapshot transfer.
     pub index_term: Term,
@@ -498,7 +500,7 @@ pub struct CountOrder {
     /// Sequence number of this record-counting job. If several such jobs are in progress, only the newest job's result
     /// is used.
     pub(crate) number: u64,
-    /// Estimated number of records, which the exact count replaces.
+    /// Earlier estimate of the number of records. The exact result of this counting job replaces it.
     pub(crate) about: u64,
 }
 

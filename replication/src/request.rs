@@ -49,7 +49,7 @@ pub struct ReplicaSpec {
     pub log: LogConfig,
     /// When a log entry counts as persisted.
     pub flush: FlushMode,
-    /// Limits of age and size after which segments are deleted.
+    /// Retention limits, by age and by size, beyond which old segments are deleted.
     pub retention: RetentionConfig,
     /// Whether the partition belongs to an internal topic. Internal topics may use the emergency disk reserve.
     pub internal: bool,
@@ -86,7 +86,8 @@ pub enum Start {
     /// The replica results from a forced recovery after its Raft group lost its majority. It takes over a surviving
     /// replica's directory and log under a new id, and is the only voter.
     Recovered {
-        /// Id of the surviving replica whose log the new replica takes over.
+        /// Id of the replica that survived the loss of the majority. The forced recovery gives its log to the new
+        /// replica.
         from: ReplicaId,
     },
 }
@@ -119,7 +120,7 @@ pub struct ReadRequest {
     pub last_epoch: Option<LeaderEpoch>,
     /// What to do if `from` is the high watermark: wait for more records (true) or return no records (false).
     pub wait: bool,
-    /// Whether a follower may answer with the records that it knows to be committed.
+    /// Whether a follower may serve this read. A follower returns only records that it knows to be committed.
     pub any_replica: bool,
     /// Largest high watermark that the consumer has seen on any replica. From this value, a lagging replica can tell
     /// that the requested offset exists. That replica then waits (if `wait` is set) or returns a retriable error,
@@ -189,18 +190,19 @@ pub enum OffsetQuery {
 /// Result of an offset lookup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FoundOffset {
-    /// The offset that was looked up.
+    /// The offset that the lookup found.
     pub offset: Offset,
     /// Timestamp of the record if the query was by time, else [`Timestamp::NONE`].
     pub timestamp: Timestamp,
     /// Leader epoch that the offset belongs to; [`LeaderEpoch::NONE`] if it is unknown. For [`OffsetQuery::EpochEnd`],
     /// the epoch that ends at the offset. The value is meaningless for queries that count records.
     pub leader_epoch: LeaderEpoch,
-    /// Number of records from the offset to the high watermark. Set only for [`OffsetQuery::RecordsFrom`].
+    /// Number of records from the queried offset to the high watermark. Set only if the query was
+    /// [`OffsetQuery::RecordsFrom`].
     pub records: Option<u64>,
 }
 
-/// Where a trim moves the log start.
+/// New log start offset for a trim, which deletes all records before that offset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TrimTo {
     /// The log start becomes this offset.
@@ -347,7 +349,7 @@ pub struct MemberStatus {
     /// Whether the member is in sync: it is active, the leader sends it new entries without delay, and it lags by at
     /// most 4,096 entries. Entries that are sent but not acknowledged count towards the lag.
     pub in_sync: bool,
-    /// Number of entries that the member is not known to have.
+    /// Number of entries in the leader's log that this Raft group member is not known to have.
     pub lag_entries: u64,
 }
 

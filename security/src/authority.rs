@@ -14,9 +14,9 @@ use crate::certificate::Certificate;
 use crate::secret::Secret;
 use crate::{pem, tls};
 
-/// The default lifetime of a CA.
+/// Default validity period of a certificate authority (CA), in days.
 pub const CA_DAYS: u32 = 3650;
-/// The default lifetime of a broker's or a client's certificate.
+/// Default validity period of a broker's or a client's certificate, in days.
 pub const CERTIFICATE_DAYS: u32 = 365;
 
 const HOUR_MS: i64 = 3_600_000;

@@ -54,7 +54,8 @@ pub(crate) fn encode_certificate(der: &[u8]) -> String {
     format!("-----BEGIN CERTIFICATE-----\n{lines}-----END CERTIFICATE-----\n")
 }
 
-/// Removes byte order marks and indentation, and puts each block on lines of its own.
+/// Normalizes a PEM file for parsing: removes byte order marks and indentation, and starts each `-----BEGIN` block on a
+/// new line.
 fn normalize(file: &[u8], der_command: &str) -> Result<Zeroizing<Vec<u8>>, String> {
     if file.trim_ascii().is_empty() {
         return Err("the file is empty".into());

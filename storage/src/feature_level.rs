@@ -6,7 +6,7 @@
 //!
 //! To add a format, define a constant below with the next release's level, and check it where the data is written.
 
-/// Newest level that this release knows.
+/// Highest feature level that this release supports.
 pub const NEWEST: u32 = 2;
 
 /// Minimum feature level at which an entry that advances the log start also stores where the deleted records ended
@@ -28,7 +28,8 @@ pub const UNDERSCORE_NAMES: u32 = 2;
 /// them.
 pub const MISSING_TIMESTAMPS: u32 = 2;
 
-/// From this level on, `segment.bytes` may be below `max.message.bytes`. Older brokers refuse replicas of such a topic.
+/// Minimum feature level at which a topic's `segment.bytes` may be below its `max.message.bytes`. Older brokers refuse
+/// to host replicas of such a topic.
 pub const SMALL_SEGMENTS: u32 = 2;
 
 /// Minimum feature level for serving Kafka clients. These clients create state that older brokers cannot read: groups

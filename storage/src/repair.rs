@@ -142,8 +142,8 @@ impl RepairDone {
 }
 
 impl Repair {
-    /// Returns the index of the next entry that the repair needs. If no entry is missing, this is the index after
-    /// [`DamagedRange::last_index`].
+    /// Returns the Raft index of the next entry that must be fetched from another replica to repair the segment. Once
+    /// all are fetched, this is the index after [`DamagedRange::last_index`].
     pub fn next_index(&self) -> RaftIndex {
         self.next_index
     }
@@ -153,7 +153,7 @@ impl Repair {
         self.next_index > self.rotten.last_index
     }
 
-    /// Returns the damage that is being repaired.
+    /// Returns the damaged range of the segment that is being repaired.
     pub fn rotten(&self) -> &DamagedRange {
         &self.rotten
     }

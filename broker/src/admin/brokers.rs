@@ -11,7 +11,7 @@ use crate::clock::now;
 use crate::cluster::broker_calls::{self as calls, Runs};
 use crate::node::Node;
 
-/// Broker id in messages that stands for "no broker".
+/// Placeholder for a broker id in protobuf messages, meaning "no broker".
 pub(crate) const NO_BROKER: i32 = -1;
 /// Maximum number of partitions that an error message lists by name.
 const NAMED_MAX: usize = 10;

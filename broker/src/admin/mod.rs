@@ -1,9 +1,9 @@
-//! Calls of operators: manage topics, settings, users and brokers, and the placement of partitions.
+//! Handles admin requests, which manage topics, settings, users, brokers and the placement of partitions.
 //!
 //! Clients may send these calls to any broker. Calls that the controller must decide are declared in
 //! [`crate::cluster::broker_calls`]. The broker that receives the request checks it and forwards it. The controller
 //! then runs the call's implementation of [`crate::cluster::broker_calls::Runs`], which is in the same file as the
-//! check.
+//! function that checks the request.
 //!
 //! Most functions take and return protobuf messages, because brokers forward these to each other.
 

@@ -1,4 +1,4 @@
-//! Makes a change of the access rules effective on all brokers before its caller gets the answer.
+//! Propagates a change of the access rules to all brokers before the request that made the change is answered.
 //!
 //! A script can therefore use a new permission at once, and a revoked one is gone when the command returns. A broker
 //! that does not answer applies the change as soon as it receives the metadata.
@@ -12,10 +12,10 @@ use crate::access::Caller;
 use crate::cluster::broker_calls::{ApplyRules, Runs, send};
 use crate::node::Node;
 
-/// Maximum time to wait for one other broker's answer.
+/// Timeout for another broker to answer a call about access control, such as a request to apply new access rules.
 pub(super) const ANSWER_MAX: Duration = Duration::from_secs(3);
 
-/// Waits until every broker that is alive applies the committed access rules, but at most [`ANSWER_MAX`].
+/// Waits until every live broker has applied the committed access rules. Gives up after [`ANSWER_MAX`].
 pub(super) async fn spread_rules(node: &Node) {
     let others = other_brokers(node).into_iter().filter(|(_, is_alive)| *is_alive);
     let others = join_all(others.map(|(broker, _)| send(&node.control.peers, broker, &ApplyRules(()), ANSWER_MAX)));

@@ -37,14 +37,14 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// Minimum interval between warnings that old connections are evicted because the listener is at its limit.
 const LOG_EVERY: Duration = Duration::from_secs(60);
 
-/// What the listener does with each connection.
+/// Request handler and settings with which the admin HTTP listener serves each connection.
 #[derive(Clone, Debug)]
 pub(super) struct Endpoint {
-    /// Gets every request, with its [`Origin`] as an extension.
+    /// Router that handles all HTTP requests. Each request carries its connection's [`Origin`] as an extension.
     pub(super) router: Router,
-    /// `None` if the broker has no certificate.
+    /// Runs the TLS handshake of new connections; `None` if the broker has no certificate.
     pub(super) tls: Option<Acceptor>,
-    /// Whether the listener enforces permissions, whatever `security.access` says.
+    /// Whether this listener always enforces permissions, regardless of the setting `security.access`.
     pub(super) is_exposed: bool,
     /// Time limit for the TLS handshake, and again for the head of the request.
     pub(super) head_timeout: Duration,

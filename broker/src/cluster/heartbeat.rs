@@ -107,8 +107,9 @@ impl Heartbeats {
         }
     }
 
-    /// Sends one heartbeat to the controller, with new leaderships, the progress of replica moves, and lost replicas.
-    /// If it fails, a later heartbeat reports them again.
+    /// Sends one heartbeat to the controller. It reports the partitions that this broker has begun to lead, the
+    /// progress of replica moves, and replicas that lost data. If the heartbeat fails, a later one repeats these
+    /// reports.
     async fn heartbeat(&self, reported: &mut Reported) {
         if self.lacks_kafka_listeners() && !*self.stopping.borrow() {
             match self.register().await {
@@ -380,8 +381,8 @@ async fn send_direct_or_relayed(
     Err(why)
 }
 
-/// Returns a request, sent in this broker's next heartbeat, that the controller replace the local replica of
-/// `partition`. Returns `None` unless the replica may have lost acknowledged data. Such a replica must not vote again.
+/// Builds the heartbeat entry that asks the controller to replace this broker's replica of `partition`. Returns `None`
+/// unless the replica may have lost acknowledged data. Such a replica must not vote again.
 pub(crate) fn lost(partition: &OpenPartition) -> Option<LostReplica> {
     let Health::Lost { message, lost_memory, last_term, last_index } = partition.replica.status().health else {
         return None;

@@ -22,7 +22,7 @@ const GROUP_MAX: Duration = Duration::from_millis(200);
 const OPENING: &str = "opening";
 /// Role name reported for a replica that is receiving a snapshot transfer from another broker.
 const PULLING: &str = "pulling";
-/// Role name reported for a replica that could not be opened.
+/// Text shown in a status report in place of the Raft role if the replica could not be opened.
 const FAILED: &str = "failed";
 /// Maximum number of Raft groups whose status is requested in parallel.
 const AT_ONCE: usize = 64;

@@ -1,4 +1,4 @@
-//! Exchanges the keys of login tokens between brokers.
+//! Lets brokers fetch from each other the keys with which they verify clients' login tokens.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -13,10 +13,11 @@ use super::controller_client::ControllerClient;
 use crate::access::{Caller, KeySource};
 use crate::node::Node;
 
-/// Maximum wait for another broker's keys. After it, the client has to log in again.
+/// Timeout for asking another broker for the keys that verify login tokens. After a timeout, the client whose token
+/// needed those keys has to log in again.
 const ANSWER_MAX: Duration = Duration::from_secs(2);
 
-/// Fetches token keys over the peer network.
+/// Asks other brokers for the keys with which they verify clients' login tokens.
 #[derive(Debug)]
 pub(crate) struct PeerKeys(Weak<ControllerClient>);
 

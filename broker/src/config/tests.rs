@@ -165,7 +165,8 @@ fn listeners_off_loopback_need_insecure_flag() {
     );
 }
 
-/// Loads a configuration whose section `[tls]` names files with these contents. Returns the text of its error.
+/// Writes the certificate, key and CA to files, and loads a configuration whose `[tls]` section names these files.
+/// Returns the error message if loading fails.
 fn check_tls(certificate: &Issued, key: &Issued, ca: &Authority, sets: &[&str]) -> Result<(), String> {
     let dir = tempfile::tempdir().expect("a temporary folder");
     let mut toml = String::from("[tls]\n");

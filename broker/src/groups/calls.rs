@@ -79,7 +79,8 @@ pub(crate) fn well_named(group: &str) -> Result<Arc<str>, Error> {
     Err(Error::new(ErrorCode::InvalidGroup, why))
 }
 
-/// Reads the committed state of the consumer groups in a partition of `__consumer_offsets`.
+/// Calls the closure `read` with the committed state of the consumer groups that are stored in one partition of
+/// `__consumer_offsets`.
 fn read<R>(partition: &OpenPartition, read: impl FnOnce(&GroupTable) -> R) -> Result<R, Error> {
     match &partition.view {
         MachineView::Groups(view) => Ok(view.with(read)),

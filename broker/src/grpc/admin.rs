@@ -21,7 +21,8 @@ impl AdminService {
     }
 }
 
-/// Implements a gRPC service whose calls are functions of `crate::admin`. The implementing type needs a field `node`.
+/// Implements a gRPC service by forwarding each call to a function in `crate::admin`. The implementing type must have a
+/// field named `node`, which is passed to these functions.
 macro_rules! admin_calls {
     ($service:ident for $type:ident: $($name:ident($request:ident) -> $response:ident = $call:path;)*) => {
         #[tonic::async_trait]

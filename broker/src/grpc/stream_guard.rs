@@ -12,14 +12,14 @@ use tokio::time::{Sleep, sleep};
 use crate::access::{Caller, Usage};
 use crate::node::{Node, shutting_down};
 
-/// Watches the reasons for which a client's stream has to end, pause or check its permissions again.
+/// Detects when a client's produce or fetch stream must end, pause for a quota, or have its permissions rechecked.
 pub(super) struct StreamGuard {
     caller: Caller,
     /// Yields `Ok` after each change of the access rules, and an error when the client's stream has to end.
     events: BoxStream<'static, Result<(), Error>>,
     /// Timer of the current pause for a quota.
     pause: Option<Pin<Box<Sleep>>>,
-    /// Total length of the pauses that the client has not been told about.
+    /// Total time for which quotas have throttled the stream and that has not been reported to the client yet.
     unreported: Duration,
 }
 
@@ -39,7 +39,8 @@ impl StreamGuard {
     /// Returns whether the access rules have changed since the last call. The task is woken at the next change.
     ///
     /// # Errors
-    /// The reason for which the stream has to end. Do not call this again after an error.
+    /// Fails if the client's stream has to end, for example because the broker is stopping. Do not call this again
+    /// after an error.
     pub(super) fn poll_rules_changed(&mut self, cx: &mut Context<'_>) -> Result<bool, Error> {
         let mut has_changed = false;
         while let Poll::Ready(Some(event)) = self.events.poll_next_unpin(cx) {
@@ -69,7 +70,7 @@ impl StreamGuard {
         self.pause.is_some()
     }
 
-    /// Returns the length of the pauses that have begun since the last call, in milliseconds.
+    /// Returns the total length, in milliseconds, of the quota throttling pauses that have begun since the last call.
     pub(super) fn take_throttled_ms(&mut self) -> u32 {
         u32::try_from(std::mem::take(&mut self.unreported).as_millis()).unwrap_or(u32::MAX)
     }

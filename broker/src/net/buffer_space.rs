@@ -11,7 +11,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 /// such messages. So small requests still get through while large unfinished ones use up all buffer space.
 pub(crate) const FREE_BYTES_MAX: u32 = 64 << 10;
 
-/// Budget of buffer space that all clients share.
+/// Memory budget, shared by all clients, for requests that the broker is receiving.
 #[derive(Clone, Debug)]
 pub(crate) struct BufferSpace {
     permits: Arc<Semaphore>,
@@ -39,7 +39,8 @@ impl BufferSpace {
         Self { permits: Arc::new(Semaphore::new(bytes_max as usize)), bytes_max, free_bytes_max: FREE_BYTES_MAX }
     }
 
-    /// Creates `bytes_max` bytes of buffer space in which even small messages need a reservation.
+    /// Creates a memory budget of `bytes_max` bytes for incoming messages, without the usual exemption that lets small
+    /// messages skip the reservation.
     #[cfg(test)]
     pub(super) fn counting_all(bytes_max: usize) -> Self {
         Self { free_bytes_max: 0, ..Self::new(bytes_max) }

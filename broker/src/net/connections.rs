@@ -76,7 +76,7 @@ impl From<&Metrics> for ConnectionMetrics {
 #[derive(Debug)]
 pub(crate) struct Connections {
     limits: LimitsConfig,
-    /// Configuration keys of the total and the per-address connection limit, for log messages.
+    /// Names of the two settings that limit connections, in total and per IP address. Used in log messages.
     keys: [&'static str; 2],
     metrics: ConnectionMetrics,
     /// Runs the TLS handshakes of new connections; `None` if the listener has no TLS.
@@ -86,7 +86,8 @@ pub(crate) struct Connections {
     admission: Option<Admission>,
     /// The listener's open connections. Locked only briefly; no `await` while the lock is held.
     slots: Mutex<Slots>,
-    /// When a refused connection was last logged, in milliseconds after `since`. It limits the number of log messages.
+    /// When a refused connection was last logged, in milliseconds after the instant in the field `since`. Used to
+    /// rate-limit these log messages.
     refusal_logged_ms: AtomicU64,
     since: Instant,
 }
@@ -141,7 +142,8 @@ impl Connections {
         self.tls.as_ref().is_some_and(Acceptor::requires_tls)
     }
 
-    /// Admits and counts a new connection. Returns `None` if a limit or a quota of its address is reached.
+    /// Admits and counts a new connection. Returns `None` if a connection limit is reached, or if the client's IP
+    /// address has used up its quota.
     fn admit(self: &Arc<Self>, origin: &Origin) -> Option<ConnectionPermit> {
         let address = origin.address.unwrap_or(NO_ADDRESS);
         let access = self.admission.as_ref().map(|admission| &admission.access);
@@ -213,7 +215,8 @@ impl Drop for ConnectionPermit {
     }
 }
 
-/// First bytes that a client must send within `limits.handshake_timeout`.
+/// Number of bytes that a new connection must send within the time `limits.handshake_timeout`, and the error text if it
+/// does not.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Handshake {
     pub(crate) bytes: usize,
@@ -224,7 +227,7 @@ pub(crate) struct Handshake {
 /// Stream of the sockets that one listener accepts, each wrapped in a [`GuardedSocket`].
 pub(crate) struct Incoming {
     listener: Listener,
-    /// Whether the listener enforces permissions, whatever `security.access` says.
+    /// Whether this listener always enforces permissions, regardless of the setting `security.access`.
     is_exposed: bool,
     connections: Arc<Connections>,
     handshake: Handshake,
@@ -287,8 +290,8 @@ impl Stream for Incoming {
     }
 }
 
-/// Gives requests the facts about the connection on which they arrived. Also counts the open calls, so that a
-/// connection in use does not count as idle.
+/// Handle through which a request reads information about its connection, such as the client's address. Also counts the
+/// requests in progress, so that a connection in use does not count as idle.
 #[derive(Clone, Debug)]
 pub(crate) struct ConnectionCalls {
     state: Arc<CallsState>,
@@ -304,7 +307,8 @@ struct CallsState {
     /// first byte, if the listener has TLS.
     remote: OnceLock<Remote>,
     is_authenticated: AtomicBool,
-    /// Users that have called on the connection, each with the guard that counts it against the user's quotas.
+    /// Users that have sent requests on this connection, each with a guard that counts the connection against that
+    /// user's quotas.
     quotas: Mutex<Vec<(String, ConnectionQuota)>>,
     since: Instant,
     open: AtomicUsize,
@@ -346,7 +350,7 @@ impl ConnectionCalls {
         is_refused.then(|| Error::new(ErrorCode::Unsupported, "this listener requires TLS; add --ca"))
     }
 
-    /// Records that the other side has proved who it is. The connection is then never closed for a newer one.
+    /// Marks the connection as authenticated. From then on, it is never evicted to make space for a new connection.
     pub(crate) fn mark_authenticated(&self) {
         if !self.is_authenticated() && self.state.connections.slots.lock().authenticate(self.state.slot) {
             self.state.is_authenticated.store(true, Ordering::Relaxed);
@@ -357,10 +361,11 @@ impl ConnectionCalls {
         self.state.is_authenticated.load(Ordering::Relaxed)
     }
 
-    /// Counts the connection against the quotas of `user` until it closes. Calls `admit` only for a new user.
+    /// Counts this connection against the quotas of `user` until the connection closes. Calls the quota check `admit`
+    /// only if the connection is not counted for this user yet.
     ///
     /// # Errors
-    /// The error of `admit`.
+    /// Returns the error of `admit` if that check refuses the connection.
     pub(crate) fn hold_quota(
         &self,
         user: &str,
@@ -398,7 +403,7 @@ impl Drop for CallGuard {
     }
 }
 
-/// Progress of a connection until its bytes can be read and written.
+/// State of an accepted connection: still being set up, open for reads and writes, or failed.
 enum Phase {
     /// The connection waits for its first byte, or for the end of its TLS handshake.
     Opening(BoxFuture<'static, io::Result<(ByteStream, Remote)>>),

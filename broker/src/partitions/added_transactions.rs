@@ -29,7 +29,8 @@ pub(crate) struct Confirmation {
 /// Cache of the open transactions that one partition has been added to, as confirmed by their coordinators.
 #[derive(Debug, Default)]
 pub(crate) struct AddedTransactions {
-    /// Each producer's confirmed transaction, and when it was cached. The lock is never held across an `await`.
+    /// For each producer, its coordinator's confirmation that its open transaction includes this partition, and when
+    /// that confirmation was cached. The lock is never held across an `await`.
     added: Mutex<HashMap<ProducerId, (Confirmation, Instant)>>,
 }
 

@@ -52,7 +52,7 @@ pub(crate) struct Reconciler {
     /// replicas are reconciled from scratch.
     recovery: i64,
     /// Tasks that open replicas. When a task ends, its replica is compared with the metadata again, because metadata
-    /// changes cannot be applied while the replica was being opened.
+    /// changes cannot be applied while a replica is being opened.
     openings: JoinSet<(TopicPartition, LocalReplica)>,
     /// Handle of the task that opens the replica of each partition. Removing the replica aborts the task.
     opening: HashMap<TopicPartition, AbortHandle>,
@@ -71,8 +71,8 @@ pub(crate) struct Reconciler {
     recoveries: Option<mpsc::Receiver<MetadataRecovery>>,
 }
 
-/// Waits until the controller assigns a different metadata replica to this broker. Never returns if `wanted` is `None`
-/// or closed.
+/// Waits until the controller assigns a different replica of the metadata log to this broker. `wanted` is the channel
+/// that announces the assigned replica id. Never returns if that channel is `None` or closed.
 async fn metadata_replica_changed(wanted: &mut Option<watch::Receiver<ReplicaId>>) {
     if let Some(wanted) = wanted
         && wanted.changed().await.is_ok()
@@ -97,7 +97,7 @@ async fn next_recovery(recoveries: &mut Option<mpsc::Receiver<MetadataRecovery>>
 #[derive(Debug)]
 struct AssignedTopic {
     topic: Arc<Topic>,
-    /// Values for settings that the topic does not set itself.
+    /// Cluster-wide defaults for the settings that the topic does not override.
     inherited: Arc<TopicOverrides>,
     replicas: Vec<WantedReplica>,
 }
@@ -321,8 +321,8 @@ impl Reconciler {
         AssignedTopic { topic: Arc::clone(topic), inherited: table.inherited(topic), replicas: replicas.collect() }
     }
 
-    /// Compares the metadata with the replicas on this broker. Returns the assignments of all topics that have changed,
-    /// and the replicas that are no longer assigned to this broker.
+    /// Compares the cluster metadata with the replicas on this broker. Returns the replicas assigned to this broker for
+    /// each topic that changed since the last reconciliation, and the local replicas that are no longer assigned to it.
     fn compare(&self) -> Differences {
         self.table.with(|table| {
             self.update_metadata_peers(table);
@@ -551,8 +551,8 @@ enum Removal {
     Unknown,
 }
 
-/// Notifies watchers of `replicas` whenever the leadership or health of a replica changes. Runs until aborted. This is
-/// the only source for such changes, because the metadata does not contain them.
+/// Wakes the tasks that watch this broker's set of replicas whenever a replica's leadership or health changes. They
+/// cannot learn of these changes from the cluster metadata. Runs until aborted.
 async fn forward_changes(mut changes: watch::Receiver<u64>, replicas: LocalReplicas) {
     while changes.changed().await.is_ok() {
         replicas.touch();

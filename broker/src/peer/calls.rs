@@ -69,8 +69,8 @@ pub trait PeerEvents: Send + Sync + 'static {
     fn serve_pull(&self, request: PullRequest, reply: Reply<Result<PullAnswer, Error>>);
 }
 
-/// Passes all events to the shards, which run the replicas. The reference is weak, so that the network does not keep
-/// the shards alive.
+/// Passes events from the inter-broker network, such as incoming Raft messages, to the shards (the threads that run the
+/// replicas). The reference is weak, so that the network does not keep the shards alive.
 impl<M: Machine> PeerEvents for std::sync::Weak<Shards<M>> {
     fn deliver(&self, from: BrokerId, messages: Vec<GroupMessage>) {
         if let Some(shards) = self.upgrade() {

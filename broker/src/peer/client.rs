@@ -21,7 +21,8 @@ use super::shared::NetworkState;
 use super::tls::{self, PeerTls};
 use crate::net::stream::ByteStream;
 
-/// HTTP/2 window for the response of one call. It is large enough for one log range of a snapshot transfer.
+/// HTTP/2 flow-control window for the response to one call. It can hold one chunk of log entries of a snapshot
+/// transfer.
 const STREAM_WINDOW_BYTES: u32 = 4 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
 /// Time limit for finding out which broker listens at an address.
@@ -89,7 +90,7 @@ impl PeerClient {
         BrokerHeartbeatResponse
     );
     call!(
-        /// Forwards a call to the broker that can run it.
+        /// Forwards a request that this broker cannot handle itself to a broker that can, such as the controller.
         forward,
         ForwardRequest,
         ForwardResponse
@@ -157,12 +158,11 @@ impl PeerClient {
         Ok((address, grpc(channel)))
     }
 
-    /// Returns `answer`, the result of a call to broker `to`. If the call was refused with `PERMISSION_DENIED`, first
-    /// checks whether a different broker has taken over `address`.
+    /// Returns `answer`, the result of a call to broker `to`, unchanged unless it is a `PERMISSION_DENIED` error.
     ///
-    /// The address may have led to another broker when the connection was opened. So after a refusal, the next call
-    /// opens a new connection. If a different broker now listens at the address, a retriable error is returned instead
-    /// of the refusal.
+    /// Such an error may mean that the connection to `address` reached the wrong broker. So the connection is dropped,
+    /// and the next call opens a new one. If a different broker now listens at the address, a retriable error is
+    /// returned instead of `PERMISSION_DENIED`.
     async fn heard<T>(&self, to: BrokerId, lane: Lane, address: &str, answer: Result<T, Error>) -> Result<T, Error> {
         if !answer.as_ref().is_err_and(|error| error.code == ErrorCode::PermissionDenied) {
             return answer;
@@ -237,7 +237,7 @@ fn connect(shared: &NetworkState, address: &str) -> Result<Channel, Error> {
     })
 }
 
-/// Opens the connections of a gRPC channel with TLS. Each one uses the certificates of that moment.
+/// Opens TLS connections for a gRPC channel. Each new connection uses the most recently loaded certificates.
 #[derive(Clone)]
 struct Connector {
     tls: Arc<PeerTls>,

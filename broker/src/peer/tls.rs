@@ -24,7 +24,8 @@ use crate::net::connections::ConnectionCalls;
 use crate::net::stream::{ByteStream, ReadAhead};
 use crate::tls::{Certificates, Service};
 
-/// Minimum interval between two warnings that a connection is plain because of an invalid certificate.
+/// Minimum interval between warnings that a connection to another broker fell back to plaintext because of an invalid
+/// certificate.
 const WARN_EVERY: Duration = Duration::from_secs(60);
 
 /// TLS settings of the peer network.
@@ -33,7 +34,7 @@ pub(crate) struct PeerTls {
     pub(super) acceptor: Acceptor,
     pub(super) allowed: AllowedHosts,
     handshake_timeout: Duration,
-    /// When the last warning about a plain connection was logged.
+    /// When this broker last warned that a connection to another broker fell back to plaintext.
     warned: Mutex<Option<Instant>>,
 }
 
@@ -137,7 +138,8 @@ impl AllowedHosts {
         })
     }
 
-    /// Checks that `certificate` is valid for an allowed host, or for the host of a broker in the address book.
+    /// Checks that `certificate` belongs to some broker: it must be valid for a host that may join the cluster, or for
+    /// the host of a known broker in `book`.
     fn check_any_broker(&self, book: &PeerBook, certificate: Option<&Certificate>) -> Result<(), Error> {
         let known = book.all().into_iter().filter_map(|(_, entry)| host_of(&entry.address));
         let mut expected: Vec<String> = self.0.iter().cloned().chain(known).collect();
@@ -166,8 +168,9 @@ impl AllowedHosts {
         )))
     }
 
-    /// Checks that `certificate` is valid for the host in `announced`, or else for the known host of `broker`. The
-    /// certificate must have passed [`Self::check_any_broker`].
+    /// Checks that `certificate` belongs to `broker`. It must be valid for the host of `announced`, the address that
+    /// the broker claims, or for the broker's known host if `announced` is empty. The certificate must have passed
+    /// [`Self::check_any_broker`].
     pub(super) fn check_broker(
         &self,
         book: &PeerBook,
@@ -241,8 +244,8 @@ mod tests {
         parsed(authority().broker(&[host], Validity::days(1)))
     }
 
-    /// Returns the allowed hosts `b1.test` and `*.brokers.test`, and an address book in which broker 2 is at
-    /// `old.test`.
+    /// Returns a test fixture: a list of allowed peer hosts (`b1.test` and `*.brokers.test`), and a table of broker
+    /// addresses in which broker 2 is at `old.test`.
     fn cluster() -> (AllowedHosts, PeerBook) {
         let book = PeerBook::new();
         book.set_address(BrokerId::new(2), "old.test:7071");

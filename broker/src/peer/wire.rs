@@ -76,8 +76,8 @@ mod field {
         pub(in super::super) const SUM: u32 = 4;
         pub(in super::super) const JOINS: u32 = 5;
         pub(in super::super) const LEAVES: u32 = 6;
-        /// Protobuf field number of `is_known` in the response to a heartbeat that covers many idle Raft groups. This
-        /// field and `LEFT` occur only in the response, not in the heartbeat.
+        /// Protobuf field number of `is_known` in the response to a combined heartbeat for many idle Raft groups. Only
+        /// the response has the fields `IS_KNOWN` and `LEFT`; the heartbeat does not.
         pub(in super::super) const IS_KNOWN: u32 = 4;
         pub(in super::super) const LEFT: u32 = 5;
     }
@@ -111,7 +111,8 @@ fn malformed<T>(what: &str) -> Result<T, Malformed> {
     Err(Malformed(what.to_owned()))
 }
 
-/// Returns how much `message` counts against [`ITEMS_MAX`]: 1, plus 1 for each log entry or Raft group that it lists.
+/// Returns how many items `message` counts as towards [`ITEMS_MAX`], the limit per stream message: 1 for the message
+/// itself, plus 1 for each log entry or Raft group that it lists.
 pub(crate) fn items_of(message: &GroupMessage) -> usize {
     match &message.message.body {
         PeerBody::Append { entries, .. } => 1 + entries.len(),
@@ -340,7 +341,7 @@ fn entry_parts(entry: &LogEntry) -> (pb::Entry, &Bytes) {
     (pb::Entry { index: entry.index.get(), term: entry.term.get(), control_type, data: Bytes::new() }, data)
 }
 
-/// A decoded stream message.
+/// Decoded content of one gRPC message from the stream on which another broker sends its Raft messages.
 #[derive(Debug, Default)]
 pub(crate) struct Received {
     /// Identity of the sender. Present only in the first message of a stream.

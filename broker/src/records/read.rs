@@ -87,11 +87,11 @@ impl PartitionReader {
         ReadRequest { from: offset, max_bytes, last_epoch, wait, any_replica, known_high_watermark, committed }
     }
 
-    /// Verifies the checksums of a finished read, and advances the position past its batches, if any. Returns `None` if
-    /// it found damage and the read must be repeated one batch at a time.
+    /// Verifies the checksums of a completed read, and advances the reader's position past the returned batches.
+    /// Returns `None` if a batch is corrupt and the read must be repeated one batch at a time.
     ///
     /// # Errors
-    /// The reason why the partition cannot be read from this position.
+    /// Fails if the partition cannot be read at the reader's position.
     pub(crate) fn finish(&mut self, node: &Node, read: Result<ReadAnswer, Error>) -> Result<Option<ReadAnswer>, Error> {
         let mut answer = read.map_err(|error| node.explain(error, &self.partition))?;
         if let Err(damage) = answer.bytes.verify() {
@@ -118,7 +118,7 @@ impl PartitionReader {
     }
 }
 
-/// Returns the error for damaged bytes that another replica can restore.
+/// Builds the error that tells a client to retry, because corrupt log data is being repaired from another replica.
 fn being_repaired(damage: &ReadError) -> Error {
     let message = format!("{damage}; it is being repaired from another replica: try again in a moment");
     Error::new(ErrorCode::StorageFailed, message)

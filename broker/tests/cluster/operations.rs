@@ -1,4 +1,4 @@
-//! Tests of operators' requests, which every broker accepts.
+//! Tests of admin requests, which may be sent to any broker.
 
 use flowstone_protocol::pb;
 

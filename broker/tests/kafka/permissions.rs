@@ -1,4 +1,5 @@
-//! What permissions hide or show in responses. `permission_table` tests which permissions each API needs.
+//! Tests which data Kafka responses include or omit, depending on the client's permissions. The module
+//! `permission_table` tests which permissions each API needs.
 
 use flowstone_kafka::ErrorCode as Code;
 use flowstone_kafka::messages::*;

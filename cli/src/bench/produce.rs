@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 /// used only without `--rate` and without a limit on records in flight.
 const SAMPLE: u64 = 64;
 
-/// Number of records if `--records` is not given.
+/// Number of records that the benchmark produces if `--records` is not given.
 const RECORDS: u64 = 1_000_000;
 
 pub(crate) async fn run(args: &BenchArgs, client: &Client, topic: &Topic, common: &Common) -> Outcome<Measured> {
@@ -146,7 +146,8 @@ impl BenchProducer {
     }
 }
 
-/// Records the latency of records that are already acknowledged, without waiting for others.
+/// Removes the already acknowledged records from the front of the queue `timed`, and adds their latencies to
+/// `latencies`. Does not wait.
 fn done(timed: &mut VecDeque<Timed>, latencies: &mut Latencies) {
     if timed.front().is_some_and(|timed| timed.ack.is_done()) {
         let now = Instant::now();

@@ -132,7 +132,8 @@ impl Row for PartitionHealth {
 struct ProblemGroup<'a>(Vec<&'a PartitionHealth>);
 
 impl ProblemGroup<'_> {
-    /// Groups partitions whose `problem` and `detail` fields are equal. Groups are ordered by first appearance.
+    /// Groups the partitions that have the same health problem with the same details. The groups are in the order of
+    /// their first partitions.
     fn of(partitions: &[PartitionHealth]) -> Vec<ProblemGroup<'_>> {
         let mut groups: Vec<ProblemGroup<'_>> = Vec::new();
         for partition in partitions {

@@ -86,7 +86,7 @@ impl Ends {
         Ok(ends)
     }
 
-    /// Requests the current ends of the partitions.
+    /// Looks up each partition's end offset, or the offset for the timestamp if reading should stop at a given time.
     fn ask(&self) -> impl Future<Output = flowstone_client::Result<Vec<OffsetInfo>>> + Send + 'static + use<> {
         let (admin, places, goal) = (self.admin.clone(), self.places.clone(), self.goal);
         async move {

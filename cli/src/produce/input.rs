@@ -19,7 +19,8 @@ pub(super) struct Input {
     /// Name of the input, for messages.
     name: String,
     reader: Box<dyn Read + Send>,
-    /// Second reader of the same file, for detecting its line ends in advance. `None` for pipes and terminals.
+    /// Independent reader of the input file, used to detect the file's line endings in advance. `None` for pipes and
+    /// terminals.
     again: Option<SecondReader>,
     is_terminal: bool,
 }

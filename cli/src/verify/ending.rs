@@ -13,7 +13,7 @@ use tokio::task::JoinSet;
 
 /// Delivery timeout for the final record that `flowstone verify` writes to each partition, per attempt.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Pause after a failed attempt to write or read.
+/// Pause before `flowstone verify` retries a failed write or read in its final phase.
 const PAUSE: Duration = Duration::from_millis(200);
 
 /// Waits until all producers and readers have stopped and the cluster accepts writes, then reads all records. Returns

@@ -1,4 +1,4 @@
-//! Tests the commands that neither read nor write records, and all output formats.
+//! Tests the CLI's output formats, and its commands other than those that produce or consume records.
 
 use crate::daemon::{Daemon, Setup};
 use crate::running::{FLOWSTONE, Running, flowstone};

@@ -33,7 +33,7 @@ struct HealthCheck {
     test: Vec<String>,
 }
 
-/// Address on this machine for each host and port in the compose file.
+/// Maps each host and port in the Docker Compose file to the local address that the test uses instead.
 #[derive(Default)]
 struct Ports {
     by_place: BTreeMap<(String, String), SocketAddr>,

@@ -177,7 +177,7 @@ impl Daemon {
         self.begin(arguments).end()
     }
 
-    /// Runs a command against this broker, with input.
+    /// Runs a `flowstone` command against this broker, passing `input` on stdin.
     #[track_caller]
     pub(crate) fn feed(&self, arguments: &[&str], input: &[u8]) -> Ended {
         self.begin(arguments).with_input(input)

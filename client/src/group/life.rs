@@ -7,7 +7,7 @@ use crate::error::Error;
 pub(crate) enum Closing {
     /// The consumer was dropped. The records that it returned last do not count as processed.
     Dropped,
-    /// The consumer was closed. All returned records count as processed.
+    /// The application closed the consumer. All records that the consumer has returned to it count as processed.
     Closed,
 }
 
@@ -40,7 +40,7 @@ impl Life {
         Self::Active { failure: None }
     }
 
-    /// Returns whether the program can still read and commit.
+    /// Returns whether the group member is active, so that the application can still read records and commit offsets.
     pub(crate) fn is_active(&self) -> bool {
         matches!(self, Self::Active { .. })
     }

@@ -24,7 +24,7 @@ use crate::offsets::{LogPosition, OffsetSpec, list_offsets_for};
 use crate::retry::{Backoff, BackoffPolicy};
 use crate::waiting::{WaitFor, Waiting};
 
-/// The session task of a group member: its settings and the state that it shares with the consumer.
+/// Settings of a group member's background task, and the state that this task shares with the consumer.
 #[derive(Debug)]
 pub(crate) struct Session {
     pub(crate) shared: Arc<SharedMember>,
@@ -53,7 +53,7 @@ struct LookupResult {
     found: Vec<Start>,
     /// Error that prevented finding the start offsets of some partitions.
     error: Option<Error>,
-    /// Reports to the application if the lookup of start positions takes long.
+    /// Handle that notifies the application if looking up the partitions' start offsets takes long.
     waiting: Waiting,
 }
 
@@ -67,7 +67,7 @@ struct Start {
     beginning: StartOrigin,
 }
 
-/// The reason why a session's stream ended.
+/// Why a group member's stream to its coordinator ended.
 enum Left {
     /// The member left the group.
     Closed,
@@ -164,7 +164,7 @@ impl Session {
     /// along with their Tokio runtime.
     ///
     /// # Errors
-    /// The reason why the coordinator did not receive the request.
+    /// Fails if the leave request does not reach the group coordinator.
     pub(crate) async fn leave_anew(&self) -> Result<()> {
         let Some(address) = self.coordinator.known_address() else { return Ok(()) };
         let settings = self.coordinator.cluster().settings();

@@ -1,4 +1,4 @@
-//! Asks the brokers how they decide about permissions, and which requests they have denied.
+//! Client calls that test whether a principal would be allowed an operation, and that list recently denied requests.
 
 use flowstone_protocol::pb;
 use serde::Serialize;
@@ -6,13 +6,13 @@ use serde::Serialize;
 use super::{Acl, Operation, Resource, Security, principal};
 use crate::error::Result;
 
-/// The question for [`Security::test_access`]: may this principal do this?
+/// Request for [`Security::test_access`], which checks whether a principal may perform an operation on a resource.
 #[derive(Clone, Debug)]
 #[must_use = "nothing is asked before test_access()"]
 pub struct AccessTest(pb::TestAccessRequest);
 
 impl AccessTest {
-    /// Asks whether `who` may do `operation` on `resource`.
+    /// Creates a request to check whether the principal `who` may perform `operation` on `resource`.
     pub fn new(who: impl AsRef<str>, operation: Operation, resource: Resource) -> Self {
         let (resource_type, name) = resource.into_pb();
         let principals = vec![principal(who.as_ref())];
@@ -20,14 +20,15 @@ impl AccessTest {
         Self(pb::TestAccessRequest { principals, host: String::new(), operation, resource_type, name })
     }
 
-    /// Assumes that the user's JWT names this group, written as `NAME` or `Group:NAME`.
+    /// Runs the access test as if the user's login token (JWT) listed this group, written as `NAME` or `Group:NAME`.
     pub fn group(mut self, group: impl AsRef<str>) -> Self {
         let group = group.as_ref();
         self.0.principals.push(format!("Group:{}", group.strip_prefix("Group:").unwrap_or(group)));
         self
     }
 
-    /// Assumes that the client has this IP address. By default only ACLs for all hosts apply.
+    /// Runs the access test as if the client connected from this IP address. Without an address, only ACLs that apply
+    /// to every host are considered.
     pub fn host(mut self, address: impl Into<String>) -> Self {
         self.0.host = address.into();
         self
@@ -40,9 +41,9 @@ impl AccessTest {
 pub struct AccessDecision {
     /// Whether the operation is allowed while permissions are enforced.
     pub is_allowed: bool,
-    /// The reason, as a sentence.
+    /// Human-readable explanation of why the operation is allowed or denied.
     pub reason: String,
-    /// The ACL that decided; `None` if a built-in role or the lack of an ACL did.
+    /// The ACL that allowed or denied the operation. `None` if a built-in role decided, or if no ACL matched.
     pub acl: Option<Acl>,
 }
 
@@ -50,9 +51,9 @@ pub struct AccessDecision {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct Denials {
-    /// The denials of all brokers that answered.
+    /// Requests that were denied for lack of permission, collected from all brokers that answered.
     pub denials: Vec<Denial>,
-    /// Ids of the brokers that did not answer. Their denials are missing.
+    /// Ids of the brokers that did not answer. The requests that these brokers denied are missing from the result.
     pub silent_brokers: Vec<i32>,
 }
 
@@ -68,7 +69,7 @@ pub struct Denial {
     pub operation: Operation,
     /// The resource on which the operation was denied.
     pub resource: Resource,
-    /// Number of denied requests that this entry stands for.
+    /// Number of identical denied requests that were merged into this entry.
     pub count: u64,
     /// Time of the last of the denied requests, in milliseconds since 1970.
     pub last_ms: i64,
@@ -85,7 +86,8 @@ impl Security {
         Ok(AccessDecision { is_allowed: allowed, reason, acl: acl.map(Acl::from_pb).transpose()? })
     }
 
-    /// Returns the last 10 000 different denials of each running broker. A broker forgets them when it restarts.
+    /// Lists the requests that were denied for lack of permission: the last 10 000 distinct ones of each running
+    /// broker. A broker forgets them when it restarts.
     ///
     /// # Errors
     /// Only errors that every call may return, such as `PERMISSION_DENIED`.

@@ -1,4 +1,4 @@
-//! A server with only the service `Auth`, which lies about SCRAM on command.
+//! A fake server that implements only the gRPC service `Auth`. Tests can make it violate the SCRAM protocol.
 
 use std::sync::{Arc, Mutex, MutexGuard};
 
@@ -29,7 +29,7 @@ pub(crate) struct State {
     pub(crate) valid_token: String,
     pub(crate) logins: usize,
     pub(crate) proofs: usize,
-    /// The tokens of all calls of `WhoAmI`.
+    /// Login tokens that clients have presented in `WhoAmI` calls to this fake server.
     pub(crate) shown: Vec<String>,
 }
 
@@ -52,7 +52,7 @@ impl FakeAuth {
         self.state.lock().unwrap()
     }
 
-    /// Runs one exchange. Returns `None` if the client gives up.
+    /// Runs the server's side of one SCRAM login. Returns `None` if the client abandons the login.
     async fn exchange(&self, mut requests: Streaming<pb::LoginRequest>, reply: impl Fn(Vec<u8>, String)) -> Option<()> {
         let first = requests.message().await.ok()??;
         let hash = Hash::from_mechanism(&first.mechanism).unwrap();

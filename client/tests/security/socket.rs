@@ -1,4 +1,4 @@
-//! The local socket: what works over it, and that the client never leaves it.
+//! Tests which client calls work over a broker's Unix socket, and that such a client never connects in another way.
 
 use flowstone_client::{ErrorCode, OffsetSpec, StartAt};
 use tokio::net::{TcpStream, UnixListener};

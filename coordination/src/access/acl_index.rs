@@ -1,4 +1,4 @@
-//! Stores ACLs so that a decision reads only those that name its principal, its resource and its host.
+//! Indexes ACLs, so that a permission check reads only the ACLs that match the request's principal, resource and host.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -12,7 +12,7 @@ use super::resource::Resource;
 
 type ByName = BTreeMap<Arc<str>, Arc<PrincipalAcls>>;
 
-/// All ACLs, by principal. Copies share the ACLs of each principal until these change.
+/// All ACLs, indexed by principal. Clones of the index share each principal's ACLs until these are modified.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct AclIndex {
     /// ACLs of users and groups, by principal.
@@ -28,7 +28,7 @@ pub(super) struct PrincipalAcls {
     sorted: Vec<Arc<Acl>>,
     /// Number of prefix ACLs for each length of prefix. Only prefixes of these lengths are looked up.
     prefix_lengths: BTreeMap<usize, usize>,
-    /// Number of ACLs that allow something.
+    /// Number of this principal's ACLs that allow rather than deny.
     allowing: usize,
 }
 

@@ -55,7 +55,7 @@ fn decision_reads_only_acls_that_cover_the_resource() {
     assert_eq!(visited, ["t31234", "t3", "t31", "t3123"]);
 }
 
-/// The rules in their simplest form.
+/// Naive reference model of the access rules, against which the tests compare the real implementation.
 #[derive(Default)]
 struct Model {
     acls: Vec<pb::Acl>,
@@ -63,7 +63,7 @@ struct Model {
     disabled: BTreeSet<&'static str>,
 }
 
-/// Returns one spelling for all spellings of a host.
+/// Normalizes an ACL's host: an empty host becomes `*`, and an IPv4-mapped IPv6 address becomes plain IPv4.
 fn plain_host(host: &str) -> &str {
     if host.is_empty() { "*" } else { host.trim_start_matches("::ffff:") }
 }
@@ -151,7 +151,7 @@ fn any_acl(draws: &mut SeededRandom) -> pb::Acl {
     }
 }
 
-/// Makes the same random change in the cluster and in the model.
+/// Applies the same random change of the access rules to the test cluster and to the reference model.
 fn change_both(cluster: &mut Cluster, model: &mut Model, draws: &mut SeededRandom) {
     let holder = pick(draws, &["User:ann", "User:bob", "Group:staff"]);
     let role = pick(draws, &["admin", "viewer", "viewer", "staff", "staff", "staff"]);

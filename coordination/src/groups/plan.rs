@@ -1,5 +1,5 @@
-//! Computes the target of each member of a group, the partitions that it should own, from the members and the cluster's
-//! topics.
+//! Computes a consumer group's target assignment (the partitions that each member should own) from the group's members
+//! and the cluster's topics.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;

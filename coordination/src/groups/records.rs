@@ -215,7 +215,7 @@ fn show_topic(topic: TopicId) -> Bytes {
     Bytes::copy_from_slice(&topic.to_bytes())
 }
 
-/// Encodes `partitions` as one entry per topic. They must be sorted.
+/// Groups the sorted list `partitions` by topic, in the form in which `__consumer_offsets` records store partitions.
 fn show_partitions(partitions: &[TopicPartition]) -> Vec<OwnedPartitions> {
     let by_topic = partitions.chunk_by(|a, b| a.topic == b.topic);
     let shown = by_topic.map(|chunk| OwnedPartitions {

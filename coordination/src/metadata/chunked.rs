@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 
-/// Number of items that are copied when one of them changes.
+/// Number of items per chunk of a `Chunked` vector. Changing an item in a shared chunk copies the whole chunk.
 const CHUNK: usize = 64;
 
-/// A vector for many items that change seldom and are cloned often. A clone costs one pointer per `CHUNK` items.
+/// A large vector that is cloned often and changed seldom. Clones share chunks of `CHUNK` items, so cloning copies only
+/// one pointer per chunk.
 #[derive(Clone, Debug)]
 pub struct Chunked<T> {
     /// All chunks except the last hold exactly [`CHUNK`] items.

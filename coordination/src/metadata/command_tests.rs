@@ -1,4 +1,4 @@
-//! Tests of the visible effects of metadata commands.
+//! Tests how the controller's commands change the cluster metadata.
 
 use flowstone_protocol::{BrokerId, LeaderEpoch, Offset, ReplicaId, Timestamp, TopicId, TopicPartition};
 

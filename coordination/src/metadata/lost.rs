@@ -77,8 +77,8 @@ pub struct LostReplicas {
 }
 
 impl LostReplicas {
-    /// Forgets which replicas broker `by` has reported as empty. Call this before processing the
-    /// broker's next heartbeat, which lists the replicas that are still empty.
+    /// Forgets the earlier reports by broker `by` that its replicas are empty. Call this before processing each
+    /// heartbeat of that broker: the heartbeat reports again the replicas that are still empty.
     pub fn heard(&mut self, by: BrokerId) {
         for told in self.told.values_mut() {
             told.retain(|_, word| word.told != ReportedLoss::Nothing || word.by != by);
@@ -209,7 +209,8 @@ mod tests {
         LogEnd { term: Term::new(term), index: RaftIndex::new(index) }
     }
 
-    /// Returns a cluster with a partition on brokers 1, 2 and 3, and the partition's replicas.
+    /// Builds a test cluster with one partition, replicated on brokers 1, 2 and 3. Returns the cluster, the partition
+    /// and its replica ids.
     fn world() -> (Cluster, TopicPartition, Vec<ReplicaId>) {
         let mut cluster = Cluster::of(3);
         cluster.create_on("t", &[&[1, 2, 3]]);

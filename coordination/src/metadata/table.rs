@@ -27,8 +27,8 @@ pub const METADATA_PARTITION: TopicPartition =
     TopicPartition { topic: METADATA_TOPIC_ID, partition: PartitionId::new(0) };
 /// Newest feature level that this release can write and read.
 pub const FEATURE_LEVEL: i32 = flowstone_storage::feature_level::NEWEST.cast_signed();
-/// Number of recent topic deletions that the table remembers. A caller that has missed more must reread the whole
-/// table.
+/// Number of recent topic deletions that the metadata table remembers. Code that follows the table's changes must
+/// reread the whole table if it has missed more deletions than this.
 const DELETIONS_MAX: usize = 1024;
 /// Number of recent partition recoveries that the table remembers. Older ones can be found only in the metadata log.
 const RECOVERIES_MAX: usize = 256;
@@ -75,7 +75,7 @@ pub struct BrokerEntry {
 }
 
 impl BrokerEntry {
-    /// Returns whether the broker may get replicas.
+    /// Returns whether new replicas may be placed on the broker: it is neither fenced nor being drained.
     pub fn takes_replicas(&self) -> bool {
         !self.fenced && !self.draining
     }
@@ -146,10 +146,11 @@ pub struct MetadataRules {
     pub batch_bytes_max: usize,
     /// Partition count used when creating `__consumer_offsets` and `__transaction_state`.
     pub internal_partitions: u32,
-    /// Keys that can only be set in a broker's configuration file. Error messages distinguish them from unknown keys.
+    /// Configuration keys that can be set only in a broker's configuration file. They are listed here so that an
+    /// attempt to set one elsewhere gets a different error message than an unknown key.
     pub broker_keys: Vec<&'static str>,
-    /// Format for new topics that determines whether internal control batches, such as Raft no-ops, occupy an offset.
-    /// It is used only once the cluster's feature level supports it.
+    /// Control batch format for new topics: whether internal control batches, such as Raft no-ops, occupy an offset.
+    /// The format is used only once the cluster's feature level supports it.
     pub control_format: ControlFormat,
     /// Default topic settings to store in the metadata if this broker bootstraps a new cluster.
     pub topic_defaults: TopicOverrides,
@@ -370,7 +371,7 @@ impl MetadataTable {
         self.partitions
     }
 
-    /// Returns the offset of the last applied record; -1 for none.
+    /// Returns the offset of the last metadata record that was applied to this table, or -1 if none was.
     pub fn applied(&self) -> Offset {
         self.applied.unwrap_or(Offset::new(-1))
     }

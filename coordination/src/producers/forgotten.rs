@@ -14,10 +14,11 @@ const FORGOTTEN_MAX: usize = 10_000;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct RemovedProducer {
     pub(super) epoch: ProducerEpoch,
-    /// Whether the producer had written no batch in its last epoch. If so, a batch with sequence 0 is still accepted.
+    /// Whether the producer had not written any batch in its latest epoch when its state was removed. If so, the
+    /// partition still accepts a batch from it that starts at sequence number 0.
     pub(super) is_unused: bool,
-    /// Number of the producer's last transaction and its next sequence number, which let it resume in the same epoch.
-    /// Set only under Kafka's transaction protocol version 1.
+    /// The producer's last transaction number and next sequence number. With these, the producer can resume in the same
+    /// epoch. Set only under Kafka's transaction protocol version 1.
     pub(super) continuation: Option<Continuation>,
 }
 
@@ -28,11 +29,11 @@ impl RemovedProducer {
     }
 }
 
-/// The most recently removed producers.
+/// The producers whose state a partition has removed most recently, with the little that it still remembers of each.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Forgotten {
     rests: HashMap<ProducerId, (u64, RemovedProducer)>,
-    /// Producer ids in the order in which they were removed.
+    /// Producer ids, in the order in which the partition removed the producers' state.
     order: BTreeMap<u64, ProducerId>,
     next: u64,
 }

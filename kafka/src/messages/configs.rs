@@ -46,7 +46,7 @@ messages! {
         [1+] source: i8, // as `config_source`
     }
 
-    /// Replaces all settings of resources.
+    /// Replaces the whole configuration of each given resource, such as a topic.
     AlterConfigsRequest {
         [0+] resources: Vec<AlterConfigsResource>,
         [0+] validate_only: bool,

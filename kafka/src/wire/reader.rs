@@ -11,7 +11,7 @@ pub const FREE_BYTES: usize = 64 << 10;
 /// Memory that a decoded message may take for each byte of its frame, in bytes, in addition to [`FREE_BYTES`].
 const BYTES_PER_FRAME_BYTE: usize = 8;
 
-/// Placeholder for the field name in errors about a malformed count, tag or length of tagged fields.
+/// Field name to show in a decoding error if a message's tagged fields have a malformed count, tag or length.
 const TAGS: &Field = &Field { name: "tagged fields", versions: Versions::ALL, nullable: Versions::ALL };
 
 /// Error for a frame that does not contain a valid message of its API and version.
@@ -61,7 +61,7 @@ pub enum DecodeReason {
     /// The value of the tagged field with this number does not end where its length says.
     #[error("field {0} does not end where its length says")]
     TagLength(u32),
-    /// The message has no such version.
+    /// The message type does not support this API version.
     #[error("version {0} is not supported")]
     UnsupportedVersion(i16),
 }

@@ -18,7 +18,8 @@ use crate::varint::{varint_bytes, write_varint};
 pub enum Cleaned {
     /// No record was removed, and the batch is unchanged.
     Same,
-    /// The batch lost some of its records, or its delete horizon changed. The variant holds the rewritten batch.
+    /// Compaction removed some of the batch's records, or changed its delete horizon (the time after which its
+    /// tombstones or marker may be removed). Holds the rewritten batch.
     Changed(Bytes),
     /// All records of the batch were removed.
     Nothing,
@@ -37,7 +38,8 @@ pub enum Horizon {
     Untouched,
 }
 
-/// Removes the records for which `keep` returns false from a stored batch; see the module's documentation.
+/// Compacts a stored batch: removes the records for which `keep` returns false. The remaining records keep their
+/// offsets and timestamps.
 ///
 /// Returns an error if the batch is invalid or decompresses to more than `max_decompressed` bytes. CRCs are not
 /// checked.

@@ -112,7 +112,8 @@ impl<M: Machine> Shard<M> {
         }
     }
 
-    /// Sets the timers that a replica needs after it has handled events.
+    /// Schedules the timers that a replica needs after handling events: for a background flush, for checking whether a
+    /// full disk has space again, and for dropping reads whose callers have stopped waiting.
     fn arm(&mut self, index: u32) {
         let slot = &mut self.slots[index as usize];
         let State::Running(replica) = &slot.state else { return };

@@ -28,7 +28,8 @@ pub(super) fn explain_own(error: &Error) -> String {
     }
 }
 
-/// Returns the rest of a sentence whose subject is the certificate.
+/// Describes a certificate error as a phrase that can follow "the certificate", such as "is not valid yet; check the
+/// clock".
 fn explain_certificate(error: &CertificateError) -> String {
     match error {
         CertificateError::Expired | CertificateError::ExpiredContext { .. } => {

@@ -82,7 +82,7 @@ impl Busy {
         self.is_unsure.store(false, Ordering::Relaxed);
     }
 
-    /// Returns whether the stored list of compacted segments may differ from the one in memory.
+    /// Returns whether the list of compacted segments on disk may differ from the list in memory.
     pub(super) fn is_unsure(&self) -> bool {
         self.is_unsure.load(Ordering::Relaxed)
     }

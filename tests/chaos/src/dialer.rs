@@ -47,8 +47,8 @@ fn open_ones(table: &str) -> String {
     table.split_inclusive('\n').filter(|line| line.split_ascii_whitespace().nth(3) == Some(ESTABLISHED)).collect()
 }
 
-/// Returns the inode of a socket from the kernel's table of connections. In each line, columns 2 and 3 are the
-/// addresses in hexadecimal, column 4 is the state, and column 10 is the inode.
+/// Returns the inode of the socket that connects `from` to `to`, given the text of `/proc/net/tcp`. In each line of
+/// that text, columns 2 and 3 are the addresses in hexadecimal, column 4 is the state, and column 10 is the inode.
 fn inode_of(table: &str, from: SocketAddr, to: SocketAddr) -> Option<u64> {
     let addresses = format!(" {} {} ", in_hexadecimal(from)?, in_hexadecimal(to)?);
     let (_, behind) = table.split_once(&addresses)?;

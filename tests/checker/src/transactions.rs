@@ -1,6 +1,6 @@
-//! Transactions of a history, and how they ended as far as their senders know.
+//! Transactions in the recorded history of a test run, and their outcomes as far as their producers know.
 
-/// Identifies a transaction in a [`History`](crate::History).
+/// Identifies a transaction in a [`History`](crate::History), the record of what clients sent and received in a test.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct TransactionId(pub(crate) u32);
 
@@ -11,7 +11,7 @@ impl TransactionId {
     }
 }
 
-/// How a transaction ended, as far as its sender knows.
+/// How a transaction ended, as far as its producer knows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TransactionEnd {
     /// The cluster acknowledged the commit.
@@ -22,12 +22,12 @@ pub enum TransactionEnd {
     Unknown,
 }
 
-/// State of a transaction, as far as its sender knows.
+/// State of a transaction, as far as its producer knows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Progress {
-    /// The sender has not requested a commit yet.
+    /// The transaction's producer has not requested a commit yet.
     Open,
-    /// The sender has requested a commit. Readers may receive the transaction's values from now on.
+    /// The transaction's producer has requested a commit. Readers may receive the transaction's records from now on.
     Committing,
     /// The transaction has ended.
     Ended(TransactionEnd),

@@ -97,7 +97,7 @@ impl Fault {
         Self::LoseMajority,
     ];
 
-    /// Returns the name of the fault on the command line.
+    /// Returns the name by which this fault is selected on the simulator's command line.
     pub fn name(self) -> String {
         format!("{self:?}").to_lowercase()
     }
@@ -302,7 +302,7 @@ impl Plan {
         topics
     }
 
-    /// Returns whether a topic is created only after all brokers were upgraded.
+    /// Returns whether the simulator creates the topic of this kind only after it has upgraded all brokers.
     pub(crate) fn is_created_late(&self, kind: Kind) -> bool {
         self.upgrades && matches!(kind, Kind::Plain | Kind::Keyed)
     }
@@ -319,7 +319,7 @@ impl Plan {
         if self.transactional_ids == 0 { 0..self.groups } else { self.groups..self.record_groups() }
     }
 
-    /// Returns the number of partitions in the cluster, including the one of the metadata.
+    /// Returns the number of partitions in the cluster, including the metadata partition.
     pub(crate) fn partitions(&self) -> usize {
         self.topics().iter().map(|(_, partitions)| *partitions as usize).sum::<usize>() + 1
     }

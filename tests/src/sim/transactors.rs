@@ -24,8 +24,8 @@ use super::world::{Event, World};
 /// Special value for the field `Operation::sequence`, which marks the operation as a request to the transaction
 /// coordinator. For a write, that field holds the write's index within its transaction.
 const OF_COORDINATOR: i32 = -1;
-/// Marks a simulated request whose response the producer ignores. The value is stored in `Operation::sequence` in place
-/// of a sequence number.
+/// Special value for the field `Operation::sequence`, which marks a simulated request whose response the producer
+/// ignores.
 const OF_NOBODY: i32 = -2;
 
 /// A simulated transactional producer.
@@ -63,15 +63,15 @@ struct Open {
     must_add: bool,
     /// Whether the producer aborts without waiting for its last write, so that the write races with the abort marker.
     is_hasty: bool,
-    /// Index, within the transaction, of the write before which the producer pauses. `None` if the producer does not
-    /// pause.
+    /// Position, among the transaction's writes, of the write that the simulated producer delays by pausing first.
+    /// `None` if the producer does not pause.
     naps_before: Option<usize>,
     vanishes: bool,
     /// Whether the producer intends to commit the transaction. Otherwise it will abort it.
     commits: bool,
     /// Set once the producer has requested the end of the transaction: true for a commit, false for an abort.
     ends: Option<bool>,
-    /// Whether the producer had already been fenced when it last requested the end of the transaction.
+    /// Whether the producer had already been fenced when it sent its latest commit or abort request.
     ended_when_fenced: bool,
     /// Whether the producer sent at least one commit or abort request before it was fenced. That request may have
     /// succeeded even if its response was lost.

@@ -121,7 +121,8 @@ struct Asked {
 pub struct Report {
     /// Seed of the simulator run.
     pub seed: u64,
-    /// Hash of the trace. It is the same whenever this seed is run with the same code.
+    /// Hash of the sequence of events in the simulator run. It is the same whenever the same seed runs on the same
+    /// code.
     pub hash: u64,
     /// Numbers of events by kind.
     pub counts: Counts,
@@ -980,7 +981,7 @@ impl World {
         self.schedule(after, Event::Table { broker });
     }
 
-    /// Starts a broker after this time, unless it has been started by then.
+    /// Schedules a broker to start after the delay `after`, unless it has been started by then.
     pub(crate) fn restart_after(&mut self, broker: usize, after: Duration) {
         let life = self.brokers[broker].life;
         self.schedule(after, Event::Start { broker, life });

@@ -6,28 +6,29 @@ use std::time::{Duration, Instant};
 
 use super::event::Event;
 
-/// Identical events are reported at most once in this interval.
+/// Minimum interval between two reports of identical audit events.
 pub(super) const INTERVAL: Duration = Duration::from_secs(10);
-/// Maximum number of different events in one interval.
+/// Maximum number of distinct audit events that are tracked at once to detect repeats. Further ones are dropped.
 pub(super) const DIFFERENT_MAX: usize = 10_000;
 
-/// What to do with an event.
+/// Whether an audit event is reported now, only counted as a repeat, or dropped.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Occurrence {
     /// No identical event was reported recently, so this one must be reported now.
     First,
     /// The event repeats a recent one and was only counted. [`Repeats::take_due`] will report the count.
     Repeated,
-    /// The event must be dropped, because there were too many different events recently.
+    /// The audit event must be dropped, because the limit on distinct recent events is reached.
     TooMany,
 }
 
-/// Events that were reported within the last [`INTERVAL`].
+/// Recently reported audit events, remembered so that identical events within [`INTERVAL`] are only counted.
 #[derive(Debug, Default)]
 pub(super) struct Repeats {
-    /// How often each event has occurred since it was reported.
+    /// For each recent audit event, how often it has occurred again since it was last reported.
     counts: HashMap<Arc<Event>, u64>,
-    /// The recently reported events, each with the time until which its repeats are only counted. Earliest first.
+    /// Recently reported audit events, each with the time until which identical events are counted instead of reported.
+    /// Sorted by that time.
     ends: VecDeque<(Instant, Arc<Event>)>,
 }
 
@@ -49,8 +50,8 @@ impl Repeats {
         self.ends.push_back((now + INTERVAL, event));
     }
 
-    /// Returns the events whose interval has ended and that were repeated in it, each with the number of repeats.
-    /// These begin a new interval. Events without repeats are forgotten.
+    /// Returns each audit event whose counting interval has ended with at least one repeat, and its number of repeats.
+    /// Starts a new interval for these events. Forgets the events whose interval has ended without a repeat.
     pub(super) fn take_due(&mut self, now: Instant) -> Vec<(Arc<Event>, u64)> {
         let mut due = Vec::new();
         while let Some((_, event)) = self.ends.pop_front_if(|(end, _)| *end <= now) {

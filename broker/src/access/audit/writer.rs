@@ -25,16 +25,17 @@ use crate::routing::local_replica;
 
 /// Size in bytes at which a batch of events ends.
 const BATCH_BYTES: usize = 128 << 10;
-/// Maximum time for one attempt to write a batch.
+/// Timeout of one attempt to write a batch of audit events.
 const ATTEMPT_MAX: Duration = Duration::from_secs(15);
-/// Pause after a failed attempt.
+/// Pause before retrying a failed write of audit events.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
-/// Interval of warnings while events cannot be written. Shorter failures, such as elections, are normal.
+/// Interval between warnings while audit events cannot be written. Shorter outages, such as elections, are normal.
 const WARN_EVERY: Duration = Duration::from_secs(60);
-/// Interval at which the counts of repeated events are examined.
+/// Interval between checks for repeated audit events whose count is due to be reported.
 const TICK: Duration = Duration::from_secs(1);
 
-/// Reports repeated events, and writes all events to `__audit`, until aborted. The first event creates the topic.
+/// Writes this broker's audit events, including the counts of repeated events, to the topic `__audit` until the task is
+/// aborted. Creates the topic when the first event is written.
 pub(crate) async fn run(node: Arc<Node>) {
     let audit = &node.access.audit;
     tokio::join!(report_repeats(&node, audit), write_events(&node, audit));
@@ -85,7 +86,7 @@ fn not_ready() -> Error {
     Error::new(ErrorCode::NoLeader, "the topic has no leader at the moment; try again").with_topic(AUDIT_TOPIC)
 }
 
-/// Makes one attempt to write events. Creates the topic if it does not exist.
+/// Makes one attempt to write audit events to the topic `__audit`. Creates the topic if it does not exist.
 async fn write(node: &Node, events: Vec<Bytes>) -> Result<(), Error> {
     if audit_partition(node).is_none() {
         if node.table.with(MetadataTable::feature_level) < access::FEATURE_LEVEL {
@@ -103,7 +104,7 @@ async fn write(node: &Node, events: Vec<Bytes>) -> Result<(), Error> {
     }
 }
 
-/// Runs on the leader of `__audit`: appends the events, and returns when they are committed.
+/// Appends audit events to the topic `__audit`, and returns when they are committed. Runs on the topic's leader.
 impl Runs<AppendAudit> for Node {
     async fn run(&self, caller: &Caller, AppendAudit(AuditEvents { events }): AppendAudit) -> Result<(), Error> {
         caller.check(Operation::Write, Resource::Topic(AUDIT_TOPIC))?;

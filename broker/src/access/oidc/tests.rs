@@ -16,7 +16,8 @@ fn config(jwks: &str) -> OidcConfig {
     OidcConfig { issuer: "issuer".into(), audience: "flowstone".into(), jwks: jwks.into(), ..OidcConfig::default() }
 }
 
-/// Asks for a refresh at `now`, and returns whether the keys were replaced.
+/// Requests a refresh of the OIDC provider's signing keys at the time `now`. Returns whether the cached keys were
+/// replaced.
 async fn is_refreshed(oidc: &Oidc, now: Instant) -> bool {
     let before = oidc.keys.current.load_full();
     oidc.refresh_on_demand(&before, now).await;

@@ -29,7 +29,7 @@ const STABLE_MAX: Duration = Duration::from_millis(250);
 /// were accepted.
 pub(crate) type Refused = Vec<(TopicPartition, Error)>;
 
-/// Id of a group member, and the member epoch that it has applied.
+/// Id of a consumer group member, and the member epoch that the member currently uses.
 pub(crate) type MemberEpoch = (Arc<str>, i32);
 
 /// The offsets of a request, split into valid and refused ones.
@@ -105,7 +105,8 @@ pub(crate) struct OffsetCommit {
 /// were refused.
 ///
 /// # Errors
-/// If no offset was committed: the reason for which the group, the member or the transaction was refused.
+/// Fails, without committing any offset, if the request as a whole is refused because of its group, member or
+/// transaction.
 pub(crate) async fn commit(node: &Arc<Node>, caller: &Caller, wanted: OffsetCommit) -> Result<Refused, Error> {
     let (partition, commit, refused) = prepared(node, caller, wanted).await?;
     if commit.member.is_none() {
@@ -116,12 +117,13 @@ pub(crate) async fn commit(node: &Arc<Node>, caller: &Caller, wanted: OffsetComm
     finished(node, reply, count, refused)
 }
 
-/// Commits offsets for a Kafka client, and returns the refused partitions. `sender` identifies the group member;
-/// `wanted.member` is ignored. A non-member may commit if the group is empty. It may also commit inside a transaction,
-/// because older producers cannot send their consumer's member id.
+/// Commits offsets for a Kafka client, and returns the partitions whose offsets were refused. The committing group
+/// member is taken from `sender`, not from the request `wanted`. A non-member may commit if the group is empty. It may
+/// also commit inside a transaction, because older producers cannot send their consumer's member id.
 ///
 /// # Errors
-/// If no offset was committed: the reason for which the group, the member or the transaction was refused.
+/// Fails, without committing any offset, if the request as a whole is refused because of its group, member or
+/// transaction.
 pub(crate) async fn commit_as(
     node: &Arc<Node>,
     caller: &Caller,
@@ -207,12 +209,13 @@ pub(crate) struct OffsetFetch {
 /// How an offset fetch treats a partition whose offset is being committed by a transaction that is still open.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum IfPending {
-    /// Returns the last committed offset.
+    /// Returns the last committed offset, ignoring any offset that an open transaction is committing.
     Ignore,
-    /// Returns an error at once. Used for Kafka clients, because a waiting request would delay the heartbeats on the
-    /// same connection.
+    /// Returns an error at once if an open transaction is committing the requested offset. Used for Kafka clients,
+    /// because a waiting request would delay the heartbeats on the same connection.
     Refuse,
-    /// Waits briefly for the transaction's end, then returns an error.
+    /// Waits briefly if an open transaction is committing the requested offset. Returns an error if the transaction is
+    /// still open after the wait.
     Wait,
 }
 
@@ -281,7 +284,8 @@ pub(crate) async fn fetch(node: &Node, caller: &Caller, wanted: OffsetFetch) -> 
     Ok(fetched.collect())
 }
 
-/// Returns whether the caller may see the offsets of `tp`. Offsets of deleted topics are visible, but have no name.
+/// Returns whether the caller may see a group's committed offset for the partition `tp`. Always true if the topic was
+/// deleted: it no longer has a name to check permissions against.
 pub(super) fn may_describe(node: &Node, caller: &Caller, tp: TopicPartition) -> bool {
     let may = |topic: &Arc<Topic>| caller.may(Operation::Describe, Resource::Topic(&topic.name));
     node.table.with(|table| table.topic(tp.topic).is_none_or(may))

@@ -11,7 +11,8 @@ use futures::{StreamExt, stream};
 
 use super::refusal::Refusal;
 
-/// Maximum number of items in a request. Kafka's controller has the same limit for the records of one request.
+/// Maximum number of topics, partitions or other items in one admin request. Apache Kafka's controller has the same
+/// limit on the metadata records that one request may create.
 pub(super) const ITEMS_MAX: usize = 10_000;
 /// Number of a request's topics or partitions that are processed concurrently, so that they share flushes of the
 /// metadata log.
@@ -51,7 +52,8 @@ impl<K: Clone + Eq + Hash, T> Items<K, T> {
         Self(items.map(|(key, item)| (key, Ok(item))).collect())
     }
 
-    /// Marks every item of the request as refused if `condition` is an error.
+    /// Applies a check that concerns the whole admin request: if `condition` is an error, every item (such as a topic
+    /// or partition) is refused with that error.
     pub(super) fn provided(mut self, condition: Result<(), Refusal>) -> Self {
         if let Err(refusal) = condition {
             for (_, item) in &mut self.0 {
@@ -61,12 +63,14 @@ impl<K: Clone + Eq + Hash, T> Items<K, T> {
         self
     }
 
-    /// Returns the items without their keys, for a request whose items are processed together.
+    /// Returns each item of the admin request, or the reason why it was refused, without the key (such as a topic name)
+    /// that identifies it. Used for requests whose items are processed together.
     pub(super) fn into_results(self) -> impl Iterator<Item = Result<T, Refusal>> {
         self.0.into_iter().map(|(_, item)| item)
     }
 
-    /// Calls `run` for each item. Starts no item after the timeout, but waits for the results of started ones.
+    /// Calls the closure `run` for each item (such as a topic or partition) of the admin request. Once `timeout` has
+    /// passed, starts no further calls, but waits for those in progress.
     pub(super) async fn run<R, F>(self, timeout: Duration, run: impl Fn(K, T) -> F) -> Vec<(K, Result<R, Refusal>)>
     where
         F: Future<Output = Result<R, Refusal>>,

@@ -110,7 +110,7 @@ fn page(
     (parts, None)
 }
 
-/// Asks the leaders which replicas of the partitions are in sync.
+/// Returns the in-sync replicas of each partition in `parts`, by asking the brokers that lead these partitions.
 async fn in_sync_replicas(call: &Call, parts: &[Part]) -> HashMap<TopicPartition, Vec<i32>> {
     let node = &call.node;
     let entries = || {
@@ -159,7 +159,7 @@ mod tests {
 
     use super::*;
 
-    /// Returns a topic whose partitions have no replicas.
+    /// Builds a test topic with the given name and number of partitions. No replicas are assigned to the partitions.
     fn topic(name: &str, partitions: usize) -> (ByteString, Result<Arc<Topic>, ErrorCode>) {
         use flowstone_coordination::metadata::change::{Assignment, PartitionEntry};
 

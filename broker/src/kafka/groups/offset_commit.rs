@@ -52,8 +52,8 @@ pub(super) async fn offset_commit(call: &Call, request: OffsetCommitRequest) -> 
     OffsetCommitResponse { topics: topics.collect(), ..OffsetCommitResponse::default() }
 }
 
-/// Extracts the offsets to commit. `ids` holds the id of each topic in the request; topics without one are
-/// skipped. If a partition is repeated, its last offset wins.
+/// Extracts the offsets to commit from the request. `ids` holds, for each topic in the request, its id or an error
+/// code; topics with an error are skipped. If a partition is listed more than once, its last offset is used.
 fn parse_offsets(request: &OffsetCommitRequest, ids: &[Result<TopicId, Code>]) -> Vec<(TopicPartition, NewOffset)> {
     let mut offsets = BTreeMap::new();
     for (topic, id) in request.topics.iter().zip(ids) {

@@ -1,8 +1,8 @@
 //! Prepares stored batches for a `Fetch` response.
 //!
 //! Nearly all batches are sent as they are stored, without a copy. The exceptions are batches that use up offsets but
-//! have no record for the client. These are Flowstone's own control batches, in topics without dense offsets, and
-//! batches that compaction has emptied. Neither kind suits all clients:
+//! have no record for the client. These are Flowstone's own control batches, in topics where such batches occupy an
+//! offset, and batches that compaction has emptied. Neither kind suits all clients:
 //!
 //! - kafkajs never moves past a response that has only empty batches, and librdkafka takes it for a sign that its fetch
 //!   size is too small. Both skip control batches.
@@ -15,7 +15,8 @@ use flowstone_protocol::control::encode_control;
 use flowstone_protocol::record::cleaning::empty_batch;
 use flowstone_protocol::{BatchHeader, ControlFormat, ControlType, RaftIndex};
 
-/// First version of `Fetch` in which offsets without a record are sent as control batches.
+/// First `Fetch` version for which the broker uses control batches, rather than empty batches, to move a client past
+/// offsets that hold no record.
 const CONTROL_BATCHES_SINCE: i16 = 11;
 
 /// Builds the `records` field of a `Fetch` response from stored batches. Offsets that have no record are sent as empty

@@ -43,7 +43,8 @@ pub(super) async fn txn_offset_commit(call: &Call, request: TxnOffsetCommitReque
     TxnOffsetCommitResponse { throttle_time_ms: 0, topics: topics.collect() }
 }
 
-/// Commits `offsets`. Returns the code for each of their partitions, or one code for the whole request.
+/// Commits `offsets` as part of the request's transaction. Returns a Kafka error code for each partition, or fails with
+/// a single code if the whole request is refused.
 async fn commit(
     call: &Call,
     request: &TxnOffsetCommitRequest,
@@ -66,7 +67,7 @@ async fn commit(
     Ok(codes)
 }
 
-/// Returns the id of each topic, or the code for a topic that is unknown or denied.
+/// Returns the id of each topic, or a Kafka error code if the topic is unknown or the client may not read it.
 fn topic_ids(call: &Call, topics: &[TxnOffsetCommitRequestTopic]) -> Vec<Result<TopicId, Code>> {
     let names = topics.iter().map(|topic| TopicName { name: topic.name.clone(), id: Uuid::nil() });
     names.map(|name| call.permitted_topic(Operation::Read, &name).map_err(|error| call.topic_code(&error))).collect()

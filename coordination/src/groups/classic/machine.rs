@@ -1,4 +1,4 @@
-//! State machine of one classic group.
+//! State machine of one consumer group that uses Kafka's classic rebalance protocol (`JoinGroup` and `SyncGroup`).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,7 +13,8 @@ use crate::coordinator::COMMAND_BYTES_MAX;
 use crate::groups::commands::FinishedGeneration;
 use crate::groups::state::{Generation, Group, Member as StoredMember};
 
-/// Limits and times of classic groups, from this broker's configuration.
+/// Size limit and initial rebalance delay for groups that use Kafka's classic protocol, from this broker's
+/// configuration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ClassicRules {
     /// How long an empty group waits for more members after its first one has joined.
@@ -33,17 +34,17 @@ pub enum Phase {
     Syncing,
 }
 
-/// A [`Phase`] together with its data.
+/// Rebalance phase of a classic consumer group. Unlike [`Phase`], it includes each phase's data, such as a deadline.
 #[derive(Debug)]
 enum RoundState {
     Stable,
     Joining {
-        /// Time at which the rebalance continues without the members that have not joined.
+        /// Deadline of the join phase. After it, the rebalance continues without the members that have not rejoined.
         until: Instant,
         first: Option<FirstRound>,
     },
     Syncing {
-        /// Whether the leader's assignments are being stored.
+        /// Whether the partition assignments that the group leader sent are being written to the coordinator's log.
         is_storing: bool,
     },
 }
@@ -62,7 +63,8 @@ struct FirstRound {
 enum JoiningMember {
     /// A new member.
     New(Arc<str>),
-    /// A new member that is given this member id and must send `JoinGroup` again with it.
+    /// A new member that is sent this member id in a `MEMBER_ID_REQUIRED` response, and must repeat `JoinGroup` with
+    /// it.
     Promised(Arc<str>),
     /// A member that is in the group.
     Known(Arc<str>),
@@ -422,7 +424,8 @@ impl<J, S> ClassicGroup<J, S> {
         Ok(place)
     }
 
-    /// Adds or replaces a member. `waiting` becomes its pending `JoinGroup` request.
+    /// Adds a member to the group, or replaces the member with the same id. `waiting` is the handle of the member's
+    /// unanswered `JoinGroup` request, if any.
     fn put(&mut self, id: &Arc<str>, request: JoinRequest, waiting: Option<J>, now: Instant) {
         let mut member = Member::new(now, request.protocols);
         member.instance = request.instance;
@@ -537,7 +540,8 @@ impl<J, S> ClassicGroup<J, S> {
         self.complete_if_joined(now);
     }
 
-    /// Starts a rebalance: all members must rejoin. `first` is set if the group was empty.
+    /// Starts a rebalance, in which all members must rejoin. The argument `first` is `Some` if the group was empty; the
+    /// join phase then waits for the initial rebalance delay.
     fn begin_round(&mut self, first: Option<FirstRound>, now: Instant) {
         self.refuse_syncs(&Refusal::Rebalancing, now);
         self.sync_until = None;

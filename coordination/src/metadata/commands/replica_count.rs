@@ -1,4 +1,4 @@
-//! Checks how many replicas a partition can have.
+//! Chooses a topic's default replication factor, and checks that the cluster has enough brokers for a requested one.
 
 use flowstone_protocol::{Error, ErrorCode};
 
@@ -47,7 +47,8 @@ fn staying(table: &MetadataTable) -> u32 {
     table.brokers().filter(|broker| !broker.draining).count() as u32
 }
 
-/// Returns the highest replication factor for which `able` brokers are enough to run a majority of the replicas.
+/// Returns the highest replication factor at which a majority of the replicas fits on the available brokers. `able` is
+/// the number of those brokers.
 fn most_begun_by(able: u32) -> u32 {
     able * 2 - 1
 }

@@ -12,13 +12,14 @@ pub(crate) struct Pull {
     pub(crate) step: Step,
     /// Sequence number of the current request. Answers to earlier requests are ignored.
     pub(crate) number: u64,
-    /// Number of consecutive failed requests, which determines the backoff.
+    /// Number of the snapshot transfer's requests that have failed in a row. It determines the retry backoff.
     pub(crate) failures: u32,
     /// Time since which the source replicas have been refusing the snapshot transfer's requests. A source refuses a
     /// request for entries that it lacks or does not know to be committed.
     pub(crate) refused_since: Option<std::time::Instant>,
-    /// Position, in the list of candidate source replicas, of the replica that the snapshot is copied from. The source
-    /// changes only after a failure, because other replicas may lack the data that goes with this source's checkpoint.
+    /// Selects which of the candidate replicas the snapshot is copied from, as a position in their list. The selection
+    /// changes only after a failure, because other replicas may lack the data that goes with the selected replica's
+    /// checkpoint.
     pub(crate) turn: usize,
     /// Whether the snapshot transfer's last request was sent to the leader.
     pub(crate) asks_leader: bool,

@@ -26,7 +26,8 @@ struct Scene {
 }
 
 impl Scene {
-    /// Sends a value that the cluster acknowledges at this offset. No reader receives it yet.
+    /// Adds to the test's history a record that was sent and then acknowledged at `offset`, but that nobody has read
+    /// yet.
     fn acknowledged(&mut self, offset: i64) -> ValueId {
         let sender = self.history.sender(SenderKind::IDEMPOTENT);
         let value = self.history.send(sender, self.log, NOW);
@@ -34,7 +35,7 @@ impl Scene {
         value
     }
 
-    /// Adds a reader that receives these records in this order.
+    /// Adds to the test's history a `read_uncommitted` reader that receives `records` in the given order.
     fn read(&mut self, records: &[(i64, ValueId)]) {
         self.read_as(Isolation::ReadUncommitted, records);
     }

@@ -51,7 +51,7 @@ impl Sight<'_> {
     }
 }
 
-/// State of a replica when it was last checked.
+/// State of a replica when the simulator last checked the invariants on it.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Seen {
     /// Number that changes each time the replica is reopened.

@@ -8,7 +8,7 @@ use flowstone_protocol::pb;
 
 use crate::kafka::admin::refusal::Refusal;
 
-/// In a filter, the value of a numeric field that selects all ACLs.
+/// Kafka's code for "match any value" in a numeric field of an ACL filter, such as the operation.
 const ANY: i8 = 1;
 /// Pattern type of a filter that selects all ACLs which apply to a name, also by wildcard or prefix.
 const MATCH: i8 = 2;
@@ -19,11 +19,12 @@ const ALLOW: i8 = 3;
 const CLUSTER: i8 = pb::ResourceType::Cluster as i8;
 /// Kafka's name for the only resource of type cluster.
 const CLUSTER_NAME: &str = "kafka-cluster";
-/// Name of all resources of a type, and of all hosts.
+/// Wildcard that, as an ACL's resource name or host, matches every resource or host.
 const WILDCARD: &str = "*";
-/// Resource types that Kafka knows. The last two, for delegation tokens, do not exist here.
+/// Range of the resource type codes in Kafka's protocol. Flowstone does not support the last two, which are for
+/// delegation tokens.
 const RESOURCE_TYPES: RangeInclusive<i8> = ANY..=7;
-/// Operations that Kafka knows. The last three do not exist here.
+/// Range of the ACL operation codes in Kafka's protocol. Flowstone does not support the last three.
 const OPERATIONS: RangeInclusive<i8> = ANY..=15;
 
 /// An ACL with the fields and numbers of Kafka's protocol.
@@ -43,7 +44,8 @@ pub(super) fn to_binding(acl: &pb::Acl) -> Binding {
     }
 }
 
-/// Converts an ACL from Kafka's form. Refuses only what the stored form cannot express.
+/// Converts an ACL from Kafka's wire format to the protobuf message that Flowstone stores. Fails only if that message
+/// cannot represent the ACL.
 pub(super) fn from_binding(binding: &Binding) -> Result<pb::Acl, Refusal> {
     let problem = match binding {
         _ if ![LITERAL, PREFIXED].contains(&binding.resource_pattern_type) => {
@@ -69,11 +71,12 @@ pub(super) fn from_binding(binding: &Binding) -> Result<pb::Acl, Refusal> {
     Err(Refusal::invalid_request(problem))
 }
 
-/// A valid filter. A field that is null or `ANY` selects all ACLs.
+/// A validated filter that selects ACLs. A filter field that is null or `ANY` matches every value.
 pub(super) struct Filter(DeleteAclsFilter);
 
 impl Filter {
-    /// Refuses a filter with a number that Kafka's protocol does not define.
+    /// Validates an ACL filter. Fails if its resource type, pattern type, operation or permission type is a code that
+    /// Kafka's protocol does not define.
     pub(super) fn new(mut filter: DeleteAclsFilter) -> Result<Self, Refusal> {
         let fields = [
             ("resource type", filter.resource_type_filter, RESOURCE_TYPES),

@@ -17,7 +17,7 @@ use flowstone_protocol::{Error, ErrorCode};
 /// idempotent producer has at most five batches of a partition in flight, so a sequence gap after these four is a real
 /// one.
 const FOLLOWING_MAX: u8 = 4;
-/// Maximum number of partitions whose refusals a connection remembers.
+/// Maximum number of partitions for which one connection remembers the last retriable produce error.
 const PARTITIONS_MAX: usize = 4096;
 
 /// Remembers, per partition, the last retriable produce error on one connection, and how many later batches may still
