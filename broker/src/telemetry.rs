@@ -18,7 +18,7 @@ use crate::config::{LogConfig, LogFormat};
 #[derive(Clone, Debug)]
 pub struct LogLevel {
     filter: reload::Handle<EnvFilter, Registry>,
-    /// Log level from the program's own configuration.
+    /// Log level from this process's local configuration. It applies while the cluster setting `log.level` is not set.
     own: String,
 }
 

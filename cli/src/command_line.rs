@@ -134,8 +134,8 @@ mod tests {
         model().debug_assert();
     }
 
-    /// Returns which of `command` and its subcommands have no example in their help. `path` is the full name of
-    /// `command`.
+    /// Returns the names of all commands whose help has no example, searching `command` and its subcommands. `path` is
+    /// the full name of `command`.
     fn without_examples(command: &clap::Command, path: &str) -> Vec<String> {
         let has_example = command.get_after_help().is_some_and(|help| help.to_string().contains("Example"));
         let own = (!has_example).then(|| path.to_owned());

@@ -74,8 +74,9 @@ impl Credentials {
 
     /// Fills in what `self` does not set from `weaker`, a source of lower precedence.
     ///
-    /// The stronger source that names a user, a certificate or a token decides alone who logs in. A password or key is
-    /// not taken from a source that names someone else, so one user's password is never sent for another user.
+    /// The user, certificate and token are taken from `weaker` only if `self` has none of the three. A password or
+    /// private key is not taken if `weaker` names another user or certificate. So one user's password is never sent for
+    /// another user.
     pub(crate) fn or(mut self, weaker: Credentials) -> Credentials {
         if self.ca.is_none() && !self.tls {
             (self.ca, self.tls) = (weaker.ca, weaker.tls);
@@ -121,7 +122,7 @@ impl Credentials {
 mod tests {
     use super::*;
 
-    /// Builds settings from words such as `USER=ann`, which stand for variables.
+    /// Builds credentials from simulated environment variables. In `words`, `USER=ann` stands for `FLOWSTONE_USER=ann`.
     fn of(words: &str) -> Outcome<Credentials> {
         Credentials::of_variables(|name| {
             let value = |word: &'_ str| Some(word.strip_prefix(&name["FLOWSTONE_".len()..])?.strip_prefix('=')?.into());

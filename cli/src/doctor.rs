@@ -98,7 +98,7 @@ impl Shown for Report {
         output::table_of(&self.checks, wide)
     }
 
-    /// Returns the names of the checks whose result is not `ok`.
+    /// Returns the names of the doctor's checks that did not pass, one per line.
     fn name(&self) -> String {
         let mut names: Vec<&str> =
             self.checks.iter().filter(|finding| finding.result != Verdict::Ok).map(|finding| finding.check).collect();

@@ -13,8 +13,9 @@ pub(crate) struct Answer {
     pub(crate) body: String,
 }
 
-/// Sends a GET request for `path` to the admin listener at `address`. `broker` is the broker's address for clients, for
-/// whose host the certificate must be valid. Without TLS, the login is sent only if both addresses are on loopback.
+/// Sends a GET request for `path` to a broker's admin listener at `address`. `broker` is the address of the same
+/// broker's client listener; the TLS certificate must be valid for that host. Without TLS, the credentials in `login`
+/// are sent only if both addresses are loopback addresses.
 ///
 /// # Errors
 /// Fails if the connection fails, no valid HTTP answer arrives within `timeout`, or the answer is longer than

@@ -1,4 +1,4 @@
-//! What the commands for users, roles, ACLs and quotas share: the names of principals, and warnings.
+//! Helpers of the commands for users, roles, ACLs and quotas: they parse principal names and print warnings.
 
 use crate::stdio::say;
 use flowstone_client::security::{AccessMode, Security, principal};
@@ -30,7 +30,7 @@ pub(crate) fn bare(principal: &str) -> &str {
     principal.strip_prefix("User:").unwrap_or(principal)
 }
 
-/// Warns that users and ACLs protect nothing yet, if `access` is `open`.
+/// Prints a warning if the cluster setting `security.access` is `open`, a mode in which users and ACLs protect nothing.
 pub(crate) fn warn_if_open(access: AccessMode) {
     if access == AccessMode::Open {
         say(format_args!(

@@ -428,7 +428,7 @@ async fn check_destination(client: &Client, args: &ProduceArgs) -> Outcome {
     }
 }
 
-/// Sends every line of a chunk as a record.
+/// Sends each line in a chunk of the command's input as one record.
 ///
 /// # Errors
 /// An error for a line that is not a valid record.

@@ -11,13 +11,13 @@ pub enum Compression {
     /// No compression.
     #[default]
     None,
-    /// Compresses well, but slowly. Levels 1 to 9.
+    /// Gzip: compresses well, but slowly. Supports compression levels 1 to 9.
     Gzip,
-    /// Compresses fast. Has no levels.
+    /// Snappy: compresses fast. Has no configurable compression level.
     Snappy,
-    /// Compresses fast. Has no levels.
+    /// LZ4: compresses fast. Has no configurable compression level.
     Lz4,
-    /// Compresses well and rather fast. Levels -7 to 22.
+    /// Zstandard: compresses well and rather fast. Supports compression levels -7 to 22.
     Zstd,
 }
 

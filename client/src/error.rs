@@ -29,7 +29,7 @@ enum Reach {
     Unaffected,
     /// The broker did not answer, or the connection broke.
     Unreachable,
-    /// A connection could not be opened, and that was clear without a timeout.
+    /// Opening a connection failed outright, as opposed to timing out.
     Refused,
     /// This client cannot use the broker at all, for example because its password is wrong.
     Barred,
@@ -39,8 +39,8 @@ enum Reach {
 pub type Result<T> = std::result::Result<T, Error>;
 
 impl Error {
-    /// Creates an error that the client itself has detected. With the code `UNAUTHENTICATED` it is
-    /// [final](Self::is_final), so it is not retried: only an error from a broker can lead to a new login.
+    /// Creates an error that the client itself has detected. An `UNAUTHENTICATED` error created here is
+    /// [final](Self::is_final), that is, not retried. The client logs in again only if a broker sends that code.
     pub(crate) fn new(code: ErrorCode, message: impl Into<String>) -> Self {
         let error = Self::from(flowstone_protocol::Error::new(code.to_protocol(), message));
         if code == ErrorCode::Unauthenticated { error.into_final() } else { error }
@@ -194,7 +194,8 @@ impl Error {
         self
     }
 
-    /// Returns what a caller may do: retry, abort its transaction, or change the request.
+    /// Returns the error's category, which tells the application how to react: retry, abort its transaction, or change
+    /// the request.
     pub fn kind(&self) -> ErrorKind {
         ErrorKind::from_protocol(self.0.detail.kind())
     }

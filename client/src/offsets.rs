@@ -220,8 +220,8 @@ async fn look_up(
     }
 }
 
-/// Checks that the partitions' logs contain these positions. A group that starts after the end of a log would skip the
-/// next records.
+/// Checks that each position lies between its partition's log start and high watermark. A consumer group whose offset
+/// was set beyond the end would skip the records written next.
 ///
 /// # Errors
 /// `OFFSET_OUT_OF_RANGE` for the first position outside its log; errors of

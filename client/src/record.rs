@@ -14,7 +14,7 @@ use crate::error::{Error, ErrorCode, Result};
 /// and `Option` of them (`None` is null).
 #[derive(Clone, Debug, Default)]
 pub enum Payload<'a> {
-    /// Null: there are no bytes.
+    /// A null key, value or header value. This differs from an empty one.
     #[default]
     Null,
     /// Bytes borrowed from the caller, without a copy.
@@ -26,7 +26,7 @@ pub enum Payload<'a> {
 }
 
 impl Payload<'_> {
-    /// Returns the bytes; `None` for null.
+    /// Returns the payload's bytes, or `None` if the payload is null.
     pub fn as_bytes(&self) -> Option<&[u8]> {
         match self {
             Self::Null => None,

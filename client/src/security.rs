@@ -46,12 +46,12 @@ pub struct Security {
     cluster: Arc<Cluster>,
 }
 
-/// What brokers do about permissions: a value of the cluster setting `security.access`.
+/// Whether brokers ignore, only log, or enforce permissions. This is the cluster setting `security.access`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize)]
 #[serde(rename_all = "lowercase")]
 #[non_exhaustive]
 pub enum AccessMode {
-    /// Permissions are not checked.
+    /// Brokers do not check the permissions of requests.
     Open,
     /// Requests without permission are carried out, and recorded as denials.
     Observe,
@@ -71,7 +71,7 @@ pub struct Identity {
     pub method: String,
     /// Whether the connection uses TLS.
     pub is_tls: bool,
-    /// What the broker does about permissions on this connection.
+    /// Whether the broker ignores, only logs, or enforces permissions on this connection.
     pub access: AccessMode,
 }
 
@@ -89,7 +89,7 @@ impl Security {
         Self { cluster }
     }
 
-    /// Returns the user, roles and groups that a broker sees in this client.
+    /// Asks a broker as which user this client is authenticated, and returns that user with its roles and groups.
     ///
     /// # Errors
     /// `UNAUTHENTICATED` if the broker refuses the client's credentials.
@@ -107,7 +107,7 @@ impl Security {
         })
     }
 
-    /// Sends `request` with the function `send`, to the controller first. Other brokers forward it to the controller.
+    /// Sends `request` by calling `send`. Tries the controller first; any other broker would forward the request to it.
     async fn call<R: Clone, T, F: Future<Output = std::result::Result<tonic::Response<T>, tonic::Status>>>(
         &self,
         request: R,
@@ -140,8 +140,8 @@ impl fmt::Display for AccessMode {
     }
 }
 
-/// Returns the error for a value in a broker's answer that this version does not know. Leaving the value out would
-/// hide a rule that is in force.
+/// Returns the error for a value in a broker's response that this client version does not recognize. The call fails
+/// instead of skipping the value, because that would hide an access rule that is in force.
 fn unknown(what: fmt::Arguments<'_>) -> Error {
     Error::new(ErrorCode::Unsupported, format!("the broker sent {what}, which this client does not know; upgrade it"))
 }

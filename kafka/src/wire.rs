@@ -11,7 +11,7 @@ pub use reader::{DecodeError, DecodeReason, FREE_BYTES, Reader};
 pub use value::{Fields, Value};
 pub use writer::{EncodeError, EncodeReason, Writer};
 
-/// Maximum length of a string in bytes, in both encodings.
+/// Maximum length of a string in bytes, in both flexible and non-flexible versions of Kafka's messages.
 const STRING_BYTES_MAX: usize = i16::MAX as usize;
 
 /// A range of versions of a message.

@@ -52,7 +52,7 @@ fn messages_target_decodes_requests_of_all_services() {
     assert_eq!(decoded, asked, "left: the requests that the target `messages` decodes; right: all requests");
 }
 
-/// Writes the initial inputs of the corpus. Fuzzing adds others. Run it with
+/// Writes the seed inputs of the fuzzing corpus; the fuzzer adds more later. Run this ignored test with
 /// `cargo test -p flowstone-protocol --test fuzz_corpus -- --ignored`.
 #[test]
 #[ignore = "writes into fuzz/corpus"]

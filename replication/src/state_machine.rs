@@ -28,9 +28,10 @@ pub trait Machine: Debug + Send + 'static {
     /// Answer to a command.
     type Reply: Debug + Send + 'static;
 
-    /// Leader only: decides whether a client's batch may be proposed. Takes uncommitted entries into account. Must not
-    /// change the state, as the batch may still be refused for another reason. If it is appended, [`Machine::appended`]
-    /// follows. `number` identifies the batch's transaction, see [`Produce::number`](crate::Produce::number).
+    /// Leader only: decides whether a client's batch may be appended to the log, taking uncommitted entries into
+    /// account. Must not change the state, as the batch may still be refused for another reason. If the batch is
+    /// appended, [`Machine::appended`] is called next. `number` identifies the batch's transaction, see
+    /// [`Produce::number`](crate::Produce::number).
     fn admit(&mut self, batch: &BatchHeader, number: Option<TransactionNumber>, now: Timestamp) -> Admission;
 
     /// Leader only: decides whether a transaction's commit or abort marker may be proposed. If it is appended,
@@ -40,8 +41,9 @@ pub trait Machine: Debug + Send + 'static {
         Admission::Refuse(Error::new(ErrorCode::InternalTopic, "transactions cannot write to this log"))
     }
 
-    /// Leader only: returns the payload of a [`ControlType::ProducerExpiry`] batch if producers have been idle for too
-    /// long by the leader's clock. Called now and then. The producers are forgotten only when that batch is committed.
+    /// Leader only: called periodically to find producers that have been idle for too long by the leader's clock. If
+    /// there are any, returns the payload of a [`ControlType::ProducerExpiry`] control batch. The producers' state is
+    /// deleted only when that batch is committed.
     fn expired(&mut self, now: Timestamp) -> Option<Bytes> {
         let _ = now;
         None
@@ -71,9 +73,9 @@ pub trait Machine: Debug + Send + 'static {
         Vec::new()
     }
 
-    /// Returns the aborted transactions that have a batch or an abort marker between `from` and `to`, and that
-    /// consumers must filter out. If there are more than `count_max`, returns the most recently aborted ones.
-    /// Compaction may drop the records of these transactions but must keep their markers.
+    /// Returns the aborted transactions that have a batch or an abort marker between the offsets `from` and `to`.
+    /// Consumers must filter out their records. If there are more than `count_max`, returns the most recently aborted
+    /// ones. Compaction may drop the records of these transactions but must keep their markers.
     fn aborted_transactions(&self, from: Offset, to: Offset, count_max: usize) -> Vec<AbortedTransaction> {
         let _ = (from, to, count_max);
         Vec::new()
@@ -119,13 +121,14 @@ pub trait Machine: Debug + Send + 'static {
 pub enum Admission {
     /// The batch may be appended to the log.
     Append,
-    /// The batch is already in the log. The client is answered once the entry at `index` is committed.
+    /// The batch is a duplicate of one that is already in the log, at Raft index `index`. The client is answered once
+    /// that entry is committed.
     Duplicate {
         /// Offset of the first record of the batch in the log.
         base_offset: Offset,
         /// Index of the log entry with the batch.
         index: RaftIndex,
-        /// Latest timestamp of the batch, as stored in the log.
+        /// Highest record timestamp in the batch, as stored in the log.
         timestamp: Timestamp,
     },
     /// The batch must not be appended. The client gets this error.
@@ -137,7 +140,7 @@ pub enum Admission {
 pub struct Commanded<R> {
     /// Record batch to append. `None` if the command changes nothing.
     pub batch: Option<Bytes>,
-    /// Answer to the command. It is sent once `batch` and everything that was appended before it are committed.
+    /// Reply to the command. It is sent once the command's records (`batch`) and all earlier log entries are committed.
     pub reply: R,
 }
 
@@ -161,9 +164,9 @@ pub struct MachineEntry<'a> {
 pub enum MachineBody<'a> {
     /// A record batch whose records are left out, because the state machine needs only the batch's header.
     Header,
-    /// A whole batch, which holds either data records or a transaction marker. Markers always arrive in this form, even
-    /// for a state machine that otherwise needs only headers. The base offset and leader epoch inside the batch may not
-    /// be the final ones.
+    /// A whole batch, which holds either data records or a transaction marker. Markers are always passed whole, even to
+    /// a state machine that otherwise needs only headers. The base offset and leader epoch in these bytes may differ
+    /// from those that the batch has in the log.
     Records(&'a Bytes),
     /// An internal control batch, such as a Raft no-op or a membership change.
     Control {

@@ -53,7 +53,7 @@ fn message(from: u64, term: u64, body: PeerBody) -> Event<Ledger> {
     Event::Peer(PeerMessage { from, to, term: Term::new(term), body })
 }
 
-/// Returns an append message with one entry. The first entry of each term is its no-op.
+/// Returns a Raft append message with one entry. That entry is a no-op if it is the first of its term.
 fn append(index: u64, term: u64, previous_term: u64) -> Event<Ledger> {
     let previous_term = Term::new(if index == 2 { 1 } else { previous_term });
     let body = if index == 2 || term != previous_term.get() {
@@ -157,7 +157,7 @@ impl Broker {
         broker
     }
 
-    /// Opens a replica with this id for a partition.
+    /// Opens a replica of partition `tp`, with the replica id `replica`.
     fn open(&self, tp: TopicPartition, replica: u64) -> oneshot::Receiver<Result<ReplicaHandle<Ledger>, Error>> {
         let voters = [replica, LEADER, CANDIDATE];
         let spec = ReplicaSpec {
@@ -185,7 +185,7 @@ impl Broker {
         self.jobs.run();
     }
 
-    /// Runs the shard until `is_so` returns true.
+    /// Runs the test broker's shard until the predicate `is_so` returns true. On timeout, panics with the text `what`.
     fn until(&mut self, what: &str, is_so: impl Fn(&Self) -> bool) {
         for _ in 0..20_000 {
             if is_so(self) {
@@ -333,9 +333,9 @@ fn replica_opened_during_hard_state_failure_can_vote() {
     drop(opened);
 }
 
-/// A replica must send entries to another replica that knows them to be committed, even if the sender does not know
-/// that itself. The scenario: the leader dies after sending its checkpoint to the requesting replica. The sender could
-/// learn the commit index only from a new leader, but no leader can be elected until the requesting replica has the
+/// A replica must serve a request for entries that the requester knows to be committed, even if the serving replica
+/// does not know that. This matters if the leader dies during a snapshot transfer to the requester. The serving replica
+/// could learn the commit index only from a new leader, but no leader can be elected until the requester has the
 /// entries.
 #[test]
 fn entries_are_copied_to_requester_that_knows_their_commit() {

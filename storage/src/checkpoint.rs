@@ -50,8 +50,8 @@ pub struct ReplicaIdentity {
 }
 
 impl ReplicaIdentity {
-    /// Returns the format version in which this identity must be stored: 2 if control batches take no offset,
-    /// otherwise 1. Both versions have the same fields.
+    /// Returns the format version of the file that stores this replica identity. It is 2 if the replica's internal
+    /// control batches take no offset, otherwise 1. Both versions have the same fields.
     pub(crate) fn file_version(&self) -> u32 {
         match self.control_format {
             ControlFormat::WithOffset => 1,
@@ -154,7 +154,7 @@ pub struct Checkpoint {
 }
 
 impl Checkpoint {
-    /// Returns the first checkpoint of a Raft group with these members.
+    /// Returns the initial checkpoint of a new Raft group. `membership` holds the group's encoded members.
     pub fn creation(membership: Bytes) -> Self {
         Self {
             applied: CREATION_INDEX,

@@ -51,8 +51,8 @@ pub struct Install {
     incoming: PathBuf,
     first: EntryStart,
     target: Checkpoint,
-    /// Temporary log that holds the entries received so far. It is opened from a synthetic checkpoint at the end of the
-    /// flushed entries.
+    /// Temporary log that holds the entries received so far. Opening a log requires a checkpoint, so this one is opened
+    /// with a synthetic checkpoint that covers the entries already flushed.
     log: Log,
     /// Progress of the snapshot transfer if the sender's log is compacted; `None` otherwise. A compacted log is
     /// requested by offset instead of by Raft index, and the field `log` then stays empty.
@@ -284,7 +284,7 @@ impl Install {
         &self.target
     }
 
-    /// Returns the index of the first entry that the new log will have.
+    /// Returns the Raft index of the first entry in the log that this snapshot install creates.
     pub fn first_index(&self) -> RaftIndex {
         self.first.index
     }
@@ -306,15 +306,16 @@ impl Install {
         self.copying.as_ref()?.wanted()
     }
 
-    /// Returns the offsets up to which compaction has removed records from the data received so far. Returns `None` if
-    /// this snapshot install copies uncompacted Raft entries. The sending replica uses these offsets to check that
-    /// further data cannot resurrect deleted records.
+    /// Returns the offsets up to which the data received so far has been compacted. The sending replica needs them to
+    /// check that the data it sends next cannot resurrect deleted records. Returns `None` if this snapshot install
+    /// copies an uncompacted log.
     pub fn held_offsets(&self) -> Option<Cleanness> {
         self.copying.as_ref().map(Copying::held)
     }
 
-    /// Writes batches received from another replica's compacted log, which must start at the first missing offset.
-    /// `cleanness` has the offsets up to which that log is compacted. Fails like [`Self::append`].
+    /// Writes batches received from another replica's compacted log. The batches must start at the first offset that
+    /// this snapshot install still lacks. `cleanness` gives the offsets up to which the sender's log is compacted.
+    /// Fails like [`Self::append`].
     ///
     /// # Panics
     /// Panics if the snapshot install is not waiting for an offset range.

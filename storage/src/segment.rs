@@ -27,8 +27,8 @@ pub(crate) enum IndexFile {
 #[derive(Debug)]
 pub(crate) struct SegmentMap {
     pub(crate) bytes: Bytes,
-    /// End of the data at the time the file was mapped. Later writes are visible in the map only if
-    /// [`DiskFile::map_is_live`] returns true.
+    /// File position at which the segment's data ended when the file was memory-mapped. Later writes are visible in the
+    /// map only if [`DiskFile::map_is_live`] returns true.
     pub(crate) current_to: u64,
 }
 
@@ -46,11 +46,11 @@ pub(crate) struct Active {
     pub(crate) index_file: IndexFile,
     /// Index entries of the segment, one per batch.
     pub(crate) slots: Vec<Slot>,
-    /// Position after the last batch, at which the next one is written.
+    /// Position in the segment's file after the last batch. The next batch is written there.
     pub(crate) end: u64,
-    /// Length of the file, which is at least `end`. The bytes from `end` to this position are zeros.
+    /// Length of the segment's file. The bytes between the last batch (position `end`) and this length are zeros.
     pub(crate) zeroed_to: u64,
-    /// Position up to which disk space is allocated.
+    /// Position in the segment's file up to which disk space is preallocated.
     pub(crate) allocated_to: u64,
     /// Approximate time at which the first data record was appended to the segment. Used to roll the segment by age.
     /// `None` while the segment holds only control batches.
@@ -103,13 +103,15 @@ pub(crate) struct Sealed {
     pub(crate) batches: usize,
     pub(crate) records: u64,
     pub(crate) max_timestamp: Timestamp,
-    /// Cached offset after the last non-control record; `None` if there is none. Set when the segment is sealed, which
-    /// avoids rebuilding a missing index. After a restart it is read from the index on first use.
+    /// Cached offset after the segment's last non-control record; `None` if there is no such record. It is set when the
+    /// segment is sealed, so that a missing index need not be rebuilt to find it. After a restart it is read from the
+    /// index on first use.
     pub(crate) records_end: OnceLock<Option<Offset>>,
-    /// Timestamp of the segment's first records, see [`first_timestamp`]. Read from the disk at first use.
+    /// Highest record timestamp in the segment's first batch that has timestamps, see [`first_timestamp`]. Read from
+    /// the disk at first use.
     pub(crate) first_timestamp: OnceLock<Timestamp>,
-    /// Time for which the segment's latest record timestamp has been in the future, by the local clock. Such a
-    /// timestamp gives no age, so retention uses this duration as the segment's age instead; see `age.rs`.
+    /// How long the segment's highest record timestamp has been ahead of the local clock. An age cannot be computed
+    /// from a future timestamp, so retention uses this duration as the segment's age; see `age.rs`.
     pub(crate) ahead_for: Option<Duration>,
     /// The segment's files, which are opened at first use.
     pub(crate) files: Arc<SealedFiles>,

@@ -70,7 +70,7 @@ pub(crate) struct View {
     pub(crate) readable: usize,
     /// Offset after the segment's last record.
     pub(crate) end_offset: Offset,
-    /// Position after the last byte of the last batch.
+    /// Position in the segment's file after the last byte of the last batch.
     pub(crate) end: u64,
     /// Whether batches may have fewer records than offsets, as in a segment that compaction has cleaned.
     pub(crate) has_holes: bool,
@@ -86,8 +86,8 @@ pub(crate) struct Extent {
 }
 
 impl View {
-    /// Binary search: returns the first index entry in `from..to` for which `is_before` is false, or `to` if there is
-    /// none.
+    /// Binary search in a segment's index: returns the number of the first entry in `from..to` for which `is_before` is
+    /// false, or `to` if there is none.
     pub(crate) fn search(
         slots: &mut dyn Slots,
         from: usize,
@@ -132,7 +132,7 @@ impl View {
         }
     }
 
-    /// Returns the position after the last committed byte.
+    /// Returns the position in the segment's file at which the committed batches end.
     pub(crate) fn readable_end(&self, slots: &mut dyn Slots) -> Result<u64, NoSlot> {
         if self.readable < self.batches { Ok(u64::from(slots.slot(self.readable)?.position)) } else { Ok(self.end) }
     }
@@ -275,7 +275,7 @@ impl Slots for ActiveSlots<'_> {
 pub(crate) struct KeptSlots<'a> {
     pub(crate) kept: &'a mut VecDeque<IndexBlock>,
     pub(crate) files: &'a SealedFiles,
-    /// Whether to wait for the disk if a block is neither in memory nor in the page cache.
+    /// Whether a lookup waits for the disk if an index block is neither in memory nor in the page cache.
     pub(crate) waits: bool,
 }
 
@@ -355,8 +355,8 @@ struct FilesState {
     index: Option<Arc<dyn DiskFile>>,
     /// The segment's rebuilt index, kept in memory because it could not be written to the index file.
     rebuilt: Option<Box<[Slot]>>,
-    /// Position, offset and description of the corruption that made an index rebuild fail. Cached so that later lookups
-    /// do not scan the segment again.
+    /// File position, offset and description of the corruption that made a rebuild of the segment's index fail. Cached
+    /// so that later lookups do not scan the segment again.
     rot: Option<(u64, Offset, String)>,
     /// Whether this sealed segment was deleted, or a truncation has made it the active segment again. If so, a rebuilt
     /// index must no longer be written to the segment's files.
@@ -452,7 +452,8 @@ impl SealedFiles {
         Ok(true)
     }
 
-    /// Returns a block of the index if it is valid and in the page cache.
+    /// Returns a block of the segment's index without waiting for the disk. Returns `None` unless the block is valid
+    /// and in memory or in the page cache.
     fn block_now(&self, block: u32) -> Result<Option<Box<[Slot]>>, StorageError> {
         let Some(state) = self.state_now() else { return Ok(None) };
         if let Some(known) = self.known(&state, block)? {
@@ -507,8 +508,8 @@ impl SealedFiles {
         }
     }
 
-    /// Returns a block from the segment's rebuilt index, if such an index is held in memory. Fails if an earlier
-    /// rebuild found the segment damaged.
+    /// Returns an index block from memory, if the segment's index was rebuilt and is still held there. Fails if an
+    /// earlier rebuild found the segment damaged.
     fn known(&self, state: &FilesState, block: u32) -> Result<Option<Box<[Slot]>>, StorageError> {
         if let Some((position, offset, detail)) = &state.rot {
             let (position, offset, detail) = (*position, *offset, detail.clone());

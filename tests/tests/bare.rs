@@ -1,4 +1,5 @@
-//! Tests that the program `bare` ends by itself, prints its results, and deletes its files.
+//! Tests that `bare`, the baseline program of the benchmarks, exits by itself, prints its results, and deletes its
+//! files.
 
 use std::path::Path;
 use std::process::Command;

@@ -30,19 +30,20 @@ use self::repeats::{Occurrence, Repeats};
 use crate::clock;
 use crate::metrics::Metrics;
 
-/// Maximum number of events that wait to be written to the topic.
+/// Maximum number of audit events that wait to be written to the topic `__audit`.
 const QUEUE_MAX: usize = 10_000;
 
 /// Collects the audit events of one broker.
 pub(crate) struct Audit {
     broker: BrokerId,
-    /// Merges repeated successful logins. Each kind of event has its own limit on the number of different events, so
-    /// that a flood of denials or failed logins cannot hide other events.
+    /// Recent successful logins, tracked so that repeats are merged into one audit event. The number of distinct
+    /// tracked events is limited. Failed logins and denied requests are tracked separately, so a flood of them cannot
+    /// hide successful logins.
     logins: Mutex<Repeats>,
     failed_logins: Mutex<Repeats>,
     denials: Mutex<Repeats>,
     recent_denials: Mutex<RecentDenials>,
-    /// Events that are not in the topic yet, oldest first.
+    /// Audit events that have not been written to the topic `__audit` yet, oldest first.
     queue: Mutex<VecDeque<Bytes>>,
     /// Notified when an event was added to `queue`.
     queued: Notify,
@@ -75,15 +76,15 @@ impl Audit {
         metrics.register(|registry| registry.register("audit_events_dropped", help, self.dropped.clone()));
     }
 
-    /// Records a login. `failure` is the reason why it was refused.
+    /// Records a login attempt in the audit log. `failure` is the reason if the login was refused.
     pub(crate) fn login(&self, principal: &str, address: Option<IpAddr>, method: &str, failure: Option<&str>) {
         let repeats = if failure.is_some() { &self.failed_logins } else { &self.logins };
         let client = Client::new(principal, address);
         self.merge(repeats, &Event::Login { client, method: shortened(method), failure: failure.map(shortened) });
     }
 
-    /// Records a request that lacks a permission. `acl` is the ACL that denies it, if there is one. Without
-    /// `is_enforced`, the request was served nevertheless.
+    /// Records in the audit log that a request lacked a permission. `acl` is the ACL that denies the request, if there
+    /// is one. `is_enforced` is false if the request was served anyway.
     pub(crate) fn denied(
         &self,
         principal: &str,
@@ -98,8 +99,8 @@ impl Audit {
         self.merge(&self.denials, &Event::Denial { client, action, acl: acl.map(Acl::to_string), is_enforced });
     }
 
-    /// Records an allowed request that changes something. Such events are never merged. The caller limits the length
-    /// of `detail`.
+    /// Records in the audit log that a permitted request changed `resource`. Unlike logins, repeated changes are never
+    /// merged into one event. The caller must limit the length of the description `detail`.
     pub(crate) fn changed(
         &self,
         principal: &str,
@@ -112,12 +113,13 @@ impl Audit {
         self.report(&Event::Change { client, action, detail }, 1);
     }
 
-    /// Returns the most recent different denials, oldest first.
+    /// Returns the requests that most recently lacked a permission, without duplicates, oldest first.
     pub(crate) fn denials(&self) -> Vec<pb::Denial> {
         self.recent_denials.lock().to_pb()
     }
 
-    /// Reports an event, unless an identical one was reported recently.
+    /// Writes an event to the audit log, unless an identical one was written recently. Such repeats are counted and
+    /// logged together later.
     fn merge(&self, repeats: &Mutex<Repeats>, event: &Event) {
         let occurrence = repeats.lock().note(event, Instant::now());
         match occurrence {
@@ -129,7 +131,8 @@ impl Audit {
         }
     }
 
-    /// Reports the repeated events whose interval has ended by `now`.
+    /// Logs repeated audit events whose period for counting repeats has ended by `now`. Each is logged once, with its
+    /// count.
     fn report_repeats(&self, now: Instant) {
         for repeats in [&self.logins, &self.failed_logins, &self.denials] {
             let due = repeats.lock().take_due(now);
@@ -149,8 +152,8 @@ impl Audit {
         self.queued.notify_one();
     }
 
-    /// Waits for an event, and returns the oldest ones, up to about `bytes_max`. They stay in the queue until
-    /// [`Self::remove_written`].
+    /// Waits until the queue has an audit event, and returns the oldest events, up to about `bytes_max` bytes. They
+    /// stay in the queue until [`Self::remove_written`] is called.
     async fn oldest(&self, bytes_max: usize) -> Vec<Bytes> {
         while self.queue.lock().is_empty() {
             self.queued.notified().await;
@@ -183,7 +186,7 @@ mod tests {
         audit.denied("User:ann", None, Operation::Write, Resource::Topic(topic), None, true);
     }
 
-    /// Empties the queue, and returns the `operation` and `count` of each event.
+    /// Empties the queue of audit events, and returns the JSON fields `operation` and `count` of each event as text.
     fn taken(audit: &Audit) -> Vec<String> {
         let events = std::mem::take(&mut *audit.queue.lock());
         let events = events.iter().map(|event| serde_json::from_slice::<Value>(event).expect("JSON"));

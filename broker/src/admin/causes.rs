@@ -104,7 +104,7 @@ pub(super) struct Causes {
 }
 
 impl Causes {
-    /// Records a problem of the cluster that is not tied to a partition.
+    /// Records a cause of bad cluster health, without counting any partition as affected by it.
     pub(super) fn holds(&mut self, cause: Cause) {
         self.found.entry(cause).or_default();
     }

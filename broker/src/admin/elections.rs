@@ -13,8 +13,8 @@ use crate::node::Node;
 pub(crate) enum Election {
     /// Elects the preferred leader, which is the partition's first replica.
     Preferred,
-    /// Kafka's unclean election, which would accept a leader that lacks committed records. The request is understood,
-    /// but Raft never elects such a replica.
+    /// Kafka's unclean election, which would accept a leader that lacks committed records. An operator can request this
+    /// type, but Raft never elects such a replica.
     Unclean,
 }
 

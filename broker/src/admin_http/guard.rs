@@ -14,7 +14,8 @@ use crate::access::{Access, Caller, Channel, Mode, Operation, Origin, Resource};
 use crate::config::{Config, is_off_loopback, split_address};
 use crate::net::acceptor::Acceptor;
 
-/// The checks of the admin listener.
+/// Checks whether HTTP requests to the admin listener are allowed: their use of TLS, their origin and their
+/// permissions.
 #[derive(Debug)]
 pub(super) struct Guard {
     access: Arc<Access>,
@@ -44,10 +45,11 @@ impl Guard {
         Self { access, tls, own_hosts: is_on_loopback.then(|| hosts.collect()) }
     }
 
-    /// Refuses requests that a browser sends on behalf of another website, unless the mode is `open`.
+    /// Refuses requests that a browser sends on behalf of another website, unless the access mode (`security.access`)
+    /// is `open`.
     ///
-    /// A website can point its own name at 127.0.0.1 (DNS rebinding). Its requests then have a matching `Origin`, and
-    /// only `Host` gives them away.
+    /// Checking the `Origin` header is not enough, because a website can point its own name at 127.0.0.1 (DNS
+    /// rebinding). `Origin` then matches `Host`, so `Host` must be checked too.
     pub(super) fn check_site(&self, origin: &Origin, headers: &HeaderMap) -> Result<(), Refusal> {
         if self.access.mode(origin) == Mode::Open {
             return Ok(());
@@ -79,7 +81,7 @@ impl Guard {
             || self.tls.as_ref().is_some_and(|tls| tls.certificates().covers(host))
     }
 
-    /// Checks that the request may read the metrics.
+    /// Checks that the sender of an HTTP request may describe the cluster, which is required for reading metrics.
     pub(super) async fn check_describe(&self, origin: &Origin, headers: &HeaderMap) -> Result<(), Refusal> {
         if self.lacks_tls(origin) {
             return Err(Refusal(StatusCode::BAD_REQUEST, "this listener requires TLS; use https://".to_owned()));

@@ -22,12 +22,13 @@ use crate::access::Caller;
 use crate::partitions::open::Replica;
 use crate::peer::{PeerBook, PeerClient, PeerNetwork};
 
-/// Maximum time for which a call looks for the controller: about two elections. A controller that has not answered for
-/// this long counts as unreachable.
+/// Maximum time that a call spends finding the controller, about as long as two elections take. A controller that has
+/// not answered for this long counts as unreachable.
 const LOOK_FOR_CONTROLLER_MAX: Duration = Duration::from_secs(8);
 /// Timeout for asking the controller for the committed end offset of the metadata log.
 const ANSWER_MAX: Duration = Duration::from_secs(2);
-/// Timeout of a call that is forwarded to the controller. It can be short, because such a call copies no data.
+/// Timeout of a call that this broker forwards to the controller. It can be short, because such a call transfers no
+/// partition data.
 pub(crate) const FORWARD_MAX: Duration = Duration::from_secs(30);
 /// Maximum wait for the local metadata to catch up when a client names something unknown, such as a new topic.
 const LOOK_UP_MAX: Duration = Duration::from_secs(2);
@@ -40,7 +41,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(50);
 #[derive(Debug)]
 pub(crate) struct MetadataRecovery {
     pub(crate) survives_as: ReplicaId,
-    /// Signalled once the metadata replica has been reopened under its new id.
+    /// Signals that the forced recovery has reopened this broker's replica of the metadata log under a new replica id.
     pub(crate) done: oneshot::Sender<()>,
 }
 
@@ -48,8 +49,8 @@ pub(crate) struct MetadataRecovery {
 #[derive(Debug)]
 pub(crate) struct ControllerClient {
     pub(crate) me: BrokerId,
-    /// Id and handle of this broker's replica of the metadata log. Readers clone the handle, because the replica is
-    /// replaced when the controller assigns a new one.
+    /// Id and handle of this broker's replica of the metadata log. Code that needs the handle clones it, because this
+    /// field changes when the controller assigns a new replica to this broker.
     metadata: RwLock<(ReplicaId, Replica)>,
     /// The committed metadata.
     pub(crate) table: Published<MetadataTable>,
@@ -98,17 +99,17 @@ impl ControllerClient {
         })
     }
 
-    /// Returns this broker's replica of the metadata.
+    /// Returns this broker's replica of the metadata log.
     pub(crate) fn metadata(&self) -> Replica {
         self.metadata.read().1.clone()
     }
 
-    /// Returns the id of this broker's replica of the metadata.
+    /// Returns the id of this broker's replica of the metadata log.
     pub(crate) fn metadata_id(&self) -> ReplicaId {
         self.metadata.read().0
     }
 
-    /// Replaces this broker's replica of the metadata.
+    /// Replaces this broker's replica of the metadata log.
     pub(crate) fn set_metadata(&self, id: ReplicaId, replica: Replica) {
         *self.metadata.write() = (id, replica);
     }
@@ -187,8 +188,8 @@ impl ControllerClient {
         drop(tokio::time::timeout(LOOK_UP_MAX, self.caught_up()).await);
     }
 
-    /// Returns the exclusive end of the committed metadata, after a majority of the voters has confirmed that this
-    /// broker still leads.
+    /// Returns the offset after the last committed record of the metadata log. First waits until a majority of the
+    /// voters has confirmed that this broker is still the controller.
     ///
     /// # Errors
     /// This broker is not the controller.
@@ -261,7 +262,8 @@ impl ControllerClient {
         }
     }
 
-    /// Runs a call on the controller. `here` runs the call if this broker is the controller.
+    /// Executes `call` on the controller: locally through the handler `here` if this broker is the controller,
+    /// otherwise by forwarding it.
     ///
     /// # Errors
     /// The controller's error, or an error saying that there is no controller.
@@ -332,7 +334,8 @@ impl ControllerClient {
     }
 }
 
-/// Submits a command to `metadata`, which must be the leading replica. Returns when the result is committed.
+/// Submits a command to the replica `metadata`, which must be the leader of the metadata log. Returns when the result
+/// is committed.
 pub(crate) async fn command_to(metadata: &Replica, command: MetadataCommand) -> Result<MetadataReply, Error> {
     let (sender, receiver) = oneshot::channel();
     metadata.command(PartitionCommand::Metadata(command), Reply::from(sender));

@@ -61,7 +61,7 @@ pub(crate) struct Lost {
 }
 
 impl Lost {
-    /// Converts from protobuf. Returns `None` if the message does not name a valid partition.
+    /// Converts a broker's protobuf report of a lost replica. Returns `None` if it does not name a valid partition.
     pub(crate) fn of(message: &LostReplica) -> Option<Self> {
         let end = LogEnd { term: Term::new(message.last_term), index: RaftIndex::new(message.last_index) };
         Some(Self {
@@ -101,8 +101,8 @@ impl ControllerState {
         }
     }
 
-    /// Records the replicas that broker `by` reports as having lost data or as having no data yet. `lost` must be that
-    /// broker's full list, because a replica that is not listed is taken to be no longer empty.
+    /// Records the replicas that broker `by` reports as having lost data or as having no data yet. `lost` must list all
+    /// such replicas of that broker: the controller assumes that an unlisted replica has data.
     pub(crate) fn lost(&self, by: BrokerId, lost: impl IntoIterator<Item = Lost>) {
         let mut state = self.state.lock();
         state.lost.heard(by);
@@ -176,7 +176,8 @@ impl ControllerState {
         }
     }
 
-    /// Drops the in-memory state. Called while another broker is the controller.
+    /// Discards what this broker learned as the controller from brokers' heartbeats. Called while another broker is the
+    /// controller.
     pub(super) fn resign(&self) {
         *self.state.lock() = BrokerReports::default();
     }

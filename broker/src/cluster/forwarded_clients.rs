@@ -9,7 +9,8 @@ use super::broker_calls::{self as calls, BrokerCall};
 use crate::access::{Caller, Operation, Resource};
 use crate::node::Node;
 
-/// Returns the caller of a call that broker `from` has forwarded: the client behind it, or that broker itself.
+/// Returns on whose behalf broker `from` has forwarded a request: the client named in the request, or `from` itself if
+/// no client is named.
 ///
 /// # Errors
 /// The client may not make this call, or its user is disabled.

@@ -22,11 +22,12 @@ pub(crate) struct ClusterIdentity {
     /// Previous id of this broker's metadata replica, if a forced recovery has made the replica the only voter under a
     /// new id. Persisted before the recovery begins, so that a restart can complete the recovery.
     pub(crate) recovered_from: Option<ReplicaId>,
-    /// Brokers that were registered when the file was written. A starting broker uses their addresses until it can read
-    /// the metadata, because the initial voters in the bootstrap record may have been replaced.
+    /// Brokers that were registered in the cluster when the identity file was written. A starting broker contacts them
+    /// until it can read the cluster metadata. The addresses of the cluster's initial voters are not enough, because
+    /// those brokers may have been replaced.
     pub(crate) brokers: Vec<MetadataMember>,
-    /// Id of the last forced recovery of the metadata log after which this broker has compared its replica directories
-    /// with the recovered metadata.
+    /// Id of the last forced recovery of the metadata log that this broker has processed. Processing means comparing
+    /// the broker's replica directories with the recovered metadata.
     pub(crate) settled_recovery: i64,
 }
 
@@ -95,11 +96,11 @@ impl ClusterIdentity {
         })
     }
 
-    /// Reads the persisted identity. Returns `None` if the data directory has no cluster yet. `level` is the newest
-    /// feature level that this release supports. A single-broker cluster starts at that level.
+    /// Reads the cluster identity from the data directory. Returns `None` if the directory belongs to no cluster yet.
+    /// `level` is the newest feature level that this release supports. A single-broker cluster starts at that level.
     ///
     /// # Errors
-    /// The file cannot be read or is damaged. The text says what to do.
+    /// The identity file cannot be read or is damaged. The error message says what to do.
     pub(crate) fn load(
         data_dir: &DataDir,
         broker: BrokerId,
@@ -129,7 +130,7 @@ impl ClusterIdentity {
         Ok(Some(Self { founding, metadata_replica, recovered_from, brokers, settled_recovery }))
     }
 
-    /// Writes the identity to the data directory. It is durable when this returns.
+    /// Writes the cluster identity to the data directory. The identity is durable when this returns.
     ///
     /// # Errors
     /// The file system failed.

@@ -23,7 +23,7 @@ pub(crate) struct JoinedCluster {
     /// Whether this broker has begun to write its cluster's bootstrap record to disk. From then on, it must not tell
     /// other brokers that it belongs to no cluster.
     is_persisting: AtomicBool,
-    /// The controller client, while the local replica of the metadata is open.
+    /// Client for calls to the controller. `None` unless this broker's replica of the metadata log is open.
     control: RwLock<Option<Arc<ControllerClient>>>,
     network: OnceLock<Weak<PeerNetwork>>,
 }
@@ -58,7 +58,8 @@ impl JoinedCluster {
         self.network.get_or_init(|| Arc::downgrade(network));
     }
 
-    /// Begins to answer calls that need the metadata. The local replica of the metadata must be open.
+    /// Lets this broker start answering calls that need the cluster metadata. Its replica of the metadata log must be
+    /// open.
     pub(crate) fn serve_metadata(&self, control: &Arc<ControllerClient>) {
         *self.control.write() = Some(Arc::clone(control));
     }

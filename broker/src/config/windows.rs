@@ -1,10 +1,13 @@
 //! Computes the HTTP/2 flow control windows for client connections. A window limits how many bytes a client may send
 //! before the broker has read them.
 //!
-//! The HTTP/2 library counts every small unread frame as at least 256 bytes. It closes the connection when the bytes
-//! that it has counted in excess reach half of the connection's window. Clients send each batch in its own frame, and a
-//! batch with one record has some 95 bytes. So the window of a call is at most a quarter of the connection's window.
-//! The call's window then fills up before the library's limit is reached, and the producer waits.
+//! A call's window is at most a quarter of its connection's window, for this reason:
+//!
+//! 1. Clients send each batch in its own frame, and a batch with one record has only about 95 bytes.
+//! 2. The HTTP/2 library counts every small unread frame as at least 256 bytes.
+//! 3. The library closes the connection when the overcounted bytes reach half of the connection's window.
+//!
+//! With a quarter, the call's window fills up first, so the producer waits instead of being disconnected.
 
 use flowstone_coordination::config::units::show_bytes;
 
@@ -12,10 +15,10 @@ use super::settings::Config;
 
 /// Minimum number of per-call flow control windows that must fit into the connection's window.
 const CALLS: u32 = 4;
-/// Minimum flow control window of a connection, in bytes. It must hold several call windows of HTTP/2's default size,
-/// because clients use that size until they receive the broker's settings.
+/// Minimum HTTP/2 flow control window of a connection, in bytes. Several per-call windows of HTTP/2's default size must
+/// fit into it, because clients use that size until they receive the broker's settings.
 const CONNECTION_BYTES_MIN: u32 = CALLS * 65_535;
-/// Maximum window that HTTP/2 allows, in bytes.
+/// Largest flow control window that HTTP/2 allows, in bytes.
 const BYTES_MAX: u32 = 0x7fff_ffff;
 
 /// Flow control windows that the broker uses, in bytes.

@@ -18,10 +18,10 @@ const PUBLIC: [&str; 4] = [
     "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo",
 ];
 
-/// Returns the connection of a call.
+/// Returns the connection on which a gRPC call arrived, after checking that it uses TLS if required.
 ///
 /// # Errors
-/// `UNSUPPORTED` if the connection is plain although the listener requires TLS.
+/// `UNSUPPORTED` if the connection is unencrypted although the listener requires TLS.
 pub(super) fn check_transport(call: &Parts) -> Result<ConnectionCalls, Error> {
     let connection = call.extensions.get::<ConnectionCalls>().cloned();
     let connection =
@@ -29,8 +29,8 @@ pub(super) fn check_transport(call: &Parts) -> Result<ConnectionCalls, Error> {
     connection.refusal().map_or(Ok(connection), Err)
 }
 
-/// Finds out who sends a call, and stores the [`Caller`] in the call's extensions. Waits if the caller has used up its
-/// quota of requests.
+/// Authenticates a gRPC call, and stores the resulting [`Caller`] in the request's extensions. Delays the call if the
+/// caller has used up its request quota.
 ///
 /// # Errors
 /// The call's credentials are missing or invalid, or its user has too many connections.

@@ -43,7 +43,7 @@ const MESSAGES_PER_TURN: usize = 64;
 pub(crate) struct ProduceSession {
     node: Arc<Node>,
     requests: Streaming<pb::ProduceRequest>,
-    /// Buffer space reserved for the requests that were received on this stream.
+    /// Memory reserved for buffering the produce requests that were received on this stream.
     held: CallReservations,
     /// Whether the most recently received produce request still occupies space in the receive buffer. That space is
     /// released once the partition's shard has reserved its own space for the request's batch.
@@ -63,7 +63,7 @@ struct Sender {
     answers: Arc<Answers>,
 }
 
-/// Queue of answers for the client. The session and the threads of the shards add to it.
+/// Queue of responses to send on one `Produce` stream. Both the stream's own task and the shard threads add to it.
 #[derive(Debug, Default)]
 struct Answers {
     /// Pending responses. Locked only to add one or to take all.
@@ -103,7 +103,8 @@ impl ProduceSession {
         }
     }
 
-    /// Reads requests and passes their batches to the writer. Returns when no request is left or a batch has to wait.
+    /// Reads produce requests from the stream and submits their batches for writing. Returns when no more requests have
+    /// arrived, or when no further batch can be submitted for now.
     fn drive(&mut self, cx: &mut Context<'_>) {
         // The writer checks the permissions of each batch, so changed rules need no handling here.
         if self.ending.is_none()

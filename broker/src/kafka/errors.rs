@@ -149,8 +149,8 @@ fn closest_code(api: ApiKey, version: i16, error: &Error) -> Code {
     }
 }
 
-/// Returns the code for a denial of the resource that this API is about. A handler whose API names other kinds of
-/// resources too checks those itself.
+/// Returns the `*_AUTHORIZATION_FAILED` code for the main kind of resource of `api`: topic, group, transactional id or
+/// cluster. If a request also names other kinds of resources, its handler must check their permissions itself.
 const fn denied(api: ApiKey) -> Code {
     use ApiKey::{
         AddOffsetsToTxn, AddPartitionsToTxn, CreatePartitions, CreateTopics, DeleteTopics, DescribeTopicPartitions,

@@ -25,8 +25,8 @@ pub(super) const fn denied_code(resource: Resource<'_>) -> Code {
 }
 
 impl Call {
-    /// Checks the caller's ACLs, and writes a denial to the audit log. The rules for internal topics are left to the
-    /// core.
+    /// Checks that the caller's ACLs allow `operation` on `resource`, and writes to the audit log if they do not.
+    /// Restrictions on internal topics are not checked here, but later by the broker's protocol-independent code.
     pub(super) fn check(&self, operation: Operation, resource: Resource<'_>) -> Result<(), Error> {
         match self.caller.check(operation, resource) {
             Err(error) if error.code == ErrorCode::InternalTopic => Ok(()),
@@ -34,8 +34,9 @@ impl Call {
         }
     }
 
-    /// Like [`Self::check`], for a permission that the core checks again. A denial is written to the audit log only if
-    /// it is enforced, so that an observed one is not counted twice.
+    /// Checks a permission like [`Self::check`], ahead of a second check by the broker's protocol-independent code. A
+    /// missing permission is written to the audit log only if this check refuses the request. If permissions are only
+    /// observed, the second check logs it, so it is not counted twice.
     pub(super) fn check_early(&self, operation: Operation, resource: Resource<'_>) -> Result<(), Error> {
         if self.caller.may(operation, resource) { Ok(()) } else { self.check(operation, resource) }
     }
@@ -45,12 +46,12 @@ impl Call {
         self.caller.may(Operation::Describe, Resource::Topic(topic))
     }
 
-    /// Returns the id of a topic on which the core is going to perform `operation`.
+    /// Checks that the caller may perform `operation` on a topic, given by name or id, and returns the topic's id.
     ///
     /// # Errors
     /// - `PERMISSION_DENIED` if the operation is denied, whether a topic of this name exists or not;
-    /// - `UNKNOWN_TOPIC` if this broker does not know the topic. Also for the metadata log, and for the id of a denied
-    ///   topic that the caller may not describe.
+    /// - `UNKNOWN_TOPIC` if this broker does not know the topic, or if the topic is the metadata log;
+    /// - `UNKNOWN_TOPIC` also if the topic is given by id, the operation is denied, and the caller may not describe it.
     pub(super) fn permitted_topic(&self, operation: Operation, topic: &TopicName) -> Result<TopicId, Error> {
         let table = &self.node.table;
         if topic.id.is_nil() {
@@ -70,8 +71,8 @@ impl Call {
         }
     }
 
-    /// Like [`Self::code`], for the error of a topic or partition in a request that also names a group or a
-    /// transactional id.
+    /// Converts the error of a topic or partition to a Kafka error code. Unlike [`Self::code`], always maps a missing
+    /// permission to `TOPIC_AUTHORIZATION_FAILED`. Needed for requests that also name a group or a transactional id.
     pub(super) fn topic_code(&self, error: &Error) -> Code {
         if error.code == ErrorCode::PermissionDenied { Code::TOPIC_AUTHORIZATION_FAILED } else { self.code(error) }
     }

@@ -28,13 +28,13 @@ impl Throttle {
         Self((!pause.is_zero()).then(|| Instant::now() + pause))
     }
 
-    /// Returns the rest of the pause as a value for `throttle_time_ms`, rounded up.
+    /// Returns the remaining time for which the client is throttled, as a value for `throttle_time_ms`, rounded up.
     pub(super) fn ms(self) -> i32 {
         let left = self.0.map_or(Duration::ZERO, |until| until.saturating_duration_since(Instant::now()));
         i32::try_from(left.as_micros().div_ceil(1_000)).unwrap_or(i32::MAX)
     }
 
-    /// Returns whether there is a pause, also one that has passed.
+    /// Returns whether a quota has imposed a pause on the client, even if that pause is already over.
     pub(super) const fn is_set(self) -> bool {
         self.0.is_some()
     }

@@ -1,7 +1,8 @@
-//! Decides which connections of a listener may be open.
+//! Enforces a listener's limits on the number of open connections.
 //!
-//! Where clients must log in, unauthenticated connections get a quarter of the limit, and give way to every new
-//! connection. So a flood neither closes authenticated connections nor keeps new clients from logging in.
+//! If the listener requires a login, unauthenticated connections may use a quarter of the total limit. When a limit is
+//! reached, an unauthenticated connection is closed to admit the new one. So a flood of connections neither closes
+//! authenticated ones nor keeps new clients from logging in.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap};
@@ -64,8 +65,9 @@ impl Slots {
         Self { total_max, per_address_max, by_address: HashMap::new(), total: 0, unauthenticated: 0, admitted: 0 }
     }
 
-    /// Admits an unauthenticated connection from `address`. If `needs_login` is true, closes older unauthenticated
-    /// connections as far as the limits require.
+    /// Admits a new, still unauthenticated connection from `address`, or returns the connection limit that prevents
+    /// this. If the listener requires a login (`needs_login`), older unauthenticated connections are closed to stay
+    /// within the limits.
     pub(super) fn admit(&mut self, address: IpAddr, needs_login: bool) -> Result<Admitted, Limit> {
         let is_address_full =
             |slots: &Self| slots.by_address.get(&address).is_some_and(|from| from.count() >= slots.per_address_max);
@@ -96,7 +98,8 @@ impl Slots {
         Ok(Admitted { slot, evicted, displaced })
     }
 
-    /// Protects a connection from being closed for newer ones. Returns false if it was closed or protected before.
+    /// Marks a connection as authenticated, so that it is no longer closed to admit newer ones. Returns false if it is
+    /// already closed or already authenticated.
     pub(super) fn authenticate(&mut self, slot: Slot) -> bool {
         let Some(from) = self.by_address.get_mut(&slot.address) else { return false };
         let Some(evict) = from.unauthenticated.remove(&slot.number) else { return false };

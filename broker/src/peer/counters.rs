@@ -29,7 +29,7 @@ pub struct PeerStats {
     pub brokers_connected: u64,
     /// Number of open connections from other brokers.
     pub connections: u64,
-    /// Number of messages that wait to be sent.
+    /// Number of messages that are queued for sending to other brokers.
     pub messages_waiting: u64,
     /// Size of the messages that wait to be sent, in bytes.
     pub bytes_waiting: u64,

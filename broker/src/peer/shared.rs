@@ -110,8 +110,9 @@ impl NetworkState {
         2 * self.peers.read().len()
     }
 
-    /// Checks that the certificate on `connection` is valid for the host of `broker`. `announced` is the peer address
-    /// in a `Hello` or `Register` request, or empty. Passes without TLS.
+    /// Checks that the TLS certificate presented on `connection` is valid for the host of `broker`. `announced` is the
+    /// peer address that `broker` gave for itself in a `Hello` or `Register` request, or empty. Always succeeds if TLS
+    /// is not used.
     pub(super) fn check_certificate(
         &self,
         connection: Option<&ConnectionCalls>,
@@ -150,8 +151,8 @@ impl NetworkState {
         ))
     }
 
-    /// Registers an incoming Raft stream, and ends any older stream of the same kind from the same broker. The new
-    /// stream must end when the returned receiver completes.
+    /// Registers an incoming Raft stream, and ends any older stream of the same kind (votes or appends) from the same
+    /// broker. The caller must end the new stream when the returned receiver completes.
     pub(crate) fn accept(&self, from: BrokerId, incarnation: u64, kind: StreamKind) -> oneshot::Receiver<()> {
         let (until, superseded) = oneshot::channel();
         self.accepted.lock().insert((from, kind), Accepted { incarnation, until });

@@ -81,7 +81,7 @@ struct Session {
     drained: Pin<Box<dyn Future<Output = ()> + Send>>,
     /// Pending response that accepts or refuses the other broker's Raft stream.
     answer: Option<pb::StreamAnswer>,
-    /// gRPC status with which the Raft stream is closed once the pending response in `answer` has been sent.
+    /// gRPC status with which to close the Raft stream, after any pending response (the field `answer`) has been sent.
     end: Option<Status>,
     ended: bool,
 }
@@ -89,8 +89,8 @@ struct Session {
 /// The broker that opened a stream, after its identity was verified.
 struct Sender {
     identity: PeerIdentity,
-    /// Version that this broker's list of known brokers had when the sending broker's identity was last verified. When
-    /// the list changes, the identity is verified again.
+    /// Version of this broker's list of known brokers at the last check of the stream's sender. When the list changes,
+    /// the sender's identity is checked again.
     book_version: u64,
     /// Random id of the sending broker's process (its incarnation), as registered in the cluster metadata when the
     /// sender's identity was last checked.

@@ -206,9 +206,9 @@ impl Joining {
         Ok(OpenMetadata { replica_id, peers, replica, table })
     }
 
-    /// Has the controller replace this broker's metadata replica if that replica may have lost acknowledged data.
-    /// Repeats the request until a new replica is assigned. Returns `response`, the controller's response to this
-    /// broker's registration, updated with the id of the replica to use.
+    /// Asks the controller to replace this broker's metadata replica if that replica may have lost acknowledged data.
+    /// Repeats the request until a new replica is assigned. `response` is the controller's response to this broker's
+    /// registration. It is returned, updated with the id of the replica to use.
     async fn exchange(
         &self,
         opened: &OpenMetadata,

@@ -12,7 +12,8 @@ const KEYS: usize = 10;
 const RECORDS: usize = 300;
 const VALUE_BYTES: usize = 2_000;
 
-/// Builds a batch with one record. Its value contains the record's key and `number`.
+/// Builds a batch with one record, whose key is derived from `number`. The record's value contains the key and
+/// `number`.
 fn keyed(number: usize) -> Bytes {
     let key = format!("key-{}", number % KEYS);
     let value = format!("{key} {number} {}", ".".repeat(VALUE_BYTES));

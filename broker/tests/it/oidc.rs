@@ -1,4 +1,4 @@
-//! JWTs of an identity provider that publishes its keys by HTTPS.
+//! Tests logins with JWTs from an OIDC identity provider that publishes its signing keys over HTTPS.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -53,12 +53,12 @@ impl SigningKey {
         jsonwebtoken::encode(header, claims, &self.key).expect("a token")
     }
 
-    /// Returns a valid token of `billing`, a member of the group `ops`.
+    /// Returns a valid JWT for the user `billing`, who is in the group `ops`.
     fn token(&self) -> String {
         self.sign(&self.header(), &claims())
     }
 
-    /// Returns a token in which one claim has another value.
+    /// Returns a signed JWT with the tests' default claims, except that the claim `name` is set to `value`.
     pub(crate) fn token_with(&self, name: &str, value: Value) -> String {
         let mut claims = claims();
         claims[name] = value;
@@ -107,7 +107,7 @@ impl Provider {
         Self { url, ca, document, requests, server }
     }
 
-    /// Starts a broker that trusts this provider, and waits until the broker asks for the keys.
+    /// Starts a broker that trusts this OIDC provider, and waits until the broker requests the provider's signing keys.
     async fn start_broker(&mut self) -> Secured {
         let secured = Secured::start(&[
             ("oidc.issuer", ISSUER),

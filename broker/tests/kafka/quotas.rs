@@ -1,4 +1,4 @@
-//! Quotas slow clients down, and limit their connections.
+//! Tests that quotas throttle Kafka clients and limit their connections.
 
 use std::time::{Duration, Instant};
 
@@ -13,7 +13,8 @@ use crate::secured::{PASSWORD, Secured, allow};
 use crate::secured_client::{ROOT, create_topic, fetch_request, start_secured};
 use crate::world::{batch, until};
 
-/// Starts a broker with the topic `orders`, which all users may use. `ada` and `bob` each get the quota.
+/// Starts a broker with the topic `orders`, which all users may use. Sets the quota `key` to `value` for each of the
+/// users `ada` and `bob`.
 async fn started(key: &str, value: u64) -> Secured {
     let secured = start_secured(&[]).await;
     create_topic(&secured, "orders").await;

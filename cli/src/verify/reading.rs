@@ -133,7 +133,7 @@ pub(super) fn observe(bench: &Workbench, value: Option<&[u8]>) -> Observed {
     }
 }
 
-/// Reads each partition from the beginning of the run, and then follows its end.
+/// Reads each partition from the offset at which this `verify` run began, and keeps reading new records until stopped.
 async fn follow(bench: Arc<Workbench>, client: Client, isolation: Isolation, mut stop: Stop) -> Outcome {
     let reading = async {
         loop {

@@ -180,7 +180,7 @@ impl Admin {
     /// Returns a consumer group with its members and offsets.
     ///
     /// # Errors
-    /// `UNKNOWN_GROUP`.
+    /// `UNKNOWN_GROUP` if the group does not exist.
     pub async fn describe_group(&self, group: &str) -> Result<GroupDescription> {
         let answer = self
             .coordinator_of(group)

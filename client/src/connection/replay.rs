@@ -1,7 +1,9 @@
 //! Keeps the body of a request until the broker has accepted the call, so that a refused call can be sent again.
 //!
-//! A stream's first messages follow its headers at once. If the broker then refuses the token, those messages are gone
-//! from their queue. Sending the kept frames again hides the refusal from producers, consumers and unary calls alike.
+//! A streaming call sends its first messages right after its headers, without waiting for the broker. If the broker
+//! then refuses the call's authentication token, those messages have already left the client's send queue. So this
+//! module keeps the sent body frames and sends them again. Producers, consumers and unary calls do not notice the
+//! refusal.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -17,14 +19,16 @@ use crate::locked;
 
 type PolledFrame = Poll<Option<Result<Frame<Bytes>, Status>>>;
 
-/// The frames that a call has sent so far. Dropping this value frees them and ends the recording.
+/// The request body frames that a gRPC call has sent so far, kept so that the call can be repeated. Dropping this value
+/// frees the frames and stops recording new ones.
 pub(super) struct Recording(Arc<Mutex<Recorded>>);
 
 struct Recorded {
-    /// The part of the body that was not sent yet; `None` after its end, or after [`Recording::replay`] took it.
+    /// The part of the request body that has not been sent yet. `None` once the body has ended, or once
+    /// [`Recording::replay`] has taken it for a second attempt.
     rest: Option<Body>,
-    /// The frames that were sent; `None` after the recording has ended. They share their memory with the originals, and
-    /// HTTP/2 flow control limits their size.
+    /// Frames of the request body that were already sent, kept for a retry; `None` once frames are no longer recorded.
+    /// Keeping them copies no bytes, and HTTP/2 flow control limits their total size.
     sent: Option<VecDeque<Bytes>>,
     /// Wakes the task that waits for the next frame of the request's body, during the first attempt to send the
     /// request.
@@ -38,7 +42,7 @@ impl Recording {
         (Self(recorded.clone()), Body::new(FirstAttempt(recorded)))
     }
 
-    /// Ends the body of the first attempt, and returns the whole body for a second attempt.
+    /// Stops the first attempt to send the request body, and returns the whole body for a second attempt.
     pub(super) fn replay(self) -> Body {
         let mut recorded = locked(&self.0);
         if let Some(waker) = recorded.waker.take() {
@@ -89,7 +93,7 @@ impl http_body::Body for SecondAttempt {
     }
 }
 
-/// Polls for the next frame of `rest`, and drops the body at its end.
+/// Polls for the next frame of `rest`, the unsent part of a request body. Sets `rest` to `None` when the body ends.
 fn poll_rest(rest: &mut Option<Body>, context: &mut Context<'_>) -> PolledFrame {
     let Some(body) = rest else { return Poll::Ready(None) };
     let polled = http_body::Body::poll_frame(Pin::new(body), context);

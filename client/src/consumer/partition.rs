@@ -26,11 +26,11 @@ pub(super) struct Partition {
     pub(super) last_epoch: i32,
     pub(super) paused: bool,
     pub(super) failures: u32,
-    /// Error that the broker returned for the last request.
+    /// Error that the broker returned for the last request for this partition, if any.
     pub(super) trouble: Option<Error>,
     /// Largest high watermark reported by any broker, so that switching to a lagging replica does not lower it.
     pub(super) high_watermark: Option<i64>,
-    /// Whether an open transaction at the fetch position blocks committed records after it.
+    /// Whether the consumer must wait for an open transaction at its fetch position, although committed records follow.
     pub(super) is_held_up: bool,
     /// A broker from which fetching this partition failed, and the time until which that broker is skipped when
     /// choosing a replica in the consumer's rack.

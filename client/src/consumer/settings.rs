@@ -46,7 +46,7 @@ pub enum StopAt {
     /// Stops before this offset.
     Offset(i64),
     /// Stops before the first record whose timestamp, in milliseconds since 1970, is at least this value. If there is
-    /// no such record, stops at the end that the partition has when the consumer is built.
+    /// no such record, stops at the partition's end offset as of the consumer's creation.
     Timestamp(i64),
 }
 
@@ -59,9 +59,9 @@ pub enum OnOutOfRange {
     /// partition until the application seeks.
     #[default]
     Error,
-    /// Continues at the first readable record of the partition.
+    /// The consumer resets its out-of-range position to the first readable record of the partition.
     Earliest,
-    /// Continues at the end of the partition.
+    /// The consumer resets its out-of-range position to the end of the partition.
     Latest,
 }
 

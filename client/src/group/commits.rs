@@ -96,8 +96,8 @@ impl Commit {
         matches!(self.attempt, Attempt::Waiting)
     }
 
-    /// Sends the commit's result to all waiting callers. Returns the error of a failed partition if no caller was
-    /// waiting for that partition.
+    /// Sends the offset commit's result to all callers that await it. If the commit failed for a partition that no
+    /// caller awaits, returns that error.
     fn settle(self) -> Option<Error> {
         let Self { failures, replies, .. } = self;
         let is_asked_for = |part: &Part| replies.iter().any(|reply| reply.parts.contains(part));
@@ -129,13 +129,13 @@ pub(super) struct Ended {
 }
 
 impl Ended {
-    /// Returns the positions that the coordinator stored.
+    /// Returns the offsets that this commit has stored at the group coordinator, by partition.
     pub(super) fn stored(&self) -> &Offsets {
         &self.commit.offsets
     }
 
-    /// Sends the commit's result to all waiting callers. Returns the error of a failed partition if no caller was
-    /// waiting for that partition.
+    /// Sends the offset commit's result to all callers that await it. If the commit failed for a partition that no
+    /// caller awaits, returns that error.
     pub(super) fn settle(mut self) -> Option<Error> {
         self.commit.failures.extend(self.refused);
         self.commit.settle()
@@ -193,9 +193,11 @@ impl Commits {
         unasked
     }
 
-    /// Marks the offset commit at queue index `at` for resending. Partitions that also occur in a later commit are
-    /// dropped from this one, and this commit's callers then wait for that later commit too. Returns false if no
-    /// partition remains. In that case the commit is finished, and errors that no caller awaits are added to `unasked`.
+    /// Marks the offset commit at queue index `at` for resending, without the partitions that a later commit also
+    /// contains. If it loses partitions this way, its callers wait for the later commit too.
+    ///
+    /// Returns false if no partition is left to resend. The commit is then finished, and any error that no caller
+    /// awaits is added to `unasked`.
     fn wait_again(&mut self, at: usize, unasked: &mut Vec<Error>) -> bool {
         let Some(mut commit) = self.queue.remove(at) else { return false };
         for later in self.queue.range_mut(at..) {
@@ -214,8 +216,8 @@ impl Commits {
         true
     }
 
-    /// Handles the coordinator's response to a commit. Returns the outcome, plus any commit errors that no caller
-    /// awaits; `None` if the response matches no commit in flight.
+    /// Handles the coordinator's response to an offset commit. Returns the outcome, and the commit errors that no
+    /// caller is waiting to receive. Returns `None` if the response matches no commit in flight.
     pub(super) fn answered(&mut self, answer: &pb::Committed) -> Option<(Answer, Vec<Error>)> {
         let is_it = |attempt: Attempt| match attempt {
             Attempt::Sent { request_id, epoch } if request_id == answer.request_id => Some(epoch),

@@ -37,7 +37,7 @@ pub(crate) enum Step {
 /// State of the session after a message from the coordinator.
 #[derive(Debug)]
 pub(crate) enum SessionStatus {
-    /// The session continues.
+    /// The member's session with the group coordinator continues.
     Up,
     /// The stream to the coordinator has failed; the member should reconnect and rejoin.
     Again(Error),
@@ -82,7 +82,7 @@ pub(crate) struct Membership {
     session_timeout: Duration,
     heartbeat_interval: Duration,
     /// Time at which the last message from the coordinator arrived. The member counts its session timeout from this
-    /// time. The coordinator's timer for the same timeout started no later.
+    /// time. The coordinator started its own session timer for this member at or before this time.
     heard: Instant,
     /// Time of the last message to the coordinator.
     said: Instant,
@@ -167,8 +167,8 @@ impl Membership {
         self.phase = Phase::Away;
     }
 
-    /// Handles a message from the coordinator, and returns the actions to perform and the session's status. Responses
-    /// to offset commits are left to the caller.
+    /// Handles a message from the group coordinator. Returns the actions to perform and the status of the member's
+    /// session. Ignores responses to offset commits, which the caller must handle.
     pub(crate) fn heard(&mut self, response: pb::SessionResponse, now: Instant) -> (Vec<Step>, SessionStatus) {
         self.heard = now;
         match response.response {

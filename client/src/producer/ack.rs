@@ -132,12 +132,13 @@ impl Delivery {
     }
 }
 
-/// The acknowledgement of one record: a future that returns where the record is stored. Awaiting it sends the record's
-/// batch at once. Dropping it does not affect the record: a flush or the transaction's commit also reports failures.
+/// The acknowledgement of one record: a future that returns the record's partition and offset. Awaiting it sends the
+/// record's batch at once. Dropping it does not cancel the record. A failure is then still reported by a flush of the
+/// producer or by the transaction's commit.
 ///
 /// # Errors
-/// The broker's reason for refusing the record; `TIMED_OUT` if the delivery timeout ended first. The record may or may
-/// not be stored then.
+/// The broker's reason for refusing the record, or `TIMED_OUT` if the delivery timeout expired. After a timeout, the
+/// record may or may not be stored.
 #[derive(Debug)]
 pub struct Ack {
     delivery: Arc<Delivery>,

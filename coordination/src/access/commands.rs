@@ -15,8 +15,8 @@ use super::quota::{Entity, Limits, QuotaKey};
 use super::records::{show_acls, show_decoy_key, show_principal, show_quota};
 use super::rules::AccessRules;
 
-/// Minimum feature level for principals, ACLs, quotas, `security.access` and the topic `__audit`. Older brokers cannot
-/// read their records, and would let every client in.
+/// Minimum feature level for principals, ACLs, quotas, the setting `security.access` and the topic `__audit`. Older
+/// brokers cannot read the metadata records of these features, and would let every client in.
 pub const FEATURE_LEVEL: i32 = 2;
 /// Maximum number of users and groups.
 pub const PRINCIPALS_MAX: usize = 10_000;
@@ -25,26 +25,27 @@ pub const ACLS_MAX: usize = 50_000;
 /// Maximum number of users and addresses that have quotas.
 pub const QUOTA_ENTITIES_MAX: usize = 10_000;
 
-/// The level of trust in the sender of a command. A sender with a greater value may do more.
+/// Privilege level of the client that sends a command. Later variants compare as greater and may do more.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Authority {
-    /// Has the permission for the call, but not the role `admin`.
+    /// The command's sender has the permission that the command needs, but not the role `admin`.
     Operator,
-    /// Has the role `admin`.
+    /// The command's sender has the role `admin`.
     Admin,
-    /// Uses a broker's local socket, which works even if no administrator can log in.
+    /// The command's sender uses a broker's local socket, which works even if no administrator can log in.
     Local,
 }
 
-/// A requested change of the [`AccessRules`]. It is applied as a whole or not at all. Its `Debug` output has no keys.
+/// A requested change of the [`AccessRules`]. It is applied as a whole or not at all. Its `Debug` output omits secret
+/// keys.
 #[derive(Clone)]
 pub enum AccessCommand {
     Principals {
         /// The changes of users and groups, in the order in which they are applied.
         changes: Vec<pb::PrincipalChange>,
         authority: Authority,
-        /// Secret random bytes. If this command creates the cluster's first user, they become the key from which
-        /// brokers derive false SCRAM salts for unknown users.
+        /// Secret random bytes. If this command creates the cluster's first user, they become the secret from which
+        /// brokers derive decoy SCRAM salts for logins with unknown user names.
         random: [u8; 32],
     },
     /// Adds and removes ACLs. An ACL that is both added and removed exists afterwards.
@@ -68,7 +69,8 @@ impl fmt::Debug for AccessCommand {
     }
 }
 
-/// Returns the records that `command` leads to. `applied` is the offset of the last record in the metadata log.
+/// Returns the metadata records that carry out `command`. `applied` is the offset of the last record in the metadata
+/// log.
 pub(crate) fn decide(rules: &AccessRules, command: &AccessCommand, applied: Offset) -> Result<Vec<Kind>, Error> {
     match command {
         AccessCommand::Principals { changes, authority, random } => {
@@ -192,7 +194,8 @@ fn check_administrator_stays(rules: &AccessRules, after: &Administrators) -> Res
     )))
 }
 
-/// Refuses a change that increases the number of `things` to more than `max`.
+/// Refuses a change that raises a count from `before` to an `after` that exceeds `max`. `things` names the counted
+/// objects in the error message.
 fn check_count(things: &str, before: usize, after: usize, max: usize) -> Result<(), Error> {
     if after <= max.max(before) {
         return Ok(());

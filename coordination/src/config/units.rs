@@ -15,7 +15,7 @@ const SIZE_UNITS: [(&str, u64); 10] = [
     ("", 1),
 ];
 
-/// Units of duration in milliseconds, largest first.
+/// Names of the duration units, each with its length in milliseconds, longest first.
 const DURATION_UNITS: [(&str, u64); 6] =
     [("w", 604_800_000), ("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1_000), ("ms", 1)];
 

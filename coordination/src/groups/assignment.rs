@@ -13,7 +13,8 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use flowstone_protocol::{PartitionId, TopicId, TopicPartition};
 
-/// Maximum number of candidate partitions to examine when choosing, by rack, which one to move to another member.
+/// Maximum number of partitions whose replicas' racks are examined when the assignor chooses a partition to move to
+/// another member.
 const RACK_LOOKS_MAX: usize = 64;
 
 /// A strategy for distributing partitions over the members of a group.
@@ -170,8 +171,8 @@ struct Balance<'a> {
     class_of: Vec<usize>,
     /// Rack of each class of members; empty if unknown. Members with the same topics and the same rack form a class.
     class_racks: Vec<&'a str>,
-    /// For each class of members, its members as (number of partitions, tie-breaking rank), least loaded first. Members
-    /// with the same topics and the same rack form a class.
+    /// One sorted set per class of members, where a class is all members with the same topics and rack. Each element
+    /// stands for a member, as (number of partitions, tie-breaking rank), so the least loaded comes first.
     by_load: Vec<BTreeSet<(usize, usize)>>,
     /// For each topic, the member classes (same topics and rack) that subscribe to it.
     takers: Vec<Vec<usize>>,

@@ -54,7 +54,8 @@ pub fn emptied(table: &MetadataTable, broker: BrokerId, moves_max: usize, draws:
 pub struct Plan {
     /// Planned moves: first those that copy data, then those that only change the preferred leader.
     pub moves: Vec<PlannedMove>,
-    /// Partitions whose leader is not the preferred one, each with its preferred leader.
+    /// Planned leadership transfers: each partition that is not led by its preferred leader, with that preferred
+    /// leader.
     pub transfers: Vec<(TopicPartition, BrokerId)>,
     /// Whether more moves are needed than the plan contains, because the planner stopped at the caller's limit
     /// `moves_max`.
@@ -73,12 +74,12 @@ struct Planned {
 
 /// Plans moves that spread replicas and preferred leaders evenly over the brokers that accept replicas.
 ///
-/// Replicas are first spread over racks, then evened out by number. The smallest partitions move first.
+/// The plan first puts each partition's replicas into different racks, then evens out the brokers' replica counts. The
+/// smallest partitions move first.
 ///
 /// - Skips partitions whose replicas are being changed, or that have a replica on a broker that is down.
-/// - Plans at most `moves_max` moves that copy data, and none with `leaders_only`.
-/// - Iterates over all partitions more than once: call it with a copy of the table, not while the published table is
-///   locked.
+/// - Plans at most `moves_max` moves that copy data, and no such moves if `leaders_only` is true.
+/// - Iterates over all partitions more than once, so pass a copy of the metadata table instead of holding its lock.
 pub fn plan(table: &MetadataTable, bytes: &HashMap<TopicPartition, u64>, moves_max: usize, leaders_only: bool) -> Plan {
     let placement = Placement::of(table);
     let able: HashSet<BrokerId> =
@@ -342,7 +343,7 @@ mod tests {
     use super::super::testing::Cluster;
     use super::*;
 
-    /// Returns the numbers of replicas and preferred leaders in users' topics, for each broker.
+    /// Returns (replica count, preferred-leader count) for each broker. Internal topics are not counted.
     fn counts(cluster: &Cluster) -> Vec<(usize, usize)> {
         let brokers = cluster.table().brokers().count();
         let mut counts = vec![(0, 0); brokers];

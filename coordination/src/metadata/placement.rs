@@ -24,7 +24,7 @@ pub struct PlannedMove {
     pub to: Vec<BrokerId>,
 }
 
-/// Random numbers from a seed (splitmix64), so that placement is a pure function.
+/// Seeded pseudo-random number generator (splitmix64), which keeps replica placement deterministic.
 #[derive(Clone, Debug)]
 pub struct SeededRandom(u64);
 
@@ -33,7 +33,7 @@ impl SeededRandom {
         Self(seed)
     }
 
-    /// Returns the next number. It is never 0, because 0 is not a valid replica id.
+    /// Returns the next pseudo-random number. It is never 0, so that it can serve as a replica id.
     pub(crate) fn next(&mut self) -> u64 {
         loop {
             self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
@@ -60,7 +60,7 @@ fn mix(mut bits: u64) -> u64 {
 pub struct Candidate {
     pub broker: BrokerId,
     pub directory: DirectoryId,
-    /// Whether the broker is fenced. It is chosen only if there are too few others.
+    /// Whether the broker is fenced. A fenced broker gets a new replica only if there are too few unfenced brokers.
     absent: bool,
     rack: usize,
     replicas: u32,
@@ -113,7 +113,7 @@ impl Placement {
         Self { candidates: candidates.collect(), racks }
     }
 
-    /// Removes a broker from the candidates.
+    /// Excludes `broker` from the brokers on which new replicas may be placed.
     #[must_use]
     pub fn without(mut self, broker: BrokerId) -> Self {
         self.candidates.retain(|candidate| candidate.broker != broker);

@@ -246,7 +246,7 @@ pub(super) fn show_removed(broker: BrokerId, directory: DirectoryId) -> Kind {
     Kind::BrokerRemoved(BrokerRemoved { broker_id: broker.get(), directory_id: directory.to_bytes().to_vec().into() })
 }
 
-/// Returns a record with the cluster's whole configuration; `None` if nothing is set.
+/// Returns a metadata record with all cluster-wide settings; `None` if no setting is set.
 pub(super) fn show_config(config: &ClusterConfig) -> Option<Kind> {
     let set = show_configs(config.settings());
     (!set.is_empty()).then(|| Kind::ClusterConfigChanged(ClusterConfigChanged { set, unset: Vec::new() }))

@@ -67,7 +67,7 @@ impl Partition {
         self.take(header(id, epoch, first, records))
     }
 
-    /// Sends a batch in a transaction.
+    /// Sends a transactional batch with one record from producer `id`. `first` is the record's sequence number.
     fn write(&mut self, id: i64, epoch: i16, first: i32) -> ReportedLoss {
         let mut header = header(id, epoch, first, 1);
         header.attributes = transactional();

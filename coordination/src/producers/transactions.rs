@@ -56,7 +56,8 @@ impl Transactions {
         self.open.range(..offset).map(|(first, producer)| (*first, *producer))
     }
 
-    /// Removes the open transaction that began at `first`, after all its records were deleted.
+    /// Removes the open transaction that began at offset `first`. Called once all its records have been deleted from
+    /// the log.
     pub(super) fn forget_before(&mut self, first: Offset) {
         self.open.remove(&first);
     }
@@ -89,8 +90,8 @@ impl Transactions {
         self.aborted.iter()
     }
 
-    /// Adds an aborted transaction from a checkpoint. Call it in the order in which [`Transactions::aborted`] returned
-    /// them.
+    /// Adds an aborted transaction while a checkpoint is restored. Transactions must be added in the order in which
+    /// [`Transactions::aborted`] returned them.
     pub(super) fn push_aborted(&mut self, aborted: Aborted) {
         self.aborted.push_back(aborted);
     }

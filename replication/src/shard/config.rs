@@ -43,7 +43,7 @@ pub struct ShardsConfig {
     pub disk_reads_max: usize,
     /// Number of bytes applied to a log after which a checkpoint is due.
     pub checkpoint_bytes: u64,
-    /// Number of entries applied to a log after which a checkpoint is due.
+    /// Number of entries that a replica applies before its next checkpoint is due.
     pub checkpoint_entries: u64,
     /// Maximum number of entries that a shard replays after a restart, over all its replicas. The limit is divided
     /// among the replicas, and each takes a checkpoint when it reaches its share.
@@ -56,8 +56,8 @@ pub struct ShardsConfig {
     /// such inline flushes. A shard flushes inline only if a single replica needs a flush, no message is waiting, and
     /// recent flushes were fast.
     pub inline_flush_bytes_max: u64,
-    /// Lag in bytes at which a follower gets a snapshot instead of appends. The lag is measured up to the leader's
-    /// newest checkpoint.
+    /// Replication lag in bytes at which a follower gets a snapshot instead of Raft appends. Only the data up to the
+    /// leader's newest checkpoint counts toward this lag.
     pub snapshot_after_bytes: u64,
     /// Maximum number of bytes that one request of a snapshot transfer fetches.
     pub pull_bytes: u32,
@@ -67,7 +67,7 @@ pub struct ShardsConfig {
     pub scrub_every: Duration,
     /// Bytes per second that compaction reads and writes, per shard; 0 disables compaction.
     pub compaction_bytes_per_second: u64,
-    /// Maximum memory for the keys of one compaction pass, in bytes, per shard.
+    /// Maximum memory in which one log compaction pass holds record keys, in bytes, per shard.
     pub compaction_memory_bytes: u64,
     /// Interval at which every compacted log is checked for a due compaction pass.
     pub compaction_every: Duration,
@@ -76,8 +76,8 @@ pub struct ShardsConfig {
     /// Initial feature level, which determines the storage formats of new replicas. `Shards::set_feature_level` changes
     /// it.
     pub feature_level: u32,
-    /// Id of the machine's current boot. If the id changed without a clean stop of the broker, unflushed data may be
-    /// lost. Empty if the system has no such id.
+    /// Id that the operating system gives to the machine's current boot; empty if there is none. A changed id reveals a
+    /// reboot, which may have lost unflushed data unless the broker stopped cleanly.
     pub boot_id: String,
 }
 

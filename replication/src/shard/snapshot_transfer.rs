@@ -241,7 +241,8 @@ impl<M: Machine> Shard<M> {
         }
     }
 
-    /// Starts or resumes fetching a whole log from other brokers for the local replica in slot `index`.
+    /// Starts or resumes a snapshot transfer that fetches a replica's whole log from other brokers. `index` is the
+    /// replica's position in this shard's list of replicas.
     pub(super) fn begin_install(&mut self, index: u32, install: Option<Box<Install>>, kept: Option<Box<KeptLog>>) {
         let slot = &self.slots[index as usize];
         let says = self.hard_states[&self.data_dir.hard_state_file_of(slot.spec.tp)].state(slot.spec.replica);
@@ -268,8 +269,8 @@ impl<M: Machine> Shard<M> {
         }
     }
 
-    /// Returns the progress of the replica's snapshot transfer as (entries copied, entries in total), or `None` if it
-    /// has none.
+    /// Returns the progress of a replica's snapshot transfer as (entries copied, entries in total), or `None` if no
+    /// transfer is in progress.
     pub(super) fn pulled(&self, index: u32) -> Option<(u64, u64)> {
         self.slots[index as usize].pull.as_deref().map(Pull::progress)
     }

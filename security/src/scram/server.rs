@@ -4,20 +4,20 @@ use super::keys::{Hash, Keys};
 use super::syntax::{attribute, check_extensions, check_nonce, decode, encode, unescape_name};
 use crate::sasl::{self, SaslError};
 
-/// The first message of a client.
+/// The first message that a client sends in a SCRAM login, parsed.
 #[derive(Debug)]
 pub struct ClientFirst {
     hash: Hash,
     user: String,
     nonce: String,
-    /// The start of the message, such as `n,,`. The client repeats it in its last message.
+    /// GS2 header of the client's first SCRAM message, such as `n,,`. The client repeats it in its last message.
     header: String,
-    /// The message without its header.
+    /// The client's first SCRAM message without its GS2 header.
     body: String,
 }
 
 impl ClientFirst {
-    /// Parses the message.
+    /// Parses the client's first SCRAM message.
     pub fn parse(hash: Hash, message: &[u8]) -> Result<ClientFirst, SaslError> {
         let message = sasl::text(message, sasl::MAX_MESSAGE_BYTES)?;
         let (authorization_id, body) = sasl::split_header(message)?;
@@ -37,8 +37,8 @@ impl ClientFirst {
         &self.user
     }
 
-    /// Returns the server's first message. `keys` are the user's keys or a decoy. `nonce` comes from
-    /// [`nonce`](super::nonce).
+    /// Returns the server's next state and its first SCRAM message. `keys` are the user's SCRAM keys, or decoy keys if
+    /// the user is unknown. `nonce` is the server's part of the nonce, from [`nonce`](super::nonce).
     pub fn challenge(self, keys: Keys, nonce: &str) -> (Challenge, Vec<u8>) {
         let nonce = format!("{}{nonce}", self.nonce);
         let message = format!("r={nonce},s={},i={}", encode(&keys.salt), keys.iterations);
@@ -46,7 +46,7 @@ impl ClientFirst {
     }
 }
 
-/// A server that has sent its challenge and waits for the client's proof.
+/// State of a SCRAM server that has sent its challenge and waits for the client's proof.
 #[derive(Debug)]
 pub struct Challenge {
     first: ClientFirst,
@@ -58,7 +58,7 @@ pub struct Challenge {
 }
 
 impl Challenge {
-    /// Returns the name that the client claims.
+    /// Returns the user name that the client sent. It is not verified yet.
     pub fn user(&self) -> &str {
         self.first.user()
     }

@@ -19,7 +19,8 @@ pub(super) fn check_nonce(nonce: &str) -> Result<(), SaslError> {
     Ok(())
 }
 
-/// Returns the value of the next attribute. Fails with `missing` unless the attribute starts with `prefix`.
+/// Returns the value of the next attribute of a SCRAM message. The attribute must start with `prefix`, such as `n=`.
+/// Otherwise this fails with the error text `missing`.
 pub(super) fn attribute<'a>(
     attributes: &mut impl Iterator<Item = &'a str>,
     prefix: &str,

@@ -8,14 +8,14 @@ use crate::error::StorageError;
 /// Minimum number of bytes that are pre-filled with zeros ahead of appends. It is small so that a log that hardly grows
 /// stays small.
 pub(super) const ZERO_AHEAD_BYTES_MIN: u64 = 16 << 10;
-/// Maximum number of bytes of disk space that are allocated at once.
+/// Maximum number of bytes of disk space that a log preallocates in one step.
 const ALLOCATE_BYTES_MAX: u64 = 8 << 20;
 
 impl Log {
-    /// Reserves disk space for `bytes` more bytes, in addition to all reservations since the last append.
+    /// Reserves disk space for appending `bytes` bytes. Reservations made since the last append add up.
     ///
-    /// Fails with [`StorageError::DiskFull`] if less free space than [`LogConfig::headroom_on`] would be left. This
-    /// failure does not make the log refuse later writes.
+    /// Fails with [`StorageError::DiskFull`] if the disk's free space would fall below the minimum given by
+    /// [`LogConfig::headroom_on`]. The log still accepts later writes after this failure.
     pub fn reserve(&mut self, bytes: usize) -> Result<(), StorageError> {
         self.reserve_leaving(bytes, self.config.headroom_on(&*self.disk))
     }

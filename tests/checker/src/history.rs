@@ -31,12 +31,12 @@ pub struct ReaderId(pub(crate) u32);
 pub struct ValueId(u64);
 
 impl ValueId {
-    /// Returns the id of the value with this number.
+    /// Creates the id of a test value from its sequence number. Values are numbered from 0 in send order.
     pub const fn new(number: u64) -> Self {
         ValueId(number)
     }
 
-    /// Returns the number of the value.
+    /// Returns the sequence number of the test value. Values are numbered from 0 in send order.
     pub const fn get(self) -> u64 {
         self.0
     }
@@ -108,8 +108,8 @@ pub(crate) struct Send {
     pub(crate) fenced: bool,
     /// Whether a `ReadCommitted` reader received the value.
     pub(crate) seen_committed: bool,
-    /// Lowest offset at which a correct log may store this value: the end of the committed log, as far as it was known
-    /// when the value was sent.
+    /// Lowest offset at which a correct log may store the sent value. This is the highest committed end offset that was
+    /// known when the value was sent.
     floor: i64,
     /// When the send was acknowledged, in milliseconds since the run began.
     pub(crate) acknowledged_after_ms: u32,
@@ -148,8 +148,8 @@ pub(crate) struct Log {
     /// Offset ranges that consumers have read through. A consumer's current range is added only when the consumer seeks
     /// or is reassigned.
     pub(crate) covered: Ranges,
-    /// Offset ranges that `ReadCommitted` consumers have read through. A consumer's current range is added only when
-    /// the consumer seeks or is reassigned.
+    /// Offset ranges that `ReadCommitted` consumers have read through. The range that a consumer is still reading is
+    /// missing here until that consumer seeks or is reassigned.
     pub(crate) covered_committed: Ranges,
     /// Lowest offset whose record must still exist. Earlier records may have been deleted.
     pub(crate) trimmed: i64,
@@ -344,8 +344,8 @@ impl History {
         TransactionId(index(self.transactions.len() - 1))
     }
 
-    /// Records that a sender is about to request the commit of a transaction. Readers may receive the values from now
-    /// on.
+    /// Records that a producer is about to request the commit of a transaction. From now on, readers may receive the
+    /// values written in that transaction.
     pub fn committing(&mut self, transaction: TransactionId) {
         self.transactions[transaction.0 as usize] = Progress::Committing;
     }
@@ -563,8 +563,8 @@ impl History {
         self.marks.raise(log, mark, View::Fresh, offset);
     }
 
-    /// Records that an offset that normally never decreases was lowered on purpose, for example because a consumer
-    /// group reset its offsets.
+    /// Records that the offset named by `mark` was lowered on purpose, as when a consumer group resets its committed
+    /// offsets. The checker then does not report the decrease as an anomaly.
     pub fn set_back(&mut self, log: LogId, mark: Mark) {
         self.marks.forget(log, mark);
     }

@@ -30,12 +30,12 @@ const DATA_DIR: &str = "/data";
 /// Free disk space below which a broker considers its disk full.
 pub(crate) const HEADROOM_BYTES: u64 = 32 << 10;
 
-/// Returns the id of the broker with this index.
+/// Converts a 0-based index in the simulator's list of brokers to a broker id, which starts at 1.
 pub(crate) fn broker_id(index: usize) -> BrokerId {
     BrokerId::new(index as i32 + 1)
 }
 
-/// Returns the index of the broker with this id.
+/// Converts a broker id, which starts at 1, to a 0-based index in the simulator's list of brokers.
 pub(crate) fn broker_index(id: BrokerId) -> usize {
     (id.get() - 1) as usize
 }
@@ -67,9 +67,8 @@ pub(crate) struct SimBroker {
     pub(crate) release: u32,
     /// Highest feature level that the broker will support after its next start.
     next_release: u32,
-    /// Whether the broker's previous process ended without a clean stop, and some of its replicas have not been
-    /// reopened yet. The flushed index that such a replica has on disk may be lower than the index up to which its log
-    /// was really flushed.
+    /// Whether the broker has crashed and has not reopened all its replicas since. For a replica that is not reopened
+    /// yet, the flushed index recorded on disk may be lower than the index up to which its log was really flushed.
     pub(crate) crashed: bool,
     /// Duration of each flush while the disk is slow. `None` otherwise.
     pub(crate) slow_flushes: Option<Duration>,
@@ -98,7 +97,7 @@ pub(crate) struct Running {
     pub(crate) view: Option<MetadataView>,
     /// Highest feature level that the software version of this process supports.
     release: u32,
-    /// Random number that identifies this process.
+    /// Random number that distinguishes this run of the simulated broker's process from its other runs.
     pub(crate) incarnation: u64,
     /// If this broker is the controller: the term in which it became the controller, and the controller's in-memory
     /// state. `None` on other brokers.

@@ -35,7 +35,8 @@ pub(crate) struct Member {
     number: usize,
     /// Instance id of a static member. Empty for a dynamic member.
     instance: String,
-    /// Number of the member's current process. Each process uses a different member id.
+    /// Number that distinguishes the simulated consumer's current process from its earlier ones. Each process joins the
+    /// group with a different member id.
     process: u64,
     in_transactions: bool,
     /// Indexes of the brokers that the member believes to be the group coordinator and the transaction coordinator.
@@ -106,8 +107,8 @@ struct Made {
     request: Request,
     is_written: bool,
     may_be_committed: bool,
-    /// Token with which the history checker marks the moment when the member first tried to commit its transaction.
-    /// From that moment on, the group's committed offset may change at any time.
+    /// Token that the history checker issued when the member first tried to commit its transaction. From that attempt
+    /// on, the group's committed offset may change at any time.
     asked: Option<Asked>,
 }
 

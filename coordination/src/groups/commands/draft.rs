@@ -23,16 +23,16 @@ pub(super) struct Draft<'a> {
     name: Arc<str>,
     /// The group before the command; `None` if the group is new.
     base: Option<&'a Group>,
-    /// The changed group, without its members.
+    /// The consumer group's state with the edits of this draft applied. Members are stored separately.
     group: Group,
     /// Changed members by id; `None` for removed ones.
     members: BTreeMap<Arc<str>, Option<Member>>,
-    /// Partitions whose current owner was changed in this draft, each with the new owner's member id, if any. The field
-    /// `targets` tracks the intended owners in the same way.
+    /// Partitions whose owner has changed in this draft of the group, each with the new owner's member id, or `None` if
+    /// it has no owner now. The field `targets` does the same for the members that should own the partitions.
     holders: HashMap<TopicPartition, Option<Arc<str>>>,
     targets: HashMap<TopicPartition, Option<Arc<str>>>,
-    /// Partitions that may have lost their owner in this draft. The method `give` assigns each unowned one to the
-    /// member that should own it.
+    /// Partitions that may have no owner after the edits in this draft of the group. The method `give` assigns each
+    /// unowned one to the member that should own it.
     loose: Vec<TopicPartition>,
     count: usize,
     /// Total size in bytes of all members' strings, such as client ids and topic names.
@@ -168,7 +168,7 @@ impl<'a> Draft<'a> {
         self.members.insert(Arc::clone(id), after);
     }
 
-    /// Gives each partition without a holder to the member whose target contains it.
+    /// Assigns each unowned partition to the group member whose target assignment contains it.
     pub(super) fn give(&mut self) {
         let mut gifts: BTreeMap<Arc<str>, Vec<TopicPartition>> = BTreeMap::new();
         let mut loose = std::mem::take(&mut self.loose);
@@ -203,7 +203,8 @@ impl<'a> Draft<'a> {
         self.group.assignor = elected(unchanged.chain(changed), &self.group.assignor);
     }
 
-    /// Returns the records that store the changes. The group's record comes before those of its members.
+    /// Returns the log records that store this draft's changes to the consumer group. The group's record comes before
+    /// those of its members.
     pub(super) fn into_records(self) -> Vec<GroupLogRecord> {
         let group = &self.group;
         let is_as_before = self.base.is_some_and(|base| {

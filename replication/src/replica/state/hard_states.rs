@@ -31,7 +31,7 @@ impl HardStates {
         self.written
     }
 
-    /// Marks all hard states up to `number` as flushed.
+    /// Records that all hard-state writes up to the sequence number `number` are flushed.
     pub(crate) fn flushed_to(&mut self, number: HardStateNumber) {
         self.flushed = self.flushed.max(number);
     }

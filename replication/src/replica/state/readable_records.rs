@@ -13,7 +13,8 @@ pub(crate) struct ReadableRecords {
 }
 
 impl ReadableRecords {
-    /// Counts the records of a log while its replica is opened. May block on the disk.
+    /// Computes the initial count of a log's readable records. Called when the replica is opened; may block on disk
+    /// I/O.
     pub(crate) fn open(log: &mut Log) -> Self {
         let records = match count(log) {
             RecordCount::Exact(records) => records,

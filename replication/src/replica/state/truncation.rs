@@ -15,7 +15,7 @@ use raft::Ready;
 use super::hard_states::HardStates;
 use crate::effects::HardStateNumber;
 
-/// Progress of a truncation.
+/// Progress of truncating a replica's log, when a new leader overwrites entries that were already flushed.
 #[derive(Debug)]
 pub(crate) enum Truncation {
     /// No truncation is in progress.
@@ -23,7 +23,7 @@ pub(crate) enum Truncation {
     /// The truncation waits for two things: any running log flush must end, and the flushed index in the hard state
     /// must be durably lowered below the truncation point.
     Waiting(Box<WaitingTruncation>),
-    /// The log may now be truncated: the next write removes entry `from` and all later entries.
+    /// The log may now be truncated: the next write removes the entry at Raft index `from` and all later entries.
     Due { from: RaftIndex },
 }
 

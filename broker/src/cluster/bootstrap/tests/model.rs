@@ -11,7 +11,7 @@ use super::*;
 use crate::cluster::join::ANSWER_MAX;
 
 const SEEDS: u64 = 500;
-/// Time after which no broker is killed and no message is lost.
+/// Simulated time at which faults stop: from then on, no broker is killed and no message is lost.
 const CALM: Duration = Duration::from_secs(6);
 /// Time by which all brokers must have joined one cluster.
 const END: Duration = Duration::from_secs(30);
@@ -45,12 +45,14 @@ enum State {
 enum Event {
     Start(SeedIndex),
     Kill(SeedIndex),
-    /// The process with this incarnation sends its due `Hello` requests to the seed brokers.
+    /// A broker sends the `Hello` requests that are due, to ask the seed brokers for their cluster. The fields are the
+    /// broker's index in the seed list and the incarnation of its process.
     Ask(SeedIndex, u64),
     Question(Question),
     /// A seed broker's response arrives, or the request times out (`None`).
     Answer(Question, Option<SeedResponse>),
-    /// The bootstrap record of the process with this incarnation becomes durable.
+    /// A broker's write of the cluster's bootstrap record becomes durable. The fields are the broker's index in the
+    /// seed list and the incarnation of its process.
     Persisted(SeedIndex, u64),
 }
 
@@ -148,7 +150,8 @@ impl Model {
         process.map(|process| &mut process.state)
     }
 
-    /// Runs until no events are left. A broker without a cluster keeps asking, so all brokers have a cluster by then.
+    /// Runs the simulation until no events are left. All brokers have joined a cluster by then, because a broker
+    /// without a cluster keeps sending requests.
     fn run(mut self, seen: &mut Coverage) {
         while let Some(((now, _), event)) = self.events.pop_first() {
             assert!(now < END, "seed {}: no cluster, though all are up: {:?}", self.seed, self.waiting());
