@@ -35,7 +35,7 @@ struct Partition {
     number: Option<TransactionNumber>,
 }
 
-type ReportedLoss = Result<i64, Result<i64, ErrorCode>>;
+type Sent = Result<i64, Result<i64, ErrorCode>>;
 
 fn transactional() -> flowstone_protocol::Attributes {
     let mut batch = RecordBatchBuilder::new(Compression::None).transactional();
@@ -44,7 +44,7 @@ fn transactional() -> flowstone_protocol::Attributes {
 }
 
 /// Returns the result that a test expects when a batch is refused with the error `code`.
-fn refused(code: ErrorCode) -> ReportedLoss {
+fn refused(code: ErrorCode) -> Sent {
     Err(Err(code))
 }
 
@@ -63,29 +63,29 @@ fn header(id: i64, epoch: i16, first: i32, records: i32) -> BatchHeader {
 impl Partition {
     /// Sends a batch. Returns `Ok(offset)` if it was appended, `Err(Ok(offset))` for a duplicate, and `Err(Err(code))`
     /// if it was refused.
-    fn send(&mut self, id: i64, epoch: i16, first: i32, records: i32) -> ReportedLoss {
+    fn send(&mut self, id: i64, epoch: i16, first: i32, records: i32) -> Sent {
         self.take(header(id, epoch, first, records))
     }
 
     /// Sends a transactional batch with one record from producer `id`. `first` is the record's sequence number.
-    fn write(&mut self, id: i64, epoch: i16, first: i32) -> ReportedLoss {
+    fn write(&mut self, id: i64, epoch: i16, first: i32) -> Sent {
         let mut header = header(id, epoch, first, 1);
         header.attributes = transactional();
         self.take(header)
     }
 
-    fn take(&mut self, header: BatchHeader) -> ReportedLoss {
+    fn take(&mut self, header: BatchHeader) -> Sent {
         let admission = self.producers.admit(&header, self.number);
         self.told(admission, header, None)
     }
 
     /// Commits or aborts the transaction of producer `id`, with a marker that has this producer epoch and coordinator
     /// epoch 1.
-    fn end(&mut self, id: i64, epoch: i16, commit: bool) -> ReportedLoss {
+    fn end(&mut self, id: i64, epoch: i16, commit: bool) -> Sent {
         self.end_by(1, id, epoch, commit)
     }
 
-    fn end_by(&mut self, coordinator: i32, id: i64, epoch: i16, commit: bool) -> ReportedLoss {
+    fn end_by(&mut self, coordinator: i32, id: i64, epoch: i16, commit: bool) -> Sent {
         let marker = Marker {
             producer_id: ProducerId::new(id),
             producer_epoch: ProducerEpoch::new(epoch),
@@ -98,7 +98,7 @@ impl Partition {
         self.told(admission, BatchHeader::parse(&bytes).expect("built here"), Some(bytes))
     }
 
-    fn told(&mut self, admission: Admission, header: BatchHeader, marker: Option<Bytes>) -> ReportedLoss {
+    fn told(&mut self, admission: Admission, header: BatchHeader, marker: Option<Bytes>) -> Sent {
         match admission {
             Admission::Append => {
                 let offset = Offset::new(self.end);
