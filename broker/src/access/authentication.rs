@@ -164,10 +164,12 @@ impl Access {
         let Some(token) = Unverified::parse(token) else { return self.with_jwt(origin, token).await };
         let key = self.token_keys.find(BrokerId::new(token.issuer()), token.key_id(), Instant::now()).await;
         let Some(Claims { user, credential_version, .. }) = key.and_then(|key| token.verify(&key, now().get())) else {
+            self.audit.login(UNKNOWN, origin.ip(), "token", Some("expired or forged token"));
             return Err(unauthenticated("the token has expired, or is not from a running broker; log in again"));
         };
         let identity = Identity::user(&user, &[], Proof::Password { credential_version })?;
-        identity.check_valid(&self.policy.rules())?;
+        let record = |error: &Error| self.audit.login(identity.principal(), origin.ip(), "token", Some(&error.message));
+        identity.check_valid(&self.policy.rules()).inspect_err(record)?;
         Ok(Caller::client(&self.policy, origin, identity))
     }
 
@@ -201,7 +203,7 @@ impl Access {
             // Right passwords are cached. That of a disabled user must not fail faster than a wrong one.
             keys = Keys::decoy(hash, &self.spare_decoy_key, user);
         }
-        let is_right = self.passwords.verify(keys, password).await;
+        let is_right = self.passwords.verify(keys, password).await?;
         self.finish(origin, "PLAIN", attempt, is_right).await
     }
 

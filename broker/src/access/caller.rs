@@ -201,6 +201,15 @@ impl Caller {
         if client.mode(&rules) == Mode::Enforce && !rules.allows_anonymous() { Err(login_needed()) } else { Ok(()) }
     }
 
+    /// Like [`Self::must_log_in`], and writes a refusal to the audit log.
+    pub(crate) fn require_login(&self) -> Result<(), Error> {
+        let checked = self.must_log_in();
+        if let (Err(_), Some(client)) = (&checked, self.as_client()) {
+            client.policy.audit.login(self.principal(), client.origin.ip(), "none", Some("request without a login"));
+        }
+        checked
+    }
+
     /// Checks that the caller may continue to use its stream or connection.
     ///
     /// # Errors

@@ -7,6 +7,7 @@ use std::net::{IpAddr, Ipv6Addr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use flowstone_protocol::{Error, ErrorCode};
 use flowstone_security::scram::Keys;
 use flowstone_security::{Secret, random};
 use parking_lot::Mutex;
@@ -57,31 +58,33 @@ impl fmt::Debug for Passwords {
 }
 
 impl Passwords {
-    /// Returns whether `password` matches `keys`, the user's stored SCRAM keys. Also returns false if too many logins
-    /// are already queued for password hashing.
+    /// Returns whether `password` matches `keys`, the user's stored SCRAM keys. Only correct passwords are cached, so
+    /// every wrong password takes the same time to check.
     ///
-    /// Only correct passwords are cached, so every wrong password takes the same time to check.
-    pub(super) async fn verify(&self, keys: Keys, password: &Secret) -> bool {
+    /// # Errors
+    /// `OVERLOADED` if too many logins are already queued for password hashing.
+    pub(super) async fn verify(&self, keys: Keys, password: &Secret) -> Result<bool, Error> {
         let tag = keys.cache_tag(password, &self.cache_key);
         if self.verified.lock().contains(&tag) {
-            return true;
+            return Ok(true);
         }
-        let Ok(_waiting) = self.waiting.try_acquire() else { return false };
-        let Ok(hashing) = Arc::clone(&self.hashing).acquire_owned().await else { return false };
+        let overloaded = || Error::new(ErrorCode::Overloaded, "too many passwords wait to be verified; try again");
+        let _waiting = self.waiting.try_acquire().map_err(|_| overloaded())?;
+        let hashing = Arc::clone(&self.hashing).acquire_owned().await.map_err(|_| overloaded())?;
         // After a restart, many clients of one user arrive together. The first ones fill the cache for the others.
         if self.verified.lock().contains(&tag) {
-            return true;
+            return Ok(true);
         }
         let password = password.clone();
         // The thread holds the permit, because it goes on hashing if the client disconnects.
         let hashed = tokio::task::spawn_blocking(move || (keys.verify_password(&password), hashing)).await;
-        let Ok((true, _hashing)) = hashed else { return false };
+        let Ok((true, _hashing)) = hashed else { return Ok(false) };
         let mut verified = self.verified.lock();
         if verified.len() >= MAX_CACHED {
             verified.clear();
         }
         verified.insert(tag);
-        true
+        Ok(true)
     }
 }
 
@@ -175,25 +178,26 @@ mod tests {
         let (passwords, old, new) = (Passwords::default(), Secret::new("old"), Secret::new("new"));
         let keys = Keys::generate(Hash::Sha256, &old);
         for _ in 0..2 {
-            assert!(passwords.verify(keys.clone(), &old).await);
-            assert!(!passwords.verify(keys.clone(), &new).await);
+            assert_eq!(passwords.verify(keys.clone(), &old).await, Ok(true));
+            assert_eq!(passwords.verify(keys.clone(), &new).await, Ok(false));
         }
-        assert!(!passwords.verify(Keys::generate(Hash::Sha256, &new), &old).await);
+        assert_eq!(passwords.verify(Keys::generate(Hash::Sha256, &new), &old).await, Ok(false));
     }
 
     #[tokio::test]
     async fn full_queue_refuses_new_passwords_but_not_cached_ones() {
         let (passwords, password) = (Passwords::default(), Secret::new("pencil"));
         let [cached, other] = Hash::ALL.map(|hash| Keys::generate(hash, &password));
-        assert!(passwords.verify(cached.clone(), &password).await);
+        assert_eq!(passwords.verify(cached.clone(), &password).await, Ok(true));
         let busy = passwords.hashing.try_acquire_many(MAX_HASHING as u32).unwrap();
         let mut queue: Vec<_> =
             (0..MAX_WAITING).map(|_| Box::pin(passwords.verify(other.clone(), &password))).collect();
         assert!(queue.iter_mut().all(|login| login.now_or_never().is_none()));
-        assert_eq!(passwords.verify(other.clone(), &password).now_or_never(), Some(false));
-        assert_eq!(passwords.verify(cached, &password).now_or_never(), Some(true));
+        let refused = passwords.verify(other.clone(), &password).now_or_never().expect("at once");
+        assert_eq!(refused.expect_err("the queue is full").code, ErrorCode::Overloaded);
+        assert_eq!(passwords.verify(cached, &password).now_or_never(), Some(Ok(true)));
         drop((queue, busy));
-        assert!(passwords.verify(other, &password).await);
+        assert_eq!(passwords.verify(other, &password).await, Ok(true));
     }
 
     #[test]

@@ -10,11 +10,7 @@ use tonic::{Request, Response, Status, Streaming};
 use super::caller;
 use crate::access::{Login, Step};
 use crate::net::connections::ConnectionCalls;
-use crate::net::receiving::CallReservations;
 use crate::node::Node;
-
-/// Maximum size of a message of a login, in bytes.
-pub(super) const MESSAGE_BYTES_MAX: usize = 64 << 10;
 
 /// Implements the gRPC service `flowstone.v1.Auth`.
 #[derive(Clone, Debug)]
@@ -33,9 +29,8 @@ impl Auth for AuthService {
         let Some(connection) = request.extensions().get::<ConnectionCalls>().cloned() else {
             return Err(Status::internal("the call has no connection; report this bug"));
         };
-        let held = request.extensions().get::<CallReservations>().cloned().unwrap_or_default();
         let node = Arc::clone(&self.node);
-        let exchange = Exchange { node, connection, held, requests: request.into_inner(), login: None };
+        let exchange = Exchange { node, connection, requests: request.into_inner(), login: None };
         // The stream ends after the token or the first error.
         let responses = stream::unfold(Some(exchange), |exchange| async move {
             let mut exchange = exchange?;
@@ -55,8 +50,6 @@ impl Auth for AuthService {
 struct Exchange {
     node: Arc<Node>,
     connection: ConnectionCalls,
-    /// The memory that is reserved for the message received from the client.
-    held: CallReservations,
     requests: Streaming<pb::LoginRequest>,
     /// The SASL login in progress; `None` until the client's first message has named the mechanism.
     login: Option<Login>,
@@ -77,7 +70,6 @@ impl Exchange {
                 return Err(Error::new(ErrorCode::TimedOut, message));
             }
         };
-        self.held.release();
         let access = &self.node.access;
         let login = match &mut self.login {
             Some(login) => login,

@@ -9,14 +9,7 @@ use http::request::Parts;
 
 use crate::access::{Access, Caller, Usage};
 use crate::net::connections::ConnectionCalls;
-
-/// Paths of the calls that need no login. Every other path needs one, also the path of a future call.
-const PUBLIC: [&str; 4] = [
-    "/flowstone.v1.Auth/Login",
-    "/grpc.health.v1.Health/Check",
-    "/grpc.health.v1.Health/Watch",
-    "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo",
-];
+use crate::net::receiving::PUBLIC;
 
 /// Returns the connection on which a gRPC call arrived, after checking that it uses TLS if required.
 ///
@@ -35,6 +28,7 @@ pub(super) fn check_transport(call: &Parts) -> Result<ConnectionCalls, Error> {
 /// # Errors
 /// The call's credentials are missing or invalid, or its user has too many connections.
 pub(super) async fn authenticate(access: &Access, connection: &ConnectionCalls, call: &mut Parts) -> Result<(), Error> {
+    // Every other path needs a login, also the path of a future call.
     if PUBLIC.contains(&call.uri.path()) {
         return Ok(());
     }
@@ -43,7 +37,7 @@ pub(super) async fn authenticate(access: &Access, connection: &ConnectionCalls, 
         Some(token) if access.expects_tokens(&origin) => access.with_token(&origin, token).await?,
         _ => access.caller(&origin)?,
     };
-    caller.must_log_in()?;
+    caller.require_login()?;
     if caller.is_authenticated() {
         connection.hold_quota(caller.principal(), || caller.admit_connection())?;
         connection.mark_authenticated();

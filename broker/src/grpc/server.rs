@@ -22,7 +22,7 @@ use tonic::transport::Server;
 use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
 
-use super::auth::{self, AuthService};
+use super::auth::AuthService;
 use super::callers::{authenticate, check_transport};
 use super::security::SecurityService;
 use crate::access::Access;
@@ -37,7 +37,7 @@ use crate::net::buffer_space::BufferSpace;
 use crate::net::connections::{Connections, Incoming};
 use crate::net::guarded_calls::{CALL_ERRORS_MAX, GuardedCalls, HTTP2};
 use crate::net::listener::Listener;
-use crate::net::receiving::Receiving;
+use crate::net::receiving::{PUBLIC_BYTES_MAX, Receiving};
 use crate::node::Node;
 use crate::peer::wrong_port::{OnlyOn, Port};
 use crate::readiness::Readiness;
@@ -161,8 +161,7 @@ fn routes(node: &Arc<Node>, limits: &LimitsConfig) -> Routes {
         GroupsServer::new(GroupsService::new(Arc::clone(node))).max_decoding_message_size(limits.admin_request_bytes);
     let transactions = TransactionsServer::new(TransactionsService::new(Arc::clone(node)))
         .max_decoding_message_size(limits.admin_request_bytes);
-    let auth =
-        AuthServer::new(AuthService { node: Arc::clone(node) }).max_decoding_message_size(auth::MESSAGE_BYTES_MAX);
+    let auth = AuthServer::new(AuthService { node: Arc::clone(node) }).max_decoding_message_size(PUBLIC_BYTES_MAX);
     let security = SecurityServer::new(SecurityService { node: Arc::clone(node) })
         .max_decoding_message_size(limits.admin_request_bytes);
     let (health, health_service) = tonic_health::server::health_reporter();
@@ -174,14 +173,14 @@ fn routes(node: &Arc<Node>, limits: &LimitsConfig) -> Routes {
         .add_service(groups)
         .add_service(auth)
         .add_service(security)
-        .add_service(health_service.max_decoding_message_size(limits.admin_request_bytes));
+        .add_service(health_service.max_decoding_message_size(PUBLIC_BYTES_MAX));
     let reflection = tonic_reflection::server::Builder::configure()
         .register_encoded_file_descriptor_set(FILE_DESCRIPTOR_SET)
         .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
         .build_v1();
     match reflection {
         Ok(reflection) => {
-            routes = routes.add_service(reflection.max_decoding_message_size(limits.admin_request_bytes));
+            routes = routes.add_service(reflection.max_decoding_message_size(PUBLIC_BYTES_MAX));
         }
         // The descriptors are compiled in, so an error means that the build is broken. The broker can serve without
         // reflection.

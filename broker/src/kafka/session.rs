@@ -73,7 +73,7 @@ impl Session {
     /// exhausted.
     pub(super) fn admit(&mut self, api: ApiKey) -> Result<bool, Closed> {
         if self.revoked.is_none() {
-            self.caller.must_log_in().map_err(|_| Closed::NeedsLogin(api))?;
+            self.caller.require_login().map_err(|_| Closed::NeedsLogin(api))?;
             self.accept_caller()?;
         }
         self.ended = self.caller.still_valid().err();

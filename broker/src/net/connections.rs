@@ -480,9 +480,8 @@ impl GuardedSocket {
             self.phase = Phase::Failed;
             let (stream, remote) = opened?;
             self.phase = Phase::Open(stream);
-            if self.calls.state.remote.get_or_init(|| remote).user.is_some() {
-                self.calls.mark_authenticated();
-            }
+            // A certificate does not mark the connection as authenticated yet, because its user may be disabled.
+            self.calls.state.remote.get_or_init(|| remote);
         }
         Poll::Ready(match &mut self.phase {
             Phase::Open(stream) => Ok(Pin::new(stream)),

@@ -26,7 +26,7 @@ use tokio::time::{Sleep, sleep};
 use tonic::Status;
 use tonic::body::Body;
 
-use super::buffer_space::{BufferSpace, Reserved};
+use super::buffer_space::{BufferSpace, FREE_BYTES_MAX, Reserved};
 
 /// Number of bytes of an unfinished message that a client must send per `limits.message_timeout`. Without this minimum,
 /// a client could hold buffer space indefinitely by trickling bytes.
@@ -43,6 +43,16 @@ const STREAMS: [&str; 7] = [
     "/flowstone.peer.v1.Peer/Appends",
     "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo",
 ];
+/// Paths of the gRPC calls that need no login. Their messages reserve no buffer space, so that strangers cannot use it
+/// up. Their services must therefore refuse messages above [`PUBLIC_BYTES_MAX`].
+pub(crate) const PUBLIC: [&str; 4] = [
+    "/flowstone.v1.Auth/Login",
+    "/grpc.health.v1.Health/Check",
+    "/grpc.health.v1.Health/Watch",
+    "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo",
+];
+/// Maximum size of a message of a call that needs no login, in bytes.
+pub(crate) const PUBLIC_BYTES_MAX: usize = FREE_BYTES_MAX as usize;
 
 /// Limits how much memory a listener's incoming requests may use, and how long they may take to arrive.
 #[derive(Clone, Debug)]
@@ -66,6 +76,7 @@ impl Receiving {
             receiving: self.clone(),
             held: held.clone(),
             is_stream: STREAMS.contains(&path),
+            is_public: PUBLIC.contains(&path),
             pending: Bytes::new(),
             prefix: [0; PREFIX_BYTES],
             prefix_bytes: 0,
@@ -103,6 +114,8 @@ struct MeteredBody {
     held: CallReservations,
     /// Whether this is a client-streaming call, in which no timeout applies between messages.
     is_stream: bool,
+    /// Whether this call needs no login, and so reserves no buffer space.
+    is_public: bool,
     /// Received bytes that have not been passed on yet. They begin with a message that waits for buffer space.
     pending: Bytes,
     /// Bytes of the next gRPC message's prefix that have arrived so far. `prefix_bytes` is their number.
@@ -146,6 +159,14 @@ impl MeteredBody {
             self.prefix_bytes = 0;
             let [_, length @ ..] = self.prefix;
             let length = u32::from_be_bytes(length);
+            if self.is_public {
+                self.rest = length as usize;
+                continue;
+            }
+            if !self.is_stream {
+                // The gRPC server drops further messages of a call for a single one, and no handler releases them.
+                self.held.release();
+            }
             match self.receiving.space.try_reserve(length) {
                 Some(reserved) => {
                     self.held.push(reserved);
@@ -244,7 +265,6 @@ mod tests {
     use futures::future::poll_fn;
     use tokio::sync::mpsc;
 
-    use super::super::buffer_space::FREE_BYTES_MAX;
     use super::*;
 
     /// Returns a request body, and a sender for its content.
@@ -332,6 +352,19 @@ mod tests {
         }
         assert_eq!(received, wire);
         assert_eq!(receiving.space.free(), 100 - 50 - 30);
+    }
+
+    #[tokio::test]
+    async fn messages_that_no_handler_releases_do_not_pile_up() {
+        let receiving = metering(100, Duration::from_secs(600));
+        for (path, kept) in [("/flowstone.v1.Log/Metadata", 1), (PUBLIC[1], 0), (PUBLIC[3], 0)] {
+            let (sender, body) = body();
+            let (mut metered, held) = receiving.meter(path, body);
+            let wire = message(10).repeat(5);
+            sender.send(wire.clone().into()).expect("open");
+            assert_eq!(next(&mut metered).await.expect("bytes"), wire);
+            assert_eq!((held.messages.lock().len(), receiving.space.free()), (kept, 100 - 10 * kept), "{path}");
+        }
     }
 
     #[tokio::test]
