@@ -140,6 +140,11 @@ pub const REQUESTS: &[(&str, Decode)] = requests! {
         // Transactions
         InitTransactionsRequest, EndTransactionRequest, ListTransactionsRequest, DescribeTransactionRequest,
         AbortTransactionRequest,
+        // Auth
+        LoginRequest, WhoAmIRequest,
+        // Security
+        AlterPrincipalsRequest, ListPrincipalsRequest, AlterAclsRequest, ListAclsRequest, AlterQuotasRequest,
+        ListQuotasRequest, TestAccessRequest, ListDenialsRequest,
     }
     peer {
         HelloRequest, StreamMessage, PullRequest, RegisterRequest, BrokerHeartbeatRequest, ForwardRequest, ReportRequest,
