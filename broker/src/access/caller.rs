@@ -136,7 +136,7 @@ impl Caller {
         let Some(denial) = client.denial(&rules, operation, resource) else { return Ok(()) };
         let is_enforced = client.mode(&rules) == Mode::Enforce;
         let principal = client.identity.principal();
-        // Clients look for the coordinators' topics and work without them. Nobody should be told to allow that.
+        // Clients ask for the coordinators' topics, but do not need them. `acl suggest` must not list these denials.
         let is_internal =
             matches!(resource, Resource::Topic(name) if TopicName::is_reserved(name) && name != AUDIT_TOPIC);
         if !(is_internal && operation == Operation::Describe) {

@@ -77,11 +77,11 @@ pub(crate) struct FetchSession {
     waiting: VecDeque<(u32, Generation)>,
     arrivals: Arc<Arrivals>,
     /// Responses whose checksums are verified and that wait for flow control credit, oldest first. May include outdated
-    /// responses for partitions that the client has since removed from the stream or requested anew.
+    /// responses for partitions that the client has since removed from the stream or requested again.
     ready: VecDeque<Ready>,
     ready_bytes: usize,
     /// Error responses that can be sent immediately, because no earlier response for the partition is queued. May
-    /// include outdated errors for partitions that the client has since removed from the stream or requested anew.
+    /// include outdated errors for partitions that the client has since removed from the stream or requested again.
     errors: VecDeque<Ready>,
     /// Upper bound on the total bytes that this stream's log reads in progress will return. Reads that wait for new
     /// records are not counted.

@@ -18,7 +18,7 @@ use super::stream::{ByteStream, ReadAhead};
 use crate::config::TlsMode;
 use crate::tls::{Certificates, Service};
 
-/// First byte of every TLS connection, by which TLS is told from plaintext. No HTTP request begins with this byte. A
+/// First byte of every TLS connection. It separates TLS from plaintext. No HTTP request begins with this byte. A
 /// Kafka request begins with its length, so it would have to be at least 369 MB long to begin with this byte.
 const TLS_HANDSHAKE: u8 = 0x16;
 /// Maximum number of TLS handshakes that run on a worker thread, or are queued for one, at the same time. Further
