@@ -353,7 +353,7 @@ async fn batch_committed_before_processing_is_not_read_again() {
     // The program has a separate runtime, which ends before the batch is processed.
     let program = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
     let address = broker.address().to_owned();
-    let (hand, in_hand) = oneshot::channel();
+    let (hand, unprocessed) = oneshot::channel();
     program.spawn(async move {
         let client = Client::connect(&address).await.unwrap();
         let mut first = member(&client).instance_id("a").commit_manually().join().await.unwrap();
@@ -362,7 +362,7 @@ async fn batch_committed_before_processing_is_not_read_again() {
         hand.send(numbers(&batch)).unwrap();
         std::future::pending::<()>().await;
     });
-    let lost = within("a batch in hand", in_hand).await.unwrap();
+    let lost = within("a batch in hand", unprocessed).await.unwrap();
     program.shutdown_background();
     // The new member has the same instance id, so it need not wait until the session of the dead member times out.
     let mut second = member(&client).instance_id("a").commit_manually().join().await.unwrap();
@@ -444,7 +444,7 @@ async fn stuck_member_loses_partition_and_cannot_commit() {
     let named = |name: &str| member(&client).instance_id(name).assignor(Assignor::Range).commit_manually();
     let mut stuck = named("b").rebalance_timeout(Duration::from_millis(300)).join().await.unwrap();
     let mut events = stuck.events();
-    let in_hand = batch(&mut stuck).await;
+    let unprocessed = batch(&mut stuck).await;
     let mut second = named("a").join().await.unwrap();
     let lost = within("its loss", async {
         loop {
@@ -458,7 +458,7 @@ async fn stuck_member_loses_partition_and_cannot_commit() {
     assert_eq!(lost, [("t".to_owned(), 0)]);
     let refused = within("the commit", stuck.commit()).await.unwrap_err();
     assert_eq!((refused.code(), refused.partition()), (ErrorCode::NotAssigned, Some(0)));
-    assert_eq!(numbers(&in_hand)[0], 0);
+    assert_eq!(numbers(&unprocessed)[0], 0);
     assert_eq!(read(&mut second, 5).await[&0], [0, 1, 2, 3, 4], "what it had in hand is read again");
     broker.stop().await;
 }

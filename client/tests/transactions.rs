@@ -250,15 +250,15 @@ async fn error_in_closure_aborts_transaction_and_is_returned() {
     assert!(theirs.source().is_some_and(|source| source.is::<ParseIntError>()), "{theirs:?}");
     // A record that no attempt can store is a fatal error at once.
     let large = vec![b'x'; 3 << 20];
-    let spoilt = tx.transaction(async |t| {
+    let failed = tx.transaction(async |t| {
         runs.set(runs.get() + 1);
         t.send(to(0, "beside it")).await?;
         t.send(Record::to("t").value(&large)).await?;
         Ok(())
     });
-    let spoilt = within("the transaction", spoilt).await.unwrap_err();
-    assert!(matches!(spoilt.code(), ErrorCode::MessageTooLarge | ErrorCode::BatchTooLarge), "{spoilt}");
-    assert_eq!((spoilt.kind(), runs.get()), (ErrorKind::Fatal, 2));
+    let failed = within("the transaction", failed).await.unwrap_err();
+    assert!(matches!(failed.code(), ErrorCode::MessageTooLarge | ErrorCode::BatchTooLarge), "{failed}");
+    assert_eq!((failed.kind(), runs.get()), (ErrorKind::Fatal, 2));
     // A record that the client itself refuses does not abort the transaction.
     let mut small = client.producer().record_bytes_max(1000).transactional_id("b").build().await.unwrap();
     let alone = small.transaction(async |t| {

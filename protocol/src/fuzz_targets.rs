@@ -207,8 +207,8 @@ pub fn round_trip(data: &[u8]) {
     let estimated = builder.estimated_bytes();
     let batch = builder.build();
     assert!(batch.len() <= estimated, "{} bytes, estimated {estimated}", batch.len());
-    let roomy = ValidationLimits { max_bytes: usize::MAX, max_decompressed_bytes: usize::MAX, ..limits() };
-    assert!(validate_produced(&batch, &roomy).is_ok());
+    let generous = ValidationLimits { max_bytes: usize::MAX, max_decompressed_bytes: usize::MAX, ..limits() };
+    assert!(validate_produced(&batch, &generous).is_ok());
     let Ok(iter) = records(batch, usize::MAX) else { panic!("a batch of our own cannot be read") };
     let mut count = 0;
     for (record, (timestamp, key, value, headers)) in iter.zip(&expected) {

@@ -191,15 +191,15 @@ fn decompression_beyond_limit_is_refused() {
     for codec in [Compression::Gzip, Compression::Snappy, Compression::Lz4, Compression::Zstd] {
         let mut bomb = Vec::new();
         assert_eq!(codec.compress(None, &one, &mut bomb), Ok(()));
-        let roomy = ValidationLimits { max_bytes: usize::MAX, ..limits() };
+        let generous = ValidationLimits { max_bytes: usize::MAX, ..limits() };
         let batch = with_records(1, i16::from(codec.id()), &bomb);
-        let error = check_with(&roomy, &batch).expect_err("a bomb");
+        let error = check_with(&generous, &batch).expect_err("a bomb");
         assert_eq!(error, BatchError::DecompressedTooLarge { bytes_max: 100_000 }, "{codec}");
         assert_eq!(error.code(), ErrorCode::BatchTooLarge);
         assert!(records(Bytes::from(batch.clone()), 100_000).is_err());
-        let enough = ValidationLimits { max_decompressed_bytes: one.len(), ..roomy };
+        let enough = ValidationLimits { max_decompressed_bytes: one.len(), ..generous };
         assert!(check_with(&enough, &batch).is_ok(), "{codec}");
-        let one_less = ValidationLimits { max_decompressed_bytes: one.len() - 1, ..roomy };
+        let one_less = ValidationLimits { max_decompressed_bytes: one.len() - 1, ..generous };
         assert!(check_with(&one_less, &batch).is_err(), "{codec}");
     }
 }

@@ -53,7 +53,7 @@ pub use flowstone_storage::{Cleanness, LogConfig, ReadBytes, RetentionConfig};
 pub use handle::ReplicaHandle;
 pub use membership::{Membership, MembershipChange, MembershipError};
 pub use metrics::{FLUSH_BUCKETS, ShardMetrics};
-pub use peer::{Beat, BeatAnswer, PeerBody, PeerMessage, RestingGroup};
+pub use peer::{GroupHeartbeat, GroupHeartbeatAnswer, HeartbeatEntry, PeerBody, PeerMessage};
 pub use replica::{CannotOpen, Replica, ReplicaConfig};
 pub use reply::{Permit, Reply};
 pub use request::{

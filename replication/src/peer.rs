@@ -31,10 +31,13 @@ impl PeerMessage {
     pub fn bytes(&self) -> usize {
         let entries = match &self.body {
             PeerBody::Append { entries, .. } => entries.iter().map(|entry| entry.data_bytes() + ENTRY_BYTES).sum(),
-            PeerBody::Beat(beat) => {
-                size_of::<Beat>() + (beat.joins.len() + beat.leaves.len()) * size_of::<RestingGroup>()
+            PeerBody::GroupHeartbeat(heartbeat) => {
+                size_of::<GroupHeartbeat>()
+                    + (heartbeat.joins.len() + heartbeat.leaves.len()) * size_of::<HeartbeatEntry>()
             }
-            PeerBody::BeatAnswer(answer) => size_of::<BeatAnswer>() + answer.left.len() * size_of::<RestingGroup>(),
+            PeerBody::GroupHeartbeatAnswer(answer) => {
+                size_of::<GroupHeartbeatAnswer>() + answer.left.len() * size_of::<HeartbeatEntry>()
+            }
             _ => 0,
         };
         size_of::<Self>() + entries
@@ -117,9 +120,9 @@ pub enum PeerBody {
     },
     /// A single heartbeat for all idle Raft groups that have their leader in the sending shard and a follower in the
     /// receiving shard. For routing, it is addressed to one of those followers.
-    Beat(Box<Beat>),
+    GroupHeartbeat(Box<GroupHeartbeat>),
     /// Response to a group heartbeat: a single heartbeat that covers many idle Raft groups.
-    BeatAnswer(Box<BeatAnswer>),
+    GroupHeartbeatAnswer(Box<GroupHeartbeatAnswer>),
     /// A follower asks to become the leader through a leadership transfer.
     TransferLeader,
     /// The leader tells a follower to start an election immediately.
@@ -162,7 +165,7 @@ pub enum PeerBody {
 
 /// Identifies an idle Raft group, with its leader and one follower, in a heartbeat that covers many groups.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct RestingGroup {
+pub struct HeartbeatEntry {
     /// Partition that the group replicates.
     pub tp: TopicPartition,
     /// Replica id of the Raft group's leader.
@@ -177,7 +180,7 @@ pub struct RestingGroup {
 /// of another broker. It covers all idle groups that have their leader in the sending shard and a follower in the
 /// receiving shard.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Beat {
+pub struct GroupHeartbeat {
     /// Id of the session (an unbroken series of combined heartbeats from one shard to another) that this heartbeat
     /// belongs to. A new session with a larger id begins when a broker restarts, or when the two shards disagree on
     /// which Raft groups the heartbeats cover.
@@ -192,14 +195,14 @@ pub struct Beat {
     /// shards have the same set.
     pub sum: u64,
     /// Raft groups that this heartbeat starts to cover. A single heartbeat stands in for those of many idle groups.
-    pub joins: Vec<RestingGroup>,
+    pub joins: Vec<HeartbeatEntry>,
     /// Raft groups that this heartbeat no longer covers. A single heartbeat stands in for those of many idle groups.
-    pub leaves: Vec<RestingGroup>,
+    pub leaves: Vec<HeartbeatEntry>,
 }
 
 /// Response to a group heartbeat: a single heartbeat that covers many idle Raft groups.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct BeatAnswer {
+pub struct GroupHeartbeatAnswer {
     /// Session id copied from the heartbeat that is being answered. A session is an unbroken series of heartbeats from
     /// one shard to another. Each of them covers many idle Raft groups.
     pub session: u64,
@@ -212,5 +215,5 @@ pub struct BeatAnswer {
     pub is_known: bool,
     /// Raft groups that the combined heartbeat for idle groups should no longer cover, because they have a new leader
     /// or are no longer idle.
-    pub left: Vec<RestingGroup>,
+    pub left: Vec<HeartbeatEntry>,
 }

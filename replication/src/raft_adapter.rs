@@ -74,7 +74,7 @@ pub(crate) struct RaftAdapter {
     /// The replica's logical clock, in ticks. `begin_at` sets its start value when the replica is opened.
     ticks: u64,
     /// Ticks since the last heartbeats were sent. Used only by a leader.
-    beat: u64,
+    ticks_since_heartbeat: u64,
     /// Clock tick at which this leader last told lagging followers to copy a snapshot.
     offered_at: u64,
     /// Ids of the voters, in ascending order.
@@ -168,7 +168,7 @@ impl RaftAdapter {
             id: replica.get(),
             seed,
             ticks: 0,
-            beat: 0,
+            ticks_since_heartbeat: 0,
             offered_at: 0,
             voters,
             timeout: 0,
@@ -320,7 +320,7 @@ impl RaftAdapter {
     /// next tick.
     pub(crate) fn pass(&mut self, ticks: u64) {
         self.ticks += ticks;
-        self.beat += ticks;
+        self.ticks_since_heartbeat += ticks;
         let elapsed = &mut self.node.raft.election_elapsed;
         *elapsed = elapsed.saturating_add(usize::try_from(ticks).unwrap_or(usize::MAX));
     }
@@ -331,7 +331,7 @@ impl RaftAdapter {
         match self.role() {
             StateRole::Leader if self.is_alone() => None,
             StateRole::Leader if raft.lead_transferee.is_some() || raft.pending_read_count() > 0 => Some(1),
-            StateRole::Leader => Some(HEARTBEAT_TICKS.saturating_sub(self.beat).max(1)),
+            StateRole::Leader => Some(HEARTBEAT_TICKS.saturating_sub(self.ticks_since_heartbeat).max(1)),
             // A learner never starts an election, but it may have to vote later and refuses while it has a leader. That
             // time must pass even if nothing else in the shard needs ticks.
             _ if !raft.promotable() => (raft.leader_id != raft::INVALID_ID && raft.election_elapsed < ELECTION_TICKS)
@@ -353,14 +353,14 @@ impl RaftAdapter {
             let due = self.call(RawNode::tick)?;
             return Ok(if due { Ticked::Step } else { Ticked::Done });
         }
-        self.beat += 1;
+        self.ticks_since_heartbeat += 1;
         if self.check_quorum()? == Ticked::Step {
             return Ok(Ticked::Step);
         }
-        if self.beat < HEARTBEAT_TICKS {
+        if self.ticks_since_heartbeat < HEARTBEAT_TICKS {
             return Ok(Ticked::Done);
         }
-        self.beat = 0;
+        self.ticks_since_heartbeat = 0;
         self.call(|node| node.raft.ping())?;
         Ok(Ticked::Step)
     }
@@ -404,12 +404,12 @@ impl RaftAdapter {
             }
             self.pass(ticks - 1);
             self.ticks += 1;
-            self.beat += 1;
+            self.ticks_since_heartbeat += 1;
             if self.check_quorum()? == Ticked::Step {
                 return Ok(Some(Ticked::Step));
             }
-            if self.beat >= HEARTBEAT_TICKS {
-                self.beat = 0;
+            if self.ticks_since_heartbeat >= HEARTBEAT_TICKS {
+                self.ticks_since_heartbeat = 0;
                 let raft = &self.node.raft;
                 let committed = raft.raft_log.committed;
                 for (&id, progress) in raft.prs().iter().filter(|&(&id, _)| id != self.id) {
@@ -885,7 +885,7 @@ fn to_raft_message(message: PeerMessage) -> Message {
             m.commit = index.get();
         }
         // These are never stepped. The result has no effect.
-        PeerBody::Ended | PeerBody::Beat(_) | PeerBody::BeatAnswer(_) => {
+        PeerBody::Ended | PeerBody::GroupHeartbeat(_) | PeerBody::GroupHeartbeatAnswer(_) => {
             m.set_msg_type(MessageType::MsgHeartbeatResponse)
         }
     }

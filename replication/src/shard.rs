@@ -140,7 +140,7 @@ pub(crate) struct Shard<M: Machine> {
     /// Cached Raft state of each quiesced (idle) replica, and `None` for every other replica. Uses the same indexes as
     /// `slots`, the shard's table of replicas.
     quiet: Vec<Option<QuiescedState>>,
-    resting: HeartbeatSessions,
+    sessions: HeartbeatSessions,
     /// Replicas that are receiving a snapshot, as indexes into `slots`, the shard's table of replicas.
     pulls: Vec<u32>,
     scrubbing: Scrubbing,
@@ -164,7 +164,7 @@ impl<M: Machine> Shard<M> {
         context: ShardContext,
         port: Arc<Port<M>>,
         hard_states: BTreeMap<u32, HardStateWriter>,
-        resting: HeartbeatSessions,
+        sessions: HeartbeatSessions,
     ) -> Self {
         let ShardContext {
             config,
@@ -211,7 +211,7 @@ impl<M: Machine> Shard<M> {
             ticks: 0,
             wakes: Vec::new(),
             quiet: Vec::new(),
-            resting,
+            sessions,
             pulls: Vec::new(),
             repairs: Repairs::default(),
             stopping: None,

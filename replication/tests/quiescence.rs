@@ -197,7 +197,7 @@ impl World {
                     for message in &messages {
                         match message.message.body {
                             PeerBody::Heartbeat { .. } => self.sent.heartbeats += 1,
-                            PeerBody::Beat(_) => self.sent.group_heartbeats += 1,
+                            PeerBody::GroupHeartbeat(_) => self.sent.group_heartbeats += 1,
                             _ => {}
                         }
                     }

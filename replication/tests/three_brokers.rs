@@ -37,7 +37,7 @@ struct Network {
     brokers: Mutex<HashMap<BrokerId, Weak<Shards<Ledger>>>>,
     cut: Mutex<HashSet<BrokerId>>,
     /// Number of upcoming snapshot chunks that arrive with a flipped bit.
-    spoiled: AtomicU32,
+    corrupted: AtomicU32,
     /// Delay of each snapshot chunk, in milliseconds.
     transfer_delay_ms: AtomicU64,
     /// Number of snapshot chunks that brokers will still serve. After that they refuse requests, as if they did not
@@ -78,13 +78,14 @@ impl PeerTransport for Link {
 
     fn pull(&self, from: BrokerId, request: PullRequest, reply: Reply<Result<PullAnswer, Error>>) {
         self.network.pulls.lock().unwrap().push((self.own, from, request.what));
-        let spoil = matches!(request.what, PullWhat::Batches { .. })
+        let corrupts = matches!(request.what, PullWhat::Batches { .. })
             && self
                 .network
-                .spoiled
+                .corrupted
                 .try_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1))
                 .is_ok();
-        let reply = if spoil { Reply::new(move |answer: Result<_, _>| reply.send(answer.map(spoiled))) } else { reply };
+        let reply =
+            if corrupts { Reply::new(move |answer: Result<_, _>| reply.send(answer.map(corrupted))) } else { reply };
         let takes = Duration::from_millis(self.network.transfer_delay_ms.load(Ordering::Relaxed));
         let reply = if takes.is_zero() {
             reply
@@ -113,7 +114,7 @@ impl PeerTransport for Link {
     }
 }
 
-fn spoiled(answer: PullAnswer) -> PullAnswer {
+fn corrupted(answer: PullAnswer) -> PullAnswer {
     match answer {
         PullAnswer::Batches { bytes, next, commit } => {
             let mut bytes = bytes.to_vec();
@@ -173,7 +174,7 @@ fn replica_id(id: u64) -> ReplicaId {
 }
 
 /// Returns the initial voters and their brokers: replica 11 on the first broker, 12 on the second and 13 on the third.
-fn founders() -> Vec<(ReplicaId, BrokerId)> {
+fn initial_voters() -> Vec<(ReplicaId, BrokerId)> {
     (0..3).map(|at| (replica_id(11 + at as u64), broker_id(at))).collect()
 }
 
@@ -198,7 +199,7 @@ impl Cluster {
     }
 
     /// Starts a cluster with one partition, which has a replica on each broker.
-    fn founded(config: ShardsConfig, log: LogConfig) -> Self {
+    fn bootstrapped(config: ShardsConfig, log: LogConfig) -> Self {
         let mut cluster = Self::new(config, log);
         cluster.open_initial_voters();
         cluster
@@ -211,8 +212,8 @@ impl Cluster {
     }
 
     fn open_initial_voter(&mut self, at: usize) {
-        let voters = founders().into_iter().map(|(replica, _)| replica).collect();
-        self.open(at, 11 + at as u64, Start::FirstVoter { voters }, &founders());
+        let voters = initial_voters().into_iter().map(|(replica, _)| replica).collect();
+        self.open(at, 11 + at as u64, Start::FirstVoter { voters }, &initial_voters());
     }
 
     fn start(&mut self, at: usize) {
@@ -449,7 +450,7 @@ fn small_segments() -> LogConfig {
 #[test]
 fn killed_leader_is_replaced_and_returns_as_follower() {
     for hint in [true, false] {
-        let mut cluster = Cluster::founded(config(), LogConfig::default());
+        let mut cluster = Cluster::bootstrapped(config(), LogConfig::default());
         cluster.write_many(50);
         let old = cluster.leader();
         let before = cluster.status(old);
@@ -474,7 +475,7 @@ fn killed_leader_is_replaced_and_returns_as_follower() {
 
 #[test]
 fn leadership_transfer_succeeds_and_cut_off_leader_confirms_no_read() {
-    let mut cluster = Cluster::founded(config(), LogConfig::default());
+    let mut cluster = Cluster::bootstrapped(config(), LogConfig::default());
     cluster.write_many(10);
     for _ in 0..3 {
         let old = cluster.leader();
@@ -496,7 +497,7 @@ fn leadership_transfer_succeeds_and_cut_off_leader_confirms_no_read() {
 
 #[test]
 fn follower_reads_never_go_back() {
-    let mut cluster = Cluster::founded(config(), LogConfig::default());
+    let mut cluster = Cluster::bootstrapped(config(), LogConfig::default());
     cluster.write_many(10);
     cluster.until_equal(&[0, 1, 2]);
     let leader = cluster.leader();
@@ -520,7 +521,7 @@ fn follower_reads_never_go_back() {
 
 #[test]
 fn reader_waiting_at_cut_off_follower_gets_error() {
-    let mut cluster = Cluster::founded(config(), LogConfig::default());
+    let mut cluster = Cluster::bootstrapped(config(), LogConfig::default());
     cluster.write_many(10);
     cluster.until_equal(&[0, 1, 2]);
     let follower = (cluster.leader() + 1) % 3;
@@ -560,7 +561,7 @@ fn deposed_leader_reports_no_missing_batch() {
 #[test]
 fn returning_follower_copies_missing_entries() {
     let config = ShardsConfig { checkpoint_entries: 200, snapshot_after_bytes: 64 << 10, ..config() };
-    let mut cluster = Cluster::founded(config, small_segments());
+    let mut cluster = Cluster::bootstrapped(config, small_segments());
     cluster.write_many(100);
     let away = (cluster.leader() + 1) % 3;
     cluster.network.cut.lock().unwrap().insert(broker_id(away));
@@ -609,7 +610,7 @@ impl Cluster {
 #[test]
 fn longer_uncommitted_tail_is_replaced() {
     let config = ShardsConfig { checkpoint_entries: 10, snapshot_after_bytes: 16 << 10, ..config() };
-    let mut cluster = Cluster::founded(config, small_segments());
+    let mut cluster = Cluster::bootstrapped(config, small_segments());
     cluster.write_many(20);
     cluster.until_equal(&[0, 1, 2]);
     let old = cluster.cut_leader_with_tail(400);
@@ -632,7 +633,7 @@ fn longer_uncommitted_tail_is_replaced() {
 fn uncommitted_tail_does_not_block_copy_of_whole_log() {
     let config = ShardsConfig { checkpoint_entries: 10, snapshot_after_bytes: 16 << 10, ..config() };
     let log = LogConfig { segment_bytes: 8 << 10, zero_ahead_bytes: 4 << 10, ..LogConfig::default() };
-    let mut cluster = Cluster::founded(config, log);
+    let mut cluster = Cluster::bootstrapped(config, log);
     cluster.write_many(20);
     cluster.until_equal(&[0, 1, 2]);
     let old = cluster.cut_leader_with_tail(400);
@@ -655,7 +656,7 @@ fn uncommitted_tail_does_not_block_copy_of_whole_log() {
 #[test]
 fn damaged_range_is_requested_again_after_committed_entries() {
     let config = ShardsConfig { checkpoint_entries: 10, snapshot_after_bytes: 16 << 10, ..config() };
-    let mut cluster = Cluster::founded(config, small_segments());
+    let mut cluster = Cluster::bootstrapped(config, small_segments());
     cluster.write_many(20);
     cluster.until_equal(&[0, 1, 2]);
     let old = cluster.cut_leader_with_tail(40);
@@ -664,16 +665,16 @@ fn damaged_range_is_requested_again_after_committed_entries() {
     }
     // Damages the answer with which the uncommitted entries are compared, if there is one, and the range that replaces
     // them.
-    cluster.network.spoiled.store(2, Ordering::Relaxed);
+    cluster.network.corrupted.store(2, Ordering::Relaxed);
     cluster.join(old);
     cluster.until_equal(&[0, 1, 2]);
-    assert_eq!(cluster.network.spoiled.load(Ordering::Relaxed), 0);
+    assert_eq!(cluster.network.corrupted.load(Ordering::Relaxed), 0);
 }
 
 #[test]
 fn follower_behind_log_start_copies_whole_log() {
     let config = ShardsConfig { checkpoint_entries: 200, snapshot_after_bytes: 64 << 10, ..config() };
-    let mut cluster = Cluster::founded(config, small_segments());
+    let mut cluster = Cluster::bootstrapped(config, small_segments());
     cluster.write_many(100);
     let away = (cluster.leader() + 1) % 3;
     cluster.network.cut.lock().unwrap().insert(broker_id(away));
@@ -700,7 +701,7 @@ fn follower_behind_log_start_copies_whole_log() {
 fn a_vote_is_needed_during_a_copy(is_restarted: bool) {
     let config =
         ShardsConfig { checkpoint_entries: 200, snapshot_after_bytes: 64 << 10, pull_bytes: 1 << 10, ..config() };
-    let mut cluster = Cluster::founded(config, small_segments());
+    let mut cluster = Cluster::bootstrapped(config, small_segments());
     cluster.write_many(100);
     let leader = cluster.leader();
     let (away, third) = ((leader + 1) % 3, (leader + 2) % 3);
@@ -754,7 +755,7 @@ struct SlowCopy {
 impl SlowCopy {
     fn begin() -> Self {
         let config = ShardsConfig { checkpoint_entries: 100, pull_bytes: 1 << 10, ..config() };
-        let mut cluster = Cluster::founded(config, small_segments());
+        let mut cluster = Cluster::bootstrapped(config, small_segments());
         for _ in 0..10 {
             cluster.write_many(100);
         }
@@ -764,7 +765,7 @@ impl SlowCopy {
         cluster.folders[at] = tempfile::tempdir().unwrap();
         cluster.restart(at);
         // One of the replicas to copy from no longer exists, so it cannot report that the data was deleted.
-        let mut places = founders();
+        let mut places = initial_voters();
         places.push((replica_id(99), broker_id(at)));
         cluster.network.transfer_delay_ms.store(20, Ordering::Relaxed);
         cluster.open(at, 99, Start::Learner, &places);
@@ -831,7 +832,7 @@ fn copy_of_trimmed_log_has_remaining_data() {
 #[test]
 fn wiped_broker_gets_new_replica_with_whole_log() {
     let config = ShardsConfig { checkpoint_entries: 100, ..config() };
-    let mut cluster = Cluster::founded(config, small_segments());
+    let mut cluster = Cluster::bootstrapped(config, small_segments());
     for _ in 0..5 {
         cluster.write_many(100);
     }
@@ -840,7 +841,7 @@ fn wiped_broker_gets_new_replica_with_whole_log() {
     cluster.kill(wiped, true);
     cluster.folders[wiped] = tempfile::tempdir().unwrap();
     cluster.restart(wiped);
-    let mut places = founders();
+    let mut places = initial_voters();
     places.push((replica_id(99), broker_id(wiped)));
     cluster.open(wiped, 99, Start::Learner, &places);
     for at in 0..3 {
@@ -865,7 +866,7 @@ fn single_replica_moves_across_all_brokers() {
     cluster.open(0, 11, Start::alone(replica_id(11)), &[(replica_id(11), broker_id(0))]);
     cluster.write_many(100);
     for (from, to) in [(0, 1), (1, 2)] {
-        let places: Vec<_> = founders();
+        let places: Vec<_> = initial_voters();
         cluster.open(to, 11 + to as u64, Start::Learner, &places);
         cluster.handle(from).set_peers(places.into());
         let removed = cluster.drive(&[11 + to as u64], &[11 + from as u64], false);
@@ -888,7 +889,7 @@ fn single_replica_moves_across_all_brokers() {
 
 #[test]
 fn invalid_membership_changes_are_refused() {
-    let cluster = Cluster::founded(config(), LogConfig::default());
+    let cluster = Cluster::bootstrapped(config(), LogConfig::default());
     let leader = cluster.leader();
     let own = replica_id(11 + leader as u64);
     let change = |change| ask(|reply| cluster.handle(leader).change_membership(change, reply));
@@ -903,7 +904,7 @@ fn invalid_membership_changes_are_refused() {
 
 #[test]
 fn recovered_survivor_leads_alone() {
-    let mut cluster = Cluster::founded(config(), LogConfig::default());
+    let mut cluster = Cluster::bootstrapped(config(), LogConfig::default());
     cluster.write_many(100);
     cluster.until_equal(&[0, 1, 2]);
     let (before, term) = (cluster.status(0).high_watermark, cluster.status(0).term);
@@ -930,7 +931,7 @@ fn recovered_survivor_leads_alone() {
 #[test]
 fn replica_of_recovered_group_copies_nothing_from_old_group() {
     let config = ShardsConfig { checkpoint_entries: 10, ..config() };
-    let mut cluster = Cluster::founded(config, small_segments());
+    let mut cluster = Cluster::bootstrapped(config, small_segments());
     cluster.write_many(100);
     cluster.until_equal(&[0, 1, 2]);
     cluster.cut(0);
@@ -964,7 +965,7 @@ fn replica_of_recovered_group_copies_nothing_from_old_group() {
 fn uncommitted_batches_keep_their_byte_budget() {
     for acks in [Acks::None, Acks::Leader] {
         let config = ShardsConfig { inbox_bytes_max: 64 << 10, ..config() };
-        let cluster = Cluster::founded(config, LogConfig::default());
+        let cluster = Cluster::bootstrapped(config, LogConfig::default());
         let leader = cluster.handle(cluster.leader()).clone();
         cluster.network.without_appends.store(true, Ordering::Relaxed);
         let before = leader.status().end_offset;
@@ -984,7 +985,7 @@ fn uncommitted_batches_keep_their_byte_budget() {
 
 #[test]
 fn idle_group_needs_no_steps() {
-    let cluster = Cluster::founded(config(), LogConfig::default());
+    let cluster = Cluster::bootstrapped(config(), LogConfig::default());
     let leader = cluster.leader();
     cluster.until_equal(&[0, 1, 2]);
     let look = |at: usize| (cluster.metrics(at).steps, cluster.metrics(at).messages_sent);
@@ -1038,7 +1039,7 @@ fn relaxed_replica_is_lost_after_machine_restart() {
     let broker = cluster.brokers[away].as_mut().unwrap();
     broker.handle = None;
     ask(|closed| broker.shards.close(TP, true, closed));
-    let mut places = founders();
+    let mut places = initial_voters();
     places.push((replica_id(99), broker_id(away)));
     cluster.open(away, 99, Start::Learner, &places);
     for at in 0..3 {
@@ -1057,7 +1058,7 @@ fn relaxed_replica_is_lost_after_machine_restart() {
 
 #[test]
 fn damage_found_by_read_of_active_segment_is_repaired() {
-    let mut cluster = Cluster::founded(config(), LogConfig::default());
+    let mut cluster = Cluster::bootstrapped(config(), LogConfig::default());
     cluster.write_many(100);
     cluster.until_equal(&[0, 1, 2]);
     let victim = (cluster.leader() + 1) % 3;
@@ -1089,7 +1090,7 @@ fn damage_found_by_read_of_active_segment_is_repaired() {
 
 #[test]
 fn damage_found_by_timestamp_lookup_is_repaired() {
-    let mut cluster = Cluster::founded(config(), LogConfig::default());
+    let mut cluster = Cluster::bootstrapped(config(), LogConfig::default());
     cluster.write_many(100);
     cluster.until_equal(&[0, 1, 2]);
     let leader = cluster.leader();
@@ -1118,7 +1119,7 @@ fn damage_found_by_timestamp_lookup_is_repaired() {
 #[test]
 fn scrubbing_finds_damage_and_repairs_it() {
     let config = ShardsConfig { scrub_every: Duration::from_millis(50), checkpoint_entries: 100, ..config() };
-    let mut cluster = Cluster::founded(config, small_segments());
+    let mut cluster = Cluster::bootstrapped(config, small_segments());
     cluster.write_many(300);
     cluster.until_equal(&[0, 1, 2]);
     let victim = (cluster.leader() + 1) % 3;
@@ -1256,7 +1257,7 @@ fn relaxed_marker_file_exists_while_data_may_be_lost() {
 #[test]
 fn damaged_hard_state_file_loses_old_replicas_but_serves_new_ones() {
     use std::os::unix::fs::FileExt as _;
-    let mut cluster = Cluster::founded(config(), small_segments());
+    let mut cluster = Cluster::bootstrapped(config(), small_segments());
     cluster.write_many(100);
     cluster.until_equal(&[0, 1, 2]);
     let away = (cluster.leader() + 1) % 3;
@@ -1275,7 +1276,7 @@ fn damaged_hard_state_file_loses_old_replicas_but_serves_new_ones() {
         cluster.kill(away, true);
     }
     cluster.restart(away);
-    let mut places = founders();
+    let mut places = initial_voters();
     places.push((replica_id(99), broker_id(away)));
     cluster.open(away, 99, Start::Learner, &places);
     for at in 0..3 {
@@ -1304,7 +1305,7 @@ fn voter_without_files_and_hard_state_is_not_created_again() {
     // Flips a bit in the file's header, and in another run a bit in a sector. The rest of the file still contains the
     // replica's hard state.
     for position in [0, 4096 + 512 * 8 + 40] {
-        let mut cluster = Cluster::founded(config(), small_segments());
+        let mut cluster = Cluster::bootstrapped(config(), small_segments());
         cluster.write_many(100);
         cluster.until_equal(&[0, 1, 2]);
         let away = (cluster.leader() + 1) % 3;
@@ -1332,7 +1333,7 @@ fn voter_without_files_and_hard_state_is_not_created_again() {
 fn catching_up_follower_does_not_delay_election() {
     let config =
         ShardsConfig { checkpoint_entries: 200, snapshot_after_bytes: 16 << 10, pull_bytes: 1 << 10, ..config() };
-    let mut cluster = Cluster::founded(config, small_segments());
+    let mut cluster = Cluster::bootstrapped(config, small_segments());
     cluster.write_many(100);
     let old = cluster.leader();
     let (away, third) = ((old + 1) % 3, (old + 2) % 3);
@@ -1367,7 +1368,7 @@ impl Cluster {
 
     /// Replaces the replica on a broker by one with a new id. The directory keeps its files.
     fn replace(&mut self, at: usize, replica: u64) {
-        let mut places = founders();
+        let mut places = initial_voters();
         places.push((replica_id(replica), broker_id(at)));
         self.open(at, replica, Start::Learner, &places);
         for at in 0..3 {
@@ -1390,7 +1391,7 @@ fn damage(path: &std::path::Path, position: u64) {
 #[test]
 fn replacement_replica_reuses_intact_data_of_old_one() {
     let config = ShardsConfig { checkpoint_entries: 100, pull_bytes: 8 << 10, ..config() };
-    let mut cluster = Cluster::founded(config, small_segments());
+    let mut cluster = Cluster::bootstrapped(config, small_segments());
     for _ in 0..10 {
         cluster.write_many(100);
     }
@@ -1416,14 +1417,14 @@ fn replacement_replica_reuses_intact_data_of_old_one() {
     // The replica must work like any other and acknowledge its whole log.
     cluster.kill(at, true);
     cluster.restart(at);
-    cluster.open(at, 99, Start::Learner, &founders());
+    cluster.open(at, 99, Start::Learner, &initial_voters());
     cluster.until_equal(&[0, 1, 2]);
 }
 
 #[test]
 fn data_of_another_history_is_not_reused() {
     let config = ShardsConfig { checkpoint_entries: 10, ..config() };
-    let mut cluster = Cluster::founded(config, small_segments());
+    let mut cluster = Cluster::bootstrapped(config, small_segments());
     cluster.write_many(20);
     cluster.until_equal(&[0, 1, 2]);
     // The replica's uncommitted entries are intact and flushed, but the Raft group has committed other entries instead.
@@ -1441,7 +1442,7 @@ fn data_of_another_history_is_not_reused() {
 #[test]
 fn many_small_missing_entries_cause_no_snapshot_transfer() {
     let config = ShardsConfig { checkpoint_entries: 10, snapshot_after_bytes: 256 << 10, ..config() };
-    let mut cluster = Cluster::founded(config, small_segments());
+    let mut cluster = Cluster::bootstrapped(config, small_segments());
     cluster.write_many_of(200, 20_000);
     cluster.until_equal(&[0, 1, 2]);
     let away = (cluster.leader() + 1) % 3;
@@ -1519,7 +1520,7 @@ impl Cluster {
 #[test]
 fn follower_behind_compacted_log_copies_remaining_records() {
     let (config, log) = compacted_topic();
-    let mut cluster = Cluster::founded(config, log);
+    let mut cluster = Cluster::bootstrapped(config, log);
     cluster.write_keyed(0..20, 10);
     let leader = cluster.leader();
     let behind = (0..3).find(|&at| at != leader).unwrap();
@@ -1568,7 +1569,7 @@ fn follower_behind_compacted_log_copies_remaining_records() {
 fn damaged_compacted_segment_is_replaced_from_another_replica() {
     let (config, log) = compacted_topic();
     let scrubs = ShardsConfig { scrub_bytes_per_second: 64 << 20, scrub_every: Duration::from_millis(50), ..config };
-    let mut cluster = Cluster::founded(scrubs, log);
+    let mut cluster = Cluster::bootstrapped(scrubs, log);
     cluster.write_keyed(0..600, 10);
     let at = cluster.leader();
     let dir = cluster.brokers[at].as_ref().unwrap().data_dir.replica_dir(TP);
@@ -1604,7 +1605,7 @@ fn damaged_compacted_segment_is_replaced_from_another_replica() {
 fn damaged_entries_compacted_elsewhere_are_replaced_by_remaining_records() {
     let (compacting, log) = compacted_topic();
     let still = ShardsConfig { compaction_bytes_per_second: 0, ..compacting.clone() };
-    let mut cluster = Cluster::founded(still.clone(), log);
+    let mut cluster = Cluster::bootstrapped(still.clone(), log);
     cluster.write_keyed(0..600, 10);
     let expected: HashMap<i32, i32> = (0..10).map(|key| (key, 590 + key)).collect();
     cluster.until_equal(&[0, 1, 2]);
@@ -1651,7 +1652,7 @@ fn damaged_entries_compacted_elsewhere_are_replaced_by_remaining_records() {
 
 #[test]
 fn leader_with_damaged_uncommitted_entry_is_replaced() {
-    let mut cluster = Cluster::founded(config(), small_segments());
+    let mut cluster = Cluster::bootstrapped(config(), small_segments());
     cluster.write_many(20);
     cluster.until_equal(&[0, 1, 2]);
     let at = cluster.leader();

@@ -219,9 +219,9 @@ impl DataDir {
         }
     }
 
-    /// Returns the bytes stored by `set_founding`, or `None` if none are stored yet. In them the broker has encoded how
+    /// Returns the bytes stored by `set_cluster_identity`, or `None` if none are stored yet. In them the broker has encoded how
     /// its cluster was bootstrapped, and the id of its replica of the metadata log.
-    pub fn founding(&self) -> Result<Option<Bytes>, DataDirError> {
+    pub fn cluster_identity(&self) -> Result<Option<Bytes>, DataDirError> {
         let path = self.path.join(BOOTSTRAP_NAME);
         let file = match small_file::read_file(&self.disk, &path) {
             Ok(file) => file,
@@ -239,7 +239,7 @@ impl DataDir {
 
     /// Durably stores `body`, in which the broker has encoded how its cluster was bootstrapped and the id of its
     /// replica of the metadata log.
-    pub fn set_founding(&self, body: &[u8]) -> Result<(), DataDirError> {
+    pub fn set_cluster_identity(&self, body: &[u8]) -> Result<(), DataDirError> {
         let path = self.path.join(BOOTSTRAP_NAME);
         let file = small_file::frame(BOOTSTRAP_MAGIC, BOOTSTRAP_FORMAT_VERSION, body);
         small_file::replace_file(&self.disk, &path, &file).map(|_| ()).map_err(DataDirError::io(&path))

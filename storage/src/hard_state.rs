@@ -593,18 +593,18 @@ fn replace_file(
     entries.sort_unstable_by_key(|(replica, _)| *replica);
     let used = (entries.len().div_ceil(SECTOR_ENTRIES) as u64).next_multiple_of(BLOCK_SECTORS);
     let sectors_limit = FILE_BYTES_MAX / SECTOR_BYTES as u64 - BLOCK_SECTORS;
-    let room =
+    let sectors_max =
         (used * FILE_GROWTH).max(FILE_BYTES_MIN / SECTOR_BYTES as u64 - BLOCK_SECTORS).min(sectors_limit).max(used);
     let mut body = BytesMut::with_capacity(20);
     body.put_u32_le(file_number);
-    body.put_u64_le(room);
+    body.put_u64_le(sectors_max);
     body.put_u64_le(used);
     let header = small_file::frame(FILE_MAGIC, HARD_STATE_FORMAT_VERSION, &body);
-    if sector_position(room) > FILE_BYTES_MAX {
+    if sector_position(sectors_max) > FILE_BYTES_MAX {
         let problem = format!("{} replicas do not fit into a hard-state file ({FILE_BYTES_MAX} bytes)", states.len());
         return Err(io::Error::new(io::ErrorKind::InvalidInput, problem));
     }
-    let mut bytes = vec![0; sector_position(room) as usize];
+    let mut bytes = vec![0; sector_position(sectors_max) as usize];
     bytes[..header.len()].copy_from_slice(&header);
     let mut chunks = entries.chunks(SECTOR_ENTRIES);
     for number in 0..used {
@@ -613,5 +613,5 @@ fn replace_file(
         bytes[at..at + SECTOR_BYTES].copy_from_slice(&sector);
     }
     let file = small_file::replace_file(disk, path, &bytes)?;
-    Ok(NewFile { file, sectors_max: room, used })
+    Ok(NewFile { file, sectors_max, used })
 }

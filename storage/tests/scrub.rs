@@ -406,11 +406,11 @@ fn repair_on_full_disk_is_refused_before_writing() {
     let run = scrub(&log, 1 << 20).1.remove(0);
     log.set_config(LogConfig { headroom_bytes: 50_000, ..log.config().clone() });
     // First there is no space for a copy. Then there is, but only in the reserve.
-    for room in [500, 40_000] {
-        sim.set_bytes_max(Some(sim.used_bytes() + room));
+    for free_bytes in [500, 40_000] {
+        sim.set_bytes_max(Some(sim.used_bytes() + free_bytes));
         match repair(&mut log, &peer, &run, 1 << 20) {
             Err(error) if error.is_disk_full() => {}
-            other => panic!("{room}: {other:?}"),
+            other => panic!("{free_bytes}: {other:?}"),
         }
     }
     assert!(segments(&sim, ".new").is_empty());

@@ -29,7 +29,7 @@ pub(crate) async fn describe(
         brokers: table.brokers().map(|broker| broker_message(broker)).collect(),
         topics: table.topic_count() as i32,
         partitions: table.partition_count() as i32,
-        feature_level: table.founding().map_or(0, |founding| founding.feature_level),
+        feature_level: table.bootstrap_record().map_or(0, |record| record.feature_level),
         uptime_ms: i64::try_from(node.ready_since.elapsed().as_millis()).unwrap_or(i64::MAX),
         broker_id: node.id.get(),
         recoveries: table.recoveries().map(|recovery| show_recovery(table, recovery)).collect(),

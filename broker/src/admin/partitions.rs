@@ -142,7 +142,7 @@ pub(crate) async fn list_moves(
 /// Returns whether an increase of the partition's replication factor may still be in progress. The metadata cannot tell
 /// for sure: it shows the increase as complete before the new replicas are voters.
 fn may_grow(entry: &PartitionEntry) -> bool {
-    entry.replicas().iter().any(|place| !entry.is_founder(place.replica))
+    entry.replicas().iter().any(|place| !entry.is_initial_voter(place.replica))
 }
 
 /// Returns the partition's replicas that are not voters yet. `leader` is the status that the partition's leader has

@@ -17,11 +17,11 @@ use crate::peer::{PeerBook, PeerEntry, PeerIdentity, PeerNetwork};
 /// Interval at which the seed brokers are asked for the addresses of other brokers.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Adds `founder`, an initial voter of the metadata log, to the address book. That broker's connections are then
+/// Adds `initial_voter`, an initial voter of the metadata log, to the address book. That broker's connections are then
 /// accepted even before it has registered with the controller.
-pub(crate) fn enter(book: &PeerBook, founder: &MetadataMember) {
-    let entry = PeerEntry { address: founder.peer_address.clone(), directory: Some(founder.directory) };
-    book.set(founder.broker, entry);
+pub(crate) fn enter(book: &PeerBook, initial_voter: &MetadataMember) {
+    let entry = PeerEntry { address: initial_voter.peer_address.clone(), directory: Some(initial_voter.directory) };
+    book.set(initial_voter.broker, entry);
 }
 
 /// Result of probing an address with a `Hello` request.
@@ -57,7 +57,7 @@ pub(crate) async fn discover_addresses<H, A>(
                 return Probe::NoAnswer;
             };
             // Answers of brokers without this cluster are not used.
-            let is_member = heard.founding.as_ref().map(|founding| founding.cluster) == me.cluster;
+            let is_member = heard.bootstrap_record.as_ref().map(|record| record.cluster) == me.cluster;
             if is_member { Probe::Member(Box::new(heard), response.brokers) } else { Probe::OtherCluster }
         };
         for seed in seeds.iter().filter(|seed| **seed != own_address) {
@@ -110,7 +110,7 @@ pub(crate) async fn follow(
         changes.borrow_and_update();
         let changed = table.with(|table| {
             let at = (table.recovery(), table.brokers_changed_at());
-            if seen == Some(at) || table.founding().is_none() {
+            if seen == Some(at) || table.bootstrap_record().is_none() {
                 return None;
             }
             let others = table.brokers().filter(|broker| broker.id != me);

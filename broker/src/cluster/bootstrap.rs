@@ -61,8 +61,8 @@ pub(crate) struct BootstrapRecord {
 
 impl BootstrapRecord {
     /// Looks up an initial voter of the metadata log by its broker id and data directory id.
-    pub(crate) fn founder(&self, broker: BrokerId, directory: DirectoryId) -> Option<&MetadataMember> {
-        self.voters.iter().find(|founder| founder.broker == broker && founder.directory == directory)
+    pub(crate) fn initial_voter(&self, broker: BrokerId, directory: DirectoryId) -> Option<&MetadataMember> {
+        self.voters.iter().find(|initial_voter| initial_voter.broker == broker && initial_voter.directory == directory)
     }
 
     pub(crate) fn to_message(&self) -> peer::Founding {
@@ -84,12 +84,12 @@ impl BootstrapRecord {
     }
 }
 
-pub(crate) fn member_to_message(founder: &MetadataMember) -> peer::Founder {
+pub(crate) fn member_to_message(initial_voter: &MetadataMember) -> peer::Founder {
     peer::Founder {
-        broker_id: founder.broker.get(),
-        directory_id: founder.directory.to_bytes().to_vec().into(),
-        replica_id: founder.replica.get(),
-        peer_address: founder.peer_address.clone(),
+        broker_id: initial_voter.broker.get(),
+        directory_id: initial_voter.directory.to_bytes().to_vec().into(),
+        replica_id: initial_voter.replica.get(),
+        peer_address: initial_voter.peer_address.clone(),
     }
 }
 
@@ -126,7 +126,7 @@ pub(crate) struct SeedResponse {
     pub(crate) seeds: Vec<String>,
     pub(crate) peer_address: String,
     /// Bootstrap record of the seed's cluster. `None` if the seed has no cluster yet.
-    pub(crate) founding: Option<BootstrapRecord>,
+    pub(crate) bootstrap_record: Option<BootstrapRecord>,
     /// Newest feature level that the seed's release supports.
     pub(crate) feature_level: i32,
     /// Feature level of the seed's cluster. 0 if the seed does not know it.
@@ -137,8 +137,8 @@ impl SeedResponse {
     /// Converts from protobuf. Returns `None` if required fields are missing.
     pub(crate) fn from_message(message: &peer::HelloResponse) -> Option<Self> {
         let answerer = message.answerer.as_ref()?;
-        let founding = match &message.founding {
-            Some(founding) => Some(BootstrapRecord::from_message(founding)?),
+        let bootstrap_record = match &message.founding {
+            Some(bootstrap_record) => Some(BootstrapRecord::from_message(bootstrap_record)?),
             None => None,
         };
         Some(Self {
@@ -147,7 +147,7 @@ impl SeedResponse {
             incarnation: answerer.incarnation,
             seeds: message.seeds.clone(),
             peer_address: message.peer_address.clone(),
-            founding,
+            bootstrap_record,
             feature_level: message.feature_level,
             cluster_feature_level: message.cluster_feature_level,
         })
@@ -243,7 +243,8 @@ impl Discovery {
     /// The seed's previous response is discarded unless it contained a bootstrap record, which never becomes outdated.
     pub(crate) fn failed(&mut self, number: usize, at: Instant, reason: String) {
         if let Some(seed) = self.seeds.get_mut(number).filter(|seed| seed.is_latest(at)) {
-            let is_member = matches!(&seed.state, SeedState::Answered { response, .. } if response.founding.is_some());
+            let is_member =
+                matches!(&seed.state, SeedState::Answered { response, .. } if response.bootstrap_record.is_some());
             if !is_member {
                 (seed.state, seed.requested_at) = (SeedState::Failed { reason }, Some(at));
             }
@@ -271,11 +272,14 @@ impl Discovery {
             return Decision::Refuse(refusal);
         }
         // A data directory that has already joined a cluster ignores all other clusters.
-        let is_mine = |founding: &&BootstrapRecord| self.me.cluster.is_none_or(|mine| founding.cluster == mine);
-        if let Some(founding) = self.answers().filter_map(|(_, response, _)| response.founding.as_ref()).find(is_mine) {
-            return match founding.founder(self.me.broker, self.me.directory) {
-                Some(_) => Decision::Follow(founding.clone()),
-                None => Decision::Join(founding.clone()),
+        let is_mine =
+            |bootstrap_record: &&BootstrapRecord| self.me.cluster.is_none_or(|mine| bootstrap_record.cluster == mine);
+        if let Some(bootstrap_record) =
+            self.answers().filter_map(|(_, response, _)| response.bootstrap_record.as_ref()).find(is_mine)
+        {
+            return match bootstrap_record.initial_voter(self.me.broker, self.me.directory) {
+                Some(_) => Decision::Follow(bootstrap_record.clone()),
+                None => Decision::Join(bootstrap_record.clone()),
             };
         }
         match self.unmet_conditions(now) {
@@ -309,7 +313,7 @@ impl Discovery {
             let is_other_cluster = self
                 .me
                 .cluster
-                .is_some_and(|mine| response.founding.as_ref().is_none_or(|founding| founding.cluster != mine));
+                .is_some_and(|mine| response.bootstrap_record.as_ref().is_none_or(|record| record.cluster != mine));
             if response.broker == self.me.broker && !is_other_cluster {
                 return Some(format!(
                     "two brokers have node.id {}: this one and the one at {address} (data directory {}, this one's is {}); \
@@ -328,9 +332,9 @@ impl Discovery {
             return Some(duplicate_identity);
         }
         let others = || self.answers().filter(|(_, response, _)| !self.is_me(response));
-        let is_mine = |response: &SeedResponse| match (&response.founding, self.me.cluster) {
-            (Some(founding), Some(mine)) => founding.cluster == mine,
-            (founding, _) => founding.is_some(),
+        let is_mine = |response: &SeedResponse| match (&response.bootstrap_record, self.me.cluster) {
+            (Some(bootstrap_record), Some(mine)) => bootstrap_record.cluster == mine,
+            (bootstrap_record, _) => bootstrap_record.is_some(),
         };
         let is_newer =
             |response: &SeedResponse| is_mine(response) && response.cluster_feature_level > self.me.feature_level;
@@ -338,15 +342,15 @@ impl Discovery {
             return Some(too_old(address, response.cluster_feature_level, self.me.feature_level));
         }
         let clusters: BTreeSet<ClusterId> = others()
-            .filter_map(|(_, response, _)| response.founding.as_ref())
-            .map(|founding| founding.cluster)
+            .filter_map(|(_, response, _)| response.bootstrap_record.as_ref())
+            .map(|record| record.cluster)
             .collect();
         match self.me.cluster {
             // A single wrong seed must not prevent a start, so this is an error only if more than half of the seeds
             // disagree.
             Some(mine) => {
                 let elsewhere: Vec<_> = others()
-                    .filter_map(|(address, response, _)| Some((address, response.founding.as_ref()?.cluster)))
+                    .filter_map(|(address, response, _)| Some((address, response.bootstrap_record.as_ref()?.cluster)))
                     .filter(|(_, cluster)| *cluster != mine)
                     .collect();
                 if 2 * elsewhere.len() <= self.seeds.len() {
@@ -362,7 +366,7 @@ impl Discovery {
             None if clusters.len() > 1 => {
                 let of_each: Vec<String> = others()
                     .filter_map(|(address, response, _)| {
-                        Some(format!("{address} is in {}", response.founding.as_ref()?.cluster))
+                        Some(format!("{address} is in {}", response.bootstrap_record.as_ref()?.cluster))
                     })
                     .collect();
                 Some(format!(
@@ -494,17 +498,17 @@ pub(super) mod tests {
             incarnation: me.incarnation,
             seeds: list(seeds),
             peer_address: me.peer_address,
-            founding: None,
+            bootstrap_record: None,
             feature_level: 1,
             cluster_feature_level: 0,
         }
     }
 
-    fn member(number: i32, seeds: &[i32], founding: &BootstrapRecord) -> SeedResponse {
-        SeedResponse { founding: Some(founding.clone()), ..says(number, seeds) }
+    fn member(number: i32, seeds: &[i32], bootstrap_record: &BootstrapRecord) -> SeedResponse {
+        SeedResponse { bootstrap_record: Some(bootstrap_record.clone()), ..says(number, seeds) }
     }
 
-    pub(in crate::cluster) fn founding(cluster: u128, voters: &[i32]) -> BootstrapRecord {
+    pub(in crate::cluster) fn bootstrap_record(cluster: u128, voters: &[i32]) -> BootstrapRecord {
         let voters = voters.iter().map(|number| MetadataMember {
             broker: BrokerId::new(*number),
             directory: me(*number).directory,
@@ -552,19 +556,24 @@ pub(super) mod tests {
         match (&decided, &wants) {
             (Decision::Bootstrap, Wants::Bootstrap(voters)) => {
                 let mut next = 0;
-                let founding = discovery.found(ClusterId::new(9), || {
+                let bootstrap_record = discovery.found(ClusterId::new(9), || {
                     next += 1;
                     next - 1
                 });
-                let brokers: Vec<i32> = founding.voters.iter().map(|voter| voter.broker.get()).collect();
+                let brokers: Vec<i32> = bootstrap_record.voters.iter().map(|voter| voter.broker.get()).collect();
                 assert_eq!(brokers, *voters, "{what}");
-                let ids: BTreeSet<ReplicaId> = founding.voters.iter().map(|voter| voter.replica).collect();
+                let ids: BTreeSet<ReplicaId> = bootstrap_record.voters.iter().map(|voter| voter.replica).collect();
                 assert_eq!(ids.len(), voters.len(), "{what}: ids of their own");
                 assert!(!ids.contains(&ReplicaId::new(0)), "{what}: 0 is no replica id");
-                assert_eq!(BootstrapRecord::from_message(&founding.to_message()), Some(founding), "{what}");
+                assert_eq!(
+                    BootstrapRecord::from_message(&bootstrap_record.to_message()),
+                    Some(bootstrap_record),
+                    "{what}"
+                );
             }
-            (Decision::Follow(founding), Wants::Follow(cluster)) | (Decision::Join(founding), Wants::Join(cluster)) => {
-                assert_eq!(founding.cluster, ClusterId::new(*cluster), "{what}");
+            (Decision::Follow(bootstrap_record), Wants::Follow(cluster))
+            | (Decision::Join(bootstrap_record), Wants::Join(cluster)) => {
+                assert_eq!(bootstrap_record.cluster, ClusterId::new(*cluster), "{what}");
             }
             (Decision::Wait(text), Wants::Wait(parts)) | (Decision::Refuse(text), Wants::Refuse(parts)) => {
                 has(text, parts);
@@ -637,7 +646,7 @@ pub(super) mod tests {
 
     #[test]
     fn broker_joins_cluster_that_a_seed_reports() {
-        let cluster = founding(7, ALL);
+        let cluster = bootstrap_record(7, ALL);
         let of = |number| Said(member(number, ALL, &cluster));
         let response = |number| Said(says(number, ALL));
         check("a voter that was not told yet", 2, ALL, vec![of(1), response(2), Nothing], Wants::Follow(7));
@@ -650,14 +659,14 @@ pub(super) mod tests {
             vec![Said(says(4, &[4, 1])), of(1)],
             Wants::Join(7),
         );
-        let alone = founding(7, &[1]);
+        let alone = bootstrap_record(7, &[1]);
         let grown = vec![Said(member(1, &[1], &alone)), response(2), response(3)];
         check("a cluster of one that grows", 2, ALL, grown, Wants::Join(7));
     }
 
     #[test]
     fn wiped_first_seed_bootstraps_no_second_cluster() {
-        let cluster = founding(7, ALL);
+        let cluster = bootstrap_record(7, ALL);
         let of = |number| Said(member(number, ALL, &cluster));
         let wiped = ThisBroker { directory: DirectoryId::new(555), incarnation: 5, ..me(1) };
         let itself = || Said(SeedResponse { directory: wiped.directory, incarnation: 5, ..says(1, ALL) });
@@ -676,7 +685,7 @@ pub(super) mod tests {
 
     #[test]
     fn permanent_conflict_is_refused() {
-        let (seven, eight) = (founding(7, &[1]), founding(8, &[2]));
+        let (seven, eight) = (bootstrap_record(7, &[1]), bootstrap_record(8, &[2]));
         let response = |number| Said(says(number, ALL));
         check(
             "two clusters",
@@ -721,25 +730,25 @@ pub(super) mod tests {
     #[test]
     fn same_node_id_in_another_cluster_is_no_conflict() {
         let mine = || ThisBroker { cluster: Some(ClusterId::new(7)), ..me(1) };
-        let other = |founding: Option<BootstrapRecord>| {
+        let other = |bootstrap_record: Option<BootstrapRecord>| {
             let directory = DirectoryId::new(999);
             vec![
                 Said(says(1, ALL)),
-                Said(SeedResponse { directory, incarnation: 1, founding, ..says(1, ALL) }),
+                Said(SeedResponse { directory, incarnation: 1, bootstrap_record, ..says(1, ALL) }),
                 Nothing,
             ]
         };
         let waits = || Wants::Wait(&["has not answered"]);
-        check_of("of another cluster", mine(), ALL, other(Some(founding(8, &[1]))), waits());
+        check_of("of another cluster", mine(), ALL, other(Some(bootstrap_record(8, &[1]))), waits());
         check_of("of no cluster yet", mine(), ALL, other(None), waits());
         let refused = || Wants::Refuse(&["two brokers have node.id 1"]);
-        check_of("of the same cluster", mine(), ALL, other(Some(founding(7, &[1]))), refused());
+        check_of("of the same cluster", mine(), ALL, other(Some(bootstrap_record(7, &[1]))), refused());
         check_of("both of no cluster yet", me(1), ALL, other(None), refused());
     }
 
     #[test]
     fn directory_is_refused_if_most_seeds_have_another_cluster() {
-        let theirs = founding(8, ALL);
+        let theirs = bootstrap_record(8, ALL);
         let mine = ThisBroker { cluster: Some(ClusterId::new(7)), ..me(4) };
         let of = |number| Said(member(number, ALL, &theirs));
         check_of(
@@ -749,7 +758,7 @@ pub(super) mod tests {
             vec![of(1), of(2), Nothing],
             Wants::Refuse(&["belongs to cluster", "correct cluster.seeds"]),
         );
-        let own = founding(7, &[1, 2, 4]);
+        let own = bootstrap_record(7, &[1, 2, 4]);
         let stranger = vec![of(1), Said(member(2, ALL, &own)), Nothing];
         check_of("one stranger among the seeds", mine, ALL, stranger, Wants::Follow(7));
     }
@@ -767,7 +776,7 @@ pub(super) mod tests {
         assert!(matches!(discovery.decide(late), Decision::Wait(reason) if reason.contains("has stopped answering")));
         discovery.failed(1, start, "connection refused".to_owned());
         assert!(matches!(discovery.decide(start), Decision::Wait(reason) if reason.contains("connection refused")));
-        discovery.heard(1, member(2, ALL, &founding(7, ALL)), start);
+        discovery.heard(1, member(2, ALL, &bootstrap_record(7, ALL)), start);
         discovery.failed(1, start, "connection refused".to_owned());
         assert!(matches!(discovery.decide(late), Decision::Follow(_)), "a bootstrap record never expires");
     }
@@ -794,14 +803,17 @@ pub(super) mod tests {
 
     #[test]
     fn release_with_older_feature_level_is_refused() {
-        let newer = |founding: &BootstrapRecord| SeedResponse { cluster_feature_level: 2, ..member(2, ALL, founding) };
+        let newer = |bootstrap_record: &BootstrapRecord| SeedResponse {
+            cluster_feature_level: 2,
+            ..member(2, ALL, bootstrap_record)
+        };
         let row = |response: SeedResponse| vec![Said(says(1, ALL)), Said(response), Nothing];
         let refused = || Wants::Refuse(&["feature level is 2", "start it with a newer release"]);
-        check_of("an empty one", me(1), ALL, row(newer(&founding(7, ALL))), refused());
+        check_of("an empty one", me(1), ALL, row(newer(&bootstrap_record(7, ALL))), refused());
         let mine = |cluster: u128| ThisBroker { cluster: Some(ClusterId::new(cluster)), ..me(1) };
-        check_of("a member", mine(7), ALL, row(newer(&founding(7, ALL))), refused());
+        check_of("a member", mine(7), ALL, row(newer(&bootstrap_record(7, ALL))), refused());
         let upgraded = ThisBroker { feature_level: 2, ..mine(7) };
-        check_of("a newer one", upgraded, ALL, row(newer(&founding(7, ALL))), Wants::Follow(7));
+        check_of("a newer one", upgraded, ALL, row(newer(&bootstrap_record(7, ALL))), Wants::Follow(7));
         let mut discovery = Discovery::new(ThisBroker { feature_level: 3, ..me(1) }, &list(ALL));
         for (number, feature_level) in [(1, 3), (2, 2), (3, 3)] {
             discovery.heard(number as usize - 1, SeedResponse { feature_level, ..says(number, ALL) }, Instant::now());

@@ -59,18 +59,18 @@ pub(crate) async fn register(
         seed: rand::random(),
     };
     let reply = control.command(MetadataCommand::RegisterBroker(registration)).await?;
-    let MetadataReply::Registered { metadata_replica, is_founder } = reply else {
+    let MetadataReply::Registered { metadata_replica, is_initial_voter } = reply else {
         return Err(Error::new(ErrorCode::Internal, "the controller sent an unexpected answer"));
     };
     control.state.heard(from.broker, from.incarnation, Instant::now(), None);
     Ok(control.table.with(|table| RegisterResponse {
         error: None,
         cluster_id: table
-            .founding()
-            .map(|founding| Bytes::copy_from_slice(&founding.cluster.to_bytes()))
+            .bootstrap_record()
+            .map(|bootstrap_record| Bytes::copy_from_slice(&bootstrap_record.cluster.to_bytes()))
             .unwrap_or_default(),
         metadata_replica_id: metadata_replica.get(),
-        is_founder,
+        is_founder: is_initial_voter,
         metadata_replicas: metadata_replicas(table).iter().map(member_to_message).collect(),
         feature_level: table.feature_level(),
     }))
@@ -162,19 +162,19 @@ pub(crate) async fn heartbeat(
 /// Writes the cluster's bootstrap record (id, initial voters and feature level) to the metadata log, unless the log
 /// already has it. This must happen before any broker is registered.
 async fn found(joined: &JoinedCluster, control: &ControllerClient) -> Result<(), Error> {
-    if control.table.with(|table| table.founding().is_some()) {
+    if control.table.with(|table| table.bootstrap_record().is_some()) {
         return Ok(());
     }
-    let Some(founding) = joined.founding()? else { return Err(joined.starting()) };
-    let voters = founding.voters.iter().map(|voter| ReplicaLocation {
+    let Some(bootstrap_record) = joined.bootstrap_record()? else { return Err(joined.starting()) };
+    let voters = bootstrap_record.voters.iter().map(|voter| ReplicaLocation {
         broker: voter.broker,
         directory: voter.directory,
         replica: voter.replica,
     });
     let found = MetadataCommand::Found {
-        cluster: founding.cluster,
+        cluster: bootstrap_record.cluster,
         voters: voters.collect(),
-        feature_level: founding.feature_level,
+        feature_level: bootstrap_record.feature_level,
     };
     control.command(found).await.map(|_| ())
 }

@@ -15,7 +15,7 @@ use super::bootstrap::{BootstrapRecord, MetadataMember, member_from_message, mem
 /// Persisted cluster identity of a data directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ClusterIdentity {
-    pub(crate) founding: BootstrapRecord,
+    pub(crate) bootstrap_record: BootstrapRecord,
     /// Id of this broker's replica of the metadata log. An initial voter has one from the start; on other brokers this
     /// is `None` until their first registration.
     pub(crate) metadata_replica: Option<ReplicaId>,
@@ -75,10 +75,10 @@ impl IdentityFile {
 }
 
 impl ClusterIdentity {
-    /// Creates the cluster identity of `broker` from the cluster's bootstrap record, `founding`.
-    pub(crate) fn new(founding: BootstrapRecord, broker: BrokerId, data_dir: &DataDir) -> Self {
-        let metadata_replica = founding.founder(broker, data_dir.id()).map(|founder| founder.replica);
-        Self { founding, metadata_replica, recovered_from: None, brokers: Vec::new(), settled_recovery: 0 }
+    /// Creates the cluster identity of `broker` from the cluster's bootstrap record.
+    pub(crate) fn new(bootstrap_record: BootstrapRecord, broker: BrokerId, data_dir: &DataDir) -> Self {
+        let metadata_replica = bootstrap_record.initial_voter(broker, data_dir.id()).map(|voter| voter.replica);
+        Self { bootstrap_record, metadata_replica, recovered_from: None, brokers: Vec::new(), settled_recovery: 0 }
     }
 
     /// Returns the identity of a single-broker cluster, or `None` if the data directory has no cluster id. Only the
@@ -86,9 +86,9 @@ impl ClusterIdentity {
     pub(crate) fn alone(data_dir: &DataDir, broker: BrokerId, peer_address: &str, level: i32) -> Option<Self> {
         let replica = single_broker_replica(data_dir);
         let me = MetadataMember { broker, directory: data_dir.id(), replica, peer_address: peer_address.to_owned() };
-        let founding = BootstrapRecord { cluster: data_dir.cluster()?, voters: vec![me], feature_level: level };
+        let bootstrap_record = BootstrapRecord { cluster: data_dir.cluster()?, voters: vec![me], feature_level: level };
         Some(Self {
-            founding,
+            bootstrap_record,
             metadata_replica: Some(replica),
             recovered_from: None,
             brokers: Vec::new(),
@@ -107,7 +107,7 @@ impl ClusterIdentity {
         peer_address: &str,
         level: i32,
     ) -> Result<Option<Self>, String> {
-        let Some(bytes) = data_dir.founding().map_err(|error| error.to_string())? else {
+        let Some(bytes) = data_dir.cluster_identity().map_err(|error| error.to_string())? else {
             return Ok(Self::alone(data_dir, broker, peer_address, level));
         };
         let damaged = || {
@@ -118,16 +118,16 @@ impl ClusterIdentity {
             )
         };
         let message = peer::Belonging::decode(bytes).map_err(|_| damaged())?;
-        let founding = message.founding.as_ref().and_then(BootstrapRecord::from_message).ok_or_else(damaged)?;
+        let bootstrap_record = message.founding.as_ref().and_then(BootstrapRecord::from_message).ok_or_else(damaged)?;
         let metadata_replica = match message.metadata_replica_id {
-            0 => founding.founder(broker, data_dir.id()).map(|founder| founder.replica),
+            0 => bootstrap_record.initial_voter(broker, data_dir.id()).map(|voter| voter.replica),
             id => Some(ReplicaId::new(id)),
         };
         let brokers = message.brokers.iter().filter_map(member_from_message).collect();
         let recovered_from =
             (message.metadata_recovered_from != 0).then(|| ReplicaId::new(message.metadata_recovered_from));
         let settled_recovery = message.settled_recovery;
-        Ok(Some(Self { founding, metadata_replica, recovered_from, brokers, settled_recovery }))
+        Ok(Some(Self { bootstrap_record, metadata_replica, recovered_from, brokers, settled_recovery }))
     }
 
     /// Writes the cluster identity to the data directory. The identity is durable when this returns.
@@ -136,18 +136,18 @@ impl ClusterIdentity {
     /// The file system failed.
     pub(crate) fn save(&self, data_dir: &DataDir) -> Result<(), String> {
         let message = peer::Belonging {
-            founding: Some(self.founding.to_message()),
+            founding: Some(self.bootstrap_record.to_message()),
             metadata_replica_id: self.metadata_replica.map_or(0, ReplicaId::get),
             brokers: self.brokers.iter().map(member_to_message).collect(),
             metadata_recovered_from: self.recovered_from.map_or(0, ReplicaId::get),
             settled_recovery: self.settled_recovery,
         };
-        data_dir.set_founding(&message.encode_to_vec()).map_err(|error| error.to_string())
+        data_dir.set_cluster_identity(&message.encode_to_vec()).map_err(|error| error.to_string())
     }
 
     /// Returns whether this broker's replica of the metadata is an initial voter.
-    pub(crate) fn is_founder(&self) -> bool {
-        self.founding.voters.iter().any(|founder| Some(founder.replica) == self.metadata_replica)
+    pub(crate) fn is_initial_voter(&self) -> bool {
+        self.bootstrap_record.voters.iter().any(|voter| Some(voter.replica) == self.metadata_replica)
     }
 }
 
@@ -183,22 +183,22 @@ mod tests {
             replica: ReplicaId::new(broker as u64 * 11),
             peer_address: format!("host-{broker}:1"),
         };
-        let founding = BootstrapRecord {
+        let bootstrap_record = BootstrapRecord {
             cluster: ClusterId::new(9),
             voters: vec![voter(1, DirectoryId::new(1)), voter(2, data_dir.id())],
             feature_level: 1,
         };
-        let founder = ClusterIdentity::new(founding.clone(), me, &data_dir);
-        assert_eq!(founder.metadata_replica, Some(ReplicaId::new(22)));
-        assert!(founder.is_founder());
-        founder.save(&data_dir).expect("written");
+        let initial_voter = ClusterIdentity::new(bootstrap_record.clone(), me, &data_dir);
+        assert_eq!(initial_voter.metadata_replica, Some(ReplicaId::new(22)));
+        assert!(initial_voter.is_initial_voter());
+        initial_voter.save(&data_dir).expect("written");
         data_dir.set_cluster(ClusterId::new(9)).expect("its first");
         drop(data_dir);
         let data_dir = directory(&disk);
-        assert_eq!(ClusterIdentity::load(&data_dir, me, "b:1", 1), Ok(Some(founder)));
+        assert_eq!(ClusterIdentity::load(&data_dir, me, "b:1", 1), Ok(Some(initial_voter)));
         let other = BrokerId::new(4);
-        let mut observer = ClusterIdentity::new(founding, other, &data_dir);
-        assert_eq!((observer.metadata_replica, observer.is_founder()), (None, false));
+        let mut observer = ClusterIdentity::new(bootstrap_record, other, &data_dir);
+        assert_eq!((observer.metadata_replica, observer.is_initial_voter()), (None, false));
         observer.metadata_replica = Some(ReplicaId::new(44));
         observer.recovered_from = Some(ReplicaId::new(43));
         observer.brokers = vec![voter(1, DirectoryId::new(3))];
@@ -213,8 +213,8 @@ mod tests {
         data_dir.set_cluster(ClusterId::new(5)).expect("its first");
         let loaded =
             ClusterIdentity::load(&data_dir, BrokerId::new(1), "a:1", 1).expect("read").expect("it has a cluster");
-        assert!(loaded.is_founder());
-        assert_eq!(loaded.founding.cluster, ClusterId::new(5));
+        assert!(loaded.is_initial_voter());
+        assert_eq!(loaded.bootstrap_record.cluster, ClusterId::new(5));
         assert_eq!(
             ClusterIdentity::load(&data_dir, BrokerId::new(1), "a:1", 1),
             Ok(Some(loaded)),

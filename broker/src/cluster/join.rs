@@ -61,12 +61,12 @@ where
         match discovery.decide(Instant::now()) {
             Decision::Bootstrap => {
                 let cluster = ClusterId::new(uuid::Uuid::new_v4().as_u128());
-                let founding = discovery.found(cluster, rand::random);
-                let brokers: Vec<i32> = founding.voters.iter().map(|voter| voter.broker.get()).collect();
+                let bootstrap_record = discovery.found(cluster, rand::random);
+                let brokers: Vec<i32> = bootstrap_record.voters.iter().map(|voter| voter.broker.get()).collect();
                 tracing::info!(%cluster, voters = ?brokers, "a new cluster is formed: all cluster.seeds have answered");
-                return Ok(founding);
+                return Ok(bootstrap_record);
             }
-            Decision::Follow(founding) | Decision::Join(founding) => return Ok(founding),
+            Decision::Follow(bootstrap_record) | Decision::Join(bootstrap_record) => return Ok(bootstrap_record),
             Decision::Refuse(reason) => return Err(reason),
             Decision::Wait(reason) => {
                 let is_due = match &logged {
@@ -182,7 +182,7 @@ fn itself(me: &ThisBroker, seeds: &[String]) -> SeedResponse {
         incarnation: me.incarnation,
         seeds: seeds.to_vec(),
         peer_address: me.peer_address.clone(),
-        founding: None,
+        bootstrap_record: None,
         feature_level: me.feature_level,
         cluster_feature_level: 0,
     }

@@ -19,7 +19,7 @@ pub(crate) struct JoinedCluster {
     pub(super) book: PeerBook,
     /// The cluster's bootstrap record (its id, initial voters and feature level), once it is durable on this broker. It
     /// is set only once.
-    founding: RwLock<Option<BootstrapRecord>>,
+    bootstrap_record: RwLock<Option<BootstrapRecord>>,
     /// Whether this broker has begun to write its cluster's bootstrap record to disk. From then on, it must not tell
     /// other brokers that it belongs to no cluster.
     is_persisting: AtomicBool,
@@ -34,7 +34,7 @@ impl JoinedCluster {
             me,
             seeds,
             book,
-            founding: RwLock::new(None),
+            bootstrap_record: RwLock::new(None),
             is_persisting: AtomicBool::new(false),
             control: RwLock::new(None),
             network: OnceLock::new(),
@@ -49,8 +49,8 @@ impl JoinedCluster {
 
     /// Lets other brokers query the cluster's bootstrap record (id, initial voters and feature level). The record must
     /// already be durable on this broker.
-    pub(crate) fn publish_bootstrap_record(&self, founding: BootstrapRecord) {
-        *self.founding.write() = Some(founding);
+    pub(crate) fn publish_bootstrap_record(&self, bootstrap_record: BootstrapRecord) {
+        *self.bootstrap_record.write() = Some(bootstrap_record);
     }
 
     /// Stores a weak reference to this broker's peer network.
@@ -75,7 +75,7 @@ impl JoinedCluster {
             broker: self.me.broker,
             directory: self.me.directory,
             incarnation: self.me.incarnation,
-            cluster: self.founding.read().as_ref().map(|founding| founding.cluster),
+            cluster: self.bootstrap_record.read().as_ref().map(|record| record.cluster),
         }
     }
 
@@ -100,9 +100,9 @@ impl JoinedCluster {
     ///
     /// # Errors
     /// `LEADER_NOT_READY` while the record is being written.
-    pub(super) fn founding(&self) -> Result<Option<BootstrapRecord>, Error> {
-        let founding = self.founding.read().clone();
-        if founding.is_none() && self.is_persisting.load(Ordering::Acquire) {
+    pub(super) fn bootstrap_record(&self) -> Result<Option<BootstrapRecord>, Error> {
+        let bootstrap_record = self.bootstrap_record.read().clone();
+        if bootstrap_record.is_none() && self.is_persisting.load(Ordering::Acquire) {
             return Err(Error::new(
                 ErrorCode::LeaderNotReady,
                 format!(
@@ -111,7 +111,7 @@ impl JoinedCluster {
                 ),
             ));
         }
-        Ok(founding)
+        Ok(bootstrap_record)
     }
 
     /// Returns this broker's peer network, or `None` if it is not running.

@@ -116,10 +116,11 @@ fn malformed() -> Error {
 #[tonic::async_trait]
 impl PeerCalls for PeerService {
     async fn hello(&self, from: PeerIdentity, request: HelloRequest) -> Result<HelloResponse, Error> {
-        let founding = self.joined.founding()?;
+        let bootstrap_record = self.joined.bootstrap_record()?;
         // Stores the sender's new address. The controller must reach a broker at its new address before that broker can
         // register again.
-        let is_member = founding.as_ref().map(|founding| founding.cluster) == from.cluster && from.cluster.is_some();
+        let is_member =
+            bootstrap_record.as_ref().map(|record| record.cluster) == from.cluster && from.cluster.is_some();
         let is_known =
             || self.joined.book.get(from.broker).is_some_and(|known| known.directory == Some(from.directory));
         let may_speak = || self.joined.network().is_none_or(|network| network.check_incarnation(&from).is_ok());
@@ -132,9 +133,9 @@ impl PeerCalls for PeerService {
                 let known = table.brokers().map(|broker| (broker.id, broker.peer_address.clone()));
                 known.collect::<Vec<_>>()
             }),
-            None => founding
+            None => bootstrap_record
                 .iter()
-                .flat_map(|founding| &founding.voters)
+                .flat_map(|record| &record.voters)
                 .map(|voter| (voter.broker, voter.peer_address.clone()))
                 .collect(),
         };
@@ -147,10 +148,12 @@ impl PeerCalls for PeerService {
             feature_level: self.joined.me.feature_level,
             cluster_feature_level: control
                 .as_ref()
-                .and_then(|control| control.table.with(|table| table.founding().map(|founding| founding.feature_level)))
-                .or(founding.as_ref().map(|founding| founding.feature_level))
+                .and_then(|control| {
+                    control.table.with(|table| table.bootstrap_record().map(|record| record.feature_level))
+                })
+                .or(bootstrap_record.as_ref().map(|record| record.feature_level))
                 .unwrap_or(0),
-            founding: founding.map(|founding| founding.to_message()),
+            founding: bootstrap_record.map(|record| record.to_message()),
             controller_id: control.as_ref().and_then(|control| control.controller()).map_or(-1, BrokerId::get),
             brokers: brokers.collect(),
             metadata_voter_id: control.as_ref().and_then(|control| voter(control)).map_or(0, ReplicaId::get),
@@ -235,7 +238,7 @@ impl PeerCalls for PeerService {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::bootstrap::tests::{founding, me};
+    use crate::cluster::bootstrap::tests::{bootstrap_record, me};
     use crate::peer::PeerBook;
 
     #[tokio::test]
@@ -247,8 +250,8 @@ mod tests {
         joined.begin_persisting();
         let error = hello().await.expect_err("the identity is not durable yet");
         assert!(error.message.contains("ask again"), "{error}");
-        let founding = founding(7, &[1, 2]);
-        joined.publish_bootstrap_record(founding.clone());
-        assert_eq!(hello().await.expect("written down").founding, Some(founding.to_message()));
+        let bootstrap_record = bootstrap_record(7, &[1, 2]);
+        joined.publish_bootstrap_record(bootstrap_record.clone());
+        assert_eq!(hello().await.expect("written down").founding, Some(bootstrap_record.to_message()));
     }
 }

@@ -195,7 +195,7 @@ fn majority(
 pub(crate) fn unrecorded_survivor(control: &ControllerClient) -> Option<ReplicaId> {
     let own = control.metadata_id();
     control.table.with(|table| {
-        table.founding()?;
+        table.bootstrap_record()?;
         let me = table.broker(control.me)?;
         let entry = table.partition(METADATA_PARTITION)?;
         if entry.place(own).is_some() || me.metadata_replica == own {

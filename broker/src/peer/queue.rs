@@ -172,12 +172,12 @@ mod tests {
     #[test]
     fn empty_queue_frees_capacity_after_burst() {
         let queue = queue(usize::MAX, usize::MAX);
-        let room = || queue.waiting.lock().messages.capacity();
+        let capacity = || queue.waiting.lock().messages.capacity();
         queue.push((0..10 * MESSAGES_KEPT as u64).map(heartbeat).collect());
         assert_eq!(taken(&queue, MESSAGES_KEPT, usize::MAX), MESSAGES_KEPT);
-        assert!(room() >= 10 * MESSAGES_KEPT, "kept while some wait: {}", room());
+        assert!(capacity() >= 10 * MESSAGES_KEPT, "kept while some wait: {}", capacity());
         taken(&queue, usize::MAX, usize::MAX);
-        assert!(queue.is_empty() && room() <= MESSAGES_KEPT, "room for {}", room());
+        assert!(queue.is_empty() && capacity() <= MESSAGES_KEPT, "room for {}", capacity());
     }
 
     /// Waker that counts how often it was called.

@@ -38,8 +38,8 @@ impl StreamKind {
             | PeerBody::VoteResponse { .. }
             | PeerBody::Heartbeat { .. }
             | PeerBody::HeartbeatResponse { .. }
-            | PeerBody::Beat(_)
-            | PeerBody::BeatAnswer(_)
+            | PeerBody::GroupHeartbeat(_)
+            | PeerBody::GroupHeartbeatAnswer(_)
             | PeerBody::TransferLeader
             | PeerBody::TimeoutNow
             | PeerBody::ReadIndex { .. }

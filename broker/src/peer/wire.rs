@@ -16,7 +16,9 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use flowstone_protocol::batch::verify_crc;
 use flowstone_protocol::peer as pb;
 use flowstone_protocol::{ControlType, PartitionId, RaftIndex, ReplicaId, Term, TopicId, TopicPartition};
-use flowstone_replication::{Beat, BeatAnswer, GroupMessage, PeerBody, PeerMessage, RestingGroup};
+use flowstone_replication::{
+    GroupHeartbeat, GroupHeartbeatAnswer, GroupMessage, HeartbeatEntry, PeerBody, PeerMessage,
+};
 use flowstone_storage::{EntryBody, LogEntry};
 use pb::group_message::Body;
 use prost::Message;
@@ -62,14 +64,14 @@ mod field {
         pub(in super::super) const READ_INDEX: u32 = 17;
         pub(in super::super) const READ_INDEX_ANSWER: u32 = 18;
         pub(in super::super) const ENDED: u32 = 19;
-        pub(in super::super) const BEAT: u32 = 20;
-        pub(in super::super) const BEAT_ANSWER: u32 = 21;
+        pub(in super::super) const GROUP_HEARTBEAT: u32 = 20;
+        pub(in super::super) const GROUP_HEARTBEAT_ANSWER: u32 = 21;
         /// Protobuf field number of the commit index in the message `HeartbeatRow`. Only this field and `ROW_LANE` need
         /// their own constants: the other fields are numbered as in the message `GroupMessage`.
         pub(in super::super) const ROW_COMMIT: u32 = 7;
         pub(in super::super) const ROW_LANE: u32 = 8;
     }
-    pub(super) mod beat {
+    pub(super) mod group_heartbeat {
         pub(in super::super) const SESSION: u32 = 1;
         pub(in super::super) const NUMBER: u32 = 2;
         pub(in super::super) const LANE: u32 = 3;
@@ -116,8 +118,8 @@ fn malformed<T>(what: &str) -> Result<T, Malformed> {
 pub(crate) fn items_of(message: &GroupMessage) -> usize {
     match &message.message.body {
         PeerBody::Append { entries, .. } => 1 + entries.len(),
-        PeerBody::Beat(beat) => 1 + beat.joins.len() + beat.leaves.len(),
-        PeerBody::BeatAnswer(answer) => 1 + answer.left.len(),
+        PeerBody::GroupHeartbeat(heartbeat) => 1 + heartbeat.joins.len() + heartbeat.leaves.len(),
+        PeerBody::GroupHeartbeatAnswer(answer) => 1 + answer.left.len(),
         _ => 1,
     }
 }
@@ -129,8 +131,8 @@ pub(crate) fn bytes_of(message: &GroupMessage) -> usize {
         PeerBody::Append { entries, .. } => {
             FIXED + entries.iter().map(|e| std::mem::size_of::<LogEntry>() + e.data_bytes()).sum::<usize>()
         }
-        PeerBody::Beat(_) | PeerBody::BeatAnswer(_) => {
-            FIXED + items_of(message) * std::mem::size_of::<RestingGroup>() + std::mem::size_of::<Beat>()
+        PeerBody::GroupHeartbeat(_) | PeerBody::GroupHeartbeatAnswer(_) => {
+            FIXED + items_of(message) * std::mem::size_of::<HeartbeatEntry>() + std::mem::size_of::<GroupHeartbeat>()
         }
         _ => FIXED,
     }
@@ -231,20 +233,20 @@ impl Out {
                 refused: *refused,
             })),
             PeerBody::Ended => Some(Body::Ended(pb::Nothing {})),
-            PeerBody::Beat(beat) => Some(Body::Beat(pb::Beat {
-                session: beat.session,
-                number: beat.number,
-                lane: beat.lane,
-                sum: beat.sum,
-                joins: beat.joins.iter().map(resting_row).collect(),
-                leaves: beat.leaves.iter().map(resting_row).collect(),
+            PeerBody::GroupHeartbeat(heartbeat) => Some(Body::Beat(pb::Beat {
+                session: heartbeat.session,
+                number: heartbeat.number,
+                lane: heartbeat.lane,
+                sum: heartbeat.sum,
+                joins: heartbeat.joins.iter().map(quiesced_row).collect(),
+                leaves: heartbeat.leaves.iter().map(quiesced_row).collect(),
             })),
-            PeerBody::BeatAnswer(answer) => Some(Body::BeatAnswer(pb::BeatAnswer {
+            PeerBody::GroupHeartbeatAnswer(answer) => Some(Body::BeatAnswer(pb::BeatAnswer {
                 session: answer.session,
                 number: answer.number,
                 lane: answer.lane,
                 is_known: answer.is_known,
-                left: answer.left.iter().map(resting_row).collect(),
+                left: answer.left.iter().map(quiesced_row).collect(),
             })),
         };
         let fields = pb::GroupMessage {
@@ -322,7 +324,7 @@ fn len_of(bytes: usize) -> usize {
     1 + prost::length_delimiter_len(bytes) + bytes
 }
 
-fn resting_row(group: &RestingGroup) -> pb::RestingGroup {
+fn quiesced_row(group: &HeartbeatEntry) -> pb::RestingGroup {
     pb::RestingGroup {
         topic_high: (group.tp.topic.get() >> 64) as u64,
         topic_low: group.tp.topic.get() as u64,
@@ -496,8 +498,8 @@ fn decode_message(wire: WireType, buf: &mut impl Buf, items: &mut usize) -> Resu
                 }
             }
             field::message::ENDED => nothing(wire, buf, PeerBody::Ended)?,
-            field::message::BEAT => decode_beat(wire, buf, items)?,
-            field::message::BEAT_ANSWER => decode_beat_answer(wire, buf, items)?,
+            field::message::GROUP_HEARTBEAT => decode_group_heartbeat(wire, buf, items)?,
+            field::message::GROUP_HEARTBEAT_ANSWER => decode_group_heartbeat_answer(wire, buf, items)?,
             _ => return address.field(tag, wire, buf),
         });
         Ok(())
@@ -532,41 +534,47 @@ fn decode_append(wire: WireType, buf: &mut impl Buf, items: &mut usize) -> Resul
     })
 }
 
-fn decode_beat(wire: WireType, buf: &mut impl Buf, items: &mut usize) -> Result<PeerBody, Malformed> {
+fn decode_group_heartbeat(wire: WireType, buf: &mut impl Buf, items: &mut usize) -> Result<PeerBody, Malformed> {
     let (mut session, mut number, mut lane, mut sum) = (0, 0, 0, 0);
     let (mut joins, mut leaves) = (Vec::new(), Vec::new());
     nested(wire, buf, |tag, wire, buf| match tag {
-        field::beat::SESSION => set(&mut session, fixed64(wire, buf)),
-        field::beat::NUMBER => set(&mut number, varint(wire, buf)),
-        field::beat::LANE => set(&mut lane, varint(wire, buf)),
-        field::beat::SUM => set(&mut sum, fixed64(wire, buf)),
-        field::beat::JOINS => decode_resting(wire, buf, items, &mut joins),
-        field::beat::LEAVES => decode_resting(wire, buf, items, &mut leaves),
+        field::group_heartbeat::SESSION => set(&mut session, fixed64(wire, buf)),
+        field::group_heartbeat::NUMBER => set(&mut number, varint(wire, buf)),
+        field::group_heartbeat::LANE => set(&mut lane, varint(wire, buf)),
+        field::group_heartbeat::SUM => set(&mut sum, fixed64(wire, buf)),
+        field::group_heartbeat::JOINS => decode_quiesced(wire, buf, items, &mut joins),
+        field::group_heartbeat::LEAVES => decode_quiesced(wire, buf, items, &mut leaves),
         _ => Ok(skip_field(wire, tag, buf, DecodeContext::default())?),
     })?;
-    Ok(PeerBody::Beat(Box::new(Beat { session, number, lane: lane_of(lane)?, sum, joins, leaves })))
+    Ok(PeerBody::GroupHeartbeat(Box::new(GroupHeartbeat { session, number, lane: lane_of(lane)?, sum, joins, leaves })))
 }
 
-fn decode_beat_answer(wire: WireType, buf: &mut impl Buf, items: &mut usize) -> Result<PeerBody, Malformed> {
+fn decode_group_heartbeat_answer(wire: WireType, buf: &mut impl Buf, items: &mut usize) -> Result<PeerBody, Malformed> {
     let (mut session, mut number, mut lane, mut is_known) = (0, 0, 0, 0);
     let mut left = Vec::new();
     nested(wire, buf, |tag, wire, buf| match tag {
-        field::beat::SESSION => set(&mut session, fixed64(wire, buf)),
-        field::beat::NUMBER => set(&mut number, varint(wire, buf)),
-        field::beat::LANE => set(&mut lane, varint(wire, buf)),
-        field::beat::IS_KNOWN => set(&mut is_known, varint(wire, buf)),
-        field::beat::LEFT => decode_resting(wire, buf, items, &mut left),
+        field::group_heartbeat::SESSION => set(&mut session, fixed64(wire, buf)),
+        field::group_heartbeat::NUMBER => set(&mut number, varint(wire, buf)),
+        field::group_heartbeat::LANE => set(&mut lane, varint(wire, buf)),
+        field::group_heartbeat::IS_KNOWN => set(&mut is_known, varint(wire, buf)),
+        field::group_heartbeat::LEFT => decode_quiesced(wire, buf, items, &mut left),
         _ => Ok(skip_field(wire, tag, buf, DecodeContext::default())?),
     })?;
     let is_known = is_known != 0;
-    Ok(PeerBody::BeatAnswer(Box::new(BeatAnswer { session, number, lane: lane_of(lane)?, is_known, left })))
+    Ok(PeerBody::GroupHeartbeatAnswer(Box::new(GroupHeartbeatAnswer {
+        session,
+        number,
+        lane: lane_of(lane)?,
+        is_known,
+        left,
+    })))
 }
 
-fn decode_resting(
+fn decode_quiesced(
     wire: WireType,
     buf: &mut impl Buf,
     items: &mut usize,
-    into: &mut Vec<RestingGroup>,
+    into: &mut Vec<HeartbeatEntry>,
 ) -> Result<(), Malformed> {
     count(items)?;
     let row: pb::RestingGroup = flat(wire, buf)?;
@@ -574,7 +582,7 @@ fn decode_resting(
         return malformed("a partition's number is too large");
     };
     let topic = TopicId::new(u128::from(row.topic_high) << 64 | u128::from(row.topic_low));
-    into.push(RestingGroup {
+    into.push(HeartbeatEntry {
         tp: TopicPartition::new(topic, PartitionId::new(partition)),
         leader: ReplicaId::new(row.leader),
         follower: ReplicaId::new(row.follower),
@@ -701,8 +709,8 @@ mod tests {
         RaftIndex::new(index)
     }
 
-    fn resting(number: u64) -> RestingGroup {
-        RestingGroup {
+    fn quiesced(number: u64) -> HeartbeatEntry {
+        HeartbeatEntry {
             tp: TopicPartition::new(TopicId::new(u128::MAX - u128::from(number)), PartitionId::new(number as i32)),
             leader: ReplicaId::new(number),
             follower: ReplicaId::new(u64::MAX - number),
@@ -766,23 +774,23 @@ mod tests {
             message(15, PeerBody::HeartbeatResponse { commit: index(u64::MAX), lane: u32::MAX }),
             message(
                 16,
-                PeerBody::Beat(Box::new(Beat {
+                PeerBody::GroupHeartbeat(Box::new(GroupHeartbeat {
                     session: u64::MAX,
                     number: 2,
                     lane: 3,
                     sum: 4,
-                    joins: vec![resting(5), resting(6)],
-                    leaves: vec![resting(7)],
+                    joins: vec![quiesced(5), quiesced(6)],
+                    leaves: vec![quiesced(7)],
                 })),
             ),
             message(
                 17,
-                PeerBody::BeatAnswer(Box::new(BeatAnswer {
+                PeerBody::GroupHeartbeatAnswer(Box::new(GroupHeartbeatAnswer {
                     session: 1,
                     number: u64::MAX,
                     lane: 2,
                     is_known: true,
-                    left: vec![resting(8)],
+                    left: vec![quiesced(8)],
                 })),
             ),
         ]

@@ -57,7 +57,7 @@ impl Joining {
                     let mut before: Vec<String> = Vec::new();
                     // Last known addresses of the broker with this data directory. If this directory is a copy, the
                     // original broker may still run at one of them.
-                    let itself = known.brokers.iter().chain(&known.founding.voters);
+                    let itself = known.brokers.iter().chain(&known.bootstrap_record.voters);
                     let itself = itself.filter(|broker| broker.directory == me.directory && broker.broker == me.broker);
                     for earlier in itself.map(|broker| &broker.peer_address) {
                         let is_asked = seeds.contains(earlier) || before.contains(earlier);
@@ -71,24 +71,24 @@ impl Joining {
                 (Arc::new(data_dir), known)
             }
             // An earlier start was interrupted after it had saved the first of two parts of the identity.
-            Some(known) => note(data_dir, known.founding, me.broker).await.map_err(refused)?,
+            Some(known) => note(data_dir, known.bootstrap_record, me.broker).await.map_err(refused)?,
             None => {
                 let seeds = &self.config.cluster.seeds;
-                let founding = join::find(me, seeds, &self.readiness, self.hello()).await;
-                let founding = founding.map_err(StartError::Cluster)?;
+                let bootstrap_record = join::find(me, seeds, &self.readiness, self.hello()).await;
+                let bootstrap_record = bootstrap_record.map_err(StartError::Cluster)?;
                 // The cluster is known, so the broker no longer waits for it.
                 self.readiness.release("cluster");
                 joined.begin_persisting();
-                note(data_dir, founding, me.broker).await.map_err(refused)?
+                note(data_dir, bootstrap_record, me.broker).await.map_err(refused)?
             }
         };
         // The addresses of registered brokers are newer than those in the bootstrap record, and replace them.
-        let known = identity.founding.voters.iter().chain(&identity.brokers);
-        for founder in known.filter(|founder| founder.broker != me.broker) {
-            addresses::enter(network.book(), founder);
+        let known = identity.bootstrap_record.voters.iter().chain(&identity.brokers);
+        for initial_voter in known.filter(|initial_voter| initial_voter.broker != me.broker) {
+            addresses::enter(network.book(), initial_voter);
         }
-        network.set_cluster(identity.founding.cluster);
-        joined.publish_bootstrap_record(identity.founding.clone());
+        network.set_cluster(identity.bootstrap_record.cluster);
+        joined.publish_bootstrap_record(identity.bootstrap_record.clone());
         Ok((data_dir, identity))
     }
 
@@ -205,13 +205,13 @@ pub(super) fn metadata_replicas(response: &RegisterResponse) -> Vec<MetadataMemb
 /// not be sent to other brokers until this function has returned.
 async fn note(
     mut data_dir: DataDir,
-    founding: BootstrapRecord,
+    bootstrap_record: BootstrapRecord,
     broker: BrokerId,
 ) -> Result<(Arc<DataDir>, ClusterIdentity), String> {
     let noting = tokio::task::spawn_blocking(move || {
-        let identity = ClusterIdentity::new(founding, broker, &data_dir);
+        let identity = ClusterIdentity::new(bootstrap_record, broker, &data_dir);
         identity.save(&data_dir)?;
-        data_dir.set_cluster(identity.founding.cluster).map_err(|error| error.to_string())?;
+        data_dir.set_cluster(identity.bootstrap_record.cluster).map_err(|error| error.to_string())?;
         Ok((Arc::new(data_dir), identity))
     });
     noting.await.map_err(|error| error.to_string())?

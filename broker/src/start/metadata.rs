@@ -143,14 +143,14 @@ impl Joining {
                 registered = Some(response);
                 continue;
             }
-            let founded = opened.table.with(|table| table.founding().map(|founding| founding.cluster));
-            if founded != Some(identity.founding.cluster) {
+            let bootstrapped = opened.table.with(|table| table.bootstrap_record().map(|record| record.cluster));
+            if bootstrapped != Some(identity.bootstrap_record.cluster) {
                 return Err(StartError::DataDir {
                     path: self.config.node.data_dir.clone(),
                     reason: format!(
-                        "it belongs to cluster {}, and its metadata to another ({founded:?}): files of two directories \
+                        "it belongs to cluster {}, and its metadata to another ({bootstrapped:?}): files of two directories \
                          were mixed; restore one of them whole",
-                        identity.founding.cluster
+                        identity.bootstrap_record.cluster
                     ),
                 });
             }
@@ -176,15 +176,15 @@ impl Joining {
             topic_defaults: self.config.topic.clone(),
         };
         if let Some(shards) = shards.upgrade() {
-            shards.set_feature_level(identity.founding.feature_level.unsigned_abs());
+            shards.set_feature_level(identity.bootstrap_record.feature_level.unsigned_abs());
         }
         let (machine, table) = PartitionMachine::metadata(MetadataTable::new(rules).supporting(self.me.feature_level));
         let Some(replica_id) = identity.metadata_replica else {
             return Err(StartError::System("no replica of the metadata was given to this broker".to_owned()));
         };
-        let founders = &identity.founding.voters;
-        let start = if identity.is_founder() {
-            Start::FirstVoter { voters: founders.iter().map(|founder| founder.replica).collect() }
+        let initial_voters = &identity.bootstrap_record.voters;
+        let start = if identity.is_initial_voter() {
+            Start::FirstVoter { voters: initial_voters.iter().map(|voter| voter.replica).collect() }
         } else if let Some(from) = identity.recovered_from {
             Start::Recovered { from }
         } else {
@@ -192,7 +192,7 @@ impl Joining {
         };
         // Collected by replica id, because an initial voter may have been replaced by another replica on the same
         // broker.
-        let known = founders.iter().chain(&identity.brokers).chain(others);
+        let known = initial_voters.iter().chain(&identity.brokers).chain(others);
         let peers: BTreeMap<ReplicaId, BrokerId> = known.map(|known| (known.replica, known.broker)).collect();
         let peers: Peers = peers.into_iter().collect();
         let spec = metadata_spec(data_dir, replica_id, Arc::clone(&peers), start);

@@ -175,7 +175,7 @@ async fn start(config: Config, listeners: Listeners, feature_level: i32) -> Resu
     if let Some(known) = &known {
         // This must happen before other brokers can ask. If this broker seemed to have no cluster, they could create a
         // second one.
-        joined.publish_bootstrap_record(known.founding.clone());
+        joined.publish_bootstrap_record(known.bootstrap_record.clone());
     }
     let client_address = advertised(&config.advertise.client, &config.listen.client, client_addr);
     let peer_service = PeerService::new(&joined);
@@ -196,7 +196,7 @@ async fn start(config: Config, listeners: Listeners, feature_level: i32) -> Resu
         network: Arc::clone(&network),
     };
     let (data_dir, mut identity) = joining.find_cluster(data_dir, known).await?;
-    let cluster = identity.founding.cluster;
+    let cluster = identity.bootstrap_record.cluster;
 
     let transport: Arc<dyn PeerTransport> = Arc::<PeerNetwork>::clone(&network);
     let shards = start_shards(&config, Arc::clone(&data_dir), transport).await?;

@@ -41,12 +41,13 @@ async fn first_seed_killed_before_others_join_restores_same_cluster() {
     let (told, elsewhere) = (world.places[&1].peer.clone(), free_address().await);
     world.set(1, "advertise.peer", &told);
     world.set(1, "listen.peer", &elsewhere);
-    let founder = tokio::spawn(world.starting(1));
+    let initial_voter = tokio::spawn(world.starting(1));
     let others = [2, 3].map(|id| (id, tokio::spawn(world.starting(id))));
-    let founding = world.places[&1].dir.join("founding");
-    let founding = until("a founding", async || std::fs::read(&founding).map_err(|error| error.to_string())).await;
-    founder.abort();
-    drop(founder.await);
+    let bootstrap_record = world.places[&1].dir.join("founding");
+    let bootstrap_record =
+        until("a founding", async || std::fs::read(&bootstrap_record).map_err(|error| error.to_string())).await;
+    initial_voter.abort();
+    drop(initial_voter.await);
     world.ended(1).await;
     for (id, starting) in &others {
         let has_heard = world.places[id].dir.join("founding").exists();
@@ -60,7 +61,7 @@ async fn first_seed_killed_before_others_join_restores_same_cluster() {
     }
     for (id, broker) in &world.running {
         let cluster = broker.cluster_id.to_bytes();
-        let is_the_first = founding.windows(cluster.len()).any(|bytes| bytes == cluster);
+        let is_the_first = bootstrap_record.windows(cluster.len()).any(|bytes| bytes == cluster);
         assert!(is_the_first, "broker {id} is of another cluster than was founded: {}", broker.cluster_id);
     }
     world.healthy().await;

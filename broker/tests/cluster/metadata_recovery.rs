@@ -148,16 +148,17 @@ async fn single_replica_with_damaged_hard_state_is_recovered() {
 fn begin_recovery(dir: &Path) {
     let disk: Arc<dyn Disk> = Arc::new(RealDisk::with_process_limit());
     let data_dir = DataDir::open_or_create(disk, dir, DirectoryId::new(1), 1).expect("a data directory");
-    let noted = data_dir.founding().expect("read").expect("it belongs to a cluster");
-    let mut belonging = peer::Belonging::decode(noted).expect("as it was written");
-    let founding = belonging.founding.as_ref().expect("founded");
-    let founder = founding.voters.iter().find(|voter| voter.broker_id == 3).expect("a founder").replica_id;
-    belonging.metadata_recovered_from = match belonging.metadata_replica_id {
-        0 => founder,
+    let noted = data_dir.cluster_identity().expect("read").expect("it belongs to a cluster");
+    let mut identity = peer::Belonging::decode(noted).expect("as it was written");
+    let bootstrap_record = identity.founding.as_ref().expect("founded");
+    let initial_voter =
+        bootstrap_record.voters.iter().find(|voter| voter.broker_id == 3).expect("a founder").replica_id;
+    identity.metadata_recovered_from = match identity.metadata_replica_id {
+        0 => initial_voter,
         id => id,
     };
-    belonging.metadata_replica_id = founder ^ 1;
-    data_dir.set_founding(&belonging.encode_to_vec()).expect("written");
+    identity.metadata_replica_id = initial_voter ^ 1;
+    data_dir.set_cluster_identity(&identity.encode_to_vec()).expect("written");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -659,7 +659,7 @@ type Owned = BTreeMap<String, BTreeSet<(Bytes, i32)>>;
 /// Runs one of many group members: applies its assignments until its stream ends.
 async fn follow(mut member: Member, owned: Arc<Mutex<Owned>>) {
     loop {
-        let beat = tokio::time::sleep(Duration::from_millis(member.joined.heartbeat_interval_ms as u64));
+        let heartbeat = tokio::time::sleep(Duration::from_millis(member.joined.heartbeat_interval_ms as u64));
         tokio::select! {
             told = member.answers.message() => {
                 let Ok(Some(pb::SessionResponse { response: Some(told) })) = told else { return };
@@ -668,7 +668,7 @@ async fn follow(mut member: Member, owned: Arc<Mutex<Owned>>) {
                     owned.lock().expect("no panic").insert(member.joined.member_id.clone(), member.owned.clone());
                 }
             }
-            () = beat => member.report().await,
+            () = heartbeat => member.report().await,
         }
     }
 }

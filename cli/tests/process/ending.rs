@@ -119,8 +119,8 @@ fn pattern_selects_all_matching_topics() {
     assert_eq!(read(&["bills|orders", "orders-us", "-g", "h"]), "bills orders orders-us");
     broker.run(&["consume", "x.*", "-e"]).fails(3, &["x.*"]);
     broker.run(&["consume", "orders*", "-e"]).fails(2, &["'orders.*'"]);
-    let sought = broker.run(&["group", "seek", "g", "--to", "start", "--topic", "orders.*", "-o", "name"]).text();
-    assert_eq!(sought, "orders/0\norders-us/0\norders.eu/0\nordersXeu/0\n");
+    let moved = broker.run(&["group", "seek", "g", "--to", "start", "--topic", "orders.*", "-o", "name"]).text();
+    assert_eq!(moved, "orders/0\norders-us/0\norders.eu/0\nordersXeu/0\n");
 }
 
 #[test]

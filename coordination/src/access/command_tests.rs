@@ -261,10 +261,10 @@ fn checkpoint_keeps_all_rules() {
 
 #[test]
 fn checkpoint_of_level_1_opens_without_rules_and_stays_the_same() {
-    let founded = [&b"\x12\x16\x0a\x14\x0a\x10"[..], &[9; 16], b"\x10\x01"].concat();
+    let bootstrapped = [&b"\x12\x16\x0a\x14\x0a\x10"[..], &[9; 16], b"\x10\x01"].concat();
     let configured = b"\x12\x16\x72\x14\x0a\x12\x0a\x09log.level\x12\x05debug";
     let reassigned = [&b"\x12\x16\x5a\x14\x0a\x10"[..], &TopicId::new(1).to_bytes(), b"\x1a\x00"].concat();
-    let old = [&b"\x08\x05"[..], &founded, configured, &reassigned].concat();
+    let old = [&b"\x08\x05"[..], &bootstrapped, configured, &reassigned].concat();
     let mut cluster = with_root();
     cluster.table.restore(&old).expect("a valid checkpoint");
     assert_eq!((cluster.table.feature_level(), cluster.table.config().log_level()), (1, Some("debug")));

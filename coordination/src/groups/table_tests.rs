@@ -793,7 +793,7 @@ impl Life {
         self.members.get_mut(id).expect("known").told = told;
     }
 
-    fn take_in(&mut self, id: &str) {
+    fn adopt_assignment(&mut self, id: &str) {
         let believer = self.members.get_mut(id).expect("known");
         if let Some((epoch, owned)) = believer.told.take() {
             (believer.epoch, believer.owned) = (epoch, owned);
@@ -845,7 +845,7 @@ impl Life {
             }
             (3..=5, _) => self.world.assign(),
             (6..=9, Some(id)) => self.tell(&id),
-            (10..=12, Some(id)) => self.take_in(&id),
+            (10..=12, Some(id)) => self.adopt_assignment(&id),
             (13..=15, Some(id)) => self.hear(&id),
             (16, Some(id)) => self.resume(&id),
             (17, _) => {
@@ -889,7 +889,7 @@ impl Life {
             let ids: Vec<String> = self.members.keys().cloned().collect();
             for id in ids {
                 self.tell(&id);
-                self.take_in(&id);
+                self.adopt_assignment(&id);
                 self.hear(&id);
                 self.check();
             }

@@ -47,7 +47,7 @@ pub struct Recovered {
 
 /// Initial voters of a Raft group. Only these replicas may be created as voters; all others begin as learners.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Founders {
+pub enum InitialVoters {
     /// The initial voters are the partition's current target replicas.
     Replicas,
     /// The initial voters are listed here by replica id, in sorted order. The list is empty once all of them have left
@@ -60,7 +60,7 @@ pub enum Founders {
 pub struct Assignment {
     /// Target replicas, the preferred leader first.
     pub replicas: Vec<ReplicaLocation>,
-    pub founders: Founders,
+    pub initial_voters: InitialVoters,
     /// Replicas that the current reassignment removes from the partition.
     pub leaving: Vec<ReplicaLocation>,
     /// Replicas before the current reassignment, in their original order; empty if none is in progress.
@@ -85,7 +85,7 @@ const _: () = assert!(size_of::<PartitionEntry>() == 32 && size_of::<ReplicaLoca
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Unsettled {
-    founders: Founders,
+    initial_voters: InitialVoters,
     leaving: Box<[ReplicaLocation]>,
     before: Box<[ReplicaId]>,
     may_remove: bool,
@@ -94,10 +94,10 @@ struct Unsettled {
 
 impl PartitionEntry {
     pub fn new(assignment: Assignment) -> Self {
-        let Assignment { replicas, founders, leaving, before, may_remove, recovered } = assignment;
+        let Assignment { replicas, initial_voters, leaving, before, may_remove, recovered } = assignment;
         let (leaving, before) = (leaving.into_boxed_slice(), before.into_boxed_slice());
-        let unsettled = Unsettled { founders, leaving, before, may_remove, recovered };
-        let at_rest = unsettled.founders == Founders::Replicas
+        let unsettled = Unsettled { initial_voters, leaving, before, may_remove, recovered };
+        let at_rest = unsettled.initial_voters == InitialVoters::Replicas
             && unsettled.leaving.is_empty()
             && unsettled.before.is_empty()
             && !unsettled.may_remove
@@ -152,10 +152,10 @@ impl PartitionEntry {
 
     /// Returns the sorted ids of the Raft group's initial voters. The list is empty once all of them have left the
     /// group.
-    pub fn founders(&self) -> Vec<ReplicaId> {
-        match self.unsettled.as_ref().map(|unsettled| &unsettled.founders) {
-            None | Some(Founders::Replicas) => sorted(&self.replicas),
-            Some(Founders::These(founders)) => founders.clone(),
+    pub fn initial_voters(&self) -> Vec<ReplicaId> {
+        match self.unsettled.as_ref().map(|unsettled| &unsettled.initial_voters) {
+            None | Some(InitialVoters::Replicas) => sorted(&self.replicas),
+            Some(InitialVoters::These(initial_voters)) => initial_voters.clone(),
         }
     }
 
@@ -163,15 +163,15 @@ impl PartitionEntry {
     /// Raft learners.
     #[must_use]
     pub fn without_initial_voters(&self) -> Self {
-        let assignment = Assignment { founders: Founders::These(Vec::new()), ..self.assignment() };
+        let assignment = Assignment { initial_voters: InitialVoters::These(Vec::new()), ..self.assignment() };
         Self::new(assignment).with_leader(self.leader())
     }
 
     /// Returns whether `replica` is an initial voter of the Raft group. Any other replica starts as a learner.
-    pub fn is_founder(&self, replica: ReplicaId) -> bool {
-        match self.unsettled.as_ref().map(|unsettled| &unsettled.founders) {
-            None | Some(Founders::Replicas) => self.replicas.iter().any(|place| place.replica == replica),
-            Some(Founders::These(founders)) => founders.contains(&replica),
+    pub fn is_initial_voter(&self, replica: ReplicaId) -> bool {
+        match self.unsettled.as_ref().map(|unsettled| &unsettled.initial_voters) {
+            None | Some(InitialVoters::Replicas) => self.replicas.iter().any(|place| place.replica == replica),
+            Some(InitialVoters::These(initial_voters)) => initial_voters.contains(&replica),
         }
     }
 
@@ -212,7 +212,7 @@ impl PartitionEntry {
     /// Returns whether the replica has certainly been a voter: it is an initial voter or the survivor of a recovery.
     /// The controller does not know whether other replicas were ever promoted.
     pub fn has_voted(&self, replica: ReplicaId) -> bool {
-        self.is_founder(replica) || self.recovered().is_some_and(|recovered| recovered.replica == replica)
+        self.is_initial_voter(replica) || self.recovered().is_some_and(|recovered| recovered.replica == replica)
     }
 
     pub fn leader(&self) -> Option<Leader> {
@@ -223,9 +223,9 @@ impl PartitionEntry {
         let replicas = self.replicas.to_vec();
         match self.unsettled.as_deref().cloned() {
             None => Assignment::new(replicas),
-            Some(Unsettled { founders, leaving, before, may_remove, recovered }) => Assignment {
+            Some(Unsettled { initial_voters, leaving, before, may_remove, recovered }) => Assignment {
                 replicas,
-                founders,
+                initial_voters,
                 leaving: leaving.into_vec(),
                 before: before.into_vec(),
                 may_remove,
@@ -249,7 +249,7 @@ impl Assignment {
     pub fn new(replicas: Vec<ReplicaLocation>) -> Self {
         Self {
             replicas,
-            founders: Founders::Replicas,
+            initial_voters: InitialVoters::Replicas,
             leaving: Vec::new(),
             before: Vec::new(),
             may_remove: false,
@@ -330,7 +330,7 @@ impl Assignment {
         let mut replicas = vec![survivor];
         replicas.extend(others);
         Self {
-            founders: Founders::These(Vec::new()),
+            initial_voters: InitialVoters::These(Vec::new()),
             recovered: Some(Recovered { replica: survivor.replica, from }),
             ..Self::new(replicas)
         }
@@ -340,7 +340,7 @@ impl Assignment {
     /// group's initial voters explicitly, so that they stay the same when the field `replicas` changes.
     fn of_changed(entry: &PartitionEntry) -> Self {
         let mut assignment = entry.assignment();
-        assignment.founders = Founders::These(entry.founders());
+        assignment.initial_voters = InitialVoters::These(entry.initial_voters());
         assignment
     }
 
@@ -353,12 +353,12 @@ impl Assignment {
             self.may_remove = false;
             self.before.clear();
         }
-        if let Founders::These(founders) = &mut self.founders {
-            if !founders.iter().any(|founder| members.contains(founder)) {
-                founders.clear();
+        if let InitialVoters::These(initial_voters) = &mut self.initial_voters {
+            if !initial_voters.iter().any(|initial_voter| members.contains(initial_voter)) {
+                initial_voters.clear();
             }
-            if self.leaving.is_empty() && *founders == sorted(&self.replicas) {
-                self.founders = Founders::Replicas;
+            if self.leaving.is_empty() && *initial_voters == sorted(&self.replicas) {
+                self.initial_voters = InitialVoters::Replicas;
             }
         }
         self.recovered = self.recovered.filter(|recovered| members.contains(&recovered.replica));
@@ -401,8 +401,8 @@ mod tests {
         (ids(entry.replicas()), ids(entry.leaving()), entry.may_remove())
     }
 
-    fn founders(entry: &PartitionEntry) -> Vec<u64> {
-        entry.founders().iter().map(|id| id.get()).collect()
+    fn initial_voters(entry: &PartitionEntry) -> Vec<u64> {
+        entry.initial_voters().iter().map(|id| id.get()).collect()
     }
 
     #[test]
@@ -410,8 +410,8 @@ mod tests {
         let moving = PartitionEntry::new(Assignment::moved(&at_rest(&[1, 2, 3]), places(&[4, 2, 3])));
         assert_eq!(numbers(&moving), (vec![4, 2, 3], vec![1], false));
         assert_eq!(moving.joining().collect::<Vec<_>>(), [&place(4)]);
-        assert_eq!(founders(&moving), [1, 2, 3], "the group's first members do not change");
-        assert!(moving.is_founder(ReplicaId::new(1)) && !moving.is_founder(ReplicaId::new(4)));
+        assert_eq!(initial_voters(&moving), [1, 2, 3], "the group's first members do not change");
+        assert!(moving.is_initial_voter(ReplicaId::new(1)) && !moving.is_initial_voter(ReplicaId::new(4)));
 
         assert_eq!(Assignment::progressed(&moving, false, &[ReplicaId::new(1)]), None, "no replica may be removed yet");
 
@@ -422,7 +422,7 @@ mod tests {
         let done = PartitionEntry::new(Assignment::progressed(&caught_up, false, &[ReplicaId::new(1)]).expect("news"));
         assert_eq!(numbers(&done), (vec![4, 2, 3], vec![], false));
         assert!(!done.is_changing());
-        assert_eq!(founders(&done), [1, 2, 3]);
+        assert_eq!(initial_voters(&done), [1, 2, 3]);
     }
 
     #[test]
@@ -438,8 +438,8 @@ mod tests {
             entry = PartitionEntry::new(Assignment::moved(&entry, places(&wanted)));
             entry = PartitionEntry::new(Assignment::progressed(&entry, true, &gone).expect("news"));
         }
-        assert_eq!(founders(&entry), [0u64; 0]);
-        assert!(!entry.is_founder(ReplicaId::new(4)), "a later replica starts as a learner");
+        assert_eq!(initial_voters(&entry), [0u64; 0]);
+        assert!(!entry.is_initial_voter(ReplicaId::new(4)), "a later replica starts as a learner");
     }
 
     #[test]
@@ -461,7 +461,7 @@ mod tests {
         let grown = PartitionEntry::new(Assignment::moved(&at_rest(&[1]), places(&[1, 2, 3])));
         assert_eq!(numbers(&grown), (vec![1, 2, 3], vec![], false));
         assert!(!grown.is_changing());
-        assert_eq!(founders(&grown), [1], "later replicas are not initial voters");
+        assert_eq!(initial_voters(&grown), [1], "later replicas are not initial voters");
         // Shrinking back can be cancelled until the leaving replicas may be removed.
         let shrinking = PartitionEntry::new(Assignment::moved(&grown, places(&[1])));
         assert_eq!(numbers(&shrinking), (vec![1], vec![2, 3], false));
@@ -496,7 +496,7 @@ mod tests {
         let recovered = PartitionEntry::new(Assignment::recovered(place(9), ReplicaId::new(1), places(&[7, 8])));
         assert_eq!(numbers(&recovered), (vec![9, 7, 8], vec![], false));
         assert_eq!(recovered.recovered(), Some(Recovered { replica: ReplicaId::new(9), from: ReplicaId::new(1) }));
-        assert_eq!(founders(&recovered), [0u64; 0], "only the survivor starts as a voter");
+        assert_eq!(initial_voters(&recovered), [0u64; 0], "only the survivor starts as a voter");
         let moved = PartitionEntry::new(Assignment::moved(&recovered, places(&[7, 8])));
         assert!(moved.recovered().is_some(), "its broker may still have to learn of it");
         let moved = PartitionEntry::new(Assignment::progressed(&moved, true, &[ReplicaId::new(9)]).expect("news"));

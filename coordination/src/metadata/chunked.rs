@@ -43,8 +43,8 @@ impl<T: Clone> Extend<T> for Chunked<T> {
     fn extend<I: IntoIterator<Item = T>>(&mut self, items: I) {
         let mut items = items.into_iter().peekable();
         if let Some(last) = self.chunks.last_mut().filter(|last| last.len() < CHUNK) {
-            let room = CHUNK - last.len();
-            Arc::make_mut(last).extend(items.by_ref().take(room));
+            let remaining = CHUNK - last.len();
+            Arc::make_mut(last).extend(items.by_ref().take(remaining));
         }
         while items.peek().is_some() {
             let mut chunk: Vec<T> = items.by_ref().take(CHUNK).collect();

@@ -65,10 +65,10 @@ fn restarted_broker_keeps_replica_and_changes_address() {
     let after = broker(&cluster, 4);
     assert_eq!((after.client_address.as_str(), after.incarnation), ("10.0.0.9:7070", 9));
     assert_eq!(after.metadata_replica, before.metadata_replica, "the same directory has the same replica");
-    assert!(matches!(reply, MetadataReply::Registered { is_founder: false, .. }), "{reply:?}");
+    assert!(matches!(reply, MetadataReply::Registered { is_initial_voter: false, .. }), "{reply:?}");
 
     let reply = cluster.try_register(2, 2).expect("an initial voter");
-    let MetadataReply::Registered { metadata_replica, is_founder: true } = reply else { panic!("{reply:?}") };
+    let MetadataReply::Registered { metadata_replica, is_initial_voter: true } = reply else { panic!("{reply:?}") };
     assert_eq!(metadata_replica, ReplicaId::new(1_002), "the value from the bootstrap");
     assert_eq!(observers(&cluster), [4]);
 }
@@ -230,8 +230,8 @@ fn configure(set: &[(&str, &str)], unset: &[&str], validate_only: bool) -> Metad
 #[test]
 fn user_topics_inherit_cluster_defaults_and_internal_ones_do_not() {
     let relaxed = TopicOverrides::from([("flowstone.flush".to_owned(), "relaxed".to_owned())]);
-    let founder = MetadataRules { topic_defaults: relaxed, ..rules() };
-    let mut cluster = Cluster::with_rules(&["", "", ""], founder);
+    let initial_voter = MetadataRules { topic_defaults: relaxed, ..rules() };
+    let mut cluster = Cluster::with_rules(&["", "", ""], initial_voter);
     cluster.create("t", 1, 3);
     let seed = cluster.draw();
     let ensure =
@@ -406,10 +406,10 @@ fn lost_metadata_replicas_get_new_ids() {
     let after = entry(&cluster, METADATA_PARTITION);
     assert_eq!(brokers_of(after.replicas()), [1, 2, 3]);
     assert_eq!(after.replicas()[1].replica, broker(&cluster, 2).metadata_replica);
-    assert!(after.may_remove() && !after.is_founder(after.replicas()[1].replica));
+    assert!(after.may_remove() && !after.is_initial_voter(after.replicas()[1].replica));
     cluster.finish_moves();
     assert_eq!(observers(&cluster), [4]);
-    assert_eq!(entry(&cluster, METADATA_PARTITION).founders().len(), 3, "the bootstrap record is unchanged");
+    assert_eq!(entry(&cluster, METADATA_PARTITION).initial_voters().len(), 3, "the bootstrap record is unchanged");
 }
 
 #[test]
@@ -418,7 +418,7 @@ fn metadata_recovery_gives_all_brokers_new_replica_ids() {
     cluster.create("t", 2, 3);
     let topic = only(&cluster, "t");
     let voted = entry(&cluster, topic).replicas()[0].replica;
-    assert!(entry(&cluster, topic).is_founder(voted));
+    assert!(entry(&cluster, topic).is_initial_voter(voted));
     let survivor = entry(&cluster, METADATA_PARTITION).replicas()[1];
     let before: Vec<ReplicaId> = (1..=5).map(|id| broker(&cluster, id).metadata_replica).collect();
     let lost = vec![ReplicaId::new(1_001), ReplicaId::new(1_003)];
@@ -432,18 +432,18 @@ fn metadata_recovery_gives_all_brokers_new_replica_ids() {
     assert_eq!(after.replicas()[0], ReplicaLocation { replica: ReplicaId::new(77), ..survivor });
     assert_eq!(brokers_of(after.replicas())[..2], [2, 1], "live brokers get new replicas");
     assert!([4, 5].contains(&brokers_of(after.replicas())[2]), "in place of the one that is down");
-    assert_eq!(after.founders(), []);
+    assert_eq!(after.initial_voters(), []);
     for (id, before) in (1..=5).zip(before) {
         assert_ne!(broker(&cluster, id).metadata_replica, before, "broker {id}: the group knows none of the old ids");
     }
     assert!(broker(&cluster, 3).fenced);
     assert_eq!(cluster.table().recoveries().count(), 1);
-    assert!(!entry(&cluster, topic).is_founder(voted), "its state of other brokers may be stale");
+    assert!(!entry(&cluster, topic).is_initial_voter(voted), "its state of other brokers may be stale");
     let first = cluster.table().recovery();
     let mut restored = MetadataTable::new(MetadataRules::default());
     restored.restore(&cluster.table().checkpoint()).expect("its own");
     assert_eq!(restored.recovery(), first);
-    assert!(!restored.partition(topic).expect("there").is_founder(voted));
+    assert!(!restored.partition(topic).expect("there").is_initial_voter(voted));
     // Each recovery has a higher number than the last, whatever the clock says.
     let again = RecoverPartition {
         survives_as: Some(ReplicaId::new(78)),
@@ -508,12 +508,14 @@ fn late_initial_voter_still_gets_original_voters() {
     let mut cluster = Cluster::of(4);
     cluster.create_on("t", &[&[1, 2, 3]]);
     let tp = only(&cluster, "t");
-    let founders = entry(&cluster, tp).founders();
+    let initial_voters = entry(&cluster, tp).initial_voters();
     cluster.move_to("t", 0, &[4, 2, 3]).expect("moves");
     cluster.finish_moves();
     let after = entry(&cluster, tp);
-    assert_eq!(after.founders(), founders);
-    assert!(after.is_founder(after.replicas()[2].replica) && !after.is_founder(after.replicas()[0].replica));
+    assert_eq!(after.initial_voters(), initial_voters);
+    assert!(
+        after.is_initial_voter(after.replicas()[2].replica) && !after.is_initial_voter(after.replicas()[0].replica)
+    );
 }
 
 #[test]

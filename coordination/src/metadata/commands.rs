@@ -231,7 +231,7 @@ pub enum MetadataReply {
         /// Id of the broker's replica of the metadata partition.
         metadata_replica: ReplicaId,
         /// Whether the broker's metadata replica is one of the initial voters of the metadata partition.
-        is_founder: bool,
+        is_initial_voter: bool,
     },
     /// The cluster's configuration after the change, or as it would be with `validate_only`.
     ClusterConfig(ClusterConfig),

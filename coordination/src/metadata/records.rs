@@ -12,7 +12,7 @@ use flowstone_protocol::{
     TopicId, TopicPartition,
 };
 
-use super::change::{Assignment, Founders, Leader, PartitionEntry, Recovered};
+use super::change::{Assignment, InitialVoters, Leader, PartitionEntry, Recovered};
 use super::table::{BrokerEntry, METADATA_PARTITION, METADATA_TOPIC_ID, MetadataTable, Recovery, ReplicaLocation};
 use crate::config::cluster::ClusterConfig;
 use crate::config::topic::TopicOverrides;
@@ -21,11 +21,11 @@ impl MetadataTable {
     /// Returns the records that rebuild the metadata table, in an order in which they can be applied. Omits derived
     /// fields and the list of recently deleted topics.
     pub(super) fn checkpoint_records(&self) -> Vec<MetadataRecord> {
-        let founding = self.founding().map(|founding| {
+        let bootstrap_record = self.bootstrap_record().map(|bootstrap_record| {
             Kind::ClusterFounded(ClusterFounded {
-                cluster_id: founding.cluster.to_bytes().to_vec().into(),
-                feature_level: founding.feature_level,
-                voters: founding.voters.iter().map(show_place).collect(),
+                cluster_id: bootstrap_record.cluster.to_bytes().to_vec().into(),
+                feature_level: bootstrap_record.feature_level,
+                voters: bootstrap_record.voters.iter().map(show_place).collect(),
             })
         });
         let removed = self.removed_directories().map(|(directory, broker)| show_removed(broker, directory));
@@ -51,7 +51,7 @@ impl MetadataTable {
                 control_format: show_control_format(topic.control_format),
             })
         });
-        founding
+        bootstrap_record
             .into_iter()
             .chain(show_config(self.config()))
             .chain(removed)
@@ -101,10 +101,10 @@ impl MetadataTable {
             places.iter().map(|place| self.parse_place(place, at)).collect::<Result<Vec<_>, Error>>()
         };
         let ids = |ids: &[u64]| ids.iter().copied().map(ReplicaId::new).collect::<Vec<_>>();
-        let founders = if shown.founders.is_empty() && !shown.founders_gone {
-            Founders::Replicas
+        let initial_voters = if shown.founders.is_empty() && !shown.founders_gone {
+            InitialVoters::Replicas
         } else {
-            Founders::These(ids(&shown.founders))
+            InitialVoters::These(ids(&shown.founders))
         };
         let recovered = (shown.recovered_replica != 0).then(|| Recovered {
             replica: ReplicaId::new(shown.recovered_replica),
@@ -112,7 +112,7 @@ impl MetadataTable {
         });
         let assignment = Assignment {
             replicas: places(&shown.replicas)?,
-            founders,
+            initial_voters,
             leaving: places(&shown.leaving)?,
             before: ids(&shown.before),
             may_remove: shown.may_remove,
@@ -176,13 +176,13 @@ fn show_assignment_with(
     place: impl Fn(&ReplicaLocation) -> ReplicaPlace,
 ) -> PartitionAssignment {
     let ids = |ids: &[ReplicaId]| ids.iter().map(|replica| replica.get()).collect::<Vec<_>>();
-    let (founders, founders_gone) = match &assignment.founders {
-        Founders::Replicas => (Vec::new(), false),
-        Founders::These(founders) => (ids(founders), founders.is_empty()),
+    let (initial_voters, founders_gone) = match &assignment.initial_voters {
+        InitialVoters::Replicas => (Vec::new(), false),
+        InitialVoters::These(initial_voters) => (ids(initial_voters), initial_voters.is_empty()),
     };
     PartitionAssignment {
         replicas: assignment.replicas.iter().map(&place).collect(),
-        founders,
+        founders: initial_voters,
         leaving: assignment.leaving.iter().map(&place).collect(),
         may_remove: assignment.may_remove,
         founders_gone,

@@ -35,7 +35,7 @@ const RECOVERIES_MAX: usize = 256;
 
 /// Content of the first metadata record, which creates the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Founding {
+pub struct BootstrapEntry {
     pub cluster: ClusterId,
     pub feature_level: i32,
     pub voters: Vec<ReplicaLocation>,
@@ -162,7 +162,7 @@ pub struct MetadataTable {
     rules: Arc<MetadataRules>,
     /// The newest feature level that this release knows.
     supports: i32,
-    founding: Option<Founding>,
+    bootstrap_record: Option<BootstrapEntry>,
     config: ClusterConfig,
     access: Arc<AccessRules>,
     brokers: BTreeMap<BrokerId, Arc<BrokerEntry>>,
@@ -203,7 +203,7 @@ impl MetadataTable {
         Self {
             rules: Arc::new(rules),
             supports: FEATURE_LEVEL,
-            founding: None,
+            bootstrap_record: None,
             config: ClusterConfig::default(),
             access: Arc::default(),
             brokers: BTreeMap::new(),
@@ -234,7 +234,7 @@ impl MetadataTable {
     /// Returns the cluster's feature level, which limits what brokers may write. Before the cluster is bootstrapped,
     /// this is the newest level of this release.
     pub fn feature_level(&self) -> i32 {
-        self.founding.as_ref().map_or(self.supports, |founding| founding.feature_level)
+        self.bootstrap_record.as_ref().map_or(self.supports, |record| record.feature_level)
     }
 
     fn check_level(&self, feature_level: i32) -> Result<(), Error> {
@@ -255,8 +255,8 @@ impl MetadataTable {
         &self.rules
     }
 
-    pub fn founding(&self) -> Option<&Founding> {
-        self.founding.as_ref()
+    pub fn bootstrap_record(&self) -> Option<&BootstrapEntry> {
+        self.bootstrap_record.as_ref()
     }
 
     pub fn config(&self) -> &ClusterConfig {

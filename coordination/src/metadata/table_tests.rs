@@ -35,7 +35,7 @@ impl Controller {
         Self { machine, view, log: Vec::new(), end: 0, committed: 0 }
     }
 
-    fn founded() -> Self {
+    fn bootstrapped() -> Self {
         let mut controller = Self::new();
         controller.machine.lead(Term::new(1));
         let voter =
@@ -129,7 +129,7 @@ fn delete(name: &str) -> MetadataCommand {
 
 #[test]
 fn readers_see_only_committed_commands() {
-    let mut controller = Controller::founded();
+    let mut controller = Controller::bootstrapped();
     controller.append(create("a", 1)).expect("created");
     let MetadataCommand::CreateTopic(other) = create("a", 1) else { unreachable!("the command creates a topic") };
     let other = MetadataCommand::CreateTopic(CreateTopic { topic_id: TopicId::new(2), ..other });
@@ -144,7 +144,7 @@ fn readers_see_only_committed_commands() {
 
 #[test]
 fn stepping_down_drops_uncommitted_records() {
-    let mut controller = Controller::founded();
+    let mut controller = Controller::bootstrapped();
     controller.append(create("lost", 1)).expect("created");
     controller.machine.step_down();
     controller.log.pop();
@@ -158,7 +158,7 @@ fn stepping_down_drops_uncommitted_records() {
 
 #[test]
 fn checkpoint_and_replay_give_same_state() {
-    let mut controller = Controller::founded();
+    let mut controller = Controller::bootstrapped();
     let mut draws = SeededRandom::from_seed(11);
     let name = |draw: u64| format!("topic-{}", draw % 12);
     for _ in 0..400 {
@@ -200,7 +200,7 @@ fn checkpoint_and_replay_give_same_state() {
 
 #[test]
 fn reopened_replica_never_shows_older_state() {
-    let mut controller = Controller::founded();
+    let mut controller = Controller::bootstrapped();
     let early = controller.checkpoint();
     let replayed_from = controller.log.len();
     for name in ["a", "b", "c"] {
@@ -228,7 +228,7 @@ fn reopened_replica_never_shows_older_state() {
 
 #[test]
 fn second_bootstrap_and_foreign_directory_change_nothing() {
-    let mut controller = Controller::founded();
+    let mut controller = Controller::bootstrapped();
     let before = controller.log.len();
     controller.run(register(1, 7)).expect("nothing new");
     let voter =
@@ -238,7 +238,7 @@ fn second_bootstrap_and_foreign_directory_change_nothing() {
         .expect("founded");
     assert_eq!(controller.log.len(), before, "nothing was appended");
     assert_eq!(
-        controller.view.with(|table| table.founding().map(|founding| founding.cluster)),
+        controller.view.with(|table| table.bootstrap_record().map(|record| record.cluster)),
         Some(ClusterId::new(9))
     );
     let error = controller.run(register(1, 8)).expect_err("another directory");
@@ -250,7 +250,7 @@ fn second_bootstrap_and_foreign_directory_change_nothing() {
 
 #[test]
 fn old_deletions_are_forgotten() {
-    let mut controller = Controller::founded();
+    let mut controller = Controller::bootstrapped();
     let since = controller.view.with(MetadataTable::applied);
     for round in 0..2_000 {
         controller.run(create(&format!("t{round}"), 1)).expect("created");
@@ -427,7 +427,7 @@ fn check_counts(table: &MetadataTable, seed: u64) {
 
 /// Checks that two tables are equal, except for fields that a checkpoint does not contain.
 fn check_same(table: &MetadataTable, live: &MetadataTable) {
-    assert_eq!(table.founding(), live.founding());
+    assert_eq!(table.bootstrap_record(), live.bootstrap_record());
     assert_eq!(table.config(), live.config());
     assert!(table.brokers().eq(live.brokers()), "brokers differ");
     assert!(table.removed_directories().eq(live.removed_directories()), "decommissioned directories differ");

@@ -38,13 +38,13 @@ pub fn due(table: &MetadataTable, moves_max: usize, seed: u64) -> Vec<MetadataCo
         entry.joining().all(is_up) && entry.places().any(|place| !joins(place) && is_up(place))
     };
     let copied = table.changing().filter(|(_, entry)| is_copied(entry)).count();
-    let mut room = moves_max.saturating_sub(copied + due.len());
+    let mut moves_left = moves_max.saturating_sub(copied + due.len());
     for broker in table.brokers().filter(|broker| broker.draining && table.load(broker.id).replicas > 0) {
-        if room == 0 {
+        if moves_left == 0 {
             break;
         }
-        let moves = balance::emptied(table, broker.id, room, &mut draws).moves;
-        room -= moves.len();
+        let moves = balance::emptied(table, broker.id, moves_left, &mut draws).moves;
+        moves_left -= moves.len();
         due.extend(moves.into_iter().map(|planned| {
             MetadataCommand::MovePartition(MovePartition {
                 topic: planned.topic,
@@ -55,13 +55,13 @@ pub fn due(table: &MetadataTable, moves_max: usize, seed: u64) -> Vec<MetadataCo
             })
         }));
     }
-    due.extend(raises(table, room, &mut draws));
+    due.extend(raises(table, moves_left, &mut draws));
     due
 }
 
 /// Returns commands that raise the replication factor of internal topics to the default, or to the number of available
-/// brokers if that is lower. Changes at most `room` partitions.
-fn raises(table: &MetadataTable, room: usize, draws: &mut SeededRandom) -> Vec<MetadataCommand> {
+/// brokers if that is lower. Changes at most `moves_left` partitions.
+fn raises(table: &MetadataTable, moves_left: usize, draws: &mut SeededRandom) -> Vec<MetadataCommand> {
     let able: Vec<_> = table.brokers().filter(|broker| broker.takes_replicas()).collect();
     let wanted = able.len().min(REPLICATION_FACTOR_DEFAULT as usize);
     let names = InternalTopic::ALL.into_iter().map(InternalTopic::name).chain([AUDIT_TOPIC]);
@@ -74,7 +74,7 @@ fn raises(table: &MetadataTable, room: usize, draws: &mut SeededRandom) -> Vec<M
         });
     let mut given: BTreeMap<BrokerId, u32> = BTreeMap::new();
     let mut due = Vec::new();
-    for (topic, tp, entry) in short.take(room) {
+    for (topic, tp, entry) in short.take(moves_left) {
         let mut brokers: Vec<BrokerId> = entry.replicas().iter().map(|place| place.broker).collect();
         while brokers.len() < wanted {
             let racks: Vec<&str> =
@@ -263,7 +263,7 @@ mod tests {
                 assert_ne!(place.directory, broker.directory, "{tp}: no voter is left to add a new replica");
             } else {
                 assert_eq!(place.directory, broker.directory, "{tp}");
-                assert!(!entry.is_founder(place.replica), "{tp}: it begins as a learner");
+                assert!(!entry.is_initial_voter(place.replica), "{tp}: it begins as a learner");
             }
         }
         assert_eq!(alone, 2);

@@ -30,7 +30,7 @@ impl WantedReplica {
     pub fn of(tp: TopicPartition, entry: &PartitionEntry, replica: ReplicaId) -> Self {
         let start = match entry.recovered() {
             Some(Recovered { replica: survivor, from }) if survivor == replica => Start::Recovered { from },
-            _ if entry.is_founder(replica) => Start::FirstVoter { voters: entry.founders().into() },
+            _ if entry.is_initial_voter(replica) => Start::FirstVoter { voters: entry.initial_voters().into() },
             _ => Start::Learner,
         };
         let peers = entry.places().map(|place| (place.replica, place.broker)).collect();

@@ -72,14 +72,14 @@ impl Endings {
     }
 
     /// Returns how many more transactions may start writing markers now.
-    pub fn room(&self) -> usize {
+    pub fn free_places(&self) -> usize {
         self.places.saturating_sub(self.working.len())
     }
 
     /// Starts the first attempt to write a transaction's markers to the partitions in `left`. Returns `None` if the
     /// transaction is already queued, or if too many attempts are in progress.
     pub fn begin(&mut self, ending: Ending, left: BTreeSet<TopicPartition>) -> Option<Turn> {
-        if self.room() == 0 || self.is_known(&ending) {
+        if self.free_places() == 0 || self.is_known(&ending) {
             return None;
         }
         self.working.insert(ending.clone());
@@ -103,7 +103,7 @@ impl Endings {
     /// if too many attempts are in progress to start one.
     pub fn next_due(&self) -> Option<Instant> {
         let (due, _) = *self.waiting.first_key_value()?.0;
-        (self.room() > 0 && self.again.len() < self.places.div_ceil(2)).then_some(due)
+        (self.free_places() > 0 && self.again.len() < self.places.div_ceil(2)).then_some(due)
     }
 
     /// Removes a transaction from the queue, because all its markers were written or another coordinator has taken it

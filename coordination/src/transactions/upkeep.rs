@@ -63,13 +63,13 @@ pub fn begin_decided(
     (tp, epoch): (TopicPartition, LeaderEpoch),
     table: &TransactionTable,
 ) -> (Vec<Turn>, bool) {
-    let room = endings.room();
+    let free_places = endings.free_places();
     let preparing = table.preparing().filter_map(|(id, transaction)| {
         let key: Ending = (tp, epoch, Arc::clone(id), transaction.decision()?);
         (!endings.is_known(&key)).then(|| (key, transaction.partitions.clone()))
     });
-    let decided: Vec<(Ending, BTreeSet<TopicPartition>)> = preparing.take(room + 1).collect();
-    let is_short = decided.len() > room;
+    let decided: Vec<(Ending, BTreeSet<TopicPartition>)> = preparing.take(free_places + 1).collect();
+    let is_short = decided.len() > free_places;
     (decided.into_iter().filter_map(|(key, partitions)| endings.begin(key, partitions)).collect(), is_short)
 }
 

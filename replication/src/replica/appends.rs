@@ -155,7 +155,7 @@ impl<M: Machine> Replica<M> {
         self.reserve_cure(batch.len())?;
         let header = BatchHeader::parse(&batch)
             .unwrap_or_else(|error| unreachable!("a marker of {} is not a valid batch: {error}", self.config.tp));
-        Ok(self.take_in(batch, &header).0)
+        Ok(self.queue_proposal(batch, &header).0)
     }
 
     pub(super) fn trim(&mut self, to: TrimTo, reply: Reply<Result<Offset, Error>>, fx: &mut Effects<M>) {
@@ -189,12 +189,12 @@ impl<M: Machine> Replica<M> {
             return Err(error);
         }
         self.reserve(batch.len())?;
-        Ok(self.take_in(batch, header))
+        Ok(self.queue_proposal(batch, header))
     }
 
     /// Queues a batch as a Raft proposal, and returns its Raft index and base offset. The caller must have reserved
     /// disk space for it.
-    fn take_in(&mut self, batch: Bytes, header: &BatchHeader) -> (RaftIndex, Offset) {
+    fn queue_proposal(&mut self, batch: Bytes, header: &BatchHeader) -> (RaftIndex, Offset) {
         let index = self.next_index();
         let term = self.raft.term();
         let base_offset = self.leadership.take_offsets(header.offsets());

@@ -14,7 +14,7 @@ impl<M: Machine> Replica<M> {
     pub(super) fn peer(&mut self, message: PeerMessage, fx: &mut Effects<M>) -> Result<(), Ended> {
         match &message.body {
             // These messages are for the shard, not for a replica.
-            PeerBody::Beat(_) | PeerBody::BeatAnswer(_) => return Ok(()),
+            PeerBody::GroupHeartbeat(_) | PeerBody::GroupHeartbeatAnswer(_) => return Ok(()),
             PeerBody::Ended => {
                 if self.raft.leader() == Some(message.from) {
                     self.raft.leader_gone();

@@ -60,8 +60,8 @@ impl<M: Machine> Shard<M> {
                 self.tick(index as u32);
             }
         }
-        self.beat();
-        if any || !self.resting.is_empty() {
+        self.send_group_heartbeats();
+        if any || !self.sessions.is_empty() {
             self.timers.tick_at = Some(self.now + self.config.tick);
         }
     }
@@ -145,11 +145,11 @@ impl<M: Machine> Shard<M> {
         }
         for GroupMessage { tp, message } in messages {
             match message.body {
-                PeerBody::Beat(ref beat) => {
-                    self.on_group_heartbeat(from, tp, &message, beat);
+                PeerBody::GroupHeartbeat(ref heartbeat) => {
+                    self.on_group_heartbeat(from, tp, &message, heartbeat);
                     continue;
                 }
-                PeerBody::BeatAnswer(answer) => {
+                PeerBody::GroupHeartbeatAnswer(answer) => {
                     self.on_group_heartbeat_answer(from, *answer);
                     continue;
                 }

@@ -39,7 +39,7 @@ use flowstone_protocol::{BrokerId, ReplicaId, TopicPartition};
 use super::Shard;
 use super::state::quiescence::{Heard, HeartbeatSender, Lane, QuiescedState, sum_of};
 use super::state::slot::State;
-use crate::peer::{Beat, BeatAnswer, PeerBody, PeerMessage, RestingGroup};
+use crate::peer::{GroupHeartbeat, GroupHeartbeatAnswer, HeartbeatEntry, PeerBody, PeerMessage};
 use crate::raft_adapter::{ELECTION_TICKS, HEARTBEAT_TICKS, QUIESCED_FOLLOWERS_MAX};
 use crate::state_machine::Machine;
 use crate::transport::GroupMessage;
@@ -85,7 +85,7 @@ impl<M: Machine> Shard<M> {
                 if !quiet.has_group_heartbeats() {
                     self.wakes[index as usize] = self.ticks + quiet.rest.timeout;
                 }
-                let body = PeerBody::HeartbeatResponse { commit: quiet.rest.commit, lane: self.resting.own };
+                let body = PeerBody::HeartbeatResponse { commit: quiet.rest.commit, lane: self.sessions.own };
                 let answer = PeerMessage { from: message.to, to: message.from, term: message.term, body };
                 self.port.counters.messages_sent.fetch_add(1, Ordering::Relaxed);
                 self.outgoing.entry(from).or_default().push(GroupMessage { tp, message: answer });
@@ -122,7 +122,7 @@ impl<M: Machine> Shard<M> {
         let quiet = *quiet;
         let State::Running(replica) = &mut self.slots[index as usize].state else { return };
         if !quiet.rest.leads {
-            let together = quiet.lanes[0].and_then(|lane| self.resting.heard.get(&lane)).map(|heard| heard.heard_at);
+            let together = quiet.lanes[0].and_then(|lane| self.sessions.heard.get(&lane)).map(|heard| heard.heard_at);
             if let Some(at) = heard_at.max(together) {
                 replica.heard_leader(at);
             }
@@ -131,7 +131,7 @@ impl<M: Machine> Shard<M> {
         // The current tick has not been processed yet.
         let until = self.ticks.saturating_sub(1);
         let lanes = quiet.others().map(|(at, other)| {
-            let told = quiet.lanes[at].and_then(|lane| self.resting.told.get(&lane));
+            let told = quiet.lanes[at].and_then(|lane| self.sessions.told.get(&lane));
             Some((other, told?.answered_at))
         });
         if let Some(together) = lanes.collect::<Option<Vec<_>>>().filter(|together| !together.is_empty()) {
@@ -196,7 +196,7 @@ impl<M: Machine> Shard<M> {
         let tp = self.slots[index as usize].spec.tp;
         for (at, _) in quiet.others() {
             if let Some(lane) = quiet.lanes[at] {
-                self.resting.left(lane, quiet.rest.leads, quiet.row(tp, at));
+                self.sessions.left(lane, quiet.rest.leads, quiet.row(tp, at));
             }
         }
     }
@@ -222,14 +222,14 @@ impl<M: Machine> Shard<M> {
     // ---- leaders' side ---------------------------------------------------------------------------------------------
 
     fn join(&mut self, index: u32, follower: ReplicaId, lane: Lane) {
-        let resting = &mut self.resting;
-        if resting.told.len() >= SESSIONS_MAX && !resting.told.contains_key(&lane) {
+        let sessions = &mut self.sessions;
+        if sessions.told.len() >= SESSIONS_MAX && !sessions.told.contains_key(&lane) {
             return;
         }
-        let told = resting.told.entry(lane).or_insert_with(|| {
-            resting.next_session += 1;
+        let told = sessions.told.entry(lane).or_insert_with(|| {
+            sessions.next_session += 1;
             HeartbeatSender {
-                session: resting.next_session,
+                session: sessions.next_session,
                 number: 0,
                 answered: 0,
                 answered_at: self.ticks,
@@ -247,20 +247,20 @@ impl<M: Machine> Shard<M> {
 
     /// Sends the combined heartbeats for the idle Raft groups whose leaders run on this shard, if the heartbeats are
     /// due. Each remote shard that runs followers of these groups gets one message.
-    pub(super) fn beat(&mut self) {
+    pub(super) fn send_group_heartbeats(&mut self) {
         if !self.ticks.is_multiple_of(HEARTBEAT_TICKS) || self.stopping.is_some() {
             return;
         }
-        let lanes: Vec<Lane> = self.resting.told.keys().copied().collect();
+        let lanes: Vec<Lane> = self.sessions.told.keys().copied().collect();
         for lane in lanes {
             self.send_group_heartbeat(lane);
         }
     }
 
     fn send_group_heartbeat(&mut self, lane: Lane) {
-        let Some(mut told) = self.resting.told.remove(&lane) else { return };
+        let Some(mut told) = self.sessions.told.remove(&lane) else { return };
         if told.leaves.len() > ROWS_MAX {
-            self.resting.told.insert(lane, told);
+            self.sessions.told.insert(lane, told);
             return self.end_leader_session(lane);
         }
         let mut joins = Vec::new();
@@ -291,22 +291,29 @@ impl<M: Machine> Shard<M> {
         }
         let leaves = std::mem::take(&mut told.leaves);
         let carrier = joins.first().or(leaves.first()).copied().or_else(|| self.carrier(lane, &mut told));
-        let Some(RestingGroup { tp, leader, follower, term }) = carrier else {
+        let Some(HeartbeatEntry { tp, leader, follower, term }) = carrier else {
             // The session covers no groups any more.
             return;
         };
         told.number += 1;
-        let beat =
-            Beat { session: told.session, number: told.number, lane: self.resting.own, sum: told.sum, joins, leaves };
-        let message = PeerMessage { from: leader, to: follower, term, body: PeerBody::Beat(Box::new(beat)) };
+        let heartbeat = GroupHeartbeat {
+            session: told.session,
+            number: told.number,
+            lane: self.sessions.own,
+            sum: told.sum,
+            joins,
+            leaves,
+        };
+        let message =
+            PeerMessage { from: leader, to: follower, term, body: PeerBody::GroupHeartbeat(Box::new(heartbeat)) };
         self.port.counters.messages_sent.fetch_add(1, Ordering::Relaxed);
         self.outgoing.entry(lane.broker).or_default().push(GroupMessage { tp, message });
-        self.resting.told.insert(lane, told);
+        self.sessions.told.insert(lane, told);
     }
 
     /// Picks one of the idle Raft groups that share a combined heartbeat to the remote shard `lane`. The heartbeat is
     /// addressed to that group's partition, because messages are routed by partition rather than by shard.
-    fn carrier(&self, lane: Lane, told: &mut HeartbeatSender) -> Option<RestingGroup> {
+    fn carrier(&self, lane: Lane, told: &mut HeartbeatSender) -> Option<HeartbeatEntry> {
         if told.groups == 0 {
             return None;
         }
@@ -319,9 +326,11 @@ impl<M: Machine> Shard<M> {
         })
     }
 
-    pub(super) fn on_group_heartbeat_answer(&mut self, from: BrokerId, answer: BeatAnswer) {
+    pub(super) fn on_group_heartbeat_answer(&mut self, from: BrokerId, answer: GroupHeartbeatAnswer) {
         let lane = Lane { broker: from, lane: answer.lane };
-        let Some(told) = self.resting.told.get_mut(&lane).filter(|told| told.session == answer.session) else { return };
+        let Some(told) = self.sessions.told.get_mut(&lane).filter(|told| told.session == answer.session) else {
+            return;
+        };
         if !answer.is_known {
             return self.end_leader_session(lane);
         }
@@ -337,7 +346,7 @@ impl<M: Machine> Shard<M> {
                 quiet.lanes[at] = None;
                 quiet.since = self.ticks;
             }
-            self.resting.left(lane, true, row);
+            self.sessions.left(lane, true, row);
             self.wake(index);
         }
     }
@@ -347,7 +356,7 @@ impl<M: Machine> Shard<M> {
     ///
     /// Returns `None` unless the combined heartbeat that the two shards exchange for idle groups covers this group. The
     /// local replica must be the leader if `leads` is true, and a follower otherwise.
-    fn find(&self, row: &RestingGroup, lane: Lane, leads: bool) -> Option<(u32, usize)> {
+    fn find(&self, row: &HeartbeatEntry, lane: Lane, leads: bool) -> Option<(u32, usize)> {
         let index = *self.by_partition.get(&row.tp)?;
         let quiet = self.quiet[index as usize].as_ref().filter(|quiet| quiet.rest.leads == leads)?;
         let (at, _) = quiet.others().find(|&(at, _)| quiet.lanes[at] == Some(lane) && quiet.row(row.tp, at) == *row)?;
@@ -357,7 +366,7 @@ impl<M: Machine> Shard<M> {
     /// Stops sending combined heartbeats (each covers many idle Raft groups) to the remote shard `lane`.
     fn end_leader_session(&mut self, lane: Lane) {
         self.end(lane, true);
-        self.resting.told.remove(&lane);
+        self.sessions.told.remove(&lane);
     }
 
     // ---- followers' side -------------------------------------------------------------------------------------------
@@ -367,27 +376,33 @@ impl<M: Machine> Shard<M> {
         from: BrokerId,
         tp: TopicPartition,
         message: &PeerMessage,
-        beat: &Beat,
+        heartbeat: &GroupHeartbeat,
     ) {
-        let lane = Lane { broker: from, lane: beat.lane };
-        let mut is_known = match self.resting.heard.get(&lane) {
+        let lane = Lane { broker: from, lane: heartbeat.lane };
+        let mut is_known = match self.sessions.heard.get(&lane) {
             // A repeated or late message.
-            Some(heard) if (heard.session, heard.number) >= (beat.session, beat.number) => return,
-            Some(heard) if heard.session == beat.session && heard.number + 1 == beat.number => true,
+            Some(heard) if (heard.session, heard.number) >= (heartbeat.session, heartbeat.number) => return,
+            Some(heard) if heard.session == heartbeat.session && heard.number + 1 == heartbeat.number => true,
             _ => {
                 self.end_follower_session(lane);
-                beat.number == 1 && self.resting.heard.len() < SESSIONS_MAX
+                heartbeat.number == 1 && self.sessions.heard.len() < SESSIONS_MAX
             }
         };
         let mut left = Vec::new();
         if is_known {
-            (is_known, left) = self.apply_group_heartbeat(lane, beat);
+            (is_known, left) = self.apply_group_heartbeat(lane, heartbeat);
         }
         if !is_known {
             self.end_follower_session(lane);
         }
-        let answer = BeatAnswer { session: beat.session, number: beat.number, lane: self.resting.own, is_known, left };
-        let body = PeerBody::BeatAnswer(Box::new(answer));
+        let answer = GroupHeartbeatAnswer {
+            session: heartbeat.session,
+            number: heartbeat.number,
+            lane: self.sessions.own,
+            is_known,
+            left,
+        };
+        let body = PeerBody::GroupHeartbeatAnswer(Box::new(answer));
         let answer = PeerMessage { from: message.to, to: message.from, term: message.term, body };
         self.port.counters.messages_sent.fetch_add(1, Ordering::Relaxed);
         self.outgoing.entry(from).or_default().push(GroupMessage { tp, message: answer });
@@ -396,18 +411,18 @@ impl<M: Machine> Shard<M> {
     /// Handles a combined heartbeat for many idle Raft groups from the remote shard `lane`. Returns whether both shards
     /// agree on the set of groups that the heartbeat covers. Also returns the groups that this shard has removed from
     /// the set.
-    fn apply_group_heartbeat(&mut self, lane: Lane, beat: &Beat) -> (bool, Vec<RestingGroup>) {
+    fn apply_group_heartbeat(&mut self, lane: Lane, heartbeat: &GroupHeartbeat) -> (bool, Vec<HeartbeatEntry>) {
         let now = self.ticks;
-        let begun = Heard { session: beat.session, number: 0, heard_at: now, groups: 0, sum: 0, left: Vec::new() };
-        let mut heard = self.resting.heard.remove(&lane).unwrap_or(begun);
-        heard.number = beat.number;
+        let begun = Heard { session: heartbeat.session, number: 0, heard_at: now, groups: 0, sum: 0, left: Vec::new() };
+        let mut heard = self.sessions.heard.remove(&lane).unwrap_or(begun);
+        heard.number = heartbeat.number;
         // Set before the groups are removed: the heartbeat still counts for groups that are removed now.
         heard.heard_at = now;
-        self.resting.heard.insert(lane, heard);
+        self.sessions.heard.insert(lane, heard);
         let mut sum_left = 0u64;
-        for row in &beat.leaves {
+        for row in &heartbeat.leaves {
             let found = self.find(row, lane, false);
-            let Some(heard) = self.resting.heard.get_mut(&lane) else { break };
+            let Some(heard) = self.sessions.heard.get_mut(&lane) else { break };
             if let Some(at) = heard.left.iter().position(|left| left == row) {
                 heard.left.swap_remove(at);
                 sum_left = sum_left.wrapping_add(sum_of(row));
@@ -422,7 +437,7 @@ impl<M: Machine> Shard<M> {
             }
         }
         let (mut groups, mut sum_joined, mut unfit) = (0, 0u64, Vec::new());
-        for row in &beat.joins {
+        for row in &heartbeat.joins {
             sum_joined = sum_joined.wrapping_add(sum_of(row));
             let index = self.by_partition.get(&row.tp).copied();
             let quiet = index.and_then(|index| self.quiet[index as usize].as_mut());
@@ -446,17 +461,17 @@ impl<M: Machine> Shard<M> {
         }
         let at = self.now + self.config.tick;
         self.timers.tick_at.get_or_insert(at);
-        let Some(heard) = self.resting.heard.get_mut(&lane) else { return (false, Vec::new()) };
+        let Some(heard) = self.sessions.heard.get_mut(&lane) else { return (false, Vec::new()) };
         heard.groups += groups;
         heard.left.append(&mut unfit);
         heard.sum = heard.sum.wrapping_sub(sum_left).wrapping_add(sum_joined);
-        (heard.sum == beat.sum && heard.left.len() <= ROWS_MAX, heard.left.clone())
+        (heard.sum == heartbeat.sum && heard.left.len() <= ROWS_MAX, heard.left.clone())
     }
 
     /// Stops expecting combined heartbeats (each covers many idle Raft groups) from the remote shard `lane`.
     fn end_follower_session(&mut self, lane: Lane) {
         self.end(lane, false);
-        self.resting.heard.remove(&lane);
+        self.sessions.heard.remove(&lane);
     }
 
     // ---- both ------------------------------------------------------------------------------------------------------
@@ -485,11 +500,11 @@ impl<M: Machine> Shard<M> {
     /// silent for too long.
     pub(super) fn end_silent(&mut self) {
         let is_silent = |at: u64| self.ticks >= at + SILENCE_TICKS;
-        let resting = &self.resting;
+        let sessions = &self.sessions;
         let told: Vec<_> =
-            resting.told.iter().filter(|(_, told)| is_silent(told.answered_at)).map(|(lane, _)| *lane).collect();
+            sessions.told.iter().filter(|(_, told)| is_silent(told.answered_at)).map(|(lane, _)| *lane).collect();
         let heard: Vec<_> =
-            resting.heard.iter().filter(|(_, heard)| is_silent(heard.heard_at)).map(|(lane, _)| *lane).collect();
+            sessions.heard.iter().filter(|(_, heard)| is_silent(heard.heard_at)).map(|(lane, _)| *lane).collect();
         for lane in told {
             self.end_leader_session(lane);
         }
@@ -501,7 +516,7 @@ impl<M: Machine> Shard<M> {
     /// Stops sending combined heartbeats (each covers many idle Raft groups) to `broker`, because messages to it may
     /// have been lost.
     pub(super) fn end_leader_sessions(&mut self, broker: BrokerId) {
-        let lanes: Vec<_> = self.resting.told.keys().copied().filter(|lane| lane.broker == broker).collect();
+        let lanes: Vec<_> = self.sessions.told.keys().copied().filter(|lane| lane.broker == broker).collect();
         for lane in lanes {
             self.end_leader_session(lane);
         }
@@ -510,7 +525,7 @@ impl<M: Machine> Shard<M> {
     /// Stops expecting group heartbeats (single heartbeats that each cover many idle Raft groups) from any shard of
     /// `broker`, because that broker has stopped sending.
     pub(super) fn end_follower_sessions(&mut self, broker: BrokerId) {
-        let lanes: Vec<_> = self.resting.heard.keys().copied().filter(|lane| lane.broker == broker).collect();
+        let lanes: Vec<_> = self.sessions.heard.keys().copied().filter(|lane| lane.broker == broker).collect();
         for lane in lanes {
             self.end_follower_session(lane);
         }

@@ -147,7 +147,7 @@ pub(crate) struct Run {
     /// Number of simulated disk failures that had occurred when the current test operation began.
     faults_before: u64,
     /// Whether the newest checkpoint was damaged since the log was last open.
-    spoiled: bool,
+    is_damaged: bool,
     pub(crate) counts: Counts,
 }
 
@@ -240,7 +240,7 @@ impl Run {
             now: 1_700_000_000_000,
             trace: VecDeque::new(),
             faults_before: 0,
-            spoiled: false,
+            is_damaged: false,
             counts: Counts::default(),
             random,
         };
@@ -930,7 +930,7 @@ impl Run {
 
     /// Sometimes damages the log's newest checkpoint file, but only if an older checkpoint exists as a fallback.
     fn damage_checkpoint(&mut self) {
-        if self.spoiled || !self.random.one_in(8) {
+        if self.is_damaged || !self.random.one_in(8) {
             return;
         }
         let mut names = self.disk.read_dir(&self.dir).expect("the folder");
@@ -943,7 +943,7 @@ impl Run {
             let mut bytes = self.disk.bytes(&path).expect("it is there");
             bytes.pop();
             self.disk.set_bytes(&path, bytes);
-            self.spoiled = true;
+            self.is_damaged = true;
         }
     }
 
@@ -952,7 +952,7 @@ impl Run {
         match opened {
             // The older checkpoint was not usable: the entries after it were deleted, and the removal of the
             // checkpoint's file was lost.
-            Err(OpenError::Quarantine { .. }) if self.spoiled && !self.disk.is_crashed() => {
+            Err(OpenError::Quarantine { .. }) if self.is_damaged && !self.disk.is_crashed() => {
                 self.counts.spares_useless += 1;
                 self.begin_again();
             }
@@ -993,12 +993,12 @@ impl Run {
         self.model.hard_state = last;
         let checkpoint: &Checkpoint = log.checkpoint();
         let found = (checkpoint.applied.get(), checkpoint.log_start.get());
-        if self.spoiled && self.model.older.contains(&found) {
+        if self.is_damaged && self.model.older.contains(&found) {
             self.counts.fell_back += 1;
         } else {
             assert!(self.model.checkpoints.contains(&found), "{found:?} is none of {:?}", self.model.checkpoints);
         }
-        self.spoiled = false;
+        self.is_damaged = false;
         assert_eq!(&checkpoint.membership[..], b"members");
         let may_be_older = std::mem::replace(&mut self.model.checkpoints, vec![found]);
         self.model.older.extend(may_be_older);

@@ -5,7 +5,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::sim::coordination::{Duty, GroupsView, LocalReplica, LogMachine, METADATA, MetadataView, TransactionsView};
+use crate::sim::coordination::{
+    ControllerUpkeep, GroupsView, LocalReplica, LogMachine, METADATA, MetadataView, TransactionsView,
+};
 use flowstone_protocol::{BrokerId, ControlFormat, DirectoryId, ReplicaId, Term, TopicPartition};
 use flowstone_replication::{FlushMode, JobKind, LogConfig, ManualShards, ReplicaHandle, ReplicaSpec};
 use flowstone_replication::{ShardsConfig, Start};
@@ -101,7 +103,7 @@ pub(crate) struct Running {
     pub(crate) incarnation: u64,
     /// If this broker is the controller: the term in which it became the controller, and the controller's in-memory
     /// state. `None` on other brokers.
-    pub(crate) duty: Option<(Term, Duty)>,
+    pub(crate) upkeep: Option<(Term, ControllerUpkeep)>,
     /// Transaction work in progress on this broker, both as transaction coordinator and as partition leader.
     pub(crate) transacting: Transacting,
     /// This broker's in-memory state as group coordinator.
@@ -223,7 +225,7 @@ impl SimBroker {
             metadata: metadata.clone(),
             view: None,
             incarnation: mix(plan.seed ^ (index as u64) << 40 ^ self.life) | 1,
-            duty: None,
+            upkeep: None,
             transacting: Transacting::default(),
             grouping: None,
             is_stopping: false,
@@ -293,8 +295,8 @@ impl Running {
         let wanted = here.map(|place| AssignedReplica {
             replica: place.replica,
             peers: group.places().map(|place| (place.replica, broker_id(place.broker))).collect::<Vec<_>>().into(),
-            start: if group.founders.contains(&place.replica) {
-                Start::FirstVoter { voters: Arc::clone(&group.founders) }
+            start: if group.initial_voters.contains(&place.replica) {
+                Start::FirstVoter { voters: Arc::clone(&group.initial_voters) }
             } else {
                 Start::Learner
             },

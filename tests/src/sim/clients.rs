@@ -288,8 +288,8 @@ impl World {
         // A partition remembers only the last few batches of a producer. So the producer must not get further ahead of
         // its oldest batch without an acknowledgement.
         let oldest = it.in_flight.front().map_or(it.next_number, |pending| pending.number);
-        let has_room = it.next_number < oldest + BATCHES_MAX as u64;
-        if !self.stops_sending && !self.is_resting() && has_room && self.random.below(4) > 0 {
+        let window_is_open = it.next_number < oldest + BATCHES_MAX as u64;
+        if !self.stops_sending && !self.is_resting() && window_is_open && self.random.below(4) > 0 {
             let pending = self.new_batch(it);
             it.in_flight.push_back(pending);
         }

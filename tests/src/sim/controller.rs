@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::sim::coordination::{Command, Duty, ReplicaPlace};
+use crate::sim::coordination::{Command, ControllerUpkeep, ReplicaPlace};
 use flowstone_protocol::{BrokerId, ClusterId, DirectoryId, LeaderEpoch, ReplicaId, TopicPartition};
 use flowstone_replication::{Health, Role};
 use flowstone_storage::feature_level;
@@ -84,8 +84,8 @@ impl World {
                 let (topic, partition) = topic_of(group);
                 Command::cancel_move(topic, partition)
             }
-            Call::Recover { tp, survivor } => match &running.duty {
-                Some((_, duty)) => duty.recover(tp, survivor, seed),
+            Call::Recover { tp, survivor } => match &running.upkeep {
+                Some((_, upkeep)) => upkeep.recover(tp, survivor, seed),
                 None => return,
             },
         };
@@ -114,10 +114,10 @@ impl World {
         let it = &mut self.brokers[to];
         it.clock.set(self.now);
         let now = it.clock.now();
-        if let Some((_, duty)) = it.running.as_mut().and_then(|running| running.duty.as_mut()) {
-            duty.heard(broker_id(from), incarnation, now);
+        if let Some((_, upkeep)) = it.running.as_mut().and_then(|running| running.upkeep.as_mut()) {
+            upkeep.heard(broker_id(from), incarnation, now);
             for (tp, replica, health) in lost {
-                duty.lost(broker_id(from), tp, replica, &health);
+                upkeep.lost(broker_id(from), tp, replica, &health);
             }
         }
     }
@@ -133,12 +133,12 @@ impl World {
         let status = it.handle(tp).map(|handle| handle.status());
         let Some(running) = &mut it.running else { return };
         let Some(status) = status.filter(|status| status.role == Role::Leader) else {
-            running.duty = None;
+            running.upkeep = None;
             return;
         };
         let Some(view) = running.view.clone() else { return };
-        if running.duty.as_ref().is_none_or(|(term, _)| *term != status.term) {
-            running.duty = Some((status.term, Duty::new(SESSION_TIMEOUT, now)));
+        if running.upkeep.as_ref().is_none_or(|(term, _)| *term != status.term) {
+            running.upkeep = Some((status.term, ControllerUpkeep::new(SESSION_TIMEOUT, now)));
         }
         if !view.is_founded() {
             let voters: Vec<_> = self.groups[metadata].wanted.iter().map(ReplicaPlace::from).collect();
@@ -147,8 +147,8 @@ impl World {
                 Command::found(ClusterId::new(u128::from(self.plan.seed)), &voters, self.plan.feature_level),
             );
         }
-        let Some((_, duty)) = &mut running.duty else { return };
-        for command in duty.due(&view, now, seed) {
+        let Some((_, upkeep)) = &mut running.upkeep else { return };
+        for command in upkeep.due(&view, now, seed) {
             self.command(broker, command);
         }
     }

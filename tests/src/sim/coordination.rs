@@ -33,7 +33,7 @@ use flowstone_replication::{Admission, Commanded, GroupStatus, Health, Machine, 
 use flowstone_storage::AbortedTransaction;
 
 pub(crate) use coordinators::{
-    Answered, EndTurn, GroupDuty, GroupsView, Joining, MemberView, TransactionDuty, TransactionsView,
+    Answered, EndTurn, GroupUpkeep, GroupsView, Joining, MemberView, TransactionUpkeep, TransactionsView,
 };
 
 /// The single partition that stores the cluster's metadata.
@@ -242,7 +242,7 @@ impl MetadataView {
 
     /// Returns whether the metadata contains the bootstrap record, which is its first record.
     pub(crate) fn is_founded(&self) -> bool {
-        self.0.with(|table| table.founding().is_some())
+        self.0.with(|table| table.bootstrap_record().is_some())
     }
 
     /// Returns the feature level of the cluster.
@@ -387,13 +387,13 @@ impl Command {
 
 /// In-memory state of the controller, which tracks broker heartbeats and replicas that have lost data.
 #[derive(Debug)]
-pub(crate) struct Duty {
+pub(crate) struct ControllerUpkeep {
     session_timeout: Duration,
     liveness: Liveness,
     lost: LostReplicas,
 }
 
-impl Duty {
+impl ControllerUpkeep {
     /// Returns the state of a controller that has not received a heartbeat yet.
     pub(crate) fn new(session_timeout: Duration, now: Instant) -> Self {
         Self { session_timeout, liveness: Liveness::new(session_timeout, now), lost: LostReplicas::default() }

@@ -18,7 +18,7 @@ use super::world::{Event, World};
 #[derive(Debug)]
 pub(crate) enum Undo {
     Mend { cuts: Vec<(Node, Node)> },
-    Room { broker: usize, life: u64 },
+    DiskSpace { broker: usize, life: u64 },
     FastDisk { broker: usize },
     NoPlannedCrash { broker: usize, life: u64 },
     NoStrikes,
@@ -164,8 +164,8 @@ impl World {
                 self.counts.clock_jumps += 1;
             }
             Fault::DiskFull if !self.brokers[broker].is_full => {
-                let room = self.random.below(HEADROOM_BYTES * 2);
-                self.fill_disk(broker, room);
+                let free_bytes = self.random.below(HEADROOM_BYTES * 2);
+                self.fill_disk(broker, free_bytes);
             }
             Fault::DiskFault if up => {
                 let operations = [
@@ -222,7 +222,7 @@ impl World {
                 }
                 self.note("mended", &[], || "a cut");
             }
-            Undo::Room { broker, life } => {
+            Undo::DiskSpace { broker, life } => {
                 let _ = life;
                 self.brokers[broker].disk.set_bytes_max(None);
                 self.brokers[broker].is_full = false;
@@ -287,14 +287,14 @@ impl World {
         self.schedule(time, Event::Undo(Undo::Mend { cuts }));
     }
 
-    fn fill_disk(&mut self, broker: usize, room: u64) {
+    fn fill_disk(&mut self, broker: usize, free_bytes: u64) {
         let time = self.random.millis(500, 6_000);
         let it = &mut self.brokers[broker];
         it.is_full = true;
-        it.disk.set_bytes_max(Some(it.disk.used_bytes() + room));
+        it.disk.set_bytes_max(Some(it.disk.used_bytes() + free_bytes));
         let life = it.life;
         self.counts.full_disks += 1;
-        self.schedule(time, Event::Undo(Undo::Room { broker, life }));
+        self.schedule(time, Event::Undo(Undo::DiskSpace { broker, life }));
     }
 
     /// Returns whether the simulator may cut this broker's power now without losing more data than the cluster

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use crate::sim::coordination::{Command, GroupDuty, GroupsView, Joining};
+use crate::sim::coordination::{Command, GroupUpkeep, GroupsView, Joining};
 use flowstone_coordination::transactions::state::TransactionVersion;
 use flowstone_protocol::{Error, Offset, ProducerEpoch, ProducerId, Term, TopicPartition, TransactionNumber};
 
@@ -16,7 +16,7 @@ use super::world::World;
 
 /// If a broker is the group coordinator: the term in which it became the coordinator, and the coordinator's in-memory
 /// state. `None` on other brokers.
-pub(crate) type Grouping = Option<(Term, GroupDuty)>;
+pub(crate) type Grouping = Option<(Term, GroupUpkeep)>;
 
 /// An offset commit that a client has sent to the coordinator of a consumer group.
 #[derive(Debug, Clone)]
@@ -55,10 +55,10 @@ impl World {
         it.clock.set(self.now);
         let now = it.clock.now();
         let Some(running) = &mut it.running else { return };
-        if let (Some((_, duty)), Ask::Join(Joining { member, .. }) | Ask::Report { member, .. }) =
+        if let (Some((_, upkeep)), Ask::Join(Joining { member, .. }) | Ask::Report { member, .. }) =
             (&mut running.grouping, ask)
         {
-            duty.heard(GROUP, member, now);
+            upkeep.heard(GROUP, member, now);
         }
         let it = &self.brokers[broker];
         let (Some(running), Some(handle)) = (&it.running, it.handle(tp)) else { return };
@@ -163,11 +163,11 @@ impl World {
             running.grouping = None;
             return;
         };
-        let duty = match &mut running.grouping {
-            Some((since, duty)) if *since == term => duty,
-            other => &mut other.insert((term, GroupDuty::new(view, now))).1,
+        let upkeep = match &mut running.grouping {
+            Some((since, upkeep)) if *since == term => upkeep,
+            other => &mut other.insert((term, GroupUpkeep::new(view, now))).1,
         };
-        let mut commands = duty.due(view, metadata, now);
+        let mut commands = upkeep.due(view, metadata, now);
         for command in &commands {
             self.trace
                 .note(self.now, "duty", &[broker as u64], || format!("broker {}: {command:?}", broker_id(broker)));

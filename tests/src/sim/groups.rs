@@ -90,7 +90,7 @@ impl From<&ReplicaLocation> for ReplicaPlace {
 pub(crate) struct Group {
     pub(crate) tp: TopicPartition,
     /// Initial voters of the Raft group. Empty except for the metadata partition.
-    pub(crate) founders: Arc<[ReplicaId]>,
+    pub(crate) initial_voters: Arc<[ReplicaId]>,
     pub(crate) wanted: Vec<ReplicaLocation>,
     pub(crate) leaving: Vec<ReplicaLocation>,
     pub(crate) may_remove: bool,
@@ -553,7 +553,7 @@ impl Group {
     fn new(tp: TopicPartition, places: Vec<ReplicaLocation>) -> Self {
         Self {
             tp,
-            founders: Group::ids(&places).into(),
+            initial_voters: Group::ids(&places).into(),
             version: u64::from(!places.is_empty()),
             wanted: places,
             leaving: Vec::new(),

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::sim::coordination::{Answered, Command, EndTurn, Joining, TransactionDuty};
+use crate::sim::coordination::{Answered, Command, EndTurn, Joining, TransactionUpkeep};
 use bytes::Bytes;
 use flowstone_coordination::transactions::commands::{Added, AdditionKind};
 use flowstone_coordination::transactions::state::TransactionVersion;
@@ -126,7 +126,7 @@ pub(crate) enum Purpose {
 /// Transaction work in progress on one broker, including its unanswered calls to other brokers.
 #[derive(Debug, Default)]
 pub(crate) struct Transacting {
-    duty: TransactionDuty,
+    upkeep: TransactionUpkeep,
     errands: BTreeMap<u64, (Errand, Purpose)>,
     /// Attempts in progress to write a transaction's commit or abort markers. Each attempt lists the partitions that
     /// have not answered yet.
@@ -486,7 +486,7 @@ impl World {
             status.is_ready().then(|| (local, view.clone(), status.leader_epoch()))
         });
         let mut turns = Vec::new();
-        while let Some(turn) = running.transacting.duty.begin_due(now) {
+        while let Some(turn) = running.transacting.upkeep.begin_due(now) {
             turns.push(turn);
         }
         let mut epoch = None;
@@ -494,11 +494,11 @@ impl World {
             epoch = Some(leads);
             if is_time && let Some(handle) = &local.handle {
                 let fresh = || ProducerId::new((fresh.next() >> 1) as i64);
-                for command in TransactionDuty::due(&view, wall, forgets, fresh) {
+                for command in TransactionUpkeep::due(&view, wall, forgets, fresh) {
                     handle.command(command, running.outbox.reply(|result| Out::Commanded { result }));
                 }
             }
-            turns.extend(running.transacting.duty.begin(tp, leads, &view));
+            turns.extend(running.transacting.upkeep.begin(tp, leads, &view));
         }
         let begun: Vec<EndTurn> = turns
             .into_iter()
@@ -506,12 +506,12 @@ impl World {
                 let is_own = epoch.is_some_and(|epoch| turn.coordinator() == (tp, epoch));
                 if !is_own {
                     // The new coordinator ends the transaction.
-                    running.transacting.duty.ended(turn);
+                    running.transacting.upkeep.ended(turn);
                 }
                 is_own
             })
             .collect();
-        let due = running.transacting.duty.next_due().map(|due| it.clock.moment_of(due).saturating_sub(self.now));
+        let due = running.transacting.upkeep.next_due().map(|due| it.clock.moment_of(due).saturating_sub(self.now));
         for turn in begun {
             self.begin_turn(broker, turn);
         }
@@ -570,7 +570,7 @@ impl World {
             return;
         }
         if let Some((turn, _)) = running.transacting.turns.remove(&number) {
-            running.transacting.duty.again(turn, now);
+            running.transacting.upkeep.again(turn, now);
             self.coordinates_after(broker, Duration::from_millis(10));
         }
     }
@@ -582,9 +582,9 @@ impl World {
         let Some(running) = &mut it.running else { return };
         let Some((turn, _)) = running.transacting.turns.remove(&number) else { return };
         if is_written {
-            running.transacting.duty.ended(&turn);
+            running.transacting.upkeep.ended(&turn);
         } else {
-            running.transacting.duty.again(turn, now);
+            running.transacting.upkeep.again(turn, now);
         }
         self.coordinates_after(broker, Duration::from_millis(1));
     }

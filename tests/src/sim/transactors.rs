@@ -267,7 +267,7 @@ impl World {
             if open.is_hasty && at + 1 == open.writes.len() {
                 let (operation, late) = (self.new_number(), self.random.millis(0, 200));
                 self.schedule(late, Event::Request { broker, operation, request });
-                return self.spoil(it);
+                return self.require_abort(it);
             }
             self.ask(client, group, broker, request, at as i32, None);
         }
@@ -432,11 +432,11 @@ impl World {
             ErrorCode::ProducerFenced => self.on_fenced(client, it),
             ErrorCode::TransactionAborted => {
                 self.counts.transactions_timed_out += 1;
-                self.spoil(it)
+                self.require_abort(it)
             }
-            ErrorCode::UnknownTransaction => self.spoil(it),
+            ErrorCode::UnknownTransaction => self.require_abort(it),
             // The transaction has ended, or a replaced coordinator does not know it.
-            ErrorCode::InvalidTransactionState if it.keeps_epoch() => self.spoil(it),
+            ErrorCode::InvalidTransactionState if it.keeps_epoch() => self.require_abort(it),
             _ => {
                 self.fail(&format!("t{}: a write in a transaction is refused: {error:?}", it.id));
                 None
@@ -445,7 +445,7 @@ impl World {
     }
 
     /// Makes the producer abort its transaction, because the transaction can no longer be committed.
-    fn spoil(&mut self, it: &mut Transactor) -> Option<Duration> {
+    fn require_abort(&mut self, it: &mut Transactor) -> Option<Duration> {
         it.open.as_mut()?.ends = Some(false);
         Some(Duration::from_millis(1))
     }
@@ -529,7 +529,7 @@ impl World {
                         // The transaction was aborted, so it can no longer be committed.
                         open.may_be_committed = false;
                     }
-                    self.spoil(it)
+                    self.require_abort(it)
                 }
                 ErrorCode::UnknownTransaction => {
                     self.give_up(client, it, Self::unknown_end(&it.open));

@@ -281,7 +281,7 @@ fn sorted(mut partitions: Vec<TopicPartition>) -> Vec<TopicPartition> {
 fn stored_identity(node: &Node, caller: &Caller) -> Option<Arc<Identity>> {
     let ForwardedClient { principals, is_exposed, is_local, .. } = caller.to_forwarded()?;
     let identity = Identity { principals, is_exposed, is_local };
-    let level = node.table.with(|table| table.founding().map_or(0, |founding| founding.feature_level));
+    let level = node.table.with(|table| table.bootstrap_record().map_or(0, |record| record.feature_level));
     (level >= access::FEATURE_LEVEL && identity != Identity::anonymous()).then(|| Arc::new(identity))
 }
 

@@ -261,15 +261,15 @@ async fn metadata_replica_is_replaced_despite_disk_error() {
     let state = ControllerState::new(Duration::from_secs(6));
     let metadata = (ReplicaId::new(1), world.metadata.clone());
     let control = ControllerClient::new(me, metadata, world.reconciler.table.clone(), state, &network, recover);
-    let founding = BootstrapRecord { cluster: ClusterId::new(3), voters: Vec::new(), feature_level: 1 };
-    let belonging = ClusterIdentity {
-        founding,
+    let bootstrap_record = BootstrapRecord { cluster: ClusterId::new(3), voters: Vec::new(), feature_level: 1 };
+    let identity = ClusterIdentity {
+        bootstrap_record,
         metadata_replica: Some(ReplicaId::new(1)),
         recovered_from: None,
         brokers: Vec::new(),
         settled_recovery: 0,
     };
-    let identity_file = IdentityFile::new(Arc::clone(&data_dir), belonging);
+    let identity_file = IdentityFile::new(Arc::clone(&data_dir), identity);
     let (wanted, wants) = watch::channel(ReplicaId::new(1));
     let config = TopicConfig::resolve(&TopicOverrides::new(), &TopicOverrides::new()).expect("defaults");
     let key = (METADATA_PARTITION, ReplicaId::new(1));
@@ -293,7 +293,7 @@ async fn metadata_replica_is_replaced_despite_disk_error() {
     };
     tokio::time::timeout(PATIENCE, taken).await.expect("it is tried again");
     assert_eq!(
-        identity_file.get(|belonging| belonging.metadata_replica),
+        identity_file.get(|identity| identity.metadata_replica),
         Some(ReplicaId::new(2)),
         "a start goes on with it"
     );

@@ -88,7 +88,7 @@ pub(super) fn commit(table: &GroupTable, commit: Commit, rules: CommitRules, now
     if let Some(owner) = commit.transaction {
         check_transaction(table, owner)?;
     }
-    let mut room = table.rules().offsets_max.saturating_sub(group.map_or(0, Group::offset_count));
+    let mut remaining = table.rules().offsets_max.saturating_sub(group.map_or(0, Group::offset_count));
     let (mut records, mut errors) = (Vec::new(), Vec::new());
     if group.is_none() {
         check_group_limit(table)?;
@@ -112,7 +112,7 @@ pub(super) fn commit(table: &GroupTable, commit: Commit, rules: CommitRules, now
             }
             None => group.is_some_and(|group| group.offsets.contains_key(&tp)),
         };
-        let refused = refused.or_else(|| (!is_known && !removes && room == 0).then(|| too_many(table)));
+        let refused = refused.or_else(|| (!is_known && !removes && remaining == 0).then(|| too_many(table)));
         if let Some(error) = refused {
             errors.push((tp, error.with_partition(tp.partition)));
             continue;
@@ -121,7 +121,7 @@ pub(super) fn commit(table: &GroupTable, commit: Commit, rules: CommitRules, now
             records.extend(group.into_iter().flat_map(|group| removal(&commit.group, group, tp)));
             continue;
         }
-        room -= usize::from(!is_known);
+        remaining -= usize::from(!is_known);
         let offset = committed(wanted, now);
         records.push(match commit.transaction {
             Some(_) if is_injected(Bug::CommitPendingAtOnce) => show_offset(&commit.group, tp, Some(&offset)),
@@ -282,7 +282,7 @@ pub(super) fn reset(
         }
     }
     let empty = records.len();
-    let mut room = table.rules().offsets_max.saturating_sub(group.map_or(0, Group::offset_count));
+    let mut remaining = table.rules().offsets_max.saturating_sub(group.map_or(0, Group::offset_count));
     for (tp, wanted) in offsets {
         let is_known = group.is_some_and(|group| group.offsets.contains_key(&tp));
         let pending = group.is_some_and(|group| group.is_pending(tp)).then(|| {
@@ -290,14 +290,14 @@ pub(super) fn reset(
             Error::new(ErrorCode::UnstableOffsets, what)
         });
         let refused = pending.or_else(|| wanted.as_ref().and_then(check));
-        let refused = refused.or_else(|| (wanted.is_some() && !is_known && room == 0).then(|| too_many(table)));
+        let refused = refused.or_else(|| (wanted.is_some() && !is_known && remaining == 0).then(|| too_many(table)));
         if let Some(error) = refused {
             errors.push((tp, error.with_partition(tp.partition)));
             continue;
         }
         match wanted {
             Some(wanted) => {
-                room -= usize::from(!is_known);
+                remaining -= usize::from(!is_known);
                 records.push(show_offset(name, tp, Some(&committed(wanted, now))));
             }
             None if is_known => records.push(show_offset(name, tp, None)),
@@ -410,13 +410,13 @@ pub(super) fn expire(table: &GroupTable, records_max: usize, unread: &ExpiredTop
             return more(piece);
         }
     }
-    let room = records_max.saturating_sub(piece.records.len());
+    let remaining = records_max.saturating_sub(piece.records.len());
     let forgotten: Vec<ProducerId> = table
         .ended_before(now.before(ENDED_KEPT))
         .filter(|producer| table.in_transaction(*producer).is_empty())
-        .take(room)
+        .take(remaining)
         .collect();
-    let is_cut = forgotten.len() == room;
+    let is_cut = forgotten.len() == remaining;
     forgotten.into_iter().for_each(|producer| piece.push(show_ended(producer, None)));
     (piece.records, GroupReply::Expired { more: is_cut })
 }

@@ -42,7 +42,7 @@ impl StateMachine for GroupTable {
             Some(GroupRecordValue { value }) => Some(value.ok_or_else(unknown)?),
             None => None,
         };
-        self.take_in(key, value, at)?;
+        self.apply_record(key, value, at)?;
         self.applied = Some(at);
         Ok(())
     }
@@ -76,7 +76,7 @@ impl StateMachine for GroupTable {
 }
 
 impl GroupTable {
-    fn take_in(&mut self, key: Key, value: Option<Value>, at: Offset) -> Result<(), Error> {
+    fn apply_record(&mut self, key: Key, value: Option<Value>, at: Offset) -> Result<(), Error> {
         match (key, value) {
             (Key::Group(key), Some(Value::Group(value))) => {
                 let name: Arc<str> = key.group.into();

@@ -26,7 +26,7 @@ pub(super) fn found(
     voters: &[ReplicaLocation],
     feature_level: i32,
 ) -> Decided {
-    if table.founding().is_some() {
+    if table.bootstrap_record().is_some() {
         return (Vec::new(), MetadataReply::Done);
     }
     let record = ClusterFounded {
@@ -42,14 +42,14 @@ pub(super) fn found(
 /// Returns the feature level to which the cluster can be raised: the newest that every broker knows. Returns `None` if
 /// that level is no higher than the current one, or if an initial voter has not registered yet.
 pub fn feature_level_due(table: &MetadataTable) -> Option<i32> {
-    let founding = table.founding()?;
+    let bootstrap_record = table.bootstrap_record()?;
     let has_come =
         |voter: &ReplicaLocation| table.broker(voter.broker).is_some() || table.removed(voter.directory).is_some();
-    if !founding.voters.iter().all(has_come) {
+    if !bootstrap_record.voters.iter().all(has_come) {
         return None;
     }
     let known = table.brokers().map(|broker| broker.feature_level).min()?;
-    (known > founding.feature_level).then_some(known)
+    (known > bootstrap_record.feature_level).then_some(known)
 }
 
 pub(super) fn raise_feature_level(table: &MetadataTable) -> Decided {
@@ -131,8 +131,8 @@ pub(super) fn register(table: &MetadataTable, registration: Registration) -> Res
         .map(|place| place.replica)
         .or(observer.filter(|replica| replica.get() != 0))
         .unwrap_or_else(|| SeededRandom::from_seed(seed).replica());
-    let is_founder = metadata.is_some_and(|entry| entry.is_founder(metadata_replica));
-    let reply = MetadataReply::Registered { metadata_replica, is_founder };
+    let is_initial_voter = metadata.is_some_and(|entry| entry.is_initial_voter(metadata_replica));
+    let reply = MetadataReply::Registered { metadata_replica, is_initial_voter };
     let broker = BrokerEntry {
         id,
         directory,

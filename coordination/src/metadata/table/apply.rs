@@ -16,7 +16,7 @@ use super::super::change::{Assignment, Leader, PartitionEntry};
 use super::super::chunked::Chunked;
 use super::super::records::{self, contradiction, malformed};
 use super::{
-    BrokerEntry, BrokerLoad, DELETIONS_MAX, Founding, KafkaListener, METADATA_PARTITION, METADATA_TOPIC,
+    BootstrapEntry, BrokerEntry, BrokerLoad, DELETIONS_MAX, KafkaListener, METADATA_PARTITION, METADATA_TOPIC,
     METADATA_TOPIC_ID, MetadataTable, RECOVERIES_MAX, Recovery, Topic,
 };
 use crate::config::cluster::ClusterConfig;
@@ -24,7 +24,7 @@ use crate::config::topic::TopicOverrides;
 
 impl MetadataTable {
     fn found(&mut self, record: &ClusterFounded, at: Offset) -> Result<(), Error> {
-        if self.founding.is_some() {
+        if self.bootstrap_record.is_some() {
             return Err(contradiction(at, "it bootstraps the cluster a second time"));
         }
         let cluster = ClusterId::from_slice(&record.cluster_id).ok_or_else(|| malformed(at, "cluster_id"))?;
@@ -41,7 +41,7 @@ impl MetadataTable {
             partitions: [PartitionEntry::new(Assignment::new(voters.clone()))].into_iter().collect(),
             changed_at: at,
         });
-        self.founding = Some(Founding { cluster, feature_level: record.feature_level, voters });
+        self.bootstrap_record = Some(BootstrapEntry { cluster, feature_level: record.feature_level, voters });
         Ok(())
     }
 
@@ -320,9 +320,11 @@ impl MetadataTable {
             }
             Kind::FeatureLevelRaised(record) => {
                 self.check_level(record.feature_level)?;
-                let founding =
-                    self.founding.as_mut().ok_or_else(|| contradiction(at, "the cluster is not bootstrapped"))?;
-                founding.feature_level = record.feature_level;
+                let bootstrap_record = self
+                    .bootstrap_record
+                    .as_mut()
+                    .ok_or_else(|| contradiction(at, "the cluster is not bootstrapped"))?;
+                bootstrap_record.feature_level = record.feature_level;
                 Ok(())
             }
             Kind::ClusterConfigChanged(record) => self.configure(record, at),

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use flowstone_protocol::{BrokerId, ReplicaId, TopicPartition};
 
-use crate::peer::RestingGroup;
+use crate::peer::HeartbeatEntry;
 use crate::raft_adapter::{QUIESCED_FOLLOWERS_MAX, QuiescedGroup, mix};
 
 /// Identifies a shard of another broker. Two shards can exchange a single heartbeat for all idle Raft groups that they
@@ -53,10 +53,10 @@ impl QuiescedState {
         self.is_certain && self.others().all(|(at, _)| self.lanes[at].is_some())
     }
 
-    pub(crate) fn row(&self, tp: TopicPartition, at: usize) -> RestingGroup {
+    pub(crate) fn row(&self, tp: TopicPartition, at: usize) -> HeartbeatEntry {
         let other = self.rest.others[at];
         let (leader, follower) = if self.rest.leads { (self.own, other) } else { (other, self.own) };
-        RestingGroup { tp, leader, follower, term: self.rest.term }
+        HeartbeatEntry { tp, leader, follower, term: self.rest.term }
     }
 }
 
@@ -94,7 +94,7 @@ impl HeartbeatSessions {
 impl HeartbeatSessions {
     /// Removes the Raft group `row` from the set of idle groups that share one heartbeat between this shard and the
     /// remote shard `lane`. `leads` is true if the local replica is the group's leader.
-    pub(crate) fn left(&mut self, lane: Lane, leads: bool, row: RestingGroup) {
+    pub(crate) fn left(&mut self, lane: Lane, leads: bool, row: HeartbeatEntry) {
         if leads {
             if let Some(told) = self.told.get_mut(&lane) {
                 told.groups -= 1;
@@ -127,7 +127,7 @@ pub(crate) struct HeartbeatSender {
     /// for many idle groups. They join with the next such message if they are still idle. Each element holds the
     /// leader's index in this shard's replica table, and the follower's id.
     pub(crate) joins: Vec<(u32, ReplicaId)>,
-    pub(crate) leaves: Vec<RestingGroup>,
+    pub(crate) leaves: Vec<HeartbeatEntry>,
     /// Index of the local replica in whose name the last combined heartbeat (one message for many idle Raft groups) was
     /// sent. Messages between brokers are routed by partition, so even a combined heartbeat must name one partition.
     /// The next heartbeat tries this replica first.
@@ -148,13 +148,13 @@ pub(crate) struct Heard {
     pub(crate) sum: u64,
     /// Raft groups that this shard has removed from the set of idle groups that share a heartbeat. They stay in this
     /// list until the heartbeat's sender confirms the removal.
-    pub(crate) left: Vec<RestingGroup>,
+    pub(crate) left: Vec<HeartbeatEntry>,
 }
 
 /// Hashes a Raft group's partition, leader, follower and term. The hash is the group's contribution to the checksum
 /// with which two shards compare the sets of idle groups that share a heartbeat. Every broker must compute the same
 /// hash.
-pub(crate) fn sum_of(row: &RestingGroup) -> u64 {
+pub(crate) fn sum_of(row: &HeartbeatEntry) -> u64 {
     let topic = row.tp.topic.get();
     let words = [
         (topic >> 64) as u64,

@@ -329,15 +329,15 @@ impl EndTurn {
 
 /// A transaction coordinator's in-memory record of the transactions whose markers it must still write.
 #[derive(Debug)]
-pub(crate) struct TransactionDuty(Endings);
+pub(crate) struct TransactionUpkeep(Endings);
 
-impl Default for TransactionDuty {
+impl Default for TransactionUpkeep {
     fn default() -> Self {
         Self(Endings::new(ENDING_MAX))
     }
 }
 
-impl TransactionDuty {
+impl TransactionUpkeep {
     /// Returns the commands that the coordinator must submit now, for example to abort transactions that have timed
     /// out.
     pub(crate) fn due(
@@ -380,17 +380,17 @@ impl TransactionDuty {
 
 /// In-memory state of a group coordinator. It is discarded when the coordinator's leadership ends.
 #[derive(Debug)]
-pub(crate) struct GroupDuty {
+pub(crate) struct GroupUpkeep {
     present: BTreeMap<(Arc<str>, Arc<str>), MemberLiveness>,
     patterns: Patterns,
 }
 
-impl GroupDuty {
+impl GroupUpkeep {
     /// Returns the state of a new coordinator. The session timeout of every member begins now.
     pub(crate) fn new(view: &GroupsView, now: Instant) -> Self {
-        let mut duty = Self { present: BTreeMap::new(), patterns: Patterns::default() };
-        duty.look(view, now);
-        duty
+        let mut upkeep = Self { present: BTreeMap::new(), patterns: Patterns::default() };
+        upkeep.look(view, now);
+        upkeep
     }
 
     /// Records a heartbeat or join request from a group member, which renews its session.

@@ -86,7 +86,7 @@ struct Model {
     /// Counter from which the simulation draws unique numbers for events, incarnations, directories, clusters and
     /// replicas.
     next: u64,
-    foundings: u32,
+    bootstraps: u32,
     /// The broker that lost its disk. Only one broker may lose it, because a majority of the voters must remain.
     wiped: Option<SeedIndex>,
 }
@@ -103,7 +103,7 @@ impl Model {
             events: BTreeMap::new(),
             brokers: Vec::new(),
             next: 1,
-            foundings: 0,
+            bootstraps: 0,
             wiped: None,
         };
         for place in 0..brokers {
@@ -158,14 +158,14 @@ impl Model {
             self.now = now;
             self.step(event, seen);
         }
-        let founding = self.brokers[0].persisted.as_ref().expect("all are members");
-        let left = founding
+        let bootstrap_record = self.brokers[0].persisted.as_ref().expect("all are members");
+        let left = bootstrap_record
             .voters
             .iter()
             .filter(|voter| self.brokers.iter().any(|broker| broker.directory == voter.directory));
         assert!(
-            2 * left.count() > founding.voters.len(),
-            "seed {}: no majority of voters is left: {founding:?}",
+            2 * left.count() > bootstrap_record.voters.len(),
+            "seed {}: no majority of voters is left: {bootstrap_record:?}",
             self.seed
         );
     }
@@ -198,8 +198,8 @@ impl Model {
             }
             Event::Persisted(place, incarnation) => {
                 let Some(state) = self.state(place, incarnation) else { return };
-                let State::Persisting(founding) = std::mem::replace(state, State::Member) else { return };
-                self.note(place, founding);
+                let State::Persisting(bootstrap_record) = std::mem::replace(state, State::Member) else { return };
+                self.note(place, bootstrap_record);
                 let is_told = self.brokers.iter().filter(|broker| broker.persisted.is_some()).count() > 1;
                 if !is_told && !self.is_calm() {
                     // The broker is killed before any other broker can have the record, or a little later, or not at
@@ -229,11 +229,11 @@ impl Model {
 
     fn kill(&mut self, place: SeedIndex, seen: &mut Coverage) {
         let Some(process) = self.brokers[place].process.take() else { return };
-        if let State::Persisting(founding) = process.state
+        if let State::Persisting(bootstrap_record) = process.state
             && self.random.random_bool(0.5)
         {
             // The record became durable, but the process was killed before it noticed.
-            self.note(place, founding);
+            self.note(place, bootstrap_record);
         }
         let knows: Vec<SeedIndex> =
             (0..self.brokers.len()).filter(|at| self.brokers[*at].persisted.is_some()).collect();
@@ -284,9 +284,15 @@ impl Model {
         self.at(self.now + delay, event);
     }
 
-    fn says(&self, place: SeedIndex, incarnation: u64, founding: Option<BootstrapRecord>) -> SeedResponse {
+    fn says(&self, place: SeedIndex, incarnation: u64, bootstrap_record: Option<BootstrapRecord>) -> SeedResponse {
         let me = self.me(place, incarnation);
-        SeedResponse { directory: me.directory, incarnation, seeds: self.list(), founding, ..says(place as i32, &[]) }
+        SeedResponse {
+            directory: me.directory,
+            incarnation,
+            seeds: self.list(),
+            bootstrap_record,
+            ..says(place as i32, &[])
+        }
     }
 
     /// Returns how a broker responds when another one asks for its cluster (`Hello`). `place` is the responder's index
@@ -301,21 +307,21 @@ impl Model {
     fn decide(&mut self, place: SeedIndex, incarnation: u64, seen: &mut Coverage) {
         let now = self.start + self.now;
         let Some(State::Looking(discovery)) = self.state(place, incarnation) else { return };
-        let founding = match discovery.decide(now) {
+        let bootstrap_record = match discovery.decide(now) {
             Decision::Wait(_) => return,
             Decision::Refuse(reason) => panic!("seed {}: broker {place} is refused: {reason}", self.seed),
-            Decision::Follow(founding) | Decision::Join(founding) => {
-                seen.rejoined_after_wipe += u32::from(place == 0 && self.foundings > 0 && self.wiped == Some(0));
-                founding
+            Decision::Follow(bootstrap_record) | Decision::Join(bootstrap_record) => {
+                seen.rejoined_after_wipe += u32::from(place == 0 && self.bootstraps > 0 && self.wiped == Some(0));
+                bootstrap_record
             }
             Decision::Bootstrap => {
                 let discovery = discovery.clone();
-                self.foundings += 1;
-                seen.bootstrapped_again += u32::from(self.foundings > 1 && self.wiped == Some(0));
+                self.bootstraps += 1;
+                seen.bootstrapped_again += u32::from(self.bootstraps > 1 && self.wiped == Some(0));
                 discovery.found(ClusterId::new(self.draw().into()), || self.draw())
             }
         };
-        *self.state(place, incarnation).expect("it looked") = State::Persisting(founding);
+        *self.state(place, incarnation).expect("it looked") = State::Persisting(bootstrap_record);
         // Some disks are slow, so writing the record can take seconds.
         let longest = if self.random.random_bool(0.2) { ms(5_000) } else { ms(20) };
         self.within(longest, Event::Persisted(place, incarnation));
@@ -323,14 +329,14 @@ impl Model {
 
     /// Stores a cluster's bootstrap record (id and initial voters) in a broker's data directory. `place` is the
     /// broker's index in the seed list. Panics if any broker has stored the record of a different cluster.
-    fn note(&mut self, place: SeedIndex, founding: BootstrapRecord) {
+    fn note(&mut self, place: SeedIndex, bootstrap_record: BootstrapRecord) {
         for (other, broker) in self.brokers.iter().enumerate() {
             if let Some(persisted) = &broker.persisted {
-                let is_one = persisted.cluster == founding.cluster;
+                let is_one = persisted.cluster == bootstrap_record.cluster;
                 assert!(is_one, "seed {}: brokers {other} and {place} belong to two clusters", self.seed);
             }
         }
-        self.brokers[place].persisted = Some(founding);
+        self.brokers[place].persisted = Some(bootstrap_record);
     }
 }
 
