@@ -6,8 +6,8 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use flowstone_checker::Kind;
+use flowstone_simulator::{Fault, Plan, World, hear_panics, take_panic};
 use flowstone_storage::injected_bugs::{Bug, inject};
-use flowstone_tests::sim::{Fault, Plan, World, hear_panics, take_panic};
 
 /// Table with one row per injected bug: the bug, a substring of the error that the bug must cause, and the maximum
 /// number of seeds to try. Each maximum is about ten times the number of seeds needed now, because any change to the

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::sim::coordination::Answered;
+use crate::coordination::Answered;
 use bytes::Bytes;
 use flowstone_checker::{Kind as Anomaly, SenderId, SenderKind, TransactionEnd, TransactionId, ValueId};
 use flowstone_coordination::transactions::state::TransactionVersion;

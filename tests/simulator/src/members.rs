@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::sim::coordination::{Answered, Joining, MemberView};
+use crate::coordination::{Answered, Joining, MemberView};
 use flowstone_checker::{
     Asked, GroupId, Kind as Anomaly, Mark, SenderId, SenderKind, TransactionEnd, TransactionId, ValueId, View,
 };

@@ -3,7 +3,7 @@
 
 use std::sync::{Arc, Mutex, PoisonError};
 
-use crate::sim::coordination::{Answer as CoordinatorAnswer, Answered, MemberView};
+use crate::coordination::{Answer as CoordinatorAnswer, Answered, MemberView};
 use flowstone_coordination::transactions::commands::Added;
 use flowstone_protocol::{BrokerId, Error, Marker, Offset, ProducerId, Term, TopicPartition};
 use flowstone_replication::{

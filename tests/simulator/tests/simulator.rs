@@ -4,10 +4,10 @@
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use flowstone_tests::sim::{Counts, hear_panics, run, seeds};
+use flowstone_simulator::{Counts, hear_panics, run, seeds};
 
 /// Number of simulator seeds that the test runs in an optimized build. To run more, use
-/// `cargo run -p flowstone-tests --release --bin sim -- --seeds 100000`.
+/// `cargo run -p flowstone-simulator --release --bin sim -- --seeds 100000`.
 const SEEDS: u64 = 200;
 
 #[test]

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use flowstone_protocol::{ErrorCode, ProducerEpoch, ProducerId};
-use flowstone_tests::sim::{Plan, World, seeds};
+use flowstone_simulator::{Plan, World, seeds};
 
 /// Returns a cluster of three brokers and one partition, to which producers write all the time.
 fn three_brokers(seed: u64) -> World {

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use clap::Parser;
-use flowstone_tests::sim::{Counts, Plan, Report, World, hear_panics, take_panic};
+use flowstone_simulator::{Counts, Plan, Report, World, hear_panics, take_panic};
 
 /// Runs the simulator.
 #[derive(Debug, Parser)]

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use crate::sim::coordination::{Command, GroupUpkeep, GroupsView, Joining};
+use crate::coordination::{Command, GroupUpkeep, GroupsView, Joining};
 use flowstone_coordination::transactions::state::TransactionVersion;
 use flowstone_protocol::{Error, Offset, ProducerEpoch, ProducerId, Term, TopicPartition, TransactionNumber};
 

@@ -14,7 +14,7 @@ use flowstone_replication::{GroupMessage, JobKind, PeerBody, PullAnswer, PullReq
 use flowstone_storage::LogStart;
 use flowstone_storage::sim_disk::Crash;
 
-use crate::sim::coordination::METADATA;
+use crate::coordination::METADATA;
 
 use super::broker::{Running, SimBroker, broker_id, broker_index};
 use super::clients::{Client, Operation, Request};

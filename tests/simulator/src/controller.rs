@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::sim::coordination::{Command, ControllerUpkeep, ReplicaPlace};
+use crate::coordination::{Command, ControllerUpkeep, ReplicaPlace};
 use flowstone_protocol::{BrokerId, ClusterId, DirectoryId, LeaderEpoch, ReplicaId, TopicPartition};
 use flowstone_replication::{Health, Role};
 use flowstone_storage::feature_level;

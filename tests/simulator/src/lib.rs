@@ -18,6 +18,8 @@
 //! wrong), `invariants` (what must be true after every step), `clients` (producers and readers, whose history is
 //! checked at the end).
 
+#![forbid(unsafe_code)]
+
 mod broker;
 mod clients;
 mod controller;

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::sim::coordination::{Answered, Command, EndTurn, Joining, TransactionUpkeep};
+use crate::coordination::{Answered, Command, EndTurn, Joining, TransactionUpkeep};
 use bytes::Bytes;
 use flowstone_coordination::transactions::commands::{Added, AdditionKind};
 use flowstone_coordination::transactions::state::TransactionVersion;

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::sim::coordination::LogMachine;
+use crate::coordination::LogMachine;
 use bytes::Bytes;
 use flowstone_protocol::TopicPartition;
 use flowstone_replication::{Machine, Role};

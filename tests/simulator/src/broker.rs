@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::sim::coordination::{
+use crate::coordination::{
     ControllerUpkeep, GroupsView, LocalReplica, LogMachine, METADATA, MetadataView, TransactionsView,
 };
 use flowstone_protocol::{BrokerId, ControlFormat, DirectoryId, ReplicaId, Term, TopicPartition};

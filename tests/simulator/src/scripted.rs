@@ -5,7 +5,7 @@
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use crate::sim::coordination::Answered;
+use crate::coordination::Answered;
 use bytes::Bytes;
 use flowstone_coordination::transactions::state::TransactionVersion;
 use flowstone_protocol::{

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::sim::coordination::{METADATA, MetadataView, Partition, ReplicaPlace};
+use crate::coordination::{METADATA, MetadataView, Partition, ReplicaPlace};
 use flowstone_protocol::{DirectoryId, LeaderEpoch, PartitionId, RaftIndex, ReplicaId, Term, TopicId, TopicPartition};
 use flowstone_replication::membership_plan::{PlanStep, next_step};
 use flowstone_replication::{GroupStatus, Health, MembershipChange, Role};

@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Mutex, PoisonError};
 
-use crate::sim::coordination::{Answer, Command, LogMachine};
+use crate::coordination::{Answer, Command, LogMachine};
 use bytes::Bytes;
 use flowstone_protocol::{
     BatchHeader, ControlType, Error, Marker, Offset, ProducerId, RaftIndex, ReplicaId, Term, Timestamp, TopicPartition,
