@@ -15,7 +15,7 @@ use crate::client::{Client, prepare_cluster, produce_request, start, topic_id};
 use crate::cluster;
 use crate::list_offsets::{EARLIEST, LATEST, list, list_request, trim, two_epochs};
 use crate::produce::produce;
-use crate::world::{World, batch, batch_at, build, next_offset, now, records, until};
+use crate::world::{World, batch, batch_at, build, get, next_offset, now, records, until};
 
 /// Last `Fetch` version that identifies topics by name instead of by id.
 const VERSION: i16 = 12;
@@ -90,6 +90,26 @@ async fn every_version_reads_whole_batches_written_over_grpc() {
         assert_eq!(response.responses[1].partitions[0].error_code, missing);
     }
     world.stop().await;
+}
+
+#[tokio::test]
+async fn traffic_and_errors_are_counted_in_the_metrics_of_both_protocols() {
+    let mut world = start(&[]).await;
+    world.create("orders", 1).await;
+    let mut client = Client::of(&world).await;
+    let batch = batch(&["a"]);
+    client.call(9, &produce_request("orders", 0, batch.clone())).await;
+    client.call(12, &request([at(0, 0), at(0, 99)])).await;
+    let (_, metrics) = get(world.broker.admin_addr, "/metrics").await;
+    for line in [
+        r#"flowstone_requests_total{api="Produce"} 1"#,
+        r#"flowstone_requests_total{api="Fetch"} 1"#,
+        &format!(r#"flowstone_received_bytes_total{{api="Produce"}} {}"#, batch.len()),
+        &format!(r#"flowstone_sent_bytes_total{{api="Fetch"}} {}"#, batch.len()),
+        r#"flowstone_request_errors_total{api="Fetch",code="OFFSET_OUT_OF_RANGE"} 1"#,
+    ] {
+        assert!(metrics.lines().any(|found| found == line), "{line} is not in\n{metrics}");
+    }
 }
 
 #[tokio::test]

@@ -65,15 +65,24 @@ fn scraped(admin: SocketAddr) -> String {
     text
 }
 
+/// Sends version 1 of Kafka's `Metadata` request for the topic `x`, and waits for the start of the response.
+fn ask_for_missing_topic(kafka: SocketAddr) {
+    let mut socket = TcpStream::connect(kafka).expect("the Kafka listener");
+    socket.write_all(b"\0\0\0\x11\0\x03\0\x01\0\0\0\x07\xff\xff\0\0\0\x01\0\x01x").expect("sent");
+    socket.read_exact(&mut [0; 4]).expect("a response");
+}
+
 /// Starts a broker, sends it some traffic and scrapes it. Returns each metric name with its label names.
 fn series(folder: &Path) -> BTreeMap<String, BTreeSet<String>> {
     let admin = port_for_later().local_addr().expect("its address");
+    let kafka = port_for_later().local_addr().expect("its address");
     // One metric exists only with a certificate.
     let dir = folder.to_str().expect("text");
     flowstone(&["cert", "create-ca", "--dir", dir]).ok();
     flowstone(&["cert", "create-broker", "localhost", "--dir", dir]).ok();
     let broker: Daemon = Setup::new(&folder.join("data"))
         .set(&format!("listen.admin={admin}"))
+        .set(&format!("listen.kafka={kafka}"))
         .set(&format!("tls.certificate={dir}/localhost.crt"))
         .set(&format!("tls.key={dir}/localhost.key"))
         .set("tls.clients=optional")
@@ -83,11 +92,12 @@ fn series(folder: &Path) -> BTreeMap<String, BTreeSet<String>> {
     broker.run(&["consume", "t", "-g", "readers", "-e"]).ok();
     // Cause an error, so that the metric for errors has a value.
     broker.run(&["topic", "delete", "nothing", "--yes"]).fails(3, &["nothing"]);
+    ask_for_missing_topic(kafka);
     let mut text = scraped(admin);
     // The broker updates some metrics only every few seconds.
     let began = Instant::now();
-    while !text.contains("flowstone_group_lag{") {
-        assert!(began.elapsed() < Duration::from_secs(90), "no lag of the group: {text}");
+    while !["flowstone_group_lag{", "flowstone_kafka_errors_total{"].iter().all(|metric| text.contains(metric)) {
+        assert!(began.elapsed() < Duration::from_secs(90), "a metric is missing: {text}");
         std::thread::sleep(Duration::from_millis(50));
         text = scraped(admin);
     }

@@ -31,6 +31,7 @@ const FOLLOWERS_SINCE: i16 = 11;
 const HINTS_SINCE: i16 = 16;
 
 pub(super) async fn fetch(call: &Call, request: FetchRequest) -> FetchResponse {
+    call.node.metrics.received(Api::Fetch, 0);
     // Epochs -1 and 0 mark a request with all partitions. Any other request continues a session.
     if !matches!(request.session_epoch, -1 | 0) {
         return FetchResponse { error_code: ErrorCode::FETCH_SESSION_ID_NOT_FOUND, ..FetchResponse::default() };
@@ -50,6 +51,9 @@ pub(super) async fn fetch(call: &Call, request: FetchRequest) -> FetchResponse {
     let results = poll_permitted(call, &settings, positions, &partitions).await;
     let mut node_endpoints = Vec::new();
     let answers = results.into_iter().zip(partitions).map(|(result, tp)| {
+        if let Err(Refusal::Failed(error)) = &result {
+            call.node.metrics.refused(Api::Fetch, error);
+        }
         let error_code = match result {
             Ok(polled) => return answered(call, polled, settings.committed),
             // No leader has sent this client here, so it takes the follower for the leader.

@@ -30,6 +30,7 @@ use crate::kafka::call::Call;
 use crate::kafka::cluster::{Endpoint, endpoint};
 use crate::kafka::topic_names::TopicName;
 use crate::kafka::transactions::version::transaction_version;
+use crate::metrics::Api;
 use crate::net::buffer_space::Reserved;
 use crate::partitions::open::LocalReplica;
 use crate::records::write::{Write, Writer};
@@ -181,6 +182,7 @@ impl Producing {
                 let place = PartitionId::new(partition.index);
                 let sender = Sender { batches: Arc::clone(&batches), at };
                 at += 1;
+                call.node.metrics.received(Api::Produce, partition.records.as_ref().map_or(0, Bytes::len));
                 let checked = acks.clone().and_then(|acks| {
                     Ok((acks, transactional_id.clone()?, id.clone()?, batch(&call, partition.records)?))
                 });
