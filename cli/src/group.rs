@@ -3,10 +3,10 @@
 use crate::args::Common;
 use crate::connect::connect;
 use crate::failure::{Exit, Failure, Outcome};
-use crate::output::{self, Done, Format, List, Row, Shown};
+use crate::output::{self, Done, Format, List, OneOrMore, Row, Shown};
 use crate::position::From;
 use crate::stdio::{confirm, remark, say};
-use crate::{moment, topics};
+use crate::{moment, name_pattern, topics};
 use clap::{Args, Subcommand};
 use flowstone_client::{
     Admin, CommittedOffset, ErrorCode, GroupDescription, GroupMember, GroupState, GroupSummary, OffsetSpec,
@@ -40,14 +40,10 @@ Examples:
 #[derive(Debug, Subcommand)]
 #[command(after_help = EXAMPLES)]
 pub(crate) enum GroupCommand {
-    /// List all groups
-    #[command(after_help = "\
-Examples:
-  flowstone group list                             With state and number of members
-  flowstone group list -o name                     Names alone, for a script")]
-    List,
-    /// Show one group: its members, the partitions that each of them reads, and what is committed
-    Describe(NameArgs),
+    /// List all groups, or some
+    List(ListArgs),
+    /// Show groups: their members, the partitions that each member reads, and what is committed
+    Describe(DescribeArgs),
     /// Show how many records a group has still to read, by partition
     Lag(LagArgs),
     /// Change the position of a group. It must have no members: stop them first
@@ -59,11 +55,23 @@ Examples:
 #[derive(Args, Debug)]
 #[command(after_help = "\
 Examples:
+  flowstone group list                             With state and number of members
+  flowstone group list 'test-.*' -o name           Names that match, for a script")]
+pub(crate) struct ListArgs {
+    /// Only these groups: names, or patterns such as 'test-.*'
+    #[arg(value_name = "GROUP")]
+    groups: Vec<String>,
+}
+
+#[derive(Args, Debug)]
+#[command(after_help = "\
+Examples:
   flowstone group describe billing                 Members, what each reads, and what is committed
   flowstone group describe billing -o wide         With hosts, racks and the coordinator")]
-pub(crate) struct NameArgs {
-    /// Name of the group
-    group: String,
+pub(crate) struct DescribeArgs {
+    /// Names of the groups
+    #[arg(required = true, value_name = "GROUP")]
+    groups: Vec<String>,
 }
 
 #[derive(Args, Debug)]
@@ -384,8 +392,15 @@ pub(crate) async fn run(command: GroupCommand, common: &Common) -> Outcome {
     let client = connect(common).await?;
     let admin = client.admin();
     match command {
-        GroupCommand::List => output::print(common.output, &List(admin.list_groups().await?)),
-        GroupCommand::Describe(args) => describe(&admin, &args.group, common).await,
+        GroupCommand::List(args) => output::print(common.output, &List(list(&admin, &args.groups).await?)),
+        GroupCommand::Describe(DescribeArgs { groups }) => {
+            let mut all = Vec::new();
+            for group in &groups {
+                all.push(describe(&admin, group, common).await?);
+            }
+            let shown = if groups.len() == 1 { OneOrMore::One(all.remove(0)) } else { OneOrMore::More(all) };
+            output::print(common.output, &shown)
+        }
         GroupCommand::Lag(LagArgs { group, watch: false }) => {
             let lag = admin.group_lag(&group).await?;
             remark_unread(&lag.iter().filter(|lag| !lag.subscribed).map(|lag| lag.topic.clone()).collect());
@@ -403,7 +418,22 @@ pub(crate) async fn run(command: GroupCommand, common: &Common) -> Outcome {
     }
 }
 
-async fn describe(admin: &Admin, group: &str, common: &Common) -> Outcome {
+/// Returns the groups that `arguments` name or match, or all groups if there are no arguments.
+async fn list(admin: &Admin, arguments: &[String]) -> Outcome<Vec<GroupSummary>> {
+    let mut groups = admin.list_groups().await?;
+    if arguments.is_empty() {
+        return Ok(groups);
+    }
+    // The name of a group may contain any character. So an argument is a pattern only if no group has it as its name.
+    let (names, patterns): (Vec<_>, Vec<_>) =
+        arguments.iter().partition(|argument| groups.iter().any(|summary| summary.group == **argument));
+    let patterns = patterns.into_iter().filter_map(|argument| name_pattern::parse(argument).transpose());
+    let patterns = patterns.collect::<Outcome<Vec<_>>>()?;
+    groups.retain(|it| names.contains(&&it.group) || patterns.iter().any(|pattern| pattern.is_match(&it.group)));
+    Ok(groups)
+}
+
+async fn describe(admin: &Admin, group: &str, common: &Common) -> Outcome<Described> {
     let described = admin.describe_group(group).await?;
     let mut without = described.clone();
     without.members.clear();
@@ -429,7 +459,7 @@ async fn describe(admin: &Admin, group: &str, common: &Common) -> Outcome {
     if described.offsets.is_empty() {
         remark_hidden(common);
     }
-    output::print(common.output, &Described::new(described, &lag))
+    Ok(Described::new(described, &lag))
 }
 
 async fn watch(admin: &Admin, group: &str, common: &Common) -> Outcome {

@@ -31,6 +31,7 @@ mod login;
 mod long_wait;
 mod moment;
 mod moves;
+mod name_pattern;
 mod new_file;
 mod output;
 mod partition;

@@ -1,11 +1,9 @@
 //! Topics on the command line, given by name or by a pattern that may match several topics.
 
 use crate::failure::{Exit, Failure, Outcome};
+use crate::name_pattern;
 use flowstone_client::Client;
-use regex::{Regex, RegexBuilder};
-
-/// Characters that mark a topic argument as a regular expression. They cannot occur in topic names.
-const PATTERN_CHARACTERS: &[char] = &['*', '+', '?', '[', ']', '(', ')', '{', '}', '|', '^', '$', '\\'];
+use regex::Regex;
 
 /// Topic names and patterns from the command line.
 #[derive(Clone, Debug)]
@@ -24,8 +22,8 @@ impl Topics {
     pub(crate) fn parse(arguments: &[String]) -> Outcome<Self> {
         let mut topics = Topics { names: Vec::new(), patterns: Vec::new() };
         for argument in arguments {
-            if argument.contains(PATTERN_CHARACTERS) {
-                topics.patterns.push((argument.clone(), compile(argument).map_err(Failure::usage)?));
+            if let Some(pattern) = name_pattern::parse(argument)? {
+                topics.patterns.push((argument.clone(), pattern));
             } else if !topics.names.contains(argument) {
                 topics.names.push(argument.clone());
             }
@@ -99,40 +97,6 @@ impl Topics {
 /// Fails if a pattern is invalid or matches no topic, or if the topics cannot be listed.
 pub(crate) async fn resolve(client: &Client, arguments: &[String]) -> Outcome<Vec<String>> {
     Topics::parse(arguments)?.resolve(client).await
-}
-
-fn compile(pattern: &str) -> Result<Regex, String> {
-    if let Some(meant) = from_shell_pattern(pattern) {
-        return Err(format!(
-            "`{pattern}` is read as a regular expression, where * repeats what stands before it; write '{meant}'"
-        ));
-    }
-    RegexBuilder::new(&format!("^(?:{pattern})$")).build().map_err(|error| {
-        // The first lines of the error show the expression. It was extended here, so it differs from what the user
-        // typed.
-        let error = error.to_string();
-        let why = error.lines().last().unwrap_or_default().trim_start_matches("error: ");
-        format!(
-            "the pattern `{pattern}` is not a valid regular expression: {why}; write it as in 'orders.*' or \
-             'eu-(orders|bills)'"
-        )
-    })
-}
-
-/// Converts a shell glob such as `orders*` into the intended regular expression, `orders.*`. Returns `None` if
-/// `pattern` does not look like a glob. As a regular expression, `orders*` would match `order` and `orderss`.
-fn from_shell_pattern(pattern: &str) -> Option<String> {
-    let mut meant = String::new();
-    let mut before = None;
-    for character in pattern.chars() {
-        let repeats_letter = before.is_none_or(|before: char| before.is_ascii_alphanumeric() || "-_".contains(before));
-        if character == '*' && repeats_letter {
-            meant.push('.');
-        }
-        meant.push(character);
-        before = Some(character);
-    }
-    (meant != pattern).then_some(meant)
 }
 
 #[cfg(test)]

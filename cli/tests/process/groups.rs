@@ -185,6 +185,21 @@ fn group_list_seek_and_delete_work() {
 }
 
 #[test]
+fn groups_are_listed_by_pattern_and_described_together() {
+    let (_folder, broker) = start("1");
+    for group in ["a", "a|b", "b", "test-1", "test-2"] {
+        broker.run(&["group", "seek", group, "--to", "start", "--topic", "t"]).ok();
+    }
+    let listed = |arguments: &[&str]| broker.run(&[&["group", "list", "-o", "name"], arguments].concat());
+    assert_eq!(listed(&["test-.*", "b", "missing"]).text(), "b\ntest-1\ntest-2\n");
+    assert_eq!(listed(&["b|a"]).text(), "a\nb\n");
+    assert_eq!(listed(&["a|b"]).text(), "a|b\n", "the name of a group is no pattern");
+    listed(&["test*"]).fails(2, &["'test.*'"]);
+    let both = broker.run(&["group", "describe", "b", "a", "-o", "json"]).json();
+    assert_eq!((&both[0]["group"], &both[1]["group"]), (&json!("b"), &json!("a")));
+}
+
+#[test]
 fn lag_of_unread_topic_is_not_shown() {
     let (_folder, broker) = start("1");
     broker.run(&["topic", "create", "other"]).ok();
