@@ -199,12 +199,35 @@ mod tests {
     }
 
     #[test]
-    fn passing_errors_make_members_and_producers_look_for_their_coordinator() {
-        use ErrorCode::{DiskFull, NoLeader, NotLeader, Overloaded, ShuttingDown, TimedOut};
-        for api in [ApiKey::JoinGroup, ApiKey::SyncGroup, ApiKey::Heartbeat, ApiKey::InitProducerId, ApiKey::EndTxn] {
-            for error in [DiskFull, NoLeader, NotLeader, Overloaded, ShuttingDown, TimedOut] {
-                let given = code(api, 3, &Error::new(error, ""));
-                assert!([Code::COORDINATOR_NOT_AVAILABLE, Code::NOT_COORDINATOR].contains(&given), "{error} in {api}");
+    fn temporary_errors_become_codes_after_which_clients_of_that_api_retry() {
+        use ApiKey::*;
+        use ErrorCode as E;
+
+        let find_coordinator = [Code::COORDINATOR_NOT_AVAILABLE, Code::NOT_COORDINATOR];
+        let or_wait = |more: &[Code]| [&find_coordinator[..], &[Code::COORDINATOR_LOAD_IN_PROGRESS], more].concat();
+        let find_leader = [Code::NOT_LEADER_OR_FOLLOWER, Code::KAFKA_STORAGE_ERROR];
+        let retried: [(&[ApiKey], Vec<Code>); 7] = [
+            (&[Produce], [&find_leader[..], &[Code::NOT_ENOUGH_REPLICAS, Code::REQUEST_TIMED_OUT]].concat()),
+            (&[Fetch, ListOffsets, OffsetForLeaderEpoch], find_leader.to_vec()),
+            (&[OffsetCommit], or_wait(&[Code::REQUEST_TIMED_OUT])),
+            (&[OffsetFetch, JoinGroup, ConsumerGroupHeartbeat], or_wait(&[])),
+            (&[SyncGroup, Heartbeat], find_coordinator.to_vec()),
+            (&[InitProducerId, AddPartitionsToTxn, AddOffsetsToTxn, TxnOffsetCommit, EndTxn], or_wait(&[])),
+            (&[CreateTopics, DeleteTopics, CreatePartitions], vec![Code::NOT_CONTROLLER, Code::REQUEST_TIMED_OUT]),
+        ];
+        let of_leaders = [E::NotLeader, E::NoLeader, E::LeaderNotReady, E::NotCoordinator, E::ShuttingDown];
+        let others = [E::TimedOut, E::Overloaded, E::DiskFull, E::StorageFailed, E::Quarantined];
+        for (apis, codes) in retried {
+            for (api, error) in apis.iter().flat_map(|api| [of_leaders, others].concat().into_iter().map(|e| (*api, e)))
+            {
+                // `membership::refusals` translates this error before it gets here.
+                if error == E::LeaderNotReady && matches!(api, SyncGroup | Heartbeat) {
+                    continue;
+                }
+                for version in api.versions() {
+                    let given = code(api, version, &Error::new(error, ""));
+                    assert!(codes.contains(&given), "{error} becomes {given:?} in version {version} of {api}");
+                }
             }
         }
     }

@@ -108,6 +108,23 @@ async fn leader_epoch_only_grows_when_the_leader_is_killed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn leader_without_the_listener_is_reported_with_the_code_that_the_version_knows() {
+    let mut world = prepare_cluster(3).await;
+    world.set(2, "listen.kafka", "other=127.0.0.1:0");
+    world.start_all(&[1, 2, 3]).await;
+    world.client(1).create("orders", 1, 3).await.expect("created");
+    world.hand_over("orders", 0, 2).await;
+    let mut client = Client::of_broker(&world, 1).await;
+    for (version, code) in [(6, ErrorCode::LISTENER_NOT_FOUND), (5, ErrorCode::LEADER_NOT_AVAILABLE)] {
+        until("the error", async || {
+            let partition = client.call(version, &about(&["orders"])).await.topics.remove(0).partitions.pop()?;
+            (partition.error_code == code && partition.leader_id == -1).then_some(())
+        })
+        .await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn clients_are_served_once_the_last_broker_is_upgraded() {
     let mut world = prepare_cluster(3).await;
     world.install(3, 1);

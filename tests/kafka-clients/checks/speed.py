@@ -4,6 +4,8 @@ import collections
 import os
 import re
 import statistics
+import time
+from pathlib import Path
 
 from harness import check, expect, packages, tools
 from systems.support import apache_kafka
@@ -70,6 +72,37 @@ def latency(context):
 @check("speed/throughput", default=False)
 def throughput(context):
     return compare(context, Subject.throughput)
+
+
+@check("speed/many-partitions", default=False)
+def many_partitions(context):
+    """Without fetch sessions, each request of a consumer names all its partitions. Shows what that costs the broker."""
+    shell = tools.Tools(context)
+    broker, lines = shell.cluster.broker(1), []
+    for partitions in (8, 1000):
+        topic = f"of-{partitions}"
+        shell.cluster.create_topic(topic, partitions)
+        consumer = shell.start(f"console-consumer --topic {topic} --from-beginning")
+        shell.cluster.cli("produce", topic, input="first\n")
+        consumer.wait_for_text("first")
+        idle = share_of_a_core(broker, lambda: time.sleep(5))
+        load = ["bench", "produce", "--topic", topic, "--size", 100, "--rate", SINGLE_RATE, "--records", SINGLE_RECORDS]
+        busy = share_of_a_core(broker, lambda: shell.cluster.cli(*load))
+        consumer.stop()
+        lines.append(f"{partitions} partitions: {idle:.1%} of a core idle, {busy:.1%} at {SINGLE_RATE} records/s")
+    return "\n".join(lines)
+
+
+def share_of_a_core(broker, work):
+    """Returns the processor time that the broker uses during `work`, as a share of the elapsed time."""
+
+    def used():
+        fields = Path(f"/proc/{broker.process.pid}/stat").read_text().rpartition(")")[2].split()
+        return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
+
+    began, before = time.monotonic(), used()
+    work()
+    return (used() - before) / (time.monotonic() - began)
 
 
 def compare(context, measure):
