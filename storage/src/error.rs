@@ -21,7 +21,7 @@ pub enum StorageError {
     },
     /// There is not enough disk space. Nothing was written, and the log is unchanged.
     #[error(
-        "no room on the disk that holds {}: {needed_bytes} bytes needed, {available_bytes} available; free some space, \
+        "no space on the disk that holds {}: {needed_bytes} bytes needed, {available_bytes} available; free some space, \
          or lower the retention of topics",
         path.display()
     )]

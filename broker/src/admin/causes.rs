@@ -62,7 +62,7 @@ impl Cause {
             ),
             Self::DiskFull(broker) => (
                 format!("the disk of broker {broker} is full"),
-                "free some room there, lower retention.ms or retention.bytes, or delete topics: what it leads takes no \
+                "free some space there, lower retention.ms or retention.bytes, or delete topics: its partitions take no \
                  writes"
                     .to_owned(),
             ),

@@ -124,7 +124,7 @@ fn broker_health(
         detail.push(format!("is heard of by way of broker {by} alone: see what is between it and broker {}", node.id));
     }
     if is_disk_full(node, broker, now) {
-        detail.push("its disk is full: it leads nothing that others can lead; free some room".to_owned());
+        detail.push("its disk is full: it hands leadership to other brokers where it can; free some space".to_owned());
     }
     if disk.is_slow && !broker.fenced {
         detail.push("its disk is slow: others lead in its place where they can".to_owned());
@@ -199,8 +199,10 @@ fn partition_health(
         }
     });
     let burdens = burdens.into_iter().map(|place| {
-        let text =
-            format!("replica {} of broker {} is on its way out, gone, and votes still", place.replica, place.broker);
+        let text = format!(
+            "replica {} of broker {} is being replaced and is gone, but still counts as a voter",
+            place.replica, place.broker
+        );
         (Cause::Leaving(place.broker), text)
     });
     let causes: Vec<(Cause, String)> = lacking.chain(burdens).collect();

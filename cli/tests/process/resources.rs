@@ -236,7 +236,7 @@ fn broker_without_free_byte_waits_and_reports_full_disk() {
     // space.
     let mut fillers = vec![before, after];
     let broker = setup.start_heard(|message| {
-        if message.contains("waiting to register with the controller") && message.contains("no room on the disk") {
+        if message.contains("waiting to register with the controller") && message.contains("no space on the disk") {
             fillers.drain(..).for_each(|filler| std::fs::remove_file(filler).expect("it is ours"));
         }
     });
