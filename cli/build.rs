@@ -1,4 +1,5 @@
-//! Finds the commit that `flowstone --version` prints. Without a Git repository the program prints "unknown".
+//! Build script that finds the Git commit hash for `flowstone --version`. Without a Git repository, that command prints
+//! "unknown" instead.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;

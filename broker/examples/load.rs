@@ -54,8 +54,8 @@ async fn channel(address: std::net::SocketAddr) -> Channel {
         .unwrap_or_else(|error| panic!("{error}"))
 }
 
-/// Returns the processor time of this process so far, in seconds. On a busy machine it is a better measure than the
-/// clock.
+/// Returns the processor time of this process so far, in seconds. On a busy machine, it is a better measure than
+/// elapsed time.
 fn processor_seconds() -> f64 {
     let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
     let fields: Vec<&str> = stat.rsplit_once(')').map_or("", |(_, rest)| rest).split_whitespace().collect();
@@ -63,8 +63,8 @@ fn processor_seconds() -> f64 {
     (ticks(11) + ticks(12)) as f64 / rustix::param::clock_ticks_per_second() as f64
 }
 
-/// Starts a broker on `dir` and prints the startup time. If `fill` is given, fills that many partitions with records.
-/// Exits without a clean shutdown, to simulate a crash.
+/// Starts a broker with the data directory `dir` and prints the startup time. If `fill` is `Some(n)`, creates a topic
+/// with `n` partitions and writes records to them. Exits without a clean shutdown, to simulate a crash.
 fn many(dir: &std::path::Path, fill: Option<i32>) -> Result<(), Box<dyn std::error::Error>> {
     let server = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
     let began = Instant::now();

@@ -27,7 +27,7 @@ use tokio::net::TcpListener;
 use tokio::runtime::Runtime;
 use tokio::sync::watch;
 
-/// Maximum number of unanswered bytes to each follower.
+/// Maximum number of bytes that the leader may have sent to one follower without receiving an answer.
 const IN_FLIGHT_BYTES: u64 = 16 << 20;
 const MEASURED: Duration = Duration::from_secs(3);
 const ROUND_TRIPS: usize = 20_000;
@@ -40,7 +40,7 @@ struct Taker {
     answers: mpsc::SyncSender<()>,
 }
 
-/// Passes events of the peer network to the benchmark's receiver.
+/// Passes events of the broker-to-broker network to `Taker`, the benchmark's message handler.
 struct Events(Arc<Taker>);
 
 impl PeerEvents for Events {

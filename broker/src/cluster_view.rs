@@ -126,8 +126,8 @@ impl ClusterView {
         !self.dead.contains(&broker)
     }
 
-    /// Returns the partition's leader and leader epoch. The leader is `None` if its broker is fenced, unless the local
-    /// replica still receives messages from it.
+    /// Returns the partition's leader and leader epoch. The leader is `None` if the controller considers the leader's
+    /// broker dead, unless this broker's replica still receives messages from the leader.
     fn leader(&self, node: &Node, tp: TopicPartition, entry: &PartitionEntry) -> (Option<BrokerId>, LeaderEpoch) {
         let led = node.led(tp, entry.leader());
         (led.alive(|leader| !self.is_alive(leader)), led.epoch)
@@ -152,11 +152,11 @@ pub(crate) struct Watcher {
     recovery: i64,
     /// Leader and leader epoch of each partition, as last sent to the watching client.
     leaders: HashMap<TopicPartition, (Option<BrokerId>, LeaderEpoch)>,
-    /// Brokers that were dead at the time of the last update.
+    /// Brokers that were considered dead when the last metadata update was sent to the watching client.
     dead: HashSet<BrokerId>,
 }
 
-/// Changes of the cluster metadata since a watcher's previous update.
+/// Changes of the cluster metadata since the previous update that was sent to a watching client.
 #[derive(Debug)]
 pub(crate) struct Update {
     pub(crate) view: ClusterView,
@@ -181,7 +181,8 @@ impl Watcher {
         }
     }
 
-    /// Waits for the next update. Returns `None` if the broker has shut down, or the caller's login has ended.
+    /// Waits for the next metadata update to send to the watching client. Returns `None` if the broker has shut down,
+    /// or the client's login has ended.
     pub(crate) async fn next(&mut self) -> Option<Update> {
         loop {
             if self.told.is_some() {
@@ -201,7 +202,7 @@ impl Watcher {
         }
     }
 
-    /// Returns the changes since the last update. Returns `None` if nothing has changed.
+    /// Returns the metadata changes since the last update sent to the watching client, or `None` if there are none.
     fn update(&mut self) -> Option<Update> {
         let recovery = self.node.table.with(MetadataTable::recovery);
         if std::mem::replace(&mut self.recovery, recovery) != recovery {

@@ -85,7 +85,7 @@ pub(crate) fn known_or_requested(node: &Arc<Node>, kind: InternalTopic) -> Resul
     Err(Error::new(ErrorCode::NoLeader, "the coordinator's topic is being created; try again in a moment"))
 }
 
-/// Runs on the controller: creates the internal topic.
+/// Handles `EnsureInternalTopic` on the controller: creates the requested internal topic if it does not exist.
 impl Runs<EnsureInternalTopic> for Node {
     async fn run(
         &self,

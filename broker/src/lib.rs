@@ -55,7 +55,7 @@ mod tls;
 mod transactions;
 
 pub use config::{Config, ConfigError, Explained, Origin};
-/// Reads the files of a data directory, for tools that inspect them.
+/// The storage crate, re-exported for tools that inspect the files of a data directory.
 pub use flowstone_storage as storage;
 pub use running::{RunningBroker, ShutdownReport};
 pub use start::{Broker, Listeners, StartError};

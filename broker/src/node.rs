@@ -29,7 +29,7 @@ pub(crate) struct Node {
     pub(crate) cluster: ClusterId,
     /// Committed cluster metadata, as far as this broker has applied it.
     pub(crate) table: Published<MetadataTable>,
-    /// Client for the cluster's controller, and this broker's replica of the metadata log.
+    /// Handle through which this broker calls the controller. It also holds this broker's replica of the metadata log.
     pub(crate) control: Arc<ControllerClient>,
     /// Authenticates clients, and holds the access rules that this broker applies.
     pub(crate) access: Arc<Access>,
@@ -38,8 +38,8 @@ pub(crate) struct Node {
     pub(crate) groups: GroupCoordinators,
     /// Coordinators of transactions on this broker.
     pub(crate) transactions: Transactions,
-    /// True while the broker is shutting down or has no session with its cluster. Open streams then end, and new
-    /// requests are refused.
+    /// True while the broker is shutting down or has no session with the controller. The broker then ends open streams
+    /// and refuses new requests.
     pub(crate) drain: watch::Receiver<bool>,
     /// True once the broker is shutting down. Unlike the field `drain`, it stays false if the broker merely loses its
     /// session with the controller.

@@ -23,7 +23,7 @@ pub(crate) struct Led {
 }
 
 impl Led {
-    /// Converts the leader that the cluster metadata records for a partition (`told`) into this type.
+    /// Creates the value from `told`, the partition's leader according to the cluster metadata.
     fn told(told: Option<Leader>) -> Self {
         let epoch = told.map_or(LeaderEpoch::NONE, |leader| leader.epoch);
         Self { by: told.map(|leader| leader.broker), epoch, is_heard: false }
@@ -45,16 +45,16 @@ impl Led {
         }
     }
 
-    /// Returns the partition's leader, or `None` if it is unknown or dead. A leader counts as dead if the closure
-    /// `is_dead` says so and this broker no longer receives messages from that leader.
+    /// Returns the partition's leader, or `None` if it is unknown or dead. A leader counts as dead if `is_dead` returns
+    /// true for its broker and this broker no longer receives messages from that leader.
     pub(crate) fn alive(self, is_dead: impl Fn(BrokerId) -> bool) -> Option<BrokerId> {
         self.by.filter(|leader| self.is_heard || !is_dead(*leader))
     }
 }
 
 impl Node {
-    /// Returns the leader of `tp` according to this broker's replica. Falls back to `told`, the leader in the metadata,
-    /// if there is no local replica or its information is older.
+    /// Returns the leader of the partition `tp` according to this broker's replica of it. If there is no such replica
+    /// or its information is older, returns `told`, the leader according to the cluster metadata.
     pub(crate) fn led(&self, tp: TopicPartition, told: Option<Leader>) -> Led {
         let told = Led::told(told);
         let Some(LocalReplica::Open(partition)) = self.replicas.get(tp) else { return told };

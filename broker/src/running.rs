@@ -223,7 +223,8 @@ impl BrokerTasks {
         }
     }
 
-    /// Reloads `certificates` from now on whenever their files change, and reports their expiry in `metrics`.
+    /// Starts a background task that reloads the TLS `certificates` whenever their files change. Also adds their expiry
+    /// time to `metrics`.
     pub(crate) fn keep_certificates(&mut self, certificates: Option<Arc<Certificates>>, metrics: &Metrics) {
         if let Some(certificates) = &certificates {
             certificates.register(metrics);

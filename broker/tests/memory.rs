@@ -1,5 +1,5 @@
-//! Tests how much memory the broker needs for clients that read nothing. It is a separate test program, because it
-//! measures the whole process.
+//! Tests how much memory the broker needs for clients that do not read its responses. These tests are a separate
+//! program, because they measure the memory of the whole process.
 
 use flowstone_protocol::{ErrorCode, pb};
 use tokio::sync::Mutex;

@@ -118,7 +118,7 @@ struct Listed {
     operation: &'static str,
     /// `topic`, `group`, `transactional-id` or `cluster`.
     resource: &'static str,
-    /// Name of the resource, or the beginning of the names if `prefix` is true.
+    /// Name of the resource. If `prefix` is true, the ACL applies to all resources whose names begin with this text.
     name: String,
     prefix: bool,
     host: String,
@@ -167,7 +167,7 @@ struct Tested {
     resource: &'static str,
     name: String,
     reason: String,
-    /// The ACL that decided, if one did.
+    /// The ACL that allowed or denied the tested operation; `None` if no ACL decided the result.
     acl: Option<Listed>,
 }
 

@@ -1,4 +1,4 @@
-//! The flags that choose TLS and a login, and the rules by which flags, variables and a profile are combined.
+//! Command-line flags for TLS and login, and the rules for combining them with environment variables and a profile.
 
 use crate::failure::{Failure, Outcome};
 use clap::Args;
@@ -47,7 +47,8 @@ pub(crate) struct Credentials {
 const HEADING: &str = "TLS and login";
 
 impl Credentials {
-    /// Reads the settings from the environment variables that `variable` looks up. An empty variable counts as not set.
+    /// Reads the TLS and login settings from environment variables. The closure `variable` returns a variable's value
+    /// by name. An empty variable counts as not set.
     pub(crate) fn of_variables(variable: impl Fn(&str) -> Option<OsString>) -> Outcome<Self> {
         let set = |name: &str| variable(name).filter(|value| !value.is_empty());
         let path = |name: &str| set(name).map(PathBuf::from);
@@ -110,7 +111,7 @@ impl Credentials {
         ]
     }
 
-    /// Returns the flags that give these settings, each with its value. The password is left out.
+    /// Converts these TLS and login settings into command-line flags, each with its value. The password is left out.
     pub(crate) fn flags(&self) -> Vec<(&'static str, Option<String>)> {
         let paths = self.paths().into_iter().filter_map(|(flag, path)| Some((flag, Some(path?.display().to_string()))));
         let user = self.user.clone().map(|user| ("user", Some(user)));

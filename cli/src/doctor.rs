@@ -84,7 +84,7 @@ pub(crate) struct Report {
 }
 
 impl Report {
-    /// Runs all checks on the collected facts.
+    /// Builds the report by running all checks on `facts`, the information collected from the cluster.
     pub(crate) fn of(facts: &facts::Facts) -> Report {
         let checks = checks::all(facts);
         let count = |result| checks.iter().filter(|finding| finding.result == result).count();

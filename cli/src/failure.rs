@@ -78,7 +78,7 @@ impl From<flowstone_client::Error> for Failure {
     }
 }
 
-/// Returns the exit code for an error of the client.
+/// Returns the exit code for an error from the client library.
 pub(crate) fn exit_of(error: &flowstone_client::Error) -> Exit {
     if error.is_unreachable() {
         return Exit::Unreachable;

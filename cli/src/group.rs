@@ -19,7 +19,8 @@ use std::time::Duration;
 
 /// Refresh interval of `--watch`.
 const WATCH_EVERY: Duration = Duration::from_secs(1);
-/// How long `describe` waits for the end offset of each partition. A partition without a leader does not answer.
+/// How long `flowstone group describe` waits for each partition's end offset. The lookup gets no answer while a
+/// partition has no leader.
 const ENDS_MAX: Duration = Duration::from_secs(2);
 
 const SEEK_EXAMPLES: &str = "\
@@ -200,10 +201,10 @@ impl Row for GroupMember {
 struct Progress {
     #[serde(flatten)]
     committed: CommittedOffset,
-    /// The offset after the last readable record. `None` if the partition did not answer.
+    /// Offset after the partition's last readable record. `None` if the lookup of that offset got no answer.
     end: Option<i64>,
-    /// Number of records from the committed offset to the end, without control records. `None` if the partition did not
-    /// answer.
+    /// Number of records from the group's committed offset to the end of the partition, without control records. `None`
+    /// if the lookup in the partition got no answer.
     lag: Option<u64>,
     /// `Some(false)` if the group has members but none subscribes to this topic. In all other cases the field is `None`
     /// and is left out of the serialized output.
@@ -241,7 +242,7 @@ struct Described {
     group_epoch: i32,
     assignor: String,
     coordinator: i32,
-    /// Member that assigns the partitions; empty if the coordinator does.
+    /// Group member that assigns the partitions to all members; empty if the group coordinator assigns them.
     #[serde(skip_serializing_if = "String::is_empty")]
     leader: String,
     members: Vec<GroupMember>,

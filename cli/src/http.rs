@@ -14,8 +14,8 @@ pub(crate) struct Answer {
 }
 
 /// Sends a GET request for `path` to a broker's admin listener at `address`. `broker` is the address of the same
-/// broker's client listener; the TLS certificate must be valid for that host. Without TLS, the credentials in `login`
-/// are sent only if both addresses are loopback addresses.
+/// broker's client listener. The TLS certificate is verified against the host in `broker`. Without TLS, the credentials
+/// in `login` are sent only if both addresses are loopback addresses.
 ///
 /// # Errors
 /// Fails if the connection fails, no valid HTTP answer arrives within `timeout`, or the answer is longer than

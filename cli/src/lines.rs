@@ -5,7 +5,7 @@ use std::io::{self, Read};
 /// Number of bytes requested per read from the input, and thus the typical size of a chunk of lines.
 const CHUNK_BYTES: usize = 256 << 10;
 
-/// Which line ends are recognized in addition to `\n`.
+/// Whether `\r\n` is recognized as a line ending, in addition to `\n`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LineEnds {
     /// Recognizes only `\n`. Every byte before it is part of the line.
@@ -45,8 +45,8 @@ impl Chunk {
         )
     }
 
-    /// Counts the lines of this chunk whose trailing `\r` is stripped only because the input's first line ended in
-    /// `\r\n`.
+    /// Returns how many lines of this chunk lose a trailing `\r` because the line-ending style was guessed to be `\r\n`
+    /// from the input's first line. Returns 0 if the style was not guessed.
     pub(crate) fn removed_like_first(&self) -> u64 {
         if !(self.carriage_returns && self.like_first) {
             return 0;

@@ -23,12 +23,13 @@ pub(crate) struct Prepared {
     /// TLS and login settings, merged from command-line flags, environment variables and the CLI profile.
     pub(crate) credentials: Credentials,
     tls: Option<Tls>,
-    /// The password if `credentials` names a user, or else the token.
+    /// Secret with which to log in: a password if a user name is set, or else a login token. `None` if neither is used.
     secret: Option<Secret>,
 }
 
 impl Prepared {
-    /// Checks that the settings are complete and that their files exist, and gets the password.
+    /// Checks that the TLS and login settings are complete and that the files they name exist. Then reads or asks for
+    /// the password or token.
     ///
     /// # Errors
     /// A usage error if a setting is missing or a file cannot be read.

@@ -87,7 +87,7 @@ pub(crate) struct UnsetArgs {
     connection_rate: bool,
 }
 
-/// The kinds of limits, in the order of the flags.
+/// All kinds of quotas, in the same order as their command-line flags.
 const KINDS: [QuotaKind; 5] =
     [QuotaKind::BytesIn, QuotaKind::BytesOut, QuotaKind::Requests, QuotaKind::Connections, QuotaKind::ConnectionRate];
 

@@ -88,7 +88,8 @@ impl<R: Read> Text<R> {
         Text { input, decoder: None, ready: Vec::new(), at: 0, end: None, carriage_returns: false }
     }
 
-    /// Scans the input for a `\n`. Returns false on a read error, which is reported later when the records are read.
+    /// Returns whether the input contains a `\n`. Returns false on a read error, which is reported later when the
+    /// records are read.
     fn has_newline(mut self) -> bool {
         let mut block = vec![0; BLOCK_BYTES];
         if self.read_mark().is_err() {
@@ -136,8 +137,8 @@ impl<R: Read> Text<R> {
         Ok(())
     }
 
-    /// Decodes these bytes and appends the result to `ready` as UTF-8. An incomplete character at the end is kept for
-    /// the next call.
+    /// Converts UTF-16 bytes to UTF-8, and appends the result to the output buffer `ready`. An incomplete character at
+    /// the end is kept for the next call.
     fn decode(&mut self, mut bytes: &[u8], last: bool) {
         let Some(decoder) = &mut self.decoder else { return };
         loop {

@@ -6,8 +6,8 @@ use clap::builder::StyledStr;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use std::ffi::OsString;
 
-/// Subcommand names and their aliases, such as `ls` for `list`. An alias is skipped where it would clash with another
-/// subcommand.
+/// Subcommand names and their aliases, such as `ls` for `list`. An alias is not added if another subcommand already has
+/// that name.
 const USUAL_NAMES: &[(&str, &[&str])] = &[
     ("list", &["ls"]),
     ("describe", &["info", "show", "get"]),

@@ -31,7 +31,7 @@ impl Topics {
         Ok(topics)
     }
 
-    /// Returns the arguments that are topic names.
+    /// Returns the command-line arguments that are literal topic names rather than patterns.
     pub(crate) fn names(&self) -> &[String] {
         &self.names
     }
@@ -67,8 +67,8 @@ impl Topics {
         }
     }
 
-    /// Expands the names and patterns into a list of topic names. The second result is the first pattern without a
-    /// match, if any.
+    /// Expands the topic names and patterns from the command line into a list of topic names. Also returns the first
+    /// pattern that matches no topic, if any.
     pub(crate) async fn resolve_matched(&self, client: &Client) -> Outcome<(Vec<String>, Option<&str>)> {
         let mut resolved = self.names.clone();
         let mut unmatched = None;

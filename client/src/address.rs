@@ -59,7 +59,7 @@ impl ServerAddress {
         }
     }
 
-    /// Parses an address that the program gave: `HOST:PORT` or `unix:PATH`.
+    /// Parses a server address supplied by the application, not by a broker: `HOST:PORT` or `unix:PATH`.
     pub(crate) fn parse_given(text: &str) -> Result<Self> {
         match text.strip_prefix(SOCKET_PREFIX) {
             // `unix:7070` is a host with a port. So is `unix:`, whose error shows what is missing.

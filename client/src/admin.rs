@@ -104,7 +104,7 @@ pub struct TopicDescription {
 pub struct ConfigValue {
     /// The configuration key, such as `retention.ms`.
     pub key: String,
-    /// Effective value of the key.
+    /// Effective value of the configuration key.
     pub value: String,
     /// Where the value comes from: the default, the cluster's configuration or the topic's.
     pub source: ConfigSource,
@@ -147,7 +147,7 @@ pub struct PartitionDescription {
     pub end_offset: i64,
     /// Size of the partition's log on disk, in bytes, on the broker that supplied this description.
     pub log_bytes: u64,
-    /// Number of readable records, excluding control records.
+    /// Number of readable records in the partition, excluding control records.
     pub records: u64,
     /// The reason why the partition cannot serve requests now; `None` if it can.
     pub error: Option<String>,
@@ -165,7 +165,7 @@ pub struct ClusterDescription {
     pub brokers: Vec<BrokerDescription>,
     /// Number of topics, excluding internal topics.
     pub topics: i32,
-    /// Number of partitions, excluding those of internal topics.
+    /// Number of partitions in the cluster, excluding those of internal topics.
     pub partitions: i32,
     /// The cluster's feature level, which enables new record and file formats.
     pub feature_level: i32,
@@ -206,7 +206,7 @@ pub struct BrokerDescription {
     pub address: String,
     /// Rack of the broker; empty if not set.
     pub rack: String,
-    /// Version of the broker.
+    /// Version of Flowstone that the broker runs.
     pub version: String,
 }
 
@@ -341,9 +341,9 @@ impl Admin {
         }
     }
 
-    /// Returns the topic if an earlier attempt of the create-topic `request` succeeded but its response was lost. This
-    /// is assumed if an existing topic matches `request` and its id differs from `before`. `before` is the id of the
-    /// topic that had this name before the first attempt, if any.
+    /// Returns the topic if an earlier attempt to create it succeeded but the response was lost. This is assumed if a
+    /// topic exists that matches `request` and did not exist before the first attempt. `before` is the id of the topic
+    /// that had this name before the first attempt, if any.
     async fn created_before(
         &self,
         request: &pb::CreateTopicRequest,

@@ -19,7 +19,7 @@ use crate::waiting::{WaitFor, Waits};
 
 type Answered<T> = std::result::Result<tonic::Response<T>, tonic::Status>;
 
-/// State published by the task that watches the metadata: the newest snapshot and the last failure.
+/// Latest cluster metadata and latest error, as published by the background task that streams metadata from a broker.
 #[derive(Clone, Debug, Default)]
 struct Watched {
     snapshot: Option<Arc<Snapshot>>,
@@ -93,7 +93,7 @@ impl Cluster {
         cluster
     }
 
-    /// Waits until a broker has sent the first metadata, at most for the request timeout.
+    /// Waits until this client has received cluster metadata for the first time. Fails after the request timeout.
     pub(crate) async fn reached(&self) -> Result<()> {
         let deadline = Instant::now() + self.request_timeout;
         let servers = self.bootstrap.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
@@ -134,7 +134,8 @@ impl Cluster {
         self.watched.borrow().snapshot.as_ref().is_some_and(|snapshot| !snapshot.cluster_id.is_empty())
     }
 
-    /// Returns the tracker that reports long waits to the application.
+    /// Returns the tracker that notifies the application when this client has been waiting for the cluster for a long
+    /// time.
     pub(crate) fn waits(&self) -> &Arc<Waits> {
         &self.waits
     }
@@ -156,10 +157,10 @@ impl Cluster {
         MetadataChanges(self.watched.subscribe())
     }
 
-    /// Returns a topic from the cache, or asks a broker if the cache does not have it.
+    /// Returns a topic's metadata from the cache, or asks a broker if the cache does not have it.
     ///
     /// # Errors
-    /// `UNKNOWN_TOPIC` if a ready broker does not have the topic.
+    /// `UNKNOWN_TOPIC` if a broker answers that the topic does not exist.
     pub(crate) async fn topic(&self, name: &str) -> Result<Arc<TopicInfo>> {
         match self.snapshot().topic(name) {
             Some(topic) => Ok(topic.clone()),
@@ -381,8 +382,8 @@ impl Cluster {
         self.call(first, |address| Ok(attempt(self.connections.log(address)?)), &mut false).await
     }
 
-    /// Sends a request about groups, transactions or security to one broker after another, starting with `first`,
-    /// until it succeeds, fails with a non-retriable error or times out.
+    /// Sends a request about consumer groups, transactions or security. Tries one broker after another, starting at the
+    /// address `first`, until the request succeeds, fails with a non-retriable error or times out.
     pub(crate) async fn call_coordinating<T, F: Future<Output = Answered<T>>>(
         &self,
         first: Option<&ServerAddress>,
@@ -404,8 +405,8 @@ impl Cluster {
         self.call_admin_at(self.controller().as_ref(), attempt, &mut false).await
     }
 
-    /// Sends an admin request that is not idempotent, to the controller first. Sets `retried` if an earlier attempt may
-    /// have been carried out.
+    /// Sends a non-idempotent admin request, trying the controller before other brokers. Sets the flag `retried` if a
+    /// failed attempt may have taken effect.
     pub(crate) async fn call_admin_once<T, F: Future<Output = Answered<T>>>(
         &self,
         attempt: impl Fn(pb::admin_client::AdminClient<BrokerChannel>) -> F,

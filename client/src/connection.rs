@@ -40,9 +40,9 @@ const WINDOW_BYTES: u32 = 64 << 20;
 
 /// HTTP/2 receive window per connection; [`WINDOW_BYTES`] is the window per stream.
 ///
-/// The `h2` crate adds up how far each unread frame falls short of 256 bytes, and closes the connection when the sum
-/// exceeds half of this window. The window is so large that a consumer reaches its prefetch limit before this can
-/// happen.
+/// The `h2` crate limits small unread frames. It sums `256 - size` over all unread frames below 256 bytes, and closes
+/// the connection when the sum exceeds half of this window. The window is so large that a consumer reaches its prefetch
+/// limit before this can happen.
 const CONNECTION_WINDOW_BYTES: u32 = 4 * WINDOW_BYTES;
 
 /// Upper limit for a consumer's `prefetch_bytes`. It stays below the HTTP/2 stream window, which would otherwise cap
@@ -53,8 +53,8 @@ pub(crate) const CREDIT_BYTES_MAX: usize = WINDOW_BYTES as usize / 2;
 /// frames.
 const FRAME_BYTES: u32 = 1 << 20;
 
-/// Idle time after which the client pings the connection that its metadata and admin requests to a broker share. The
-/// time is short because metadata updates stop if that broker hangs.
+/// Idle time after which the client pings a broker on the connection used for metadata and admin requests. The time is
+/// short because metadata updates stop if that broker hangs.
 const CONTROL_PING_AFTER: Duration = Duration::from_secs(2);
 const CONTROL_PONG_MAX: Duration = Duration::from_secs(3);
 

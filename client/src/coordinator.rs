@@ -126,8 +126,8 @@ impl Coordinator {
         }
     }
 
-    /// Converts a coordinator's retriable error into a reason for waiting that is reported to the application, such as
-    /// "the previous transaction has not ended".
+    /// Converts a coordinator's retriable error into the reason for the delay that the client reports to the
+    /// application. An example of such a reason is "the previous transaction has not ended".
     fn awaited(&self, error: &Error) -> WaitFor {
         let key = self.key.clone();
         match (self.kind, error.code()) {

@@ -100,7 +100,7 @@ impl Error {
         Self(Arc::new(Inner { detail, reach, source: Some(Arc::from(other)) }))
     }
 
-    /// Returns the first error of this type among `outermost` and its sources.
+    /// Searches the error `outermost` and its chain of sources, and returns the first that is this crate's `Error`.
     pub(crate) fn find_in<'a>(outermost: &'a (dyn std::error::Error + 'static)) -> Option<&'a Self> {
         std::iter::successors(Some(outermost), |&error| error.source()).find_map(|it| it.downcast_ref::<Self>())
     }

@@ -62,7 +62,8 @@ impl TopicInfo {
         self.id == other.id && self.epochs.iter().zip(&other.epochs).any(|(ours, theirs)| theirs > ours)
     }
 
-    /// Adopts the leader from `other` for each partition whose leader epoch is higher there.
+    /// Copies partition leaders from `other`, another view of the same topic, wherever `other` has the higher leader
+    /// epoch.
     fn apply_later_leaders(&mut self, other: &Self) {
         if self.id == other.id {
             for (number, epoch) in self.epochs.iter_mut().enumerate().take(other.epochs.len()) {
@@ -229,7 +230,7 @@ impl Snapshot {
         news
     }
 
-    /// Adds a newly created topic. Other brokers may not have it in their metadata yet.
+    /// Adds a newly created topic to the client's cached metadata. Some brokers may not know the topic yet.
     pub(crate) fn know_created(&mut self, topic: &pb::TopicDescription) {
         let partitions = topic.partitions.iter().map(|partition| pb::PartitionMetadata {
             partition: partition.partition,

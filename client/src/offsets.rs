@@ -70,7 +70,7 @@ impl OffsetSpec {
 pub struct OffsetInfo {
     /// Topic of the query.
     pub topic: String,
-    /// Partition of the query.
+    /// Number of the partition in which the offset was looked up.
     pub partition: i32,
     /// The offset that was found.
     pub offset: i64,

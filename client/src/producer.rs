@@ -96,7 +96,8 @@ pub struct ProducerBuilder {
     partitioner: Partitioner,
 }
 
-/// Maximum number of batches in flight per partition. Brokers remember this many batches of an idempotent producer.
+/// Maximum number of batches in flight per partition. To detect duplicates, brokers remember this many recent batches
+/// of an idempotent producer.
 const IN_FLIGHT_MAX: usize = 5;
 
 impl ProducerBuilder {
@@ -316,7 +317,7 @@ impl Drop for Handle {
 pub struct ProducerStats {
     /// Number of acknowledged records; with `acks=none`, number of sent records.
     pub records_acknowledged: u64,
-    /// Number of records that failed.
+    /// Number of records whose delivery has failed.
     pub records_failed: u64,
     /// Number of sent batches, retries included.
     pub batches_sent: u64,

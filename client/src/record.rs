@@ -21,7 +21,7 @@ pub enum Payload<'a> {
     Borrowed(&'a [u8]),
     /// Bytes owned by the record.
     Owned(Vec<u8>),
-    /// Reference-counted bytes, without a copy.
+    /// A reference-counted buffer, which the record shares instead of copying it.
     Shared(Bytes),
 }
 
@@ -127,7 +127,7 @@ impl<'a> Record<'a> {
         self
     }
 
-    /// Sets the value. An empty value differs from null.
+    /// Sets the record's value. An empty value is not the same as a null value.
     pub fn value(mut self, value: impl Into<Payload<'a>>) -> Self {
         self.value = value.into();
         self

@@ -39,8 +39,9 @@ pub use quotas::{Quota, QuotaKind};
 
 /// Administers the users, roles, ACLs and quotas of a cluster; made by [`Client::security`](crate::Client::security).
 ///
-/// A change returns when all reachable brokers apply it. Every call fails with `PERMISSION_DENIED` if the client lacks
-/// the permission, and with `TIMED_OUT` if no broker answers within the request timeout.
+/// A call that makes a change returns once all reachable brokers have applied it. Every call fails with
+/// `PERMISSION_DENIED` if the client lacks the permission, and with `TIMED_OUT` if no broker answers within the request
+/// timeout.
 #[derive(Clone, Debug)]
 pub struct Security {
     cluster: Arc<Cluster>,
@@ -107,7 +108,8 @@ impl Security {
         })
     }
 
-    /// Sends `request` by calling `send`. Tries the controller first; any other broker would forward the request to it.
+    /// Makes a gRPC call of the security service by passing `request` to the closure `send`. Tries the controller
+    /// first, because any other broker would forward the request to the controller.
     async fn call<R: Clone, T, F: Future<Output = std::result::Result<tonic::Response<T>, tonic::Status>>>(
         &self,
         request: R,
@@ -119,7 +121,7 @@ impl Security {
 }
 
 impl AccessMode {
-    /// Returns the value of `security.access`, such as `enforce`.
+    /// Returns this access mode's name, as written in the setting `security.access`: `open`, `observe` or `enforce`.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Open => "open",
@@ -128,7 +130,7 @@ impl AccessMode {
         }
     }
 
-    /// Returns the mode with this name. A mode of a later version counts as `enforce`.
+    /// Parses a value of the setting `security.access`. A value unknown to this client version counts as `enforce`.
     fn from_name(name: &str) -> Self {
         [Self::Open, Self::Observe].into_iter().find(|mode| mode.as_str() == name).unwrap_or(Self::Enforce)
     }

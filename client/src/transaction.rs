@@ -130,8 +130,8 @@ impl TransactionalId {
         Identity::from_pb(answer.producer_id, answer.producer_epoch)
     }
 
-    /// Commits the transaction of `identity`, retrying until `deadline`. Returns the producer id and epoch for the next
-    /// transaction.
+    /// Commits the transaction that runs under `identity` (a producer id and epoch), retrying until `deadline`. Returns
+    /// the producer id and epoch for the next transaction.
     async fn commit(&self, identity: Identity, deadline: Instant) -> Result<Identity> {
         loop {
             match self.end(identity, true).await {
@@ -309,8 +309,8 @@ impl TransactionalProducer {
         Ok(Transaction { producer: self, consumed: Mutex::default() })
     }
 
-    /// Aborts the open transaction. Returns an error if the transaction turns out to be committed already, because the
-    /// response to an earlier commit request was lost.
+    /// Aborts the open transaction. Returns an error if the transaction turns out to be committed already. That happens
+    /// if an earlier commit request succeeded but its response was lost.
     async fn roll_back(&mut self) -> Result<()> {
         self.producer.core().give_up_transaction();
         // Records in flight are reported as failed. They cannot be committed after the epoch increases.
@@ -328,7 +328,7 @@ impl TransactionalProducer {
         Ok(())
     }
 
-    /// Records that the current transaction has ended. `identity` is used for the next transaction.
+    /// Records that the current transaction has ended. `identity` is the producer id and epoch for the next one.
     fn next(&mut self, identity: Identity) {
         self.identity = identity;
         self.producer.core().begin_transaction(identity);
@@ -365,8 +365,8 @@ pub struct Transaction<'a> {
     consumed: Mutex<Consumed>,
 }
 
-/// For each consumed partition: the offset to commit, and an assignment number. The number identifies the assignment
-/// under which the consumer group member read the partition.
+/// For each consumed partition: the offset to commit, and a serial number. The serial number identifies the period in
+/// which the consumer group member owned the partition and read the records.
 type Offsets = BTreeMap<Part, (i64, u64)>;
 
 /// Consumer offsets to commit with a transaction, keyed by group name and member id.
@@ -428,7 +428,7 @@ impl Transaction<'_> {
     }
 
     /// Marks `batch` as consumed: committing the transaction advances the consumer group's offset past the batch. From
-    /// now on the group member's own commits skip this partition.
+    /// now on, the group member that read the batch no longer commits offsets of that partition by itself.
     ///
     /// Ignores a batch that was not read by a group member, because it has no consumer group.
     pub fn consumed(&self, batch: &RecordBatch) {

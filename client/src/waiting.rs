@@ -21,8 +21,8 @@ const SILENCE_MAX: Duration = Duration::from_secs(1);
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 /// Minimum interval between two identical "waiting for" reports.
 const REPEAT_EVERY: Duration = Duration::from_secs(60);
-/// Maximum number of recent "waiting for" messages remembered to suppress duplicates. At the limit, new messages are
-/// suppressed too.
+/// Maximum number of recent "waiting for" messages that are remembered in order to suppress duplicates. While this many
+/// are remembered, no new message is reported.
 const REPORTS_MAX: usize = 256;
 /// Maximum gap between two quota throttling pauses for their lengths to be summed and reported as one wait.
 const PAUSES_ADDED_WITHIN: Duration = Duration::from_secs(5);
@@ -116,8 +116,9 @@ pub enum WaitFor {
     Quota {
         /// `HOST:PORT` of the broker.
         address: String,
-        /// The byte-rate quota that applies to the throttled producer or consumer. The throttling may instead be due to
-        /// the request quota: brokers do not report which quota was exceeded.
+        /// The byte-rate quota of the throttled client: on produced bytes for a producer, on consumed bytes for a
+        /// consumer. The actual cause may be the quota on requests instead, because brokers do not report which quota
+        /// was exceeded.
         kind: QuotaKind,
     },
 }
@@ -193,8 +194,8 @@ pub(crate) struct Waits {
 #[derive(Debug, Default)]
 struct Noted {
     entries: HashMap<u64, Entry>,
-    /// For each quota wait, the total time for which a broker has throttled the client, and when the broker last
-    /// reported throttling.
+    /// Throttling by brokers, for each broker and kind of quota: the total duration of the pauses, and when the broker
+    /// last reported a pause.
     pauses: HashMap<WaitFor, (Duration, Instant)>,
     next_id: u64,
     /// Whether the background task that reports long waits to the application is running.
@@ -208,8 +209,8 @@ struct Entry {
     since: Instant,
     what: WaitFor,
     cause: Option<Error>,
-    /// Time at which the application began to process other records instead of blocking on this wait; `None` while it
-    /// is blocked. Once it has been processing for a second, the wait is no longer reported.
+    /// Time since which the application has been busy with other records instead of being blocked by this wait; `None`
+    /// while it is blocked. Once the application has been busy for a second, the wait is no longer reported to it.
     set_aside: Option<Instant>,
 }
 
@@ -231,7 +232,8 @@ impl Waits {
         Waiting { waits: self.clone(), id: None, since: Some(Instant::now()) }
     }
 
-    /// Returns a handle for reporting a wait. Timing starts when [`Waiting::note`] is first called.
+    /// Returns a handle with which an operation reports what it is blocked on. The wait is timed from the first call of
+    /// [`Waiting::note`], not from now.
     pub(crate) fn later(self: &Arc<Self>) -> Waiting {
         Waiting { waits: self.clone(), id: None, since: None }
     }
@@ -309,15 +311,17 @@ impl Noted {
 #[derive(Debug)]
 pub(crate) struct Waiting {
     waits: Arc<Waits>,
-    /// Key of this operation's entry in `Waits`; `None` until the operation has recorded what it is waiting for.
+    /// Key of this operation in the client's table of blocked operations (`Waits`); `None` until the operation has
+    /// recorded what it is waiting for.
     id: Option<u64>,
-    /// Time at which the operation began to wait, if it started the timer explicitly. `None` if the timer starts only
-    /// when the operation first records what it is waiting for.
+    /// Time at which the operation began to wait, if the handle was created with `Waits::begin`. If `None`, the wait is
+    /// timed from the moment at which the operation first records what it is waiting for.
     since: Option<Instant>,
 }
 
 impl Waiting {
-    /// Records what the operation is waiting for, and the error behind it. Does not reset the elapsed time.
+    /// Records what the operation is waiting for, and the error that causes the wait, if any. Does not reset the wait's
+    /// elapsed time.
     pub(crate) fn note(&mut self, what: WaitFor, cause: Option<Error>) {
         let mut noted = locked(&self.waits.noted);
         match self.id.and_then(|id| noted.entries.get_mut(&id)) {
@@ -333,14 +337,14 @@ impl Waiting {
         self.waits.start_watching(&mut noted);
     }
 
-    /// Records that the operation is waiting to retry after `error`. It is reported as waiting for `what`, or for a
-    /// partition leader if `error` says that the leader is missing.
+    /// Records that the operation failed with `error` and is waiting to retry. The application is told that the client
+    /// waits for a partition leader if `error` reports a missing leader. Otherwise it is told the reason in `what`.
     pub(crate) fn failed(&mut self, what: WaitFor, error: &Error) {
         self.note(missing(error).unwrap_or(what), Some(error.clone()));
     }
 
-    /// Records that the operation is waiting for the broker at `address`. Does nothing if an earlier error is already
-    /// recorded as the cause of the wait.
+    /// Records that the operation is waiting for an answer from the broker at `address`. Does nothing if the operation
+    /// has already recorded an error as the reason why it waits.
     pub(crate) fn asks(&mut self, address: &impl fmt::Display) {
         let has_cause = {
             let noted = locked(&self.waits.noted);
@@ -351,8 +355,8 @@ impl Waiting {
         }
     }
 
-    /// Suspends the reporting of this wait if `is_set_aside` is true, and resumes it if not. Reporting is suspended
-    /// while the application has records to process.
+    /// Tells whether the application has records to process, and so is not blocked by this wait. While `is_set_aside`
+    /// is true, reports of the wait to the application are suspended.
     pub(crate) fn set_aside(&self, is_set_aside: bool) {
         let Some(id) = self.id else { return };
         if let Some(entry) = locked(&self.waits.noted).entries.get_mut(&id) {

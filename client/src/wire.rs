@@ -89,7 +89,8 @@ fn inline(payload: &Bytes) -> usize {
 struct RequestBody<S> {
     /// The messages to send. The stream is fused, because it is polled again after its end.
     messages: Fuse<S>,
-    /// A large payload to send as the next frame. The start of its gRPC message has already been sent.
+    /// Large record payload to send as the next HTTP/2 frame. The bytes that precede it in its gRPC message have
+    /// already been sent.
     payload: Option<Bytes>,
 }
 

@@ -51,7 +51,8 @@ async fn batch(member: &mut GroupConsumer) -> RecordBatch {
     within("a batch", member.next_batch()).await.unwrap().unwrap()
 }
 
-/// Reads whole batches until there are at least `count` records. Returns the numbers by partition.
+/// Reads whole batches until there are at least `count` records. Each test record holds a number; returns these
+/// numbers, grouped by partition.
 async fn read(member: &mut GroupConsumer, count: usize) -> BTreeMap<i32, Vec<u32>> {
     let mut seen: BTreeMap<i32, Vec<u32>> = BTreeMap::new();
     while seen.values().map(Vec::len).sum::<usize>() < count {
@@ -362,7 +363,7 @@ async fn batch_committed_before_processing_is_not_read_again() {
         hand.send(numbers(&batch)).unwrap();
         std::future::pending::<()>().await;
     });
-    let lost = within("a batch in hand", unprocessed).await.unwrap();
+    let lost = within("a batch is being processed", unprocessed).await.unwrap();
     program.shutdown_background();
     // The new member has the same instance id, so it need not wait until the session of the dead member times out.
     let mut second = member(&client).instance_id("a").commit_manually().join().await.unwrap();
@@ -459,7 +460,7 @@ async fn stuck_member_loses_partition_and_cannot_commit() {
     let refused = within("the commit", stuck.commit()).await.unwrap_err();
     assert_eq!((refused.code(), refused.partition()), (ErrorCode::NotAssigned, Some(0)));
     assert_eq!(numbers(&unprocessed)[0], 0);
-    assert_eq!(read(&mut second, 5).await[&0], [0, 1, 2, 3, 4], "what it had in hand is read again");
+    assert_eq!(read(&mut second, 5).await[&0], [0, 1, 2, 3, 4], "its unfinished batch is read again");
     broker.stop().await;
 }
 

@@ -347,7 +347,7 @@ async fn full_buffer_blocks_senders_until_space_is_free() {
     assert!(tokio::time::timeout(Duration::from_millis(20), given_up).await.is_err());
     assert!(!waiting.is_finished());
     open.send(()).unwrap();
-    assert_eq!(within("room", waiting).await.unwrap(), taken + 1);
+    assert_eq!(within("buffer space", waiting).await.unwrap(), taken + 1);
     // All buffer space is free again.
     producer.flush().await.unwrap();
     let mut again = 0;

@@ -35,7 +35,7 @@ fn to(partition: i32, value: &str) -> Record<'_> {
     Record::to("t").partition(partition).value(value)
 }
 
-/// Stores one record in a transaction.
+/// Runs and commits a transaction that writes one record.
 async fn put(tx: &mut TransactionalProducer, partition: i32, value: &str) -> Result<()> {
     let stored = tx.transaction(async |t| {
         t.send(to(partition, value)).await?;

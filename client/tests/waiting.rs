@@ -134,8 +134,8 @@ async fn consumer_names_the_partition_that_has_no_leader() {
     assert_eq!(within("the record", reading).await.unwrap().as_deref(), Some(&b"v"[..]));
 }
 
-/// Starts a broker with an empty topic, and connects a client. The client's "waiting for" messages are collected in
-/// `told`.
+/// Starts a broker with the empty topic `t`, and connects a client. The argument `told` collects the messages in which
+/// the client reports what it is waiting for.
 async fn with_topic(told: &ReportedWaits) -> (TestBroker, Client) {
     let broker = TestBroker::start().await.unwrap();
     let client = told.by(Client::builder(broker.address())).connect().await.unwrap();

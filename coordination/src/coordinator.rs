@@ -32,8 +32,8 @@ const BATCH_BYTES_MAX: usize = 64 << 20;
 /// Maximum size of the batch that one command appends, in bytes. It is far below the largest message between brokers. A
 /// larger batch would be in the leader's log, but could never be sent to other replicas.
 pub(crate) const COMMAND_BYTES_MAX: usize = 16 << 20;
-/// Size in bytes at which a state machine stops adding records for one command. The rest of a larger change is left to
-/// the next command.
+/// Size limit in bytes for one piece of a large state change. A state machine stops adding log records for a command
+/// once they reach this size, and leaves the rest of the change to the next command.
 pub const PIECE_BYTES: usize = 4 << 20;
 
 const _: () = assert!(PIECE_BYTES <= COMMAND_BYTES_MAX / 2 && COMMAND_BYTES_MAX <= BATCH_BYTES_MAX / 2);
@@ -67,7 +67,7 @@ impl<M: Message + Default> LoggedRecord for M {
 pub trait StateMachine: Clone + Debug + Send + Sync + 'static {
     /// Request to change the state machine's state.
     type Command: Debug + Send + 'static;
-    /// Reply to a command.
+    /// Type of the result that the state machine returns to the sender of a command.
     type Reply: Debug + Send + 'static;
     /// Record that a command appends to the log.
     type Record: LoggedRecord;
@@ -86,8 +86,9 @@ pub trait StateMachine: Clone + Debug + Send + Sync + 'static {
     /// Returns the offset of the last applied record, -1 if there is none.
     fn applied(&self) -> Offset;
 
-    /// Returns the sequence number of the last forced recovery, which may have discarded records; 0 if there was none.
-    /// A state with a higher number is newer, even if it has applied fewer records.
+    /// Returns the sequence number of the log's last forced recovery; 0 if there was none. Such a recovery continues
+    /// from one replica after the majority was lost, and may discard records. A state with a higher number is newer,
+    /// even if it has applied fewer records.
     fn recovery(&self) -> i64 {
         0
     }
@@ -108,7 +109,7 @@ pub struct Published<S> {
     /// The coordinator's committed state. Only the thread that runs the replica writes it, one record at a time.
     /// Readers copy what they need, and do not `await` while they hold the lock.
     state: Arc<RwLock<S>>,
-    /// Offset after the last applied committed record.
+    /// Offset after the last committed record that was applied to the coordinator's state.
     version: Arc<watch::Sender<Offset>>,
     /// Error of a committed record that could not be applied. After that, the state is no longer updated.
     broken: Arc<watch::Sender<Option<Error>>>,
@@ -162,9 +163,9 @@ pub struct Coordinator<S: StateMachine> {
     /// The leader's copy of the state, which also reflects appended entries that are not committed yet. `None` on other
     /// replicas.
     live: Option<S>,
-    /// Committed state that is being rebuilt from the log after the replica was reopened. It replaces the published
-    /// state once it has caught up or contains a later forced recovery. Readers therefore see a rollback only after
-    /// such a recovery.
+    /// Committed state that is being rebuilt from the log after the replica was reopened. Readers keep seeing the
+    /// previous state until this one has caught up with it, or includes a newer forced recovery (which may discard
+    /// records). So the state that readers see goes backwards only after such a recovery.
     replayed: Option<S>,
     /// Error of a committed record that could not be applied. Every later command fails with it.
     broken: Option<Error>,
@@ -447,7 +448,7 @@ mod tests {
         }
         assert_eq!(seen(&view), (5, 0, 6));
         commit(&mut again, 3, 30, 9);
-        assert_eq!(seen(&view), (30, 9, 4), "who waits for an offset waits for one of this history");
+        assert_eq!(seen(&view), (30, 9, 4), "the published offset is that of the recovered log");
         // The same with a checkpoint. The published state never returns to the abandoned records.
         let (mut longer, view) = Coordinator::new(Last::default());
         for at in 0..6 {

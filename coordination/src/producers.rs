@@ -84,7 +84,7 @@ struct LoggedStart {
     records_end: Offset,
 }
 
-/// Committed state of a partition's producers. Equal logs lead to equal states.
+/// Committed state of a partition's producers. Replicas with the same log have the same state.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Known {
     producers: HashMap<ProducerId, Producer>,
@@ -405,7 +405,7 @@ impl Producers {
         }
     }
 
-    /// Applies a committed entry.
+    /// Updates the partition's producer and transaction state with a log entry that has been committed.
     pub fn committed(&mut self, entry: &MachineEntry<'_>) {
         if let MachineBody::Control { ctype, payload } = entry.body {
             match ctype {

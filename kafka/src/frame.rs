@@ -22,7 +22,7 @@ pub enum FrameLengthError {
     /// The bytes begin an HTTP request.
     #[error("an HTTP request on a listener for Kafka's protocol: use `listen.client` for gRPC, or `listen.admin`")]
     Http,
-    /// The length is negative.
+    /// The frame's length prefix is negative.
     #[error("a frame of {0} bytes: the client does not use Kafka's protocol")]
     Negative(i32),
     /// The frame is longer than the listener allows.

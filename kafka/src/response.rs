@@ -15,10 +15,10 @@ use crate::wire::{DecodeError, DecodeReason, EncodeError, EncodeReason, Field, R
 
 const CORRELATION_ID: &Field =
     &Field { name: "ResponseHeader.correlation_id", versions: Versions::ALL, nullable: Versions::ALL };
-/// Field name to show in the encoding or decoding error for an unsupported response version.
+/// Text that takes the place of the field name in the error for encoding or decoding an unsupported response version.
 const VERSION: &str = "response version";
 
-/// Returns whether the header contains tagged fields after the correlation id.
+/// Returns whether the response header of this API version contains tagged fields after the correlation id.
 fn header_is_flexible(api: ApiKey, version: i16) -> bool {
     api != ApiKey::ApiVersions && api.is_flexible(version)
 }

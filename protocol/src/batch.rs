@@ -329,7 +329,7 @@ pub struct ValidationLimits {
     pub max_records: i32,
     /// The current time.
     pub now: Timestamp,
-    /// How far a record's timestamp may be in the future.
+    /// Maximum time by which a record's timestamp may be later than the current time.
     pub max_timestamp_ahead: Duration,
     /// Whether to accept any record timestamp. Set if the leader overwrites the timestamps anyway
     /// (`message.timestamp.type=LogAppendTime`).
@@ -435,7 +435,8 @@ pub fn validate_produced(batch: &[u8], limits: &ValidationLimits) -> Result<Batc
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum BatchError {
-    /// The batch or its header is incomplete. Retry once at least `bytes` bytes are available.
+    /// The input ends before the batch or its header is complete. Parse again once the input is at least as long as the
+    /// field `bytes` says.
     #[error("the record batch is truncated: {bytes} bytes are needed")]
     NeedMore {
         /// Number of bytes that must be available to continue parsing, counted from the start of the batch.
@@ -450,9 +451,9 @@ pub enum BatchError {
     /// The length in the batch header does not match the number of bytes received.
     #[error("the record batch header declares a length of {header} bytes{}", Found(.found))]
     Length {
-        /// Batch length in the header.
+        /// Batch length that the batch header declares, in bytes.
         header: i32,
-        /// Batch length computed from the received bytes, if known.
+        /// Batch length that the header should declare, given the number of bytes received; `None` if unknown.
         found: Option<usize>,
     },
     /// The batch is larger than the topic accepts.
@@ -469,9 +470,9 @@ pub enum BatchError {
     /// The bytes do not match the checksum.
     #[error("record batch has a wrong CRC: {header:08x} in its header, {computed:08x} computed; the batch is damaged")]
     Crc {
-        /// CRC in the header.
+        /// CRC that is stored in the batch header.
         header: u32,
-        /// Computed CRC.
+        /// CRC that was computed from the batch's bytes.
         computed: u32,
     },
     /// The batch has no records.
@@ -482,23 +483,23 @@ pub enum BatchError {
     TooManyRecords {
         /// Number of records in the batch.
         records: i32,
-        /// Maximum number of records.
+        /// Maximum number of records that a batch may have.
         records_max: i32,
     },
     /// The record count in the batch header does not match the number of records that the batch contains.
     #[error("the record batch header declares {header} records{}", Found(.found))]
     RecordCount {
-        /// Record count in the header.
+        /// Number of records that the batch header declares.
         header: i32,
         /// Number of records that the batch really contains, if known.
         found: Option<usize>,
     },
-    /// The last offset delta is not the record count minus one.
+    /// The batch header is inconsistent: its last offset delta is not its record count minus one.
     #[error("the last offset delta {header} of the record batch does not match its {records} records")]
     LastOffsetDelta {
-        /// Last offset delta in the header.
+        /// Last offset delta that the batch header declares.
         header: i32,
-        /// Record count in the header.
+        /// Number of records that the batch header declares.
         records: i32,
     },
     /// An attribute is set that producers must not set.
@@ -510,11 +511,11 @@ pub enum BatchError {
     /// The batch has a producer id other than -1, but its producer id, producer epoch or base sequence is negative.
     #[error("record batch has producer id {id}, epoch {epoch}, sequence {sequence}: set all three, or none (-1)")]
     Producer {
-        /// Producer id in the header.
+        /// Producer id in the batch header.
         id: ProducerId,
-        /// Producer epoch in the header.
+        /// Producer epoch in the batch header.
         epoch: ProducerEpoch,
-        /// Base sequence in the header.
+        /// Base sequence number in the batch header.
         sequence: Sequence,
     },
     /// The batch's attributes name an unknown compression codec.
@@ -558,7 +559,7 @@ pub enum BatchError {
         /// What is wrong with the record.
         problem: RecordError,
     },
-    /// A control batch does not have the expected form.
+    /// A control batch is malformed.
     #[error("malformed control batch: {problem}")]
     Control {
         /// What is wrong with the control batch.
@@ -567,7 +568,7 @@ pub enum BatchError {
     /// The type of a control record, or its format, is unknown to this version.
     #[error("control record of type {ctype} has a format that this release does not support: upgrade this broker")]
     UnknownControlType {
-        /// Type of the control record.
+        /// Type number in the key of the unsupported control record.
         ctype: i16,
     },
 }

@@ -95,12 +95,13 @@ pub enum ControlType {
 }
 
 impl ControlType {
-    /// Returns the number that stands for the type in a control record's key.
+    /// Returns the number that encodes this control type in the key of a control record.
     pub const fn id(self) -> i16 {
         self as i16
     }
 
-    /// Returns the type with this number.
+    /// Returns the control type that the number `id` encodes in a control record's key; `None` if the number is
+    /// unknown.
     pub const fn from_id(id: i16) -> Option<Self> {
         Some(match id {
             100 => Self::NoOp,
@@ -184,8 +185,8 @@ pub fn encode_control(
     seal(batch, &header)
 }
 
-/// Decodes one whole control batch. Checks its CRC and structure, and that the offset and epoch in the batch header
-/// match their copies in the record's value.
+/// Decodes one whole control batch, and checks its CRC and structure. The value of the batch's record repeats the
+/// offset and leader epoch of the batch header; this function also checks that they match.
 pub fn decode_control(batch: &[u8]) -> Result<ControlRecord, BatchError> {
     verify_crc(batch)?;
     let header = BatchHeader::parse(batch)?;

@@ -15,8 +15,8 @@ use prost::encoding::{WireType, encode_key, encode_varint};
 
 /// Size in bytes below which `h2` counts an unread DATA frame towards its `too_many_data_frames` limit.
 const CHARGED_BELOW: usize = 256;
-/// Minimum size in bytes of an HTTP/2 DATA frame that may be followed by more frames. Smaller frames are padded to this
-/// size.
+/// Size in bytes to which a smaller HTTP/2 DATA frame is padded if more frames may follow it. The `h2` library closes a
+/// connection that has too many small unread frames.
 pub const FRAME_BYTES_MIN: usize = 171;
 /// Protobuf field number of the padding. It is reserved in all messages that may be padded.
 const FILLER_FIELD: u32 = 15;

@@ -15,7 +15,7 @@ macro_rules! integer_id {
                 Self(inner)
             }
 
-            /// Returns the integer.
+            /// Returns the wrapped value as a plain integer.
             pub const fn get(self) -> $inner {
                 self.0
             }
@@ -61,7 +61,7 @@ macro_rules! uuid_id {
                 Self(bits)
             }
 
-            /// Returns the 128 bits.
+            /// Returns the id as a 128-bit integer.
             pub const fn get(self) -> u128 {
                 self.0
             }
@@ -202,7 +202,7 @@ impl RaftIndex {
         Self(self.0.saturating_add(entries))
     }
 
-    /// Returns the next index.
+    /// Returns the Raft index that follows this one.
     #[must_use]
     pub const fn next(self) -> Self {
         self.plus(1)
@@ -254,7 +254,7 @@ impl Sequence {
 }
 
 impl Timestamp {
-    /// Stands for a missing timestamp.
+    /// Placeholder (-1) for a missing timestamp.
     pub const NONE: Self = Self(-1);
 
     /// Adds a duration to the timestamp, saturating on overflow.
@@ -285,7 +285,8 @@ impl TopicPartition {
         Self { topic, partition }
     }
 
-    /// Creates the identifier from the fields of a message. Returns `None` if the topic id does not have 16 bytes.
+    /// Creates a `TopicPartition` from the raw topic id and partition number in a message. Returns `None` if the topic
+    /// id does not have 16 bytes.
     pub fn from_fields(topic_id: &[u8], partition: i32) -> Option<Self> {
         Some(Self { topic: TopicId::from_slice(topic_id)?, partition: PartitionId::new(partition) })
     }

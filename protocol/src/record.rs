@@ -60,13 +60,13 @@ pub enum RecordError {
     /// A length within the record is negative or exceeds the record.
     #[error("a length is negative or reaches beyond the record")]
     Length,
-    /// The header count is negative or exceeds the record's size.
+    /// The record declares a negative number of headers, or more headers than its length can hold.
     #[error("its header count is too large for its length")]
     HeaderCount,
     /// The lengths of the record's parts do not add up to its length.
     #[error("its fields do not add up to its length")]
     Sum,
-    /// The record's offset delta does not follow that of the previous record.
+    /// The record's offset delta is out of sequence with that of the previous record in the batch.
     #[error("its offset delta does not follow that of the previous record")]
     OffsetDelta,
 }
@@ -135,7 +135,8 @@ impl RecordBatchBuilder {
         self
     }
 
-    /// Sets the idempotent producer, and the sequence number of the first record.
+    /// Sets the id and epoch of the idempotent producer that sends the batch, and the sequence number of the batch's
+    /// first record.
     #[must_use]
     pub fn producer(mut self, id: ProducerId, epoch: ProducerEpoch, base_sequence: Sequence) -> Self {
         self.set_producer(id, epoch, base_sequence);
@@ -247,7 +248,7 @@ impl RecordBatchBuilder {
         self.buffer.len()
     }
 
-    /// Returns the number of records.
+    /// Returns the number of records added to the batch so far.
     pub fn record_count(&self) -> i32 {
         self.record_count
     }
@@ -530,7 +531,7 @@ fn nullable(source: &mut impl Source, end: usize) -> Result<Option<Span>, Source
     Ok(Some(Span { at, bytes }))
 }
 
-/// Reads one header: its key and value.
+/// Reads one record header (a key-value pair), and returns the position and length of its key and of its value.
 #[inline(always)]
 fn header(source: &mut impl Source, end: usize) -> Result<(Span, Option<Span>), SourceError> {
     let key = nullable(source, end)?.ok_or(RecordError::Length)?;
@@ -712,7 +713,8 @@ impl RecordIter {
         &self.header
     }
 
-    /// Like [`Iterator::next`], but borrows the record from its batch, without its headers.
+    /// Returns the next record like [`Iterator::next`], but as a view that borrows from the batch. The view omits the
+    /// record's headers.
     #[inline]
     pub fn next_view(&mut self) -> Option<Result<RecordView<'_>, BatchError>> {
         Some(match self.advance()? {

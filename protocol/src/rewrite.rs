@@ -40,8 +40,8 @@ pub fn with_log_append_time(batch: &[u8], now: Timestamp) -> Result<Bytes, Batch
     Ok(seal(batch.to_vec(), &header))
 }
 
-/// Returns the batch with its records compressed with another codec (`compression.type`). Returns an error if the
-/// decompressed records exceed `max_decompressed` bytes.
+/// Returns the batch with its records recompressed using the codec `compression`, as the setting `compression.type`
+/// requires. Returns an error if the decompressed records exceed `max_decompressed` bytes.
 ///
 /// `batch` must start with one whole batch. If compression would make the records larger, they are stored uncompressed.
 pub fn with_compression(

@@ -10,13 +10,13 @@ pub(crate) const fn unzigzag(value: u64) -> i64 {
     ((value >> 1) as i64) ^ -((value & 1) as i64)
 }
 
-/// Returns the encoded size of `value`: 1 to 10 bytes.
+/// Returns the size of `value` when encoded as a zigzag varint: 1 to 10 bytes.
 pub(crate) const fn varint_bytes(value: i64) -> usize {
     let bits = 64 - (zigzag(value) | 1).leading_zeros() as usize;
     bits.div_ceil(7)
 }
 
-/// Writes `value` at position `at`, and returns the position after it.
+/// Writes `value` as a zigzag varint at index `at` of the buffer, and returns the index after its last byte.
 pub(crate) fn write_varint(into: &mut [u8], mut at: usize, value: i64) -> usize {
     let mut rest = zigzag(value);
     while rest >= 0x80 {

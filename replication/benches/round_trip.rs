@@ -26,10 +26,11 @@ use ledger::{Ledger, batch};
 use tokio::sync::oneshot;
 
 const ROUNDS: usize = 7;
-/// Number of times that each setup under comparison is measured in one round of the benchmark. The setups take turns.
+/// Number of measurements of each benchmarked configuration in one round. The configurations are measured in
+/// alternation.
 const TURNS: usize = 40;
-/// Number of records that the benchmark measures before it switches to the next setup under comparison. The number is
-/// small, so that all setups see the same machine load.
+/// Number of records that the benchmark times in one configuration before it switches to the next. The number is small,
+/// so that all configurations see the same machine load.
 const RECORDS: usize = 50;
 
 fn percentile(sorted: &[Duration], of: f64) -> f64 {

@@ -39,7 +39,7 @@ pub enum Event<M: Machine> {
     Read {
         /// First offset to read, size limit and other options of the read.
         request: ReadRequest,
-        /// Channel for the batches.
+        /// Channel on which the record batches that were read are sent.
         reply: Reply<Result<ReadAnswer, Error>>,
     },
     /// Look up an offset, for example by timestamp.
@@ -69,7 +69,7 @@ pub enum Event<M: Machine> {
     ChangeMembership {
         /// Change of a single replica's membership.
         change: MembershipChange,
-        /// Channel for the result, which is sent once the change is applied.
+        /// Channel for the result of the membership change. The result is sent once the change is applied.
         reply: Reply<Result<(), Error>>,
     },
     /// Transfer leadership to another replica.
@@ -81,12 +81,12 @@ pub enum Event<M: Machine> {
     },
     /// Return the status of the Raft group.
     Group {
-        /// Channel for the status.
+        /// Channel on which the Raft group's status is sent.
         reply: Reply<Result<GroupStatus, Error>>,
     },
     /// Return the high watermark after a majority has confirmed the leadership.
     ReadIndex {
-        /// Channel for the high watermark.
+        /// Channel on which the high watermark is sent, once a majority has confirmed the leader.
         reply: Reply<Result<Offset, Error>>,
     },
     /// The listed peer replicas are on a broker that is currently unreachable. Messages sent to them are lost.
@@ -171,39 +171,44 @@ pub struct HardStateNumber(pub(crate) u64);
 /// Actions that `Replica::step` asks its caller to perform, such as sending messages and flushing the log. The caller
 /// may perform them at once and in any order.
 ///
-/// The replica holds back messages and answers that must wait for a flush. The step that handles [`Event::Flushed`] or
-/// [`Event::HardStateFlushed`] returns them in their original order, in `send_flushed` and `answers`.
+/// Messages and answers that must wait for a flush are not included until that flush is done. They appear in the fields
+/// `send_flushed` and `answers`, in their original order, when `Replica::step` handles [`Event::Flushed`] or
+/// [`Event::HardStateFlushed`].
 #[derive(Debug)]
 #[must_use = "the replica waits forever unless the flush is run"]
 pub struct Effects<M: Machine> {
-    /// Messages to other replicas that may be sent before this replica's own flush.
+    /// Messages to other replicas that can be sent at once, without waiting for this replica's log to be flushed.
     pub send_now: Vec<PeerMessage>,
-    /// Messages to other replicas that were held back for a flush and can now be sent: votes and follower responses.
+    /// Messages to other replicas that had to wait for a flush that has now completed: votes, and a follower's
+    /// responses to the leader.
     pub send_flushed: Vec<PeerMessage>,
-    /// Term and vote to append to the hard-state file and to flush. [`Event::HardStateFlushed`] must follow.
+    /// Term and vote that the caller must append to the hard-state file and flush. The caller must then pass
+    /// [`Event::HardStateFlushed`] to the replica.
     pub hard_state: Option<(HardStateNumber, HardState)>,
-    /// Raft hard state to store because its flushed index (the index up to which the log is flushed) has changed. The
-    /// caller must append it to the hard-state file and flush that file within a second. No other effect waits for this
-    /// write.
+    /// Raft hard state to store. It includes the index up to which the log is flushed, and this index has changed. The
+    /// caller must append the state to the hard-state file, and flush that file within a second. No other effect waits
+    /// for this write.
     pub flushed: Option<HardState>,
-    /// Flush of the log to run, which covers every entry written so far. [`Event::Flushed`] must follow. At most one
-    /// flush of a log is in progress.
+    /// Job that flushes every log entry written so far. The caller must run it, and then pass [`Event::Flushed`] to the
+    /// replica. At most one flush of a log is in progress.
     pub flush: Option<FlushOrder>,
-    /// Checkpoint to write. [`Event::CheckpointWritten`] must follow. At most one checkpoint of a replica is in
-    /// progress.
+    /// Job that writes a checkpoint of the replica's state. The caller must run it, and then pass
+    /// [`Event::CheckpointWritten`] to the replica. At most one checkpoint of a replica is in progress.
     pub checkpoint: Option<CheckpointJob>,
     /// Answers to send to callers.
     pub answers: Vec<Answer<M>>,
-    /// Reads of record batches from the disk. A thread pool runs them and sends the answers.
+    /// Read requests whose record batches must come from the disk. The caller runs each on a thread pool, which also
+    /// sends the response.
     pub tickets: Vec<ReadOrder>,
     /// Offset lookups that need the disk or take long. A thread pool runs them and sends the answers.
     pub lookups: Vec<LookupOrder>,
-    /// Reads of entries that followers need, to run on a thread pool. [`Event::Fetched`] must follow.
+    /// Disk reads of log entries that followers need. The caller must run each on a thread pool, and pass the result to
+    /// the replica as [`Event::Fetched`].
     pub fetches: Vec<FetchOrder>,
     /// Job that counts the log's records, to run on a thread pool. Its result must come back as [`Event::Counted`].
     pub count: Option<CountOrder>,
-    /// Request to start a snapshot transfer. The leader cannot send this replica's missing entries as ordinary appends,
-    /// so this replica must copy the committed log up to the index in the request.
+    /// The leader's request that this replica catch up by snapshot transfer, because the leader cannot send the missing
+    /// entries as ordinary appends. This replica must copy the committed log up to the Raft index in the request.
     pub offered: Option<SnapshotRequest>,
     /// Whether this replica is giving up leadership because a flush on the local disk takes too long.
     pub is_disk_slow: bool,
@@ -273,7 +278,7 @@ pub enum Answer<M: Machine> {
     Command {
         /// Channel on which the result of the state machine's command is sent.
         reply: Reply<Result<M::Reply, Error>>,
-        /// Reply of the state machine, or the error.
+        /// The state machine's reply to the command, or the error with which the command failed.
         result: Result<M::Reply, Error>,
     },
     /// Response to a read.
@@ -287,12 +292,12 @@ pub enum Answer<M: Machine> {
     ListOffset {
         /// Channel on which the result of the offset lookup is sent.
         reply: Reply<Result<Option<FoundOffset>, Error>>,
-        /// The found offset, `None` if there is no such record, or the error.
+        /// Result of the offset lookup; `Ok(None)` if no record matches the query.
         result: Result<Option<FoundOffset>, Error>,
     },
     /// Response to a request to move the log start.
     Trim {
-        /// Channel for the response.
+        /// Channel on which the new log start offset, or the error, is sent.
         reply: Reply<Result<Offset, Error>>,
         /// New log start, or the error.
         result: Result<Offset, Error>,
@@ -364,7 +369,7 @@ pub struct FlushOrder {
 pub struct ReadOrder {
     /// Prepared disk read. Running it returns the requested record batches.
     pub ticket: ReadTicket,
-    /// Channel for the batches.
+    /// Channel on which the record batches are sent once they are read from the disk.
     pub reply: Reply<Result<ReadAnswer, Error>>,
     /// Log start offset to include in the response to the read.
     pub log_start: Offset,
@@ -451,9 +456,9 @@ pub enum LookupWork {
     Count {
         /// Offset of the first record to count.
         from: Offset,
-        /// Count of all records from the requested offset onwards, including the records of aborted transactions.
+        /// Count of all records from the offset `from` onwards, including the records of aborted transactions.
         records: RecordCount,
-        /// Records of aborted transactions, to be subtracted from the total number of records.
+        /// Job that counts the records of aborted transactions. Its result is subtracted from the count of all records.
         aborted_records: AbortedRecords,
     },
 }
@@ -461,7 +466,7 @@ pub enum LookupWork {
 /// A leader's request that a follower catch up by snapshot transfer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SnapshotRequest {
-    /// Leader that requested the snapshot transfer.
+    /// Replica id of the leader that told this follower to catch up by snapshot transfer.
     pub leader: ReplicaId,
     /// Raft index of the last entry that the follower must copy in the snapshot transfer.
     pub index: RaftIndex,
@@ -493,14 +498,15 @@ impl FetchOrder {
     }
 }
 
-/// Background job that counts a log's records on the disk, because the index with the exact count is not in memory.
+/// Background job that counts a log's records by reading from the disk. Used when the exact count cannot be taken from
+/// an index in memory.
 #[derive(Debug)]
 pub struct CountOrder {
     pub(crate) ticket: CountTicket,
     /// Sequence number of this record-counting job. If several such jobs are in progress, only the newest job's result
     /// is used.
     pub(crate) number: u64,
-    /// Earlier estimate of the number of records. The exact result of this counting job replaces it.
+    /// Estimated number of records that is in use until this job has counted them exactly.
     pub(crate) about: u64,
 }
 
@@ -532,10 +538,10 @@ pub struct Fetched {
 pub struct Pulled {
     /// Raft index of the first entry that was copied from the other replica.
     pub first: RaftIndex,
-    /// Index after the last copied entry.
+    /// Raft index that follows the last entry copied from the other replica.
     pub next: RaftIndex,
-    /// Index and term of an entry in the local log that was verified to match the Raft group's committed log. The
-    /// copied entries may be appended after this entry, even if the local commit index has not reached it yet.
+    /// Index and term of a local log entry that is known to equal the committed entry at that index. Entries copied
+    /// from another replica may be appended right after it, even if the local commit index is still lower.
     pub compared: Option<(RaftIndex, Term)>,
     /// Contiguous batches as stored by the other replica. They are not verified yet.
     pub bytes: Bytes,

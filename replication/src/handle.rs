@@ -40,7 +40,7 @@ impl<M: Machine> ReplicaHandle<M> {
         self.tp
     }
 
-    /// Returns the replica's status, read from atomics.
+    /// Returns the replica's last published status. Reads shared atomic variables, and sends no request to the replica.
     pub fn status(&self) -> ReplicaStatus {
         self.status.read()
     }
@@ -149,7 +149,7 @@ impl<M: Machine> ReplicaHandle<M> {
         self.send(Event::Marker { marker, reply });
     }
 
-    /// Reads committed batches.
+    /// Asks the replica to read committed record batches from its log. `reply` gets the result.
     pub fn read(&self, request: ReadRequest, reply: Reply<Result<ReadAnswer, Error>>) {
         self.send(Event::Read { request, reply });
     }

@@ -36,7 +36,8 @@ pub(crate) struct HardStateWriter {
     failed: Option<String>,
 }
 
-/// Result of appending hard states: the flush to run, and the replicas whose states are already durable.
+/// Result of appending Raft hard states to their file: the flush job to run, if any, and the replicas whose hard states
+/// are already durable.
 #[derive(Debug, Default)]
 pub(crate) struct Written {
     /// Flush of the file, to run on a thread pool.
@@ -63,8 +64,9 @@ impl HardStateWriter {
         Ok((writer, rot))
     }
 
-    /// Opens the hard-state file `number` at broker startup, and replaces it with an empty one if it is damaged. The
-    /// replicas stored in a damaged file may have lost a vote, so new replicas must take their place.
+    /// Opens the hard-state file with this number at broker startup. A damaged file is replaced by an empty one.
+    /// Replicas whose hard states were in that file may have lost a Raft vote, so they must be replaced by new
+    /// replicas.
     pub(crate) fn start(data_dir: &DataDir, number: u32) -> Result<Self, StartError> {
         let dir = data_dir.hard_state_dir();
         let rot = match Self::open(data_dir.disk(), &dir, number)? {
@@ -122,9 +124,9 @@ impl HardStateWriter {
         if self.in_flight.is_some() || self.failed.is_some() { None } else { self.unflushed_since }
     }
 
-    /// Appends the queued hard states to the file. Also returns a flush job if no flush is running and one of these
-    /// holds: a replica waits for a flush, the file is almost full, or the caller sets `sync_flushed_indexes` to make
-    /// the logs' recorded flush positions durable.
+    /// Appends the queued Raft hard states to the file. Unless a flush is already running, also returns a flush job if
+    /// a replica waits for one, if the file is almost full, or if `sync_flushed_indexes` is set. That argument asks to
+    /// make the stored flushed indexes of the logs durable.
     pub(crate) fn write(&mut self, sync_flushed_indexes: bool) -> Result<Written, StorageError> {
         if self.failed.is_some() {
             return Ok(Written::default());
@@ -228,7 +230,7 @@ mod tests {
         HardState { term: Term::new(term), vote: None, flushed: RaftIndex::new(term) }
     }
 
-    /// Writes and flushes the pending states. Returns the number of replicas whose states became durable.
+    /// Writes and flushes the queued Raft hard states. Returns the number of replicas whose hard states became durable.
     fn flush(writer: &mut HardStateWriter) -> usize {
         let Written { flush, durable } = writer.write(true).unwrap();
         let waited = flush.map_or(Vec::new(), |job| {

@@ -59,7 +59,7 @@ impl<T> Inbox<T> {
         }
     }
 
-    /// Adds a request, unless the queue is full or closed.
+    /// Adds a request to the shard's message queue. Fails if the queue is full or closed.
     pub(crate) fn request(&self, item: T) -> Result<(), Refused<T>> {
         let state = self.lock();
         if state.closed {

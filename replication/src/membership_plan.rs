@@ -32,8 +32,9 @@ pub enum PlanStep {
     },
 }
 
-/// Returns the leader's next step in a membership change. The goal is to make the `wanted` replicas the voters and to
-/// remove the `leaving` ones. No replica is removed until the controller has set `may_remove`.
+/// Returns the leader's next step in a membership change. `wanted` lists the replicas that should end up as voters, and
+/// `leaving` lists those to remove. Replicas are removed only if `may_remove` is true, which means that the controller
+/// has permitted it.
 ///
 /// `view` must be the group status as the leader reports it. If another replica reported it, the result is
 /// [`PlanStep::Nothing`].

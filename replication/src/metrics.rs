@@ -56,7 +56,7 @@ pub struct ShardMetrics {
     pub served_bytes: u64,
     /// Bytes of sealed segments that scrubbing has read to find damaged data.
     pub scrubbed_bytes: u64,
-    /// Number of damaged ranges found in logs.
+    /// Number of corrupt ranges of records that were found in the logs on disk.
     pub rotten_ranges: u64,
     /// Number of damaged ranges that were replaced with data of another replica.
     pub repaired_ranges: u64,
@@ -106,8 +106,8 @@ impl Counters {
         *self.slow_until.lock().unwrap_or_else(PoisonError::into_inner) = Some(now + SLOW_FOR);
     }
 
-    /// Stores the time from which a flush that blocks the shard's thread counts as slow. Other threads read this time
-    /// to detect a slow disk while the shard is blocked. Called with `None` after the flush.
+    /// Publishes the deadline of a flush that is about to block the shard's thread; `None` clears it after the flush.
+    /// Other threads treat the disk as slow once that deadline has passed.
     pub(crate) fn waits_for_flush(&self, slow_from: Option<Instant>) {
         *self.slow_from.lock().unwrap_or_else(PoisonError::into_inner) = slow_from;
     }

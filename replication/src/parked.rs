@@ -53,7 +53,7 @@ impl<M: Machine> Waiting<M> {
 /// the leader steps down.
 #[derive(Debug)]
 pub(crate) struct Parked<M: Machine> {
-    /// Answers that are sent once their entry is committed and applied.
+    /// Delayed responses, each sent once the log entry of its request is committed and applied.
     committed: VecDeque<(RaftIndex, Waiting<M>)>,
     /// Delayed responses, each sent once its log entry is flushed to the leader's own disk.
     persisted: VecDeque<(RaftIndex, Waiting<M>)>,
@@ -151,8 +151,8 @@ impl ParkedReads {
         self.unheard_since = None;
     }
 
-    /// Returns the tick at which the replica was first seen to have waiting reads but no contact with a leader. If no
-    /// such tick is stored yet, stores and returns `now`.
+    /// Returns the clock tick since which reads have been waiting on this replica while it has no contact with a
+    /// leader. If that wait was not recorded yet, records that it starts at `now`.
     pub(crate) fn unheard_since(&mut self, now: u64) -> u64 {
         *self.unheard_since.get_or_insert(now)
     }
@@ -163,7 +163,7 @@ impl ParkedReads {
     }
 
     /// Queues a read until new records arrive. If the queue is full, first drops the reads that their callers have
-    /// abandoned. If it is still full, gives `reply` back in `Err`, so that the read can be answered.
+    /// abandoned. If the queue is still full, returns `Err(reply)`, and the caller must answer the read itself.
     pub(crate) fn park(
         &mut self,
         request: ReadRequest,

@@ -3,7 +3,7 @@
 //! The messages use this crate's own types instead of the Raft crate's types, for these reasons:
 //!
 //! - The Raft crate's decoder never sees bytes from another broker.
-//! - Entries contain batches by reference.
+//! - Log entries can refer to record batches instead of copying them.
 //! - Proposals cannot be forwarded. Otherwise a follower would forward one, and a new leader would append it without
 //!   deduplication.
 
@@ -63,8 +63,8 @@ pub enum PeerBody {
     },
     /// Response to [`PeerBody::Append`].
     AppendResponse {
-        /// Index of the last entry that matches the leader's log. If `reject` is set, index of the entry that did not
-        /// match.
+        /// Index of the follower's last entry that matches the leader's log. If the follower rejected the append, index
+        /// of the entry that did not match.
         index: RaftIndex,
         /// Commit index of the follower.
         commit: RaftIndex,
@@ -73,7 +73,8 @@ pub enum PeerBody {
         reject: bool,
         /// If the follower rejected the append: the log index that the leader should try next.
         reject_hint: RaftIndex,
-        /// If `reject` is set: term of the follower's entry at `reject_hint`.
+        /// If the follower rejected the append: term of the follower's entry at the index that the leader should try
+        /// next (`reject_hint`).
         hint_term: Term,
         /// Minimum index of the snapshot that the follower requests; 0 if it requests none.
         request_snapshot: RaftIndex,
@@ -99,9 +100,9 @@ pub enum PeerBody {
         pre: bool,
         /// Whether the vote is refused.
         reject: bool,
-        /// Commit index of the voter, if the vote is refused.
+        /// Commit index of the responding voter. Only meaningful if that voter refuses its vote.
         commit: RaftIndex,
-        /// Term of the entry at the voter's commit index, if the vote is refused.
+        /// Term of the entry at the responding voter's commit index. Only meaningful if that voter refuses its vote.
         commit_term: Term,
     },
     /// Heartbeat of the leader.
@@ -121,7 +122,7 @@ pub enum PeerBody {
     /// A single heartbeat for all idle Raft groups that have their leader in the sending shard and a follower in the
     /// receiving shard. For routing, it is addressed to one of those followers.
     GroupHeartbeat(Box<GroupHeartbeat>),
-    /// Response to a group heartbeat: a single heartbeat that covers many idle Raft groups.
+    /// Response to a `GroupHeartbeat`, the message that combines the heartbeats of many idle Raft groups.
     GroupHeartbeatAnswer(Box<GroupHeartbeatAnswer>),
     /// A follower asks to become the leader through a leadership transfer.
     TransferLeader,
@@ -130,7 +131,8 @@ pub enum PeerBody {
     /// The leader tells a follower to fetch all committed entries up to `index` by snapshot transfer. Sent if the
     /// follower is far behind, or needs entries that the leader has deleted.
     SnapshotOffer {
-        /// Index of the leader's newest checkpoint.
+        /// Raft index of the last entry that the offered snapshot covers. This is the index of the leader's newest
+        /// checkpoint.
         index: RaftIndex,
         /// Term of the last entry that the offered snapshot covers.
         index_term: Term,
@@ -150,7 +152,7 @@ pub enum PeerBody {
     },
     /// Response to [`PeerBody::ReadIndex`].
     ReadIndexAnswer {
-        /// Sequence number of the linearizable read, from the request.
+        /// Sequence number of the linearizable read, copied from the `ReadIndex` request that is being answered.
         request: u64,
         /// Commit index of the follower.
         index: RaftIndex,
@@ -190,21 +192,21 @@ pub struct GroupHeartbeat {
     pub number: u64,
     /// Number of the sending shard (a thread that runs replicas), counted from 1.
     pub lane: u32,
-    /// Checksum of the set of idle Raft groups that this heartbeat covers, after `leaves` and `joins` are applied. It
-    /// is computed from each group's partition, leader, follower and term. The receiver uses it to verify that both
-    /// shards have the same set.
+    /// Checksum of the set of idle Raft groups that this combined heartbeat covers, including the additions and
+    /// removals in this message. It is computed from each group's partition, leader, follower and term. The receiver
+    /// uses it to verify that it has the same set as the sender.
     pub sum: u64,
-    /// Raft groups that this heartbeat starts to cover. A single heartbeat stands in for those of many idle groups.
+    /// Idle Raft groups to add to the set of groups whose heartbeats are combined into this one message.
     pub joins: Vec<HeartbeatEntry>,
-    /// Raft groups that this heartbeat no longer covers. A single heartbeat stands in for those of many idle groups.
+    /// Raft groups to remove from the set of idle groups whose heartbeats are combined into this one message.
     pub leaves: Vec<HeartbeatEntry>,
 }
 
-/// Response to a group heartbeat: a single heartbeat that covers many idle Raft groups.
+/// Response to a `GroupHeartbeat`, the message that combines the heartbeats of many idle Raft groups.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GroupHeartbeatAnswer {
-    /// Session id copied from the heartbeat that is being answered. A session is an unbroken series of heartbeats from
-    /// one shard to another. Each of them covers many idle Raft groups.
+    /// Session id, copied from the `GroupHeartbeat` that is being answered. A session is an unbroken series of these
+    /// heartbeats from one shard (a thread that runs replicas) to another.
     pub session: u64,
     /// Sequence number copied from the heartbeat that is being answered. That heartbeat covers many idle Raft groups.
     pub number: u64,
@@ -213,7 +215,7 @@ pub struct GroupHeartbeatAnswer {
     /// Whether the responding shard recognizes the heartbeat's session id and has the same checksum for the set of Raft
     /// groups that the heartbeat covers. If false, the heartbeat session between the two shards ends.
     pub is_known: bool,
-    /// Raft groups that the combined heartbeat for idle groups should no longer cover, because they have a new leader
-    /// or are no longer idle.
+    /// Raft groups that have a new leader or are no longer idle. The receiver should stop including them in its
+    /// combined heartbeat for idle groups.
     pub left: Vec<HeartbeatEntry>,
 }

@@ -202,8 +202,8 @@ impl<M: Machine> Message<M> {
     }
 }
 
-/// Result of opening a replica: the replica's key in the shard's replica table, and the shared cell from which other
-/// threads read the replica's status.
+/// Result of opening a replica: the key by which messages to the shard (the thread that runs the replica) address it,
+/// and the replica's status, which any thread can read.
 #[derive(Debug)]
 pub(crate) struct OpenedSlot {
     pub(crate) slot: SlotKey,
@@ -215,11 +215,12 @@ pub(crate) struct OpenedSlot {
 pub(crate) enum RelaxedNote {
     Not,
     There,
-    /// A background job is creating or removing a marker file. This file shows that a replica may have acknowledged
-    /// unflushed data.
+    /// A background job is creating or removing the replica's marker file. The existence of that file means that the
+    /// replica may have acknowledged unflushed data.
     Changing,
-    /// Creating or removing a marker file failed, so it may or may not exist. This file shows that a replica may have
-    /// acknowledged unflushed data. It is checked again when the replica is reopened.
+    /// It is unknown whether the replica's marker file exists, because creating or removing it failed. The file's
+    /// existence means that the replica may have acknowledged unflushed data. It is checked again when the replica is
+    /// reopened.
     Unknown,
 }
 
@@ -229,11 +230,11 @@ pub(crate) enum Installed {
     /// The snapshot transfer is still in progress. Carries an error if storage rejected the most recently received
     /// chunk of the snapshot.
     Goes(Box<Install>, Option<StorageError>),
-    /// The snapshot transfer has started. Also carries the log that was already in the replica's directory, if the
-    /// transfer may take entries from that log instead of fetching them.
+    /// The snapshot transfer has started. The second field is the log that the receiving replica already had on disk,
+    /// if the transfer may copy entries from that log instead of fetching them from another broker.
     Begun(Box<Install>, Option<Box<KeptLog>>),
-    /// The snapshot transfer took entries from the log that was already in the replica's directory, instead of fetching
-    /// them from another broker.
+    /// A job of the snapshot transfer copied entries from the log that the receiving replica already had on disk,
+    /// instead of fetching them from another broker.
     Copied(Box<Copied>),
     /// The snapshot transfer failed. To continue, it must be resumed from the progress that is saved on the disk.
     Broken(StorageError),
@@ -266,8 +267,8 @@ pub(crate) struct Copied {
 pub(crate) enum Repaired {
     /// Another broker's response to a request for intact data, with which to replace a damaged part of the local log.
     Answered(Result<PullAnswer, Error>),
-    /// A job tried to write a chunk fetched from another replica into the file that will replace the damaged file.
-    /// Carries an error if the write failed.
+    /// One step in repairing a damaged segment file has ended: writing a chunk of another replica's data into a
+    /// replacement file. Carries an error if the write failed.
     Taken(Work, Option<StorageError>),
     /// The repair of a damaged segment file is over: a repaired file has replaced it, or the replacement failed.
     Ended(RepairDone),

@@ -32,11 +32,11 @@ pub(crate) const HEARTBEAT_TICKS: u64 = 3;
 /// Election timeout in ticks: a follower forgets a leader that is silent for this long. A leader steps down if it has
 /// not heard from a majority within the same time.
 pub(crate) const ELECTION_TICKS: usize = 7;
-/// Ticks added to every election timeout, because replicas' clocks can differ by a tick. A voter rejects candidates
-/// until its own timeout for the old leader has expired, so a candidate must not start too early.
+/// Ticks added to every election timeout, because replicas' clocks can differ by a tick. Without them, a candidate
+/// could request votes before the other voters consider the old leader dead, and they would reject it.
 const ELECTION_TICKS_MORE: usize = 1;
-/// Gap in ticks between one voter's election timeout and the next voter's. Staggering the timeouts avoids split votes,
-/// because the gap is long enough to cast and flush a vote.
+/// Difference in ticks between the election timeouts of successive voters. It is long enough to cast and flush a vote,
+/// so one candidate can win before the next voter times out. This avoids split votes.
 const ELECTION_TICKS_APART: usize = 2;
 /// Upper limit for the Raft crate's election timeout. It is above every timeout that the adapter sets.
 const ELECTION_TICKS_MAX: usize = ELECTION_TICKS + ELECTION_TICKS_MORE + (ELECTION_TICKS + 1) * ELECTION_TICKS_APART;
@@ -79,12 +79,12 @@ pub(crate) struct RaftAdapter {
     offered_at: u64,
     /// Ids of the voters, in ascending order.
     voters: Vec<u64>,
-    /// Current election timeout. The field `timeout_of` stores the inputs from which the timeout was computed: the
-    /// term, the leader, and whether the leader's process is known to have exited.
+    /// Current election timeout, in ticks. It depends on the term, the leader, and whether the leader's process is
+    /// known to have exited. The field `timeout_of` holds these three values as of the last computation.
     timeout: usize,
     timeout_of: Option<(u64, u64, bool)>,
-    /// Term whose leader's process is known to have exited. In this term, an election can start before the usual
-    /// timeout.
+    /// Raft term in which the leader's process is known to have exited, if any. While this is the current term, an
+    /// election can start before the usual timeout.
     gone: Option<u64>,
     /// Id of each member of the Raft group, and the tick at which the leader last received a message from that member.
     heard: Vec<(u64, u64)>,
@@ -104,7 +104,7 @@ pub(crate) struct QuiescedGroup {
     pub(crate) others: [ReplicaId; QUIESCED_FOLLOWERS_MAX],
     pub(crate) term: Term,
     pub(crate) commit: RaftIndex,
-    /// Ticks without a heartbeat after which the quiesced replica starts an election.
+    /// Election timeout of the idle (quiesced) replica, in ticks.
     pub(crate) timeout: u64,
 }
 
@@ -113,7 +113,7 @@ pub(crate) struct QuiescedGroup {
 pub(crate) enum Quick {
     /// The fast path for idle Raft groups cannot handle the message, so the caller must pass it to `Replica::step`.
     Step,
-    /// The message is handled and needs no response.
+    /// The fast path for idle Raft groups has handled the message, and no response is needed.
     Done,
     /// The fast path for idle Raft groups has handled the message, and the caller must send this response.
     Answer(PeerMessage),
@@ -124,7 +124,8 @@ pub(crate) enum Quick {
 pub(crate) enum Ticked {
     /// The clock ticks were handled, and they left no work for `Replica::step`.
     Done,
-    /// The clock ticks caused Raft work, so the caller must run the replica's main processing, `Replica::step`.
+    /// The clock ticks left work that the fast path for idle Raft groups cannot do, so the caller must run
+    /// `Replica::step`.
     Step,
 }
 
@@ -316,8 +317,8 @@ impl RaftAdapter {
         self.ticks = ticks;
     }
 
-    /// Advances the clock by ticks that were skipped while the replica was idle. Work that became due is done at the
-    /// next tick.
+    /// Advances the replica's clock by `ticks`, the number of ticks that it skipped while idle. Any heartbeat or
+    /// election that became due meanwhile happens at the next tick.
     pub(crate) fn pass(&mut self, ticks: u64) {
         self.ticks += ticks;
         self.ticks_since_heartbeat += ticks;
@@ -340,8 +341,8 @@ impl RaftAdapter {
         }
     }
 
-    /// Returns whether the Raft group has no members other than this replica. This replica itself need not be a member
-    /// any more.
+    /// Returns whether the Raft group has no other members. Also true if the group has no members at all, because this
+    /// replica was removed.
     fn is_alone(&self) -> bool {
         self.node.raft.prs().iter().all(|(&id, _)| id == self.id)
     }
@@ -525,9 +526,9 @@ impl RaftAdapter {
     }
 
     /// Advances a leader's clock to tick `until` after an idle period. During that period all followers were caught up,
-    /// and the shard (the thread that runs the replica) exchanged the heartbeats on the leader's behalf. `heard` has
-    /// the tick of each follower's last response. The oldest of these ticks counts as the leader's last contact with a
-    /// majority.
+    /// and the thread that runs the replica exchanged heartbeats without calling the replica. `heard` lists each
+    /// follower with the tick of its last heartbeat response. The oldest of these ticks counts as the leader's last
+    /// contact with a majority.
     pub(crate) fn rested(&mut self, until: u64, heard: &[(ReplicaId, u64)]) {
         self.pass(until.saturating_sub(self.ticks));
         let oldest = heard.iter().map(|&(_, at)| at).min().unwrap_or(self.ticks);
@@ -576,7 +577,7 @@ impl RaftAdapter {
         waiting.map(|(id, _)| offer(id)).collect()
     }
 
-    /// Returns the snapshot offers that the leader should resend to lagging followers at this tick.
+    /// Returns the messages that are due at this tick to tell lagging followers, once more, to copy a snapshot.
     pub(crate) fn offers_due(&mut self) -> Vec<PeerMessage> {
         self.offers()
     }
@@ -645,7 +646,8 @@ impl RaftAdapter {
         self.node.raft.lead_transferee.map(ReplicaId::new)
     }
 
-    /// Requests a confirmation of the leadership from a majority. The result is in a later `Ready` of the Raft crate.
+    /// Starts the ReadIndex request with the id `request`, which asks a majority to confirm that this replica is still
+    /// the leader. The Raft crate reports the result in a later `Ready`.
     pub(crate) fn read_index(&mut self, request: u64) -> Result<(), Panicked> {
         self.call(|node| node.read_index(request.to_be_bytes().to_vec()))
     }
@@ -655,8 +657,8 @@ impl RaftAdapter {
         self.node.raft.has_pending_conf()
     }
 
-    /// Passes to Raft the entries that were read from disk for a follower. If the read failed, it is retried only at
-    /// the follower's next response, because damaged entries take a while to repair.
+    /// Passes to Raft the log entries that were read from disk for a follower. A failed read is not retried until the
+    /// follower next responds, because the entries may be damaged and take a while to repair.
     pub(crate) fn fetched(&mut self, fetched: Fetched) -> Result<(), Panicked> {
         let Fetched { first, entries, context } = fetched;
         if !self.node.store().take_fetched(first, entries) {
@@ -777,7 +779,8 @@ fn sorted(membership: &Membership) -> Vec<u64> {
     voters
 }
 
-/// Records in the list `heard` that the last message from the Raft member `id` arrived at clock tick `ticks`.
+/// Updates the entry of the Raft member `id` in `heard`, a list of (member id, tick of its last message) pairs. The
+/// member's tick is set to `ticks`.
 fn hear(heard: &mut Vec<(u64, u64)>, id: u64, ticks: u64) {
     if let Some((_, at)) = heard.iter_mut().find(|(other, _)| *other == id) {
         *at = ticks;

@@ -18,7 +18,7 @@ use crate::membership::{Membership, MembershipChange};
 /// Maximum number of committed entries, without their payload, that are returned to Raft in one call. A longer replay
 /// takes several calls.
 const HEADER_ONLY_ENTRIES_MAX: u64 = 1_024;
-/// Maximum number of parallel reads of the same entries for different followers.
+/// Maximum number of concurrent disk reads that load the same log entries, each for a different follower.
 const SAME_READS_MAX: usize = 4;
 
 /// Storage backend for the Raft crate: a partition's log, plus the initial hard state and membership.
@@ -43,7 +43,7 @@ pub(crate) struct RaftLog {
 struct FollowerReads {
     /// Disk reads that Raft has requested and that have not started yet.
     orders: Vec<FetchOrder>,
-    /// For each running disk read that loads entries for a follower: the Raft index of the first entry that it reads.
+    /// Raft index at which each running disk read starts. These reads load log entries to send to followers.
     under_way: Vec<RaftIndex>,
     /// Entries that were read from disk for a follower, with the index of the first one. They are held here until Raft
     /// repeats its request for them.
@@ -70,7 +70,8 @@ impl RaftLog {
         reads.under_way.shrink_to_fit();
     }
 
-    /// Takes the queued disk reads of entries that followers need. The caller must start them.
+    /// Removes and returns the queued disk reads, which load log entries for followers. The caller must start the
+    /// reads.
     pub(crate) fn fetches(&self) -> Vec<FetchOrder> {
         std::mem::take(&mut self.reads.borrow_mut().orders)
     }

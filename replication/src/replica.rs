@@ -94,7 +94,7 @@ pub struct Replica<M: Machine> {
     transfer: Option<LeadershipTransfer>,
 
     /// Error of the last failed attempt to reserve disk space. While it is set, the replica refuses writes. It is
-    /// cleared when the replica should try again.
+    /// cleared when the next attempt to reserve space is due.
     disk_full: Option<String>,
     /// Read error that occurred while the replica was being opened. If set, the first call of `Replica::step` makes the
     /// replica fail.
@@ -212,14 +212,14 @@ impl<M: Machine> Replica<M> {
         fx
     }
 
-    /// Fails if a follower needs an uncommitted entry that is damaged on this leader's disk. Raft counts that entry as
-    /// stored on the leader, but the leader could never replicate and commit it.
+    /// Fails if this leader cannot read an uncommitted entry that a follower needs, because the entry is damaged on
+    /// disk. Raft counts that entry as stored on the leader, but the leader could never replicate and commit it.
     fn can_send(&self) -> Result<(), Ended> {
         self.raft.damaged_tail().map_or(Ok(()), |error| Err(Ended::Storage(error)))
     }
 
-    /// If the replica's pending actions `fx` include a write of the Raft hard state, updates that write to the current
-    /// hard state. On disk the last write wins, so a stale one could undo a vote or a log truncation.
+    /// Updates any Raft hard-state write in `fx` (the actions that the replica's caller will perform) to the current
+    /// hard state. The last write wins on disk, so writing a stale hard state could undo a vote or a log truncation.
     fn keep_newest_hard_state(&self, fx: &mut Effects<M>) {
         if self.has_ended {
             return;

@@ -103,8 +103,8 @@ impl ByteBudget {
         Self { semaphore: Arc::new(Semaphore::new(bytes_max as usize)), bytes_max }
     }
 
-    /// Waits until `bytes` of the budget are free, and reserves them. Callers are served in order. A request for more
-    /// than the whole budget reserves the whole budget, so that no other request runs at the same time.
+    /// Waits until the memory budget has `bytes` bytes free, and reserves them. Callers are served in order. A request
+    /// that exceeds the whole budget reserves all of it, and so runs alone.
     pub(crate) async fn reserve(&self, bytes: usize) -> Permit {
         let bytes = u32::try_from(bytes).unwrap_or(u32::MAX).min(self.bytes_max);
         // The semaphore is never closed, so this cannot fail. If it did, the shard would be gone and would refuse the
@@ -147,7 +147,7 @@ mod tests {
     #[test]
     fn dropped_permit_returns_its_bytes() {
         let budget = ByteBudget::new(100);
-        let first = budget.try_reserve(60).expect("room for 60 of 100");
+        let first = budget.try_reserve(60).expect("60 of 100 bytes fit");
         assert!(budget.try_reserve(60).is_none());
         drop(first);
         // More than the whole budget takes all of it.

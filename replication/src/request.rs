@@ -39,13 +39,13 @@ pub enum FlushMode {
 /// Configuration of one replica, taken from the metadata.
 #[derive(Debug, Clone)]
 pub struct ReplicaSpec {
-    /// Partition of the replica.
+    /// Topic and partition that the replica belongs to.
     pub tp: TopicPartition,
-    /// Id of the replica, which is never reused.
+    /// Id of the replica. Replica ids are never reused.
     pub replica: ReplicaId,
     /// Directory of the replica's files.
     pub dir: PathBuf,
-    /// Settings of the log's segments.
+    /// Storage settings of the replica's log, such as the segment size.
     pub log: LogConfig,
     /// When a log entry counts as persisted.
     pub flush: FlushMode,
@@ -53,15 +53,15 @@ pub struct ReplicaSpec {
     pub retention: RetentionConfig,
     /// Whether the partition belongs to an internal topic. Internal topics may use the emergency disk reserve.
     pub internal: bool,
-    /// Format of the control batches in the log. All replicas of a partition have the same format, and it never
-    /// changes.
+    /// Format of the log's internal control batches, such as Raft no-ops. All replicas of a partition use the same
+    /// format, and it never changes.
     pub control_format: ControlFormat,
     /// Largest batch that a client may send, in bytes.
     pub max_message_bytes: usize,
     /// Replicas of the Raft group and their brokers, according to the cluster metadata. The list may include this
     /// replica. Later, the locations are updated from the messages that other replicas send.
     pub peers: Arc<[(ReplicaId, BrokerId)]>,
-    /// How the replica is created if it does not exist yet.
+    /// How to create the replica if it does not exist yet, for example as an initial voter or as a learner.
     pub start: Start,
 }
 
@@ -169,7 +169,7 @@ pub enum OffsetQuery {
     Start,
     /// The end of the committed records, which is the high watermark.
     End,
-    /// The first record at or after this time.
+    /// Finds the offset of the first record whose timestamp is at or after this time.
     Timestamp(Timestamp),
     /// The first record with the highest timestamp.
     MaxTimestamp,
@@ -194,8 +194,9 @@ pub struct FoundOffset {
     pub offset: Offset,
     /// Timestamp of the record if the query was by time, else [`Timestamp::NONE`].
     pub timestamp: Timestamp,
-    /// Leader epoch that the offset belongs to; [`LeaderEpoch::NONE`] if it is unknown. For [`OffsetQuery::EpochEnd`],
-    /// the epoch that ends at the offset. The value is meaningless for queries that count records.
+    /// Leader epoch of the offset that was found; [`LeaderEpoch::NONE`] if it is unknown. For
+    /// [`OffsetQuery::EpochEnd`], the epoch that ends at that offset. The value is meaningless for queries that count
+    /// records.
     pub leader_epoch: LeaderEpoch,
     /// Number of records from the queried offset to the high watermark. Set only if the query was
     /// [`OffsetQuery::RecordsFrom`].
@@ -205,7 +206,7 @@ pub struct FoundOffset {
 /// New log start offset for a trim, which deletes all records before that offset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TrimTo {
-    /// The log start becomes this offset.
+    /// Deletes the records before this offset, which becomes the log start offset.
     Offset(Offset),
     /// The log start becomes the current high watermark: all committed records are deleted.
     HighWatermark,
@@ -253,8 +254,8 @@ pub enum Health {
     Lost {
         /// Which data is missing or unreadable.
         message: String,
-        /// Whether the only possible loss is unflushed data that was in memory when an earlier broker process ended.
-        /// The log on disk is then intact.
+        /// Whether the replica can only have lost unflushed data, which was in memory when an earlier broker process
+        /// ended. If so, the log on disk is intact.
         lost_memory: bool,
         /// Term of the last entry in the log.
         last_term: Term,
@@ -284,9 +285,9 @@ pub struct ReplicaStatus {
     /// Number of records between log start and high watermark, without control records. The value is an estimate while
     /// a segment index that is needed for the exact count has not been read from the disk.
     pub records: u64,
-    /// Whether the replica works.
+    /// Whether the replica is healthy and, if not, what is wrong.
     pub health: Health,
-    /// Id of the leader, if known.
+    /// Replica id of the Raft leader, if known.
     pub leader: Option<ReplicaId>,
     /// Broker of the leader. `None` if this replica leads or if the broker is unknown.
     pub leader_broker: Option<BrokerId>,
@@ -311,7 +312,7 @@ impl ReplicaStatus {
 pub struct GroupStatus {
     /// Id of the replica that reports this status.
     pub replica: ReplicaId,
-    /// Id of the leader, if known.
+    /// Replica id of the Raft leader, if known.
     pub leader: Option<ReplicaId>,
     /// Current Raft term.
     pub term: Term,
@@ -323,9 +324,9 @@ pub struct GroupStatus {
     pub membership: Membership,
     /// Status of each member, the leader included. Empty if this replica does not lead.
     pub members: Vec<MemberStatus>,
-    /// Whether a majority of the voters is certain to know that the latest membership change is committed. This becomes
-    /// true when a no-op membership entry that follows the change is committed too. A majority then stores that no-op,
-    /// which proves that the change before it is committed.
+    /// Whether a majority of the voters knows that the latest Raft membership change is committed. This becomes true
+    /// once a no-op membership entry that follows the change is committed too. A voter that stores this no-op can
+    /// conclude that the change is committed.
     ///
     /// The files of a removed replica may be deleted only once this is true. Until then, a voter that restarts may not
     /// know about the removal, and may still request the removed replica's vote.
@@ -338,7 +339,7 @@ pub struct GroupStatus {
 /// State of one member of a Raft group as its leader knows it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MemberStatus {
-    /// Id of the member.
+    /// Replica id of this Raft group member.
     pub replica: ReplicaId,
     /// Whether the member is a learner, which does not vote.
     pub is_learner: bool,
@@ -346,8 +347,9 @@ pub struct MemberStatus {
     pub matched: RaftIndex,
     /// Whether the member sent a message within about an election timeout.
     pub is_active: bool,
-    /// Whether the member is in sync: it is active, the leader sends it new entries without delay, and it lags by at
-    /// most 4,096 entries. Entries that are sent but not acknowledged count towards the lag.
+    /// Whether this Raft group member is in sync: it has sent a message recently, the leader sends it new entries
+    /// without delay, and it lags by at most 4,096 entries. Entries that are sent but not acknowledged count towards
+    /// the lag.
     pub in_sync: bool,
     /// Number of entries in the leader's log that this Raft group member is not known to have.
     pub lag_entries: u64,
@@ -374,7 +376,7 @@ pub struct Produce {
 /// Settings that can be changed while a replica runs.
 #[derive(Debug, Clone)]
 pub struct Reconfigure {
-    /// Settings of the log's segments.
+    /// Storage settings of the replica's log, such as the segment size.
     pub log: LogConfig,
     /// Limits of age and size after which segments are deleted.
     pub retention: RetentionConfig,

@@ -68,8 +68,8 @@ use crate::workers::Workers;
 /// Lower bound on the number of entries between two checkpoints of a replica. More frequent checkpoints would not be
 /// worth their flushes, even in a shard with many replicas.
 const REPLAY_ENTRIES_MIN: u64 = 1_000;
-/// Capacity of the message buffer that a shard keeps between iterations of its event loop. Memory above it is freed
-/// after a burst.
+/// Maximum capacity, in messages, that a shard's buffer for inbox messages retains between iterations of the event
+/// loop. If a burst has grown the buffer beyond this, the excess memory is freed.
 const TAKEN_KEPT: usize = 4_096;
 
 /// State that all shards of a broker share.
@@ -134,7 +134,7 @@ pub(crate) struct Shard<M: Machine> {
     outgoing: BTreeMap<BrokerId, Vec<GroupMessage>>,
     /// Scratch buffer for Raft heartbeat messages, kept to avoid allocations. Empty when not in use.
     heartbeats: Vec<PeerMessage>,
-    /// The shard's logical clock, in ticks. The field `wakes` has the tick at which each replica's next timer expires.
+    /// The shard's logical clock, in ticks. The replicas' timers (in the field `wakes`) are measured on this clock.
     ticks: u64,
     wakes: Vec<u64>,
     /// Cached Raft state of each quiesced (idle) replica, and `None` for every other replica. Uses the same indexes as

@@ -1,4 +1,4 @@
-//! [`Shards`]: all shards of a broker, and the interface through which services call them.
+//! [`Shards`]: the threads that run a broker's replicas, and the interface through which services call them.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -287,7 +287,7 @@ impl<M: Machine> ManualShards<M> {
         &self.shards
     }
 
-    /// Returns whether any inbox has messages.
+    /// Returns whether any shard has unprocessed messages in its inbox.
     pub fn is_waiting(&self) -> bool {
         self.shards.ports.iter().any(|port| !port.inbox.is_empty())
     }

@@ -29,9 +29,9 @@ pub trait Machine: Debug + Send + 'static {
     type Reply: Debug + Send + 'static;
 
     /// Leader only: decides whether a client's batch may be appended to the log, taking uncommitted entries into
-    /// account. Must not change the state, as the batch may still be refused for another reason. If the batch is
-    /// appended, [`Machine::appended`] is called next. `number` identifies the batch's transaction, see
-    /// [`Produce::number`](crate::Produce::number).
+    /// account. Must not change the machine's state, as the batch may still be refused for another reason. If the batch
+    /// is appended, [`Machine::appended`] is called next. `number` is the serial number of the batch's transaction, if
+    /// it has one: see [`Produce::number`](crate::Produce::number).
     fn admit(&mut self, batch: &BatchHeader, number: Option<TransactionNumber>, now: Timestamp) -> Admission;
 
     /// Leader only: decides whether a transaction's commit or abort marker may be proposed. If it is appended,
@@ -41,9 +41,9 @@ pub trait Machine: Debug + Send + 'static {
         Admission::Refuse(Error::new(ErrorCode::InternalTopic, "transactions cannot write to this log"))
     }
 
-    /// Leader only: called periodically to find producers that have been idle for too long by the leader's clock. If
-    /// there are any, returns the payload of a [`ControlType::ProducerExpiry`] control batch. The producers' state is
-    /// deleted only when that batch is committed.
+    /// Leader only: called periodically to find producers that have been idle for too long, according to the leader's
+    /// clock. If there are any, returns the payload for a [`ControlType::ProducerExpiry`] control batch, which the
+    /// leader appends. The producers' state is deleted only when that batch is committed.
     fn expired(&mut self, now: Timestamp) -> Option<Bytes> {
         let _ = now;
         None
@@ -60,9 +60,9 @@ pub trait Machine: Debug + Send + 'static {
         high_watermark
     }
 
-    /// Returns the offset after the last data record that was deleted, that is, the last one below `log_start`. A
-    /// reader positioned between the returned offset and `log_start` has missed no records, because that range held
-    /// only control batches. Returns `log_start` if the offset is unknown. Based on committed entries only.
+    /// Returns the offset after the last data record that was deleted from the start of the log. Only control batches
+    /// lay between that offset and `log_start`, so a reader positioned there has missed no records. Returns `log_start`
+    /// if the offset is unknown. Based on committed entries only.
     fn records_end(&self, log_start: Offset) -> Offset {
         log_start
     }
@@ -126,7 +126,7 @@ pub enum Admission {
     Duplicate {
         /// Offset of the first record of the batch in the log.
         base_offset: Offset,
-        /// Index of the log entry with the batch.
+        /// Raft index of the log entry that already holds the batch.
         index: RaftIndex,
         /// Highest record timestamp in the batch, as stored in the log.
         timestamp: Timestamp,
@@ -164,9 +164,9 @@ pub struct MachineEntry<'a> {
 pub enum MachineBody<'a> {
     /// A record batch whose records are left out, because the state machine needs only the batch's header.
     Header,
-    /// A whole batch, which holds either data records or a transaction marker. Markers are always passed whole, even to
-    /// a state machine that otherwise needs only headers. The base offset and leader epoch in these bytes may differ
-    /// from those that the batch has in the log.
+    /// The bytes of a whole batch, which holds either data records or a transaction marker. Markers always come in this
+    /// variant, even for a state machine that asks only for batch headers. The base offset and leader epoch in these
+    /// bytes may differ from those that the batch has in the log.
     Records(&'a Bytes),
     /// An internal control batch, such as a Raft no-op or a membership change.
     Control {

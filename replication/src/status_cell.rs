@@ -96,7 +96,8 @@ impl StatusCell {
         self.progressed.notified()
     }
 
-    /// Returns the tick at which the idle Raft group was quiesced; `None` if the group is active.
+    /// Returns the clock tick since which the replica's Raft group has been quiesced (idle, without heartbeats of its
+    /// own); `None` if the group is active.
     pub(crate) fn quiesced_since(&self) -> Option<u64> {
         Some(self.quiesced_since.load(Ordering::Acquire)).filter(|&since| since != 0)
     }

@@ -24,7 +24,7 @@ pub struct GroupMessage {
 /// Messages that do not fit into a queue are dropped and reported through [`crate::Shards::unreachable`]. Raft resends
 /// any message that is still needed.
 pub trait PeerTransport: Debug + Send + Sync + 'static {
-    /// Sends messages of many groups to one broker, in order.
+    /// Sends Raft messages to the broker `to`, in order. The messages may belong to different Raft groups.
     fn send(&self, to: BrokerId, messages: Vec<GroupMessage>);
 
     /// Requests a checkpoint or log range from broker `from`. Implementations apply a bandwidth limit and a timeout.
@@ -72,9 +72,9 @@ pub enum PullWhat {
         to: Offset,
         /// Maximum number of bytes to return. The first batch is returned whole even if it is longer.
         max_bytes: u32,
-        /// How far compaction had progressed in the log data that the requester has already copied. If adding the
-        /// serving replica's data to it could resurrect deleted records, the request fails with `OFFSET_OUT_OF_RANGE`.
-        /// The snapshot transfer must then start over.
+        /// Offsets up to which the data that the requesting replica has already copied was compacted. If combining that
+        /// data with the serving replica's data could resurrect deleted records, the request fails with
+        /// `OFFSET_OUT_OF_RANGE`. The snapshot transfer must then start over.
         held: Cleanness,
     },
 }
@@ -91,9 +91,8 @@ pub enum PullAnswer {
         first_index: RaftIndex,
         /// Offset of the oldest Raft entry that is still in the source replica's log (the entry at `first_index`).
         first_offset: Offset,
-        /// Offset and Raft index at which the source replica's log files begin. The files may begin with compacted
-        /// data, which ends at the field `first_offset`. Compacted data must be requested by offset instead of by Raft
-        /// index.
+        /// Offset and Raft index at which the source replica's log files begin. Any data between here and the offset in
+        /// the field `first_offset` is compacted, and must be requested by offset instead of by Raft index.
         local_start: (Offset, RaftIndex),
     },
     /// Response to a request for a range of Raft indexes: consecutive batches in their on-disk format.
@@ -107,7 +106,7 @@ pub enum PullAnswer {
     },
     /// Response to a request for a range of offsets: consecutive batches in their on-disk format.
     Offsets {
-        /// The copied batches.
+        /// Record batches from the requested range of the source replica's log.
         bytes: Bytes,
         /// Offset after the last record in this response.
         next: Offset,

@@ -1,5 +1,6 @@
-//! Changes of a topic's flush mode, which its replicas receive one after another. The leader's mode decides when a
-//! record is acknowledged, even by followers that have not received the change.
+//! Tests changing a topic's flush mode, which determines whether records are flushed before they are acknowledged. The
+//! replicas receive the change one after another. The leader's mode decides when a record is acknowledged, even on
+//! followers that have not received the change.
 
 mod ledger;
 mod shell;

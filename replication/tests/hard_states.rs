@@ -91,8 +91,8 @@ fn vote(term: u64) -> Event<Ledger> {
 }
 
 /// Passes `events` to the replica and returns the hard state that would end up on disk, if any. The replica may request
-/// two hard-state writes: one for its term and vote, and one for its flushed index. The second is written last, so it
-/// is the one returned.
+/// two hard-state writes: one for its term and vote, and a later one for the index up to which its log is flushed. If
+/// it requests both, the later one is returned.
 fn written(shell: &mut Shell<Ledger>, events: impl IntoIterator<Item = Event<Ledger>>) -> Option<HardState> {
     let fx = shell.replica.step(events, shell.now);
     let says = fx.flushed.or(fx.hard_state.map(|(_, state)| state));

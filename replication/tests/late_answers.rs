@@ -1,4 +1,4 @@
-//! Answers of other brokers that arrive after the requesting replica was closed.
+//! Tests what happens when another broker answers a replica's request after that replica was closed.
 
 mod ledger;
 mod manual;

@@ -1,4 +1,4 @@
-//! Shards with their threads, thread pools and timers, on a real disk.
+//! Tests of shards (the event loops that run replicas) with real threads, thread pools, timers and disks.
 
 mod ledger;
 mod shell;

@@ -30,7 +30,8 @@ use tokio::sync::oneshot::error::TryRecvError;
 const REPLICA: ReplicaId = ReplicaId::new(1);
 const OPERATIONS: u64 = 600;
 
-/// Counters that show how often a run reached each case. A case that never occurs is not tested.
+/// Counts how often a simulation run reached each situation of interest, such as a power failure or a full disk. A
+/// count of zero means that the situation was not tested.
 #[derive(Debug, Default, Clone, Copy)]
 struct Seen {
     acknowledged: u64,
@@ -72,7 +73,8 @@ struct Setup {
 
 type Key = (i64, i32);
 
-/// What the test has observed so far. It is kept outside of the replica, so that no fault changes it.
+/// What the test has observed of the replica so far, such as the acknowledged batches. It is stored outside of the
+/// replica, so that no injected fault changes it.
 #[derive(Default)]
 struct Known {
     next_sequence: BTreeMap<i64, i32>,
@@ -117,7 +119,7 @@ type Checked<T = ()> = Result<T, String>;
 
 /// Why a simulated process ended.
 enum Over {
-    /// The process crashed, or hit an error that would be fatal in production. The simulation restarts it.
+    /// The simulated process crashed, or hit an error that would be fatal in production. The simulation restarts it.
     Life,
     Broken(String),
 }
@@ -354,7 +356,7 @@ impl World {
         if self.disk.is_crashed() { Err(Over::Life) } else { Ok(()) }
     }
 
-    /// Runs one waiting job, chosen at random.
+    /// Runs one of the replica's pending background jobs, such as a log flush, chosen at random.
     fn do_one_job(&mut self, life: &mut Life) -> Result<(), Over> {
         match self.random.below(3) {
             0 => {
@@ -475,7 +477,7 @@ impl World {
         Err(Over::Life)
     }
 
-    /// Handles the answers that have arrived.
+    /// Checks and records the answers that have arrived for pending produce requests.
     fn collect(&mut self, life: &mut Life) -> Result<(), Over> {
         for (key, mut answer) in std::mem::take(&mut life.waiting) {
             match answer.try_recv() {

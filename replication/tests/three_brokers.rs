@@ -282,7 +282,7 @@ impl Cluster {
         self.brokers[at].as_ref().unwrap().shards.metrics().remove(0)
     }
 
-    /// Waits until a replica leads and serves. Returns its broker.
+    /// Waits until a replica is the leader and answers requests. Returns the index of that replica's broker.
     #[track_caller]
     fn leader(&self) -> usize {
         until("there is a leader", || {
@@ -355,8 +355,8 @@ impl Cluster {
         ask(|reply| self.handle(at).group(reply)).unwrap()
     }
 
-    /// Waits until these replicas have all committed entries, know that they are committed, and have logs of equal
-    /// length.
+    /// Waits until the replicas on the brokers in `which` have the same high watermark and log end offset as the
+    /// leader.
     #[track_caller]
     fn until_equal(&self, which: &[usize]) {
         until_or(
@@ -1366,7 +1366,8 @@ impl Cluster {
         files
     }
 
-    /// Replaces the replica on a broker by one with a new id. The directory keeps its files.
+    /// Replaces the replica on the broker with index `at` by a new one with the id `replica`. The old replica's files
+    /// stay in the directory.
     fn replace(&mut self, at: usize, replica: u64) {
         let mut places = initial_voters();
         places.push((replica_id(replica), broker_id(at)));
@@ -1379,7 +1380,7 @@ impl Cluster {
     }
 }
 
-/// Flips bits of the byte at `position`.
+/// Corrupts the file `path` by flipping one bit of the byte at `position`.
 fn damage(path: &std::path::Path, position: u64) {
     use std::os::unix::fs::FileExt as _;
     let file = std::fs::OpenOptions::new().read(true).write(true).open(path).unwrap();
@@ -1498,7 +1499,8 @@ impl Cluster {
         self.write_all(&batches);
     }
 
-    /// Returns the last value of each key, and the number of records in the log.
+    /// Reads the log on the broker with index `at`. Returns the latest value of each record key, and the number of
+    /// records.
     fn view(&self, at: usize) -> (HashMap<i32, i32>, usize) {
         let number = |bytes: &[u8]| i32::from_be_bytes(bytes[..4].try_into().unwrap());
         let (mut view, mut count) = (HashMap::new(), 0);

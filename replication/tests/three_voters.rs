@@ -405,7 +405,7 @@ fn vote_is_sent_after_its_flush_and_once_per_term() {
     };
     group.step(0, Event::Peer(ask(VOTERS[1])));
     assert!(group.on_the_way.is_empty(), "a crash now would forget it");
-    let event = group.nodes[0].shell.run_hard_state().expect("the vote is to be flushed");
+    let event = group.nodes[0].shell.run_hard_state().expect("the vote needs a flush");
     group.step(0, event);
     let told = group.on_the_way.pop().expect("the vote is sent after its flush");
     assert!(matches!(told.body, PeerBody::VoteResponse { pre: false, reject: false, .. }), "{told:?}");

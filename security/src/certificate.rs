@@ -18,7 +18,7 @@ use crate::{pem, tls};
 /// The field of a client's certificate that contains the user name.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum PrincipalField {
-    /// The common name in the subject.
+    /// The common name (CN) in the certificate's subject.
     #[default]
     Cn,
     /// The first URI among the certificate's subject alternative names, such as a SPIFFE id.
@@ -57,17 +57,17 @@ impl FromStr for PrincipalField {
 pub struct Certificate {
     /// The owner's distinguished name in the form of RFC 2253, such as `CN=billing,O=Example`.
     pub subject: String,
-    /// The CA's distinguished name.
+    /// Distinguished name of the CA that issued the certificate.
     pub issuer: String,
     /// The DNS names among the certificate's subject alternative names.
     pub dns_names: Vec<String>,
-    /// The IP addresses among the alternative names.
+    /// The IP addresses among the certificate's subject alternative names.
     pub addresses: Vec<IpAddr>,
-    /// The URIs among the alternative names.
+    /// The URIs among the certificate's subject alternative names.
     pub uris: Vec<String>,
-    /// The start of the validity, in milliseconds since 1970.
+    /// Time from which the certificate is valid, in milliseconds since 1970.
     pub not_before_ms: i64,
-    /// The end of the validity, in milliseconds since 1970.
+    /// Time at which the certificate expires, in milliseconds since 1970.
     pub not_after_ms: i64,
     /// Whether the certificate may sign other certificates.
     pub is_ca: bool,

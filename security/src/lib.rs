@@ -1,7 +1,7 @@
 //! TLS, SCRAM, tokens and certificates for Flowstone's brokers and clients.
 //!
-//! This crate opens no sockets. Only [`Secret::read`] and [`tls::Roots::system`] read files. Protocols take the time
-//! and their nonces as arguments. The feature `server` adds what a client does not need.
+//! This crate opens no sockets. Only [`Secret::read`] and [`tls::Roots::system`] read files. The login protocols take
+//! the current time and their nonces as arguments. The Cargo feature `server` adds the parts that clients do not need.
 
 #[cfg(feature = "server")]
 pub mod authority;

@@ -8,7 +8,7 @@ pub const MECHANISM: &str = "OAUTHBEARER";
 
 const MAX_MESSAGE_BYTES: usize = 64 * 1024;
 
-/// Returns the token in a client's first message.
+/// Returns the bearer token in the first message of a client's SASL OAUTHBEARER login.
 ///
 /// Ignores extensions and the authorization id: only the token decides who the user is.
 pub fn parse(message: &[u8]) -> Result<Secret, SaslError> {

@@ -25,7 +25,7 @@ pub(crate) fn certificates(file: &[u8]) -> Result<Vec<CertificateDer<'static>>, 
     .to_owned())
 }
 
-/// Returns the first private key of a file: PKCS#8, PKCS#1 or SEC1.
+/// Returns the first private key in a PEM file. The key may be in PKCS#8, PKCS#1 or SEC1 format.
 pub(crate) fn private_key(file: &[u8]) -> Result<PrivateKeyDer<'static>, String> {
     let text = normalize(file, "openssl pkey -inform der -in FILE")?;
     if contains(&text, b"BEGIN ENCRYPTED PRIVATE KEY-----") || contains(&text, b"Proc-Type: 4,ENCRYPTED") {

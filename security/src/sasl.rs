@@ -15,7 +15,7 @@ pub enum SaslError {
     /// A message asks for a feature that Flowstone does not have.
     #[error("{0}")]
     Unsupported(&'static str),
-    /// An iteration count is too low to protect the password, or so high that it wastes CPU time.
+    /// A SCRAM iteration count is too low to protect the password, or so high that it wastes CPU time.
     #[error("the SCRAM iteration count is {found}, but must be between {min} and {max}")]
     Iterations {
         /// The SCRAM iteration count that was refused.
@@ -30,7 +30,8 @@ pub enum SaslError {
     InvalidKeys(&'static str),
 }
 
-/// The longest SCRAM or PLAIN message. The server keeps a copy of it for a client that has not logged in yet.
+/// Maximum size in bytes of a SCRAM or PLAIN message. The size is limited because the server stores a copy of the
+/// message before the client has logged in.
 pub(crate) const MAX_MESSAGE_BYTES: usize = 4096;
 
 pub(crate) fn text(message: &[u8], max_bytes: usize) -> Result<&str, SaslError> {

@@ -56,7 +56,8 @@ pub struct Claims {
     pub expires_ms: i64,
 }
 
-/// Returns a token. `claims.key_id` must be the id of `key`, or the token is invalid.
+/// Signs `claims` with `key`, and returns the resulting login token. `claims.key_id` must be the id of `key`, or the
+/// token is invalid.
 pub fn sign(claims: &Claims, key: &Key) -> String {
     let mut bytes = [
         &claims.issuer.to_be_bytes()[..],
@@ -71,7 +72,7 @@ pub fn sign(claims: &Claims, key: &Key) -> String {
     format!("{PREFIX}{}", URL_SAFE_NO_PAD.encode(bytes))
 }
 
-/// A token whose signature has not been verified. It only tells which key is needed.
+/// A parsed login token whose signature has not been verified yet. It exposes only which key is needed to verify it.
 pub struct Unverified {
     claims: Claims,
     /// The encoded claims, followed by the signature.

@@ -77,7 +77,7 @@ fn append(c: &mut Criterion) {
                 for _ in 0..iterations {
                     let entry = entry(&log, &batch);
                     let began = Instant::now();
-                    log.reserve(batch.len()).expect("room");
+                    log.reserve(batch.len()).expect("disk space");
                     black_box(log.append(&[entry], NOW).expect("appended"));
                     if flush {
                         log.flush().expect("flushed");

@@ -96,7 +96,7 @@ fn logs(folder: &Path, batch: &Bytes, files: usize, appends: usize) -> Duration 
         let log = &mut logs[number % files];
         let index = log.last_index().next();
         let entry = LogEntry { index, term: Term::new(2), body: EntryBody::Batch(batch.clone()) };
-        log.reserve(batch.len()).expect("room");
+        log.reserve(batch.len()).expect("disk space");
         log.append(&[entry], NOW).expect("appended");
         log.flush().expect("flushed");
         log.commit_to(index);

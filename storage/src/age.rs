@@ -42,25 +42,25 @@ fn is_undated(latest: Timestamp, records: u64, now: Timestamp) -> bool {
     latest > now || (latest == Timestamp::NONE && records > 0)
 }
 
-/// Returns how long ago a file was last written. Returns zero if that is unknown or lies in the future.
+/// Returns how long ago a file was last written. Returns zero if its modification time is unknown or in the future.
 fn unchanged_for(disk: &dyn Disk, path: &Path, now: Timestamp) -> Duration {
     disk.modified(path).ok().flatten().map_or(Duration::ZERO, |modified| between(modified, now))
 }
 
-/// Tracks how long a log has held records with future timestamps, so that they still age.
+/// Tracks how long a log has held records with timestamps in the future, so that retention can still expire them.
 #[derive(Debug)]
 pub(crate) struct Ahead {
     /// When `Log::note_time` last ran. It ages the segments whose timestamps are in the future by the time elapsed
     /// since then.
     noted_at: Timestamp,
-    /// Age to use for the active segment while its latest record timestamp is in the future: how long that has been the
-    /// case, counted from the last append.
+    /// Age that retention uses for the active segment while the segment's latest record timestamp is in the future. It
+    /// measures how long the timestamp has been in the future since the last append.
     pub(crate) active_for: Option<Duration>,
 }
 
 impl Log {
-    /// Advances the age of segments whose timestamps are missing or in the future. Call this regularly, and before any
-    /// function that uses the age of records.
+    /// Updates the age of segments whose record timestamps are missing or in the future; such segments age by the time
+    /// that passes between calls. Call this regularly, and before any function that uses the age of records.
     pub fn note_time(&mut self, now: Timestamp) {
         // The clock may have been set back.
         self.active.written_at = self.active.written_at.min(now);

@@ -124,32 +124,32 @@ impl ReplicaIdentity {
 /// Start of a leader epoch in a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EpochStart {
-    /// The leader epoch that starts here.
+    /// The leader epoch whose start in the log this struct records.
     pub epoch: LeaderEpoch,
     /// Raft index of the epoch's first entry.
     pub index: RaftIndex,
-    /// Offset of the epoch's first entry. Several epochs may begin at the same offset, as control batches may take no
-    /// offset.
+    /// Offset of the leader epoch's first entry. Several epochs may begin at the same offset, because an internal
+    /// control batch, such as a Raft no-op, may occupy no offset.
     pub offset: Offset,
 }
 
-/// State of a replica after all entries up to `applied`. A restart replays only later entries.
+/// State of a replica after applying all Raft entries up to a certain index. A restart replays only later entries.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Checkpoint {
     /// Index of the last entry that the checkpoint covers.
     pub applied: RaftIndex,
     /// Term of the last Raft entry that the checkpoint covers.
     pub term: Term,
-    /// First offset that can be read.
+    /// Log start offset: the first offset of the partition that can be read.
     pub log_start: Offset,
     /// End offset (exclusive) of the last Raft entry that the checkpoint covers.
     pub end_offset_at_applied: Offset,
-    /// Members of the Raft group, as the replication crate encodes them.
+    /// Members of the Raft group, serialized by the replication crate.
     pub membership: Bytes,
     /// Serialized state of the replica's state machine.
     pub machine: Bytes,
-    /// Starts of the leader epochs, oldest first, up to the epoch of the last Raft entry that the checkpoint covers.
-    /// Empty only in the first checkpoint of a Raft group.
+    /// The position in the log at which each leader epoch begins, oldest first. The list ends with the epoch of the
+    /// last Raft entry that the checkpoint covers. It is empty only in the first checkpoint of a Raft group.
     pub epochs: Vec<EpochStart>,
 }
 
@@ -274,7 +274,8 @@ pub struct CheckpointJob {
     pub(crate) is_new: bool,
 }
 
-/// Result of a [`CheckpointJob`], for [`Log::checkpoint_done`](crate::log::Log::checkpoint_done).
+/// Result of writing a checkpoint file with a [`CheckpointJob`]. Pass it to
+/// [`Log::checkpoint_done`](crate::log::Log::checkpoint_done).
 #[derive(Debug)]
 pub struct CheckpointDone {
     pub(crate) checkpoint: Checkpoint,

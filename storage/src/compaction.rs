@@ -86,9 +86,9 @@ pub struct Settled {
 }
 
 impl Settled {
-    /// Collects the transaction outcomes that compaction needs. Every transaction below `last_stable` has ended, and
-    /// those in `aborted` were aborted. Compaction changes nothing at or above `last_stable`. Compaction keeps the
-    /// abort markers of the transactions in `aborted`, because readers still need these markers.
+    /// Collects the transaction outcomes that compaction needs. `last_stable` is the last stable offset: compaction
+    /// changes nothing at or above it, and every transaction below it has ended. `aborted` lists the aborted
+    /// transactions. Compaction keeps their abort markers, because readers still need these markers.
     pub fn new(last_stable: Offset, mut aborted: Vec<AbortedTransaction>) -> Self {
         aborted.sort_unstable();
         let mut markers: Vec<_> = aborted.iter().map(|transaction| transaction.marker).collect();
@@ -178,7 +178,7 @@ pub struct Compaction {
     limits: CompactionLimits,
     settled: Settled,
     inputs: Vec<Input>,
-    /// List of compacted segments and compaction progress, including this pass's changes.
+    /// The log's list of compacted segments and its compaction progress, as updated so far by this compaction pass.
     cleaning: Cleaning,
     control_format: ControlFormat,
     keys: OffsetMap,
@@ -189,8 +189,8 @@ pub struct Compaction {
     at: usize,
     walker: Option<Walker>,
     output: Option<Output>,
-    /// Producers that are in the middle of a transaction at the offset that the compaction pass has reached, if any
-    /// record of that transaction survives compaction. The commit markers of these transactions must be kept.
+    /// Producers whose transaction is open at the offset that the compaction pass has reached, and has at least one
+    /// record that survives compaction. The commit markers of these transactions must be kept.
     with_data: HashSet<ProducerId>,
     /// Offset below which this or an earlier compaction pass has removed expired tombstones or transaction markers.
     dropped_to: Offset,
@@ -288,7 +288,7 @@ impl Log {
             && self.due_at(self.committed, last_stable, limits).is_some()
     }
 
-    /// Returns the segments that a compaction pass would read, if one is due.
+    /// Returns the settings and input segments for a compaction pass, or `None` if no pass is due.
     fn due(&self, last_stable: Offset, limits: &CompactionLimits) -> Option<(CompactionConfig, Vec<Input>)> {
         self.due_at(self.checkpoint.applied, last_stable, limits)
     }
@@ -454,7 +454,7 @@ fn map_bytes(keys: u64) -> u64 {
 struct Stepped {
     header: BatchHeader,
     position: u64,
-    /// Control type if this is an internal control batch, such as a Raft no-op.
+    /// Type of the batch if it is an internal control batch, such as a Raft no-op; `None` for other batches.
     control: Option<i16>,
 }
 

@@ -34,7 +34,7 @@ const TOPICS_NAME: &str = "topics";
 const BOOTSTRAP_NAME: &str = "founding";
 const BOOTSTRAP_MAGIC: [u8; 8] = *b"FLOWFOUN";
 const BOOTSTRAP_FORMAT_VERSION: u32 = 1;
-/// Name of a file that the broker writes. It shows whether a broker is running or has stopped cleanly.
+/// Name of the file in the data directory that shows whether the broker is running or has stopped cleanly.
 const RUNNING_NAME: &str = "running";
 /// Name of the Unix socket on which the broker serves administrators.
 pub const LOCAL_SOCKET_NAME: &str = "admin.sock";
@@ -219,8 +219,8 @@ impl DataDir {
         }
     }
 
-    /// Returns the bytes stored by `set_cluster_identity`, or `None` if none are stored yet. In them the broker has encoded how
-    /// its cluster was bootstrapped, and the id of its replica of the metadata log.
+    /// Returns the broker's encoded cluster identity, or `None` if none is stored yet. The identity includes the
+    /// cluster's bootstrap record and the id of this broker's replica of the metadata log.
     pub fn cluster_identity(&self) -> Result<Option<Bytes>, DataDirError> {
         let path = self.path.join(BOOTSTRAP_NAME);
         let file = match small_file::read_file(&self.disk, &path) {
@@ -237,15 +237,16 @@ impl DataDir {
         }
     }
 
-    /// Durably stores `body`, in which the broker has encoded how its cluster was bootstrapped and the id of its
-    /// replica of the metadata log.
+    /// Durably stores `body`, the broker's encoded cluster identity. The identity includes the cluster's bootstrap
+    /// record and the id of this broker's replica of the metadata log.
     pub fn set_cluster_identity(&self, body: &[u8]) -> Result<(), DataDirError> {
         let path = self.path.join(BOOTSTRAP_NAME);
         let file = small_file::frame(BOOTSTRAP_MAGIC, BOOTSTRAP_FORMAT_VERSION, body);
         small_file::replace_file(&self.disk, &path, &file).map(|_| ()).map_err(DataDirError::io(&path))
     }
 
-    /// Returns the number of hard-state files in the data directory. It never changes.
+    /// Returns the number of files in which this data directory stores its replicas' Raft hard states (term and vote).
+    /// The number never changes.
     pub fn hard_state_files(&self) -> u32 {
         self.manifest.hard_state_files
     }
@@ -401,7 +402,7 @@ pub enum DataDirError {
     Newer {
         /// Path of the directory.
         path: PathBuf,
-        /// Format version of the directory.
+        /// Format version that was found in the data directory.
         found: u32,
         /// Newest format version that this release knows.
         known: u32,

@@ -71,7 +71,8 @@ pub trait Disk: Send + Sync + Debug {
     }
     /// Returns the number of available bytes on the file system that contains `path`.
     fn available_bytes(&self, path: &Path) -> io::Result<u64>;
-    /// Returns the shared counter of logs open on this disk. The more logs are open, the more disk space is kept free.
+    /// Returns the shared counter of logs that are open on this disk. The amount of disk space that is kept free grows
+    /// with this count.
     fn open_logs(&self) -> &Arc<AtomicUsize>;
     /// Locks the file at `path` for this process, creating it if needed. Returns `None` if another process holds the
     /// lock.
@@ -262,7 +263,7 @@ fn is_out_of_descriptors(error: &io::Error) -> bool {
     [Errno::MFILE, Errno::NFILE].iter().any(|errno| error.raw_os_error() == Some(errno.raw_os_error()))
 }
 
-/// A file that is opened when it is used, and that may be closed between uses.
+/// A file on the real disk. Its descriptor is opened on demand, and may be closed between uses.
 #[derive(Debug)]
 struct RealFile {
     path: PathBuf,

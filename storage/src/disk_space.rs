@@ -1,4 +1,4 @@
-//! Check for free disk space before a large write.
+//! Checks for free disk space before a large write.
 
 use std::path::Path;
 

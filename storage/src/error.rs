@@ -56,7 +56,7 @@ pub enum StorageError {
     /// The log rejected an entry as invalid or out of sequence. Nothing was written.
     #[error("entry {index} refused: {detail}")]
     Refused {
-        /// Index of the entry.
+        /// Raft index of the refused entry.
         index: RaftIndex,
         /// Why the entry is refused.
         detail: String,
@@ -71,13 +71,13 @@ pub enum StorageError {
         path: PathBuf,
         /// Offset of the control batch that this release cannot interpret.
         offset: Offset,
-        /// Unknown type of the control batch.
+        /// Type number of the control batch that this release cannot interpret.
         ctype: i16,
     },
     /// A snapshot received from another replica is incomplete or inconsistent. The local replica is unchanged.
     #[error("cannot install a replica in {}: {detail}; copy it from another replica", path.display())]
     NotInstallable {
-        /// Directory of the new replica.
+        /// Directory of the replica that could not be installed from the snapshot.
         path: PathBuf,
         /// What is wrong with the received snapshot.
         detail: String,
@@ -170,7 +170,8 @@ impl OpenError {
     }
 }
 
-/// Returns advice for the user about common failures of a file system.
+/// Returns advice to append to the message of a common file system error, such as a full disk. Returns an empty string
+/// for other errors.
 fn hint(source: &io::Error) -> &'static str {
     const EMFILE: i32 = rustix::io::Errno::MFILE.raw_os_error();
     const ENFILE: i32 = rustix::io::Errno::NFILE.raw_os_error();

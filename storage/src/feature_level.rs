@@ -9,19 +9,19 @@
 /// Highest feature level that this release supports.
 pub const NEWEST: u32 = 2;
 
-/// Minimum feature level at which an entry that advances the log start also stores where the deleted records ended
-/// ([`LogStart::records_end`](crate::LogStart::records_end)). Without that offset, a caught-up consumer would end up
-/// out of range if all records were deleted. So at lower levels, retention does not roll or empty an expired active
-/// segment.
+/// Minimum feature level at which a log entry that advances the log start also stores the offset after the last deleted
+/// record ([`LogStart::records_end`](crate::LogStart::records_end)). Without that offset, deleting all records would
+/// put a caught-up consumer's position out of range. So at lower levels, retention does not roll or empty an expired
+/// active segment.
 pub const RECORDS_END: u32 = 2;
 
-/// From this level on, client topics may be created with control batches that take no offset
+/// Minimum feature level for creating user topics whose control batches do not use up an offset
 /// ([`ControlFormat::WithoutOffset`](flowstone_protocol::control::ControlFormat::WithoutOffset)). Older brokers cannot
 /// read such logs.
 pub const CONTROL_WITHOUT_OFFSET: u32 = 2;
 
-/// Minimum feature level for user topics whose names begin with `__` (reserved names excepted). Older brokers would
-/// treat them as internal topics.
+/// Minimum feature level at which users may create topics whose names begin with `__`. Older brokers would treat such
+/// topics as internal. The names of the internal topics stay reserved.
 pub const UNDERSCORE_NAMES: u32 = 2;
 
 /// Minimum feature level for records without a timestamp (-1). Older brokers would treat them as very old and delete

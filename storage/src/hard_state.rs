@@ -49,8 +49,7 @@ const CRC_AT: usize = 28;
 /// Minimum size of a new hard-state file in bytes. Each flush uses up at least one 4 KiB block, so this size lasts for
 /// 64 flushes.
 const FILE_BYTES_MIN: u64 = 256 << 10;
-/// Factor for the preallocated size of a new hard-state file: the size of the entries that the file starts with is
-/// multiplied by this number.
+/// A new hard-state file is preallocated to this multiple of the size of its initial entries.
 const FILE_GROWTH: u64 = 16;
 /// Maximum size of a hard-state file in bytes. A longer file is damaged.
 const FILE_BYTES_MAX: u64 = 256 << 20;
@@ -113,8 +112,8 @@ pub struct HardStateFile {
     /// Hard states written since the last flush began, with one list per sector of the file. These sectors may still be
     /// rewritten to add more hard states.
     open: Vec<Vec<(ReplicaId, HardState)>>,
-    /// For each replica with a hard state in the unflushed sectors (the field `open`): the sector that has the
-    /// replica's newest state, and the state's position in that sector.
+    /// Location of each replica's newest unflushed hard state: the sector, and the position within that sector. Both
+    /// are indexes into the field `open`, which holds the unflushed sectors.
     open_at: HashMap<ReplicaId, (usize, usize)>,
     /// Number of sectors of the hard-state file that are known to be flushed. Each new sector records this number.
     durable: u64,
@@ -180,7 +179,7 @@ struct NewFile {
 pub type OpenedHardState = (HardStateFile, HashMap<ReplicaId, HardState>, Option<HardStateDamage>);
 
 impl HardStateFile {
-    /// Returns the name of the hard-state file with this number.
+    /// Returns the file name of the hard-state file `file_number`, such as `hard-state-00001`.
     pub fn file_name(file_number: u32) -> String {
         format!("hard-state-{file_number:05}")
     }
@@ -490,8 +489,8 @@ fn sector_checksum(sector: &[u8]) -> u32 {
     hasher.finalize()
 }
 
-/// Decodes a sector of a hard-state file. Returns the sector's entries, and the count that the sector stores of how
-/// many sectors were flushed before it. Returns `None` if the sector is not valid.
+/// Decodes a sector of a hard-state file. Returns the number of sectors that were already flushed when this one was
+/// written, and this sector's entries. Returns `None` if the sector is not valid.
 fn decode_sector(number: u64, sector: &[u8]) -> Option<(u64, Vec<(ReplicaId, HardState)>)> {
     let crc = u32::from_le_bytes(*sector[CRC_AT..].first_chunk()?);
     if crc != sector_checksum(sector) {
@@ -523,9 +522,9 @@ fn decode_sector(number: u64, sector: &[u8]) -> Option<(u64, Vec<(ReplicaId, Har
 pub(crate) struct Found {
     pub(crate) states: HashMap<ReplicaId, HardState>,
     pub(crate) sectors_max: u64,
-    /// Number of the first sector after the written part of the hard-state file.
+    /// Index of the sector at which the unwritten rest of the hard-state file begins.
     pub(crate) written: u64,
-    /// Number of sectors that were known to be flushed when the newest sector was written.
+    /// Number of sectors of the hard-state file that were known to be flushed when its newest sector was written.
     pub(crate) durable: u64,
     pub(crate) rot: Option<HardStateDamage>,
 }

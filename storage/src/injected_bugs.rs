@@ -7,93 +7,97 @@ pub enum Bug {
     AckBeforeFlush,
     /// Injected bug: a replica sends messages that depend on its term and vote without waiting until these are flushed.
     VoteBeforeFlush,
-    /// Lets a Raft message overtake earlier messages that are still waiting for a flush.
+    /// Injected bug: lets a Raft message overtake earlier messages that are still waiting for a flush.
     ReleaseOutOfOrder,
-    /// Lets a new leader serve requests before its own first entry is committed.
+    /// Injected bug: lets a new leader serve requests before it has committed an entry of its own term.
     ServeBeforeOwnEntry,
-    /// Keeps the effects of uncommitted entries when a leader steps down.
+    /// Injected bug: a leader that steps down keeps the effects of its uncommitted entries in its state machine.
     KeepOverlay,
-    /// Truncates flushed log entries without first durably lowering the flushed index in the hard state.
+    /// Injected bug: truncates flushed log entries without first durably lowering the flushed index in the hard state.
     CutWithoutMark,
-    /// Acknowledges a write with `acks=all` when only the leader has the batch.
+    /// Injected bug: acknowledges a write with `acks=all` when only the leader has the batch.
     AnswerBeforeCommit,
-    /// Answers a linearizable read without a confirmation by a majority.
+    /// Injected bug: a leader answers a linearizable read without a majority confirming that it still leads.
     ReadWithoutQuorum,
-    /// Treats a failed flush as successful.
+    /// Injected bug: treats a failed flush as successful.
     IgnoreFailedFlush,
-    /// Makes a replica accept Raft messages that are addressed to a different replica id.
+    /// Injected bug: makes a replica accept Raft messages that are addressed to a different replica id.
     TakeStrangersMessages,
-    /// Forgets the vote when the replica is opened.
+    /// Injected bug: a replica forgets its Raft vote when it is opened.
     ForgetVote,
-    /// Skips rewriting unflushed entries when a log is reopened, although they may exist only in the page cache.
+    /// Injected bug: skips rewriting unflushed entries when a log is reopened, although they may exist only in the page
+    /// cache.
     TrustThePageCache,
-    /// Lets a learner vote before it has caught up.
+    /// Injected bug: promotes a Raft learner to a voter before it has caught up.
     PromoteTooEarly,
-    /// Lets a replica whose disk was wiped return under its old id.
+    /// Injected bug: lets a replica whose disk was wiped rejoin its Raft group under its old id.
     VoterWithAmnesia,
-    /// Writes no checkpoint after a Raft membership change. A reopened replica then holds elections with the outdated
-    /// membership from its last checkpoint.
+    /// Injected bug: writes no checkpoint after a Raft membership change. A reopened replica then holds elections with
+    /// the outdated membership from its last checkpoint.
     ForgetMembers,
-    /// Ignores uncommitted batches when checking whether a producer's batch is a duplicate.
+    /// Injected bug: ignores uncommitted batches when checking whether a producer's batch is a duplicate.
     NoDeduplication,
-    /// Returns records of open transactions to readers with `read_committed`.
+    /// Injected bug: returns records of open transactions to readers with `read_committed`.
     ServeUnstable,
-    /// Does not report aborted transactions to readers with `read_committed`.
+    /// Injected bug: does not report aborted transactions to readers with `read_committed`.
     HideAborted,
-    /// Ignores the open transactions that a checkpoint lists, when state is restored from the checkpoint.
+    /// Injected bug: ignores the open transactions that a checkpoint lists, when state is restored from the checkpoint.
     ForgetOpenTransactions,
-    /// Accepts writes to a partition under an old producer epoch.
+    /// Injected bug: accepts writes to a partition under an old producer epoch.
     TakeOldEpochs,
-    /// Treats a transaction marker that could not be written as written.
+    /// Injected bug: treats a transaction marker that could not be written as written.
     LoseMarkers,
-    /// Lets a transaction write to a partition that was never added to it at the transaction coordinator.
+    /// Injected bug: lets a transaction write to a partition that was never added to it at the transaction coordinator.
     WriteUnadded,
-    /// Lets a new producer take over a transactional id while the previous transaction is still committing or aborting.
+    /// Injected bug: lets a new producer take over a transactional id while the previous transaction is still
+    /// committing or aborting.
     KeepPreparing,
-    /// Accepts a group member's offset commit even if its epoch is stale or it does not own the partition.
+    /// Injected bug: accepts a group member's offset commit even if its epoch is stale or it does not own the
+    /// partition.
     TakeStaleCommits,
-    /// Assigns a partition to a new member of a consumer group before the old member has released it.
+    /// Injected bug: assigns a partition to a new member of a consumer group before the old member has released it.
     GiveTwice,
-    /// Assigns a consumer group's partitions only once, and does not reassign them when members join or leave.
+    /// Injected bug: assigns a consumer group's partitions only once, and does not reassign them when members join or
+    /// leave.
     AssignOnce,
-    /// Ignores the consumer offsets that a committed transaction contains.
+    /// Injected bug: ignores the consumer offsets that a committed transaction contains.
     LosePendingOffsets,
-    /// Applies the consumer offsets that an aborted transaction contains.
+    /// Injected bug: applies the consumer offsets that an aborted transaction contains.
     KeepAbortedOffsets,
-    /// Applies the consumer offsets of a transaction before it is committed.
+    /// Injected bug: applies the consumer offsets of a transaction before it is committed.
     CommitPendingAtOnce,
-    /// Removes a tombstone in the first compaction pass that reads it.
+    /// Injected bug: removes a tombstone in the first compaction pass that reads it.
     DropTombstones,
-    /// Makes compaction keep the older of two records with the same key.
+    /// Injected bug: makes compaction keep the older of two records with the same key.
     KeepOlderRecords,
-    /// Lets a producer end a transaction after a newer producer has replaced it.
+    /// Injected bug: lets a producer end a transaction after a newer producer has replaced it.
     ObeyZombies,
-    /// Writes abort markers to some partitions of a committed transaction.
+    /// Injected bug: writes abort markers to some partitions of a committed transaction.
     TearTransactions,
-    /// Acknowledges a record with an offset that is one too high.
+    /// Injected bug: acknowledges a record with an offset that is one too high.
     AckNextOffset,
-    /// Makes simulated consumers skip the first batch of a fetch response.
+    /// Injected bug: makes simulated consumers skip the first batch of a fetch response.
     SkipBatches,
-    /// Makes simulated consumers sometimes fetch the same batches twice.
+    /// Injected bug: makes simulated consumers sometimes fetch the same batches twice.
     ReadTwice,
-    /// Drops the last byte of record values, after all checksums were verified. Affects the simulated consumers that
-    /// may read from followers.
+    /// Injected bug: drops the last byte of record values, after all checksums were verified. Affects the simulated
+    /// consumers that may read from followers.
     CutValues,
-    /// Makes followers return the records of a batch in a different order than the leader does.
+    /// Injected bug: makes followers return the records of a batch in a different order than the leader does.
     SwapValues,
     /// Injected bug: simulated consumers never receive batches that begin above offset 100.
     HideNewRecords,
-    /// Writes a producer's records of one batch in the wrong order.
+    /// Injected bug: a simulated producer reverses the order of the records within a batch.
     SendBackwards,
-    /// Sends consumers the internal control batches that occupy no offset, instead of filtering them out.
+    /// Injected bug: sends consumers the internal control batches that occupy no offset, instead of filtering them out.
     GiveControlBatches,
-    /// Creates logs whose control batches take no offset, although some brokers cannot read such logs.
+    /// Injected bug: creates logs whose control batches take no offset, although some brokers cannot read such logs.
     CreateTooNewLogs,
-    /// Appends a transaction marker again when the coordinator retries it. The duplicate may end the producer's next
-    /// transaction in the same epoch.
+    /// Injected bug: appends a transaction marker again when the coordinator retries it. The duplicate may end the
+    /// producer's next transaction in the same epoch.
     RepeatMarkers,
-    /// Makes a partition accept a delayed batch of a transaction that has already ended. Normally the batch is refused,
-    /// because it carries the sequence number of that earlier transaction.
+    /// Injected bug: makes a partition accept a delayed batch of a transaction that has already ended. Normally the
+    /// batch is refused, because it carries the sequence number of that earlier transaction.
     TakeLateBatches,
 }
 

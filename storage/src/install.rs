@@ -278,8 +278,8 @@ impl Install {
         self.log.identity()
     }
 
-    /// Returns the checkpoint from which the new replica will begin. The install needs all entries up to its `applied`
-    /// index.
+    /// Returns the checkpoint from which the new replica will begin. The snapshot install needs all log entries up to
+    /// the checkpoint's applied index.
     pub fn target(&self) -> &Checkpoint {
         &self.target
     }
@@ -326,7 +326,7 @@ impl Install {
         copying.expect("the transfer is copying by offset").append(batches, cleanness)
     }
 
-    /// Returns the size of the received data in bytes.
+    /// Returns the number of bytes of log data that this snapshot install has received.
     pub fn size_bytes(&self) -> u64 {
         self.log.size_bytes() + self.copying.as_ref().map_or(0, Copying::bytes)
     }
@@ -439,8 +439,9 @@ fn check_start(target: &Checkpoint, first: EntryStart) -> Result<(), String> {
     }
 }
 
-/// Builds a synthetic checkpoint for opening a partly received log. The leader epochs come from `target`, the
-/// checkpoint that is being installed. The log begins at `first`, and its flushed part ends at `flushed_to`.
+/// Builds a synthetic checkpoint, so that the partly received log of a snapshot install can be opened. The leader
+/// epochs come from `target`, the checkpoint that is being installed. `first` is the log's first entry, and
+/// `flushed_to` is its first entry that is not flushed yet.
 fn checkpoint_before(target: &Checkpoint, first: EntryStart, flushed_to: EntryStart) -> Checkpoint {
     let applied = RaftIndex::new(flushed_to.index.get() - 1);
     let epochs: Vec<EpochStart> = target.epochs.iter().copied().filter(|start| start.index <= applied).collect();

@@ -273,7 +273,7 @@ impl Log {
         self.sealed.iter().map(|segment| segment.bytes).sum::<u64>() + self.active.end
     }
 
-    /// Returns the size of all batches that are Raft entries, which excludes compacted segments.
+    /// Returns the total size in bytes of the log's uncompacted segments. Only their batches count as Raft entries.
     pub fn raft_bytes(&self) -> u64 {
         self.sealed.iter().skip(self.compaction.cleaned_segments).map(|segment| segment.bytes).sum::<u64>()
             + self.active.end

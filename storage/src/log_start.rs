@@ -18,7 +18,7 @@ use flowstone_protocol::{BatchError, Offset};
 /// deleted record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LogStart {
-    /// First offset that can be read from now on.
+    /// New log start offset: the first offset that can still be read.
     pub offset: Offset,
     /// Offset after the last record that precedes the new log start. `None` if it is unknown, as in entries written
     /// while the cluster was at feature level 1.

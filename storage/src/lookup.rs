@@ -198,7 +198,8 @@ impl Log {
         Ok(header)
     }
 
-    /// Returns an entry's batch as it is stored. If the batch comes from the file, its CRC is checked.
+    /// Returns the record batch of the Raft entry `index`, in its on-disk form. The batch's CRC is checked if it has to
+    /// be read from the segment file.
     pub fn stored_batch(&mut self, index: RaftIndex) -> Result<Bytes, StorageError> {
         let (which, number) = self.segment_of_index(index)?;
         let slot = self.slot(which, number)?;
@@ -439,8 +440,8 @@ impl Log {
         Ok(*self.sealed[number].records_end.get_or_init(|| end))
     }
 
-    /// Returns whether the sealed segment at position `number` has records and all of them are below the log start. May
-    /// block on the disk if the log start is inside the segment.
+    /// Returns whether a sealed segment has records and all of them are below the log start offset. `number` is the
+    /// segment's position in the list of sealed segments. May block on disk I/O if the log start is inside the segment.
     pub(crate) fn is_spent(&mut self, number: usize) -> bool {
         let log_start = self.log_start;
         self.sealed[number].name.base_offset < log_start
@@ -454,7 +455,7 @@ impl Log {
         until.saturating_sub(self.bytes_before(first))
     }
 
-    /// Returns the size of all entries before the entry `index`.
+    /// Returns the total size in bytes of the log's entries before the Raft index `index`.
     fn bytes_before(&mut self, index: RaftIndex) -> u64 {
         let index = index.max(self.first_index());
         let Ok((which, number)) = self.segment_of_index(index) else { return self.size_bytes() };
@@ -591,9 +592,9 @@ impl Log {
         }
     }
 
-    /// Calls the closure `ask` with the index of the segment `which`. If `waits` is false, never reads from the disk: a
-    /// lookup fails with `NoSlot::NotCached` if it needs an index block that is neither in memory nor in the page
-    /// cache.
+    /// Calls the closure `ask` with the batch index (one entry per batch) of the segment `which`. If `waits` is false,
+    /// the disk is never read: a lookup in that index fails with `NoSlot::NotCached` if the needed block is neither in
+    /// memory nor in the page cache.
     fn with_slots<T>(
         &mut self,
         which: Which,

@@ -38,19 +38,19 @@ use crate::walk::{Step, Walker};
 
 /// Chunk size in bytes for rewriting possibly unflushed batches when a log is opened.
 const REWRITE_BYTES: u64 = 1 << 20;
-/// How far in the future a segment's first timestamp may lie and still be used for the segment's age when the log is
-/// opened. Equals the default limit that topics put on future timestamps.
+/// Maximum time by which a segment's first timestamp may be ahead of the clock when the log is opened. A later
+/// timestamp is not used to compute the segment's age. Equals the default limit that topics put on future timestamps.
 const AHEAD_TOLERATED: Duration = Duration::from_secs(60 * 60);
 
 impl Log {
     /// Opens the log in `dir` and repairs what a crash left:
     /// - Bytes after the last whole batch are truncated.
-    /// - Entries above the hard state's `flushed` are written again and flushed. Afterwards all entries are flushed.
+    /// - Entries above the flushed index in the hard state are rewritten and flushed, so that all entries are flushed.
     /// - Committed and applied index are set to the checkpoint's index. The leader then reports the real commit index.
     ///
     /// Fails with [`OpenError::Quarantine`] if a required entry is missing or unreadable. Required entries are those
-    /// that `flushed` or the checkpoint covers, and any others that the replica has acknowledged (see [`Answered`]). No
-    /// file is changed in that case. `now` does not influence which entries are kept.
+    /// that the flushed index or the checkpoint covers, and any others that the replica has acknowledged (see
+    /// [`Answered`]). No file is changed in that case. The time `now` does not influence which entries are kept.
     pub fn open(
         disk: Arc<dyn Disk>,
         dir: &Path,
@@ -449,8 +449,8 @@ impl WalkedSegment {
         }
     }
 
-    /// Returns whether the segment's index file needs no rewrite: the file has all blocks that the segment's index
-    /// entries fill completely, and no stale blocks.
+    /// Returns whether the segment's index file is up to date and needs no rewrite. The file stores index entries in
+    /// fixed-size blocks. It is up to date if it has every full block and no stale block.
     fn index_is_right(&self) -> bool {
         self.index_slots / BLOCK_SLOTS == self.slots.len() / BLOCK_SLOTS
             && self.index_blocks == blocks_of(self.index_slots)
@@ -688,8 +688,9 @@ impl LogWalk<'_> {
         Ok((segment, end, detail))
     }
 
-    /// Scans a segment, starting at the last batch that the index entries `slots` describe. That batch is read again to
-    /// verify the index, which could be a leftover of an earlier file with the same name.
+    /// Scans a segment's batches during log recovery. `slots` holds the entries of the segment's index, and the scan
+    /// starts at the last indexed batch. That batch is read again to verify the index, which could be a leftover of an
+    /// earlier file with the same name.
     fn walk_from(
         &mut self,
         name: SegmentName,

@@ -12,8 +12,9 @@ pub(crate) const DIR_MODE: u32 = 0o700;
 /// Permission bits of the group and of all other users.
 const OF_OTHERS: u32 = 0o077;
 
-/// Makes `dir` and everything in it accessible only to the owner. Older releases also gave access to the group and to
-/// other users. A directory is changed after its contents, so one that is already private can be skipped entirely.
+/// Makes `dir` and everything in it accessible only to the owner. This is needed because older releases also gave
+/// access to the group and to other users. A directory's permissions are changed after those of its contents, so a
+/// directory that is already private can be skipped entirely.
 pub(crate) fn protect(dir: &Path) -> io::Result<()> {
     // The directory may be named by a symbolic link. Links inside it are not followed.
     let found = fs::metadata(dir)?;

@@ -42,7 +42,8 @@ pub struct RangeTicket {
 
 #[derive(Debug)]
 enum RangePlace {
-    /// The batches are in a sealed segment. The index lookup may block, so it is deferred until the read runs.
+    /// The batches to read are in a sealed segment. Looking up their position in the segment's index may block, so the
+    /// lookup is deferred until the read runs on a thread pool.
     Sealed { files: Arc<SealedFiles>, view: View, numbers: std::ops::Range<usize>, bytes_max: usize },
     /// The batches to read are in the active segment. That segment may change before the read runs on a thread pool, so
     /// their position in the file is looked up in advance.
@@ -126,7 +127,7 @@ impl Log {
 }
 
 impl RangeTicket {
-    /// Reads and checks the whole range. Blocks on disk I/O.
+    /// Reads this range of log entries from the segment file, and validates its batches. Blocks on disk I/O.
     pub fn run(self) -> Result<Range, ReadError> {
         let Self { place, first, epochs } = self;
         let (source, extent) = match place {

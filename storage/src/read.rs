@@ -21,7 +21,7 @@ use crate::slots::{Extent, SealedFiles, Slots, View, WaitingSlots};
 /// Result of [`Log::read`](crate::log::Log::read).
 #[derive(Debug)]
 pub enum Read {
-    /// The bytes of whole batches. Empty at the high watermark.
+    /// The read is complete, and returned these whole record batches. There are none if it began at the high watermark.
     Bytes(ReadBytes),
     /// The bytes are not in the page cache. The variant holds a deferred read, which the caller must run on a thread
     /// pool.
@@ -31,7 +31,7 @@ pub enum Read {
 /// Result of a lookup of an offset, by timestamp or by number of records.
 #[derive(Debug)]
 pub enum Lookup {
-    /// The record that was found; `None` if there is no such record.
+    /// The offset lookup is complete. Holds the matching record, or `None` if no record matches.
     Found(Option<FoundRecord>),
     /// The lookup must read from the disk, perhaps a lot. The variant holds a deferred lookup, which the caller must
     /// run on the thread pool for reads.
@@ -61,9 +61,9 @@ pub struct ReadBytes {
     /// The bytes of the batches. Each chunk contains whole batches. The first batch may begin before the requested
     /// offset.
     pub chunks: Vec<Bytes>,
-    /// Offset of the first batch.
+    /// Base offset of the first record batch that the log read returned.
     pub first: Offset,
-    /// Offset after the last batch, at which the next read continues.
+    /// Offset after the last record batch that the log read returned. The next read continues at this offset.
     pub next: Offset,
     place: FilePosition,
 }
@@ -84,7 +84,7 @@ impl ReadBytes {
         Self::new(vec![bytes], extent.first, extent.next, FilePosition { segment, position: extent.position })
     }
 
-    /// Returns the total number of bytes.
+    /// Returns the total size in bytes of the record batches that were read.
     pub fn len(&self) -> usize {
         self.chunks.iter().map(Bytes::len).sum()
     }
@@ -156,7 +156,7 @@ enum Ticket {
     Search { files: Arc<SealedFiles>, view: View, from: Offset, bytes_max: usize, below: Offset },
 }
 
-/// Log file of a sealed segment or of the active one.
+/// The file from which batches are read: that of a sealed segment, or that of the active segment.
 #[derive(Clone, Debug)]
 pub(crate) enum Source {
     Sealed(Arc<SealedFiles>),
@@ -219,7 +219,7 @@ impl ReadTicket {
         Self(Ticket::Bytes { source, extent })
     }
 
-    /// Returns an exclusive upper bound on the base offsets of the batches that this deferred read can return.
+    /// Returns an offset that is higher than the base offset of every batch that this deferred log read can return.
     pub fn end_offset_max(&self) -> Offset {
         match &self.0 {
             Ticket::Bytes { extent, .. } => extent.next,
@@ -268,8 +268,8 @@ pub(crate) enum Question {
     /// Find the first record that has an offset of at least `from` and a timestamp of at least `timestamp`. `spans`
     /// lists the parts of segments to search.
     Timestamp { timestamp: Timestamp, from: Offset, spans: Vec<Span> },
-    /// Find the first record with the highest timestamp at or after offset `from`. `spans` lists the segment ranges to
-    /// search, each with an upper bound on its timestamps.
+    /// Among the records from offset `from` on, find the one with the highest timestamp (the first, if several tie).
+    /// `spans` lists the segment ranges to search, each with an upper bound on its timestamps.
     MaxTimestamp { from: Offset, spans: Vec<(Timestamp, Span)> },
     /// Find the `n`th record, counting backwards from the offset `to` and going no further than the offset `from`.
     /// Control records are not counted. `segments` lists the sealed segments to search; the last one contains `to`.
@@ -339,7 +339,7 @@ impl LookupTicket {
 /// Number of records between two offsets, without control records.
 #[derive(Debug)]
 pub enum RecordCount {
-    /// The exact number of records, known without reading from the disk.
+    /// The exact number of records in the requested offset range. No disk read was needed to count them.
     Exact(u64),
     /// An estimate of the number of records, and a job that computes the exact number. Returned if a segment's index is
     /// not in memory. The estimate assumes that the segment's records are spread evenly over its offsets.
@@ -368,9 +368,9 @@ pub struct CountTicket {
 #[derive(Debug)]
 pub(crate) enum RecordsBefore {
     Known(u64),
-    /// The records before `offset` are not fully counted yet, because `offset` lies in a sealed segment whose index
-    /// must be read. The total is the number of records before `offset` in that segment, plus `in_earlier`, the number
-    /// of records in all earlier segments.
+    /// The number of records before `offset` is only partly known, because `offset` lies in a sealed segment whose
+    /// index must first be read. `in_earlier` is the number of records in all earlier segments. The sealed segment's
+    /// own records before `offset` must still be added.
     Sealed {
         in_earlier: u64,
         files: Arc<SealedFiles>,
@@ -380,7 +380,7 @@ pub(crate) enum RecordsBefore {
 }
 
 impl CountTicket {
-    /// Returns the exact number of records. Waits for the disk.
+    /// Counts exactly the records between this job's start and end offsets. Blocks on disk I/O.
     pub fn run(self) -> Result<u64, ReadError> {
         Ok(self.until.count()?.saturating_sub(self.from.count()?))
     }
@@ -419,8 +419,8 @@ impl Span {
     }
 }
 
-/// A search for a timestamp in the bytes `position..end` of a segment. For batches that cannot match, only the header
-/// is read.
+/// State of a search for a record by timestamp, within a byte range of one segment file. For batches that cannot match,
+/// only the header is read.
 struct Scan {
     source: Source,
     file: Arc<dyn DiskFile>,

@@ -17,7 +17,7 @@ use crate::segment_name::SegmentName;
 /// Entries that a replica has acknowledged. None of these entries may be missing when the log is opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Answered {
-    /// Index up to which the entries were flushed.
+    /// Raft index up to which the replica has flushed its log entries.
     pub flushed: RaftIndex,
     /// Whether unflushed entries must be present in the log too. True if the replica acknowledged entries before
     /// flushing them and the operating system has not restarted since. The page cache then still has these entries, and
@@ -26,8 +26,8 @@ pub struct Answered {
 }
 
 impl From<RaftIndex> for Answered {
-    /// Describes the acknowledged entries of a replica that has acknowledged only flushed entries, up to the Raft index
-    /// `flushed`.
+    /// Creates the value for a replica that has acknowledged its log entries up to the Raft index `flushed`, and no
+    /// unflushed entries.
     fn from(flushed: RaftIndex) -> Self {
         Self { flushed, written: false }
     }
@@ -87,12 +87,12 @@ pub fn keeps_spare(older: CheckpointFact, same_members: bool, log_first: Option<
 /// Counts that log recovery uses to decide how many entries of a segment's index file it can trust.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct IndexFacts {
-    /// Number of index entries in the valid blocks at the beginning of the file.
+    /// Number of entries in the segment's index file that precede the file's first invalid block.
     pub valid: usize,
-    /// Number of log entries, counted from the start of this segment, that the checkpoint used for recovery already
-    /// includes.
+    /// Number of this segment's log entries that are already covered by the checkpoint from which the log is being
+    /// opened.
     pub applied: usize,
-    /// Number of valid index entries whose batches are within the length of the log file.
+    /// Number of valid entries in the segment's index file that do not point past the end of the segment's log file.
     pub within_file: usize,
 }
 
@@ -112,7 +112,7 @@ pub fn trusted_slots(facts: IndexFacts) -> usize {
 pub enum WalkEnd {
     /// The scan reached the end of the file, or zeros that extend to the end.
     Clean,
-    /// The scan stopped at bytes that are not a valid batch of this log.
+    /// The recovery scan stopped before the end of the segment file, at bytes that are not a valid batch of this log.
     Bad,
 }
 
@@ -167,8 +167,9 @@ pub fn decide_segment(facts: SegmentFacts) -> SegmentDecision {
     }
 }
 
-/// Returns the position in `segments` of the oldest segment that the log still needs, given the checkpoint's
-/// `log_start` and `applied` index. Earlier segments are leftovers of an interrupted deletion.
+/// Returns the index in `segments` of the oldest segment that the log still needs. `log_start` and `applied` are the
+/// log start offset and the last applied Raft index in the log's checkpoint. Earlier segments are leftovers of an
+/// interrupted deletion.
 pub fn first_needed(segments: &[SegmentName], log_start: Offset, applied: RaftIndex) -> usize {
     let covers = |segment: &SegmentName| segment.base_offset <= log_start && segment.first_index <= applied.next();
     segments.iter().rposition(covers).unwrap_or(0)

@@ -69,8 +69,8 @@ pub enum NoRepair {
     /// The log needs a new checkpoint before the segment can be repaired. The newest checkpoint does not cover the
     /// segment's entries, or has an outdated log start offset.
     NoCheckpoint,
-    /// The other replicas' logs start later than this replica's log, so they cannot supply all the records that the
-    /// repair must replace. Retry once the local log start has advanced too.
+    /// The other replicas have a higher log start offset than this replica, so they cannot supply all the records that
+    /// the repair must replace. Retry once this replica's log start offset has advanced too.
     NotTrimmed,
 }
 
@@ -282,8 +282,8 @@ impl Repair {
         Ok(Outcome::Replaced { is_whole })
     }
 
-    /// Reads back and validates the repaired segment file. Fails if a batch received from another replica is invalid.
-    /// Returns whether the batches taken from the damaged local file are valid too.
+    /// Reads back and validates the repaired segment file, which combines batches from another replica with batches
+    /// from the damaged local file. Fails if one of the former is invalid. Returns whether the latter are valid too.
     fn check(&self, file: &Arc<dyn DiskFile>) -> Result<bool, StorageError> {
         let path = temporary_path(&self.files.log_path());
         let DamagedRange { segment: name, first_index, position, first_offset, .. } = self.rotten;

@@ -57,9 +57,9 @@ impl KeptLog {
         Ok((!kept.segments.is_empty()).then_some(kept))
     }
 
-    /// Reads complete batches with correct CRCs, from the entry `first` up to `last`. Returns at least one batch, and
-    /// as many as fit in `bytes_max` and are in one segment. Returns `None` if the entry `first` is missing or
-    /// unreadable.
+    /// Reads intact batches from a damaged log, from Raft index `first` up to `last`. Returns at least one batch, and
+    /// as many as fit in `bytes_max` and are in one segment. Each batch is complete and has a correct CRC. Returns
+    /// `None` if the entry at `first` is missing or unreadable.
     pub fn read(&mut self, first: RaftIndex, last: RaftIndex, bytes_max: usize) -> Option<Bytes> {
         let (name, next) = self.segment_of(first)?;
         if self.open.as_ref().is_none_or(|open| open.name != name) {
@@ -100,8 +100,8 @@ impl OpenSegment {
         Some(Self { name, file, file_bytes, slots, walker: None })
     }
 
-    /// Returns a reader positioned at Raft index `index`. If the segment's index file does not reach that far, the
-    /// reader starts at an earlier entry.
+    /// Returns a batch reader positioned at the entry with Raft index `index`. If the segment's index file does not
+    /// list that entry, the reader starts at an earlier one.
     fn walk_to(&self, index: RaftIndex) -> Walker {
         let number = (index.get() - self.name.first_index.get()) as usize;
         let number = number.min(self.slots.len().saturating_sub(1));

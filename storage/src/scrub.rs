@@ -38,11 +38,11 @@ impl ScrubPosition {
 /// Consecutive damaged batches in a sealed segment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DamagedRange {
-    /// Name of the damaged segment.
+    /// Name of the segment that contains the damaged batches.
     pub segment: SegmentName,
-    /// Index of the first damaged entry.
+    /// Raft index of the first damaged entry.
     pub first_index: RaftIndex,
-    /// Index of the last damaged entry.
+    /// Raft index of the last damaged entry.
     pub last_index: RaftIndex,
     /// Byte position of the first damaged batch in the segment's file.
     pub position: u64,
@@ -50,13 +50,13 @@ pub struct DamagedRange {
     pub bytes: u64,
     /// Offset of the first damaged batch.
     pub first_offset: Offset,
-    /// Description of the damage to the first batch.
+    /// Description of what is wrong with the first batch of the damaged range.
     pub detail: String,
     /// Leader epoch of the entry before the damaged ones, if known.
     pub(crate) epoch_before: Option<LeaderEpoch>,
 }
 
-/// Result of a [`ScrubJob`].
+/// Result of checking part of a segment for damage with a [`ScrubJob`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Scrubbed {
     /// Number of bytes read and checked.
@@ -75,8 +75,8 @@ pub struct ScrubJob {
     view: View,
     from: From,
     bytes_max: u64,
-    /// First Raft index of the segment after the one that this job checks for damage. `None` if that next segment
-    /// cannot be checked yet.
+    /// Raft index at which the next segment begins. The search for damage continues there after this job's segment.
+    /// `None` if the next segment cannot be checked yet.
     behind: Option<RaftIndex>,
     /// Follow-up job that checks the next segment, and runs only if this job finds no damage. Set if a read reported
     /// damage at an offset on the boundary between the two segments.
@@ -191,7 +191,7 @@ impl ScrubJob {
         }
     }
 
-    /// Checks the batches one by one, using the segment's index to locate them.
+    /// Checks the segment's batches for damage one by one, using the segment's index to locate them.
     fn by_index(&self, reader: &mut BatchReader) -> Result<Scrubbed, NoSlot> {
         let slots = &mut WaitingSlots::of(&self.files);
         let mut number = match self.from {

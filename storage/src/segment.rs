@@ -15,11 +15,11 @@ use crate::slots::SealedFiles;
 /// Keeping it open would cost each replica one more file descriptor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum IndexFile {
-    /// The index file does not exist yet. It is created when its first block is full.
+    /// The active segment's index file does not exist yet. It is created once a full block of index entries is ready.
     None,
     /// The active segment's index file exists, and `blocks` full blocks of index entries have been written to it.
     Written { blocks: usize },
-    /// The index file could not be written. It is rebuilt when the log is next opened.
+    /// The active segment's index file could not be written. The file is rebuilt when the log is next opened.
     Off,
 }
 
@@ -57,8 +57,8 @@ pub(crate) struct Active {
     pub(crate) born: Option<Timestamp>,
     /// Time at which records were last appended, or at which the log was opened if none were appended since.
     pub(crate) written_at: Timestamp,
-    /// File position from which all bytes were appended by the current process. Only these bytes may be read through a
-    /// memory map.
+    /// File position at which the current process began to append to this segment. Only bytes from this position on may
+    /// be read through a memory map.
     pub(crate) own_from: u64,
     pub(crate) map: Option<SegmentMap>,
 }
@@ -115,8 +115,8 @@ pub(crate) struct Sealed {
     pub(crate) ahead_for: Option<Duration>,
     /// The segment's files, which are opened at first use.
     pub(crate) files: Arc<SealedFiles>,
-    /// File position from which all bytes were appended by the current process. Only these bytes may be read through a
-    /// memory map.
+    /// File position at which the current process began to append to this segment. Only bytes from this position on may
+    /// be read through a memory map.
     pub(crate) own_from: u64,
     /// Memory map of the segment's file. Only the newest sealed segment has one.
     pub(crate) map: Option<SegmentMap>,

@@ -40,23 +40,24 @@ pub enum Crash {
 /// A disk operation that can be made to fail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Operation {
-    /// Opening a file (fails with EMFILE).
+    /// Opening a file. An injected fault makes it fail with EMFILE.
     Open,
-    /// Creating a file (fails with ENOSPC).
+    /// Creating a file. An injected fault makes it fail with ENOSPC.
     Create,
-    /// Reading (fails with EIO).
+    /// Reading from a file. An injected fault makes it fail with EIO.
     Read,
-    /// Writing (fails with EIO after a part was written).
+    /// Writing to a file. An injected fault makes it fail with EIO after some of the bytes were written.
     Write,
-    /// Truncating or extending (fails with EIO).
+    /// Truncating or extending a file. An injected fault makes it fail with EIO.
     SetLen,
-    /// Flushing a file (fails with EIO). As on Linux, later flushes do not retry the affected bytes.
+    /// Flushing a file. An injected fault makes it fail with EIO. As on Linux, later flushes do not write the bytes
+    /// that the failed flush should have written.
     Sync,
-    /// Flushing a directory (fails with EIO).
+    /// Flushing a directory. An injected fault makes it fail with EIO.
     SyncDir,
-    /// Renaming (fails with EIO).
+    /// Renaming a file or directory. An injected fault makes it fail with EIO.
     Rename,
-    /// A removal from the simulated file system (fails with EIO).
+    /// Removing something from the simulated file system. An injected fault makes it fail with EIO.
     Remove,
 }
 
@@ -73,7 +74,7 @@ pub struct SimCounts {
     pub torn_files: u64,
     /// Number of unflushed sectors that power failures lost.
     pub sectors_lost: u64,
-    /// Number of unflushed sectors that power failures kept.
+    /// Number of unflushed sectors that survived a simulated power failure.
     pub sectors_kept: u64,
     /// Number of lost directory changes, such as the creation or renaming of a file.
     pub names_lost: u64,
@@ -115,7 +116,8 @@ struct DiskState {
     next_file: u64,
     /// Number of simulated restarts so far. File handles from before the last restart are invalid.
     life: u64,
-    /// Number of operations until the planned crash.
+    /// Number of modifying disk operations that still succeed before a scheduled crash; `None` if no crash is
+    /// scheduled.
     crash_in: Option<u64>,
     crashed: bool,
     bytes_max: Option<u64>,
@@ -184,7 +186,7 @@ struct File {
     dirty: BTreeMap<u64, u64>,
     /// Sequence number of the disk operation that is modifying the file.
     operation: u64,
-    /// Position up to which disk space is allocated.
+    /// Number of bytes, from the start of the simulated file, for which disk space is allocated.
     allocated: u64,
 }
 
@@ -230,8 +232,8 @@ impl File {
         image[from + seen.len()..to].fill(0);
     }
 
-    /// Makes the file's writes durable, except for those whose disk operation number is greater than `horizon` and at
-    /// most `since`. The exception simulates writes that race with the flush.
+    /// Makes the simulated file's writes durable. To simulate writes that race with the flush, skips those whose
+    /// operation sequence number is greater than `horizon` and at most `since`.
     fn flush(&mut self, horizon: u64, since: u64) {
         let mut image = std::mem::take(&mut self.durable);
         image.resize(self.seen.len(), 0);
@@ -320,7 +322,7 @@ impl SimDisk {
         }
     }
 
-    /// Returns the disk as the trait object that the log needs.
+    /// Returns a handle to this simulated disk as `Arc<dyn Disk>`, the type that a log needs.
     pub fn shared(&self) -> Arc<dyn Disk> {
         Arc::new(self.clone())
     }

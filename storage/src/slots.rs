@@ -40,7 +40,8 @@ impl From<StorageError> for NoSlot {
     }
 }
 
-/// Converts the error of a blocking index lookup, which never fails with [`NoSlot::NotCached`].
+/// Converts the error of a segment index lookup that was allowed to wait for the disk. Such a lookup never fails with
+/// [`NoSlot::NotCached`].
 impl From<NoSlot> for ReadError {
     fn from(error: NoSlot) -> Self {
         StorageError::from(error).into()
@@ -114,9 +115,9 @@ impl View {
         Ok((number, slots.slot(number)?))
     }
 
-    /// Returns the 0-based number, within the segment, of the first batch to read for `offset`. Normally that is the
-    /// batch that contains `offset`. If control batches that occupy no offset precede it with the same base offset, it
-    /// is the first of those.
+    /// Returns the 0-based number, within the segment, of the batch at which a read of `offset` starts. Normally that
+    /// is the batch that contains `offset`. But control batches that occupy no offset can precede that batch with the
+    /// same base offset; the read then starts at the first of them.
     pub(crate) fn first_at(&self, slots: &mut dyn Slots, offset: Offset) -> Result<usize, NoSlot> {
         let (containing, _) = self.batch_of(slots, offset)?;
         let first = Self::search(slots, 0, containing, |slot| slot.base_offset(self.base_offset) < offset)?;
@@ -137,8 +138,9 @@ impl View {
         if self.readable < self.batches { Ok(u64::from(slots.slot(self.readable)?.position)) } else { Ok(self.end) }
     }
 
-    /// Locates the committed batches to read, starting with the one that contains offset `from`. Stops at offset
-    /// `below` or at `bytes_max`, but includes at least one batch. Omits trailing control batches that take no offset.
+    /// Locates the committed batches that a read returns, starting with the one that contains offset `from`. The range
+    /// ends before the offset `below` and has at most `bytes_max` bytes, but includes at least one batch. Control
+    /// batches that occupy no offset are left out at the end of the range.
     pub(crate) fn extent(
         &self,
         slots: &mut dyn Slots,
@@ -182,8 +184,8 @@ impl View {
     }
 
     /// Counts the segment's non-control records before `offset`, which must be in the segment. If compaction has
-    /// removed some records from the batch at `offset`, that batch must be read from `files`. If `files` is `None`,
-    /// such a count fails with [`NoSlot::NotCached`].
+    /// removed records from the batch at `offset`, the index is not enough and that batch is read from the segment's
+    /// `files`. If `files` is `None` in that case, fails with [`NoSlot::NotCached`].
     pub(crate) fn records_before(
         &self,
         slots: &mut dyn Slots,
@@ -212,8 +214,8 @@ impl View {
         Ok(self.has_holes && records < offsets as u64)
     }
 
-    /// Returns the offset of the record that has exactly `before` records ahead of it in the segment, not counting
-    /// control records. If compaction has removed some records from that record's batch, the batch must be read from
+    /// Returns the offset of the segment's nth record, where n is the argument `before` and counts from 0. Control
+    /// records do not count. If compaction has removed records from that record's batch, the batch must be read from
     /// the segment's `files`, as in [`Self::records_before`].
     pub(crate) fn offset_of_record(
         &self,
@@ -394,7 +396,8 @@ impl SealedFiles {
         self.epoch_before
     }
 
-    /// Returns the segment's log file if it is open.
+    /// Returns the segment's log file without blocking. Returns `None` if the file is not open, or if another thread
+    /// holds the lock on the segment's files.
     pub(crate) fn log_now(&self) -> Option<Arc<dyn DiskFile>> {
         self.state_now()?.log.clone()
     }

@@ -42,8 +42,8 @@ struct Stretch {
 enum BatchLocation {
     /// The batches are in a sealed segment. They are located later through the segment's index, on a thread pool.
     Sealed { files: Arc<SealedFiles>, view: View },
-    /// Batches in the active segment: `count` consecutive batches, beginning at byte `position`. The first batch
-    /// contains the offset `from`.
+    /// The batches are in the active segment: `count` consecutive batches, beginning at byte `position`. The first
+    /// batch contains the first offset of the requested range.
     Active { source: Source, position: u64, offset: Offset, count: usize },
 }
 
@@ -54,10 +54,11 @@ struct Batches {
     position: u64,
     offset: Offset,
     count: usize,
-    /// First offset of the range that is counted. `to` is its exclusive end.
+    /// First offset of the range in which records are counted. The field `to` is the range's exclusive end.
     from: Offset,
     to: Offset,
-    /// Whether these batches cover the whole offset range. False if older ones were left out to limit the scan.
+    /// Whether these batches cover the whole offset range that was requested. False if older batches of that range were
+    /// left out to limit how many are read.
     is_all: bool,
 }
 
@@ -81,8 +82,8 @@ pub struct VisibleFromEnd {
     /// Whether older batches of the active segment were left out, because the search for a record may read only a
     /// limited number of batches.
     is_cut: bool,
-    /// Fallback lookup for when the search would have to read too many batches. It uses only the segment indexes, and
-    /// so counts records of aborted transactions too.
+    /// Fallback for finding the `n`th record from the end of the log, used if too many batches would have to be read.
+    /// It uses only the segment indexes, and so counts records of aborted transactions too.
     by_index: Lookup,
 }
 
@@ -257,8 +258,8 @@ fn last_batches(stretches: Vec<Stretch>, count_max: usize) -> Result<(Vec<Batche
 }
 
 impl Batches {
-    /// Reads the header of each batch in this range, and calls `give` with the file, the batch's byte position and the
-    /// header.
+    /// Reads the header of each of these consecutive batches. For each batch, calls the closure `give` with the segment
+    /// file, the batch's byte position and its header.
     fn walk(self, mut give: impl FnMut(&Source, u64, &BatchHeader) -> Result<(), ReadError>) -> Result<(), ReadError> {
         let Self { source, mut position, mut offset, to, .. } = self;
         let file = source.file()?;
@@ -284,7 +285,7 @@ fn is_aborted(aborted: &Settled, header: &BatchHeader) -> bool {
 }
 
 impl AbortedRecords {
-    /// Returns whether there are no records to count.
+    /// Returns whether this job for counting the records of aborted transactions has no batches to read.
     pub fn is_empty(&self) -> bool {
         self.stretches.is_empty()
     }
@@ -355,8 +356,8 @@ impl VisibleFromEnd {
     }
 }
 
-/// Returns the offset of the record that has `before` records ahead of it in its batch. The batch begins at byte
-/// `position` of the file `source`.
+/// Returns the offset of one record in a batch. `before` is the number of records that precede it in the batch. The
+/// batch begins at byte `position` of the file `source`.
 fn offset_of(source: &Source, position: u64, header: &BatchHeader, before: u64) -> Result<Offset, ReadError> {
     if header.data_records() == header.offsets() as u64 {
         return Ok(header.base_offset.plus(before as i64));

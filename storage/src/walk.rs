@@ -18,9 +18,10 @@ pub(crate) static ZEROS: [u8; 64 << 10] = [0; 64 << 10];
 /// Result of [`Walker::step`]: what the segment contains at the reader's position.
 #[derive(Debug)]
 pub(crate) enum Step {
-    /// A complete batch with a correct CRC and the expected offset, index and epoch.
+    /// The segment has a complete batch at this position, with a correct CRC and the expected offset, Raft index and
+    /// leader epoch.
     Batch { header: BatchHeader, position: u64, control: Option<i16> },
-    /// The end of the file, or zeros that reach to the end.
+    /// The segment has no more batches: the file ends here, or only zeros follow.
     Clean,
     /// Bytes that are not a valid batch of this segment.
     Bad { detail: String },
@@ -142,7 +143,7 @@ impl Walker {
 /// Why a batch is not valid at its position in the log.
 pub(crate) enum Wrong {
     Bad(String),
-    /// The batch is complete, but a newer release wrote it.
+    /// The batch is intact, but has a control type from a newer Flowstone release, which this release does not know.
     Newer {
         ctype: i16,
     },

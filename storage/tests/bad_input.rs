@@ -49,8 +49,8 @@ fn open(disk: &Arc<dyn Disk>, flushed: u64) -> Result<Log, OpenError> {
     Log::open(Arc::clone(disk), Path::new(DIR), small_segments(), RaftIndex::new(flushed), NOW)
 }
 
-/// Creates a log with a no-op (entry 2, offset 0) and `batches` batches of one record each. All entries are flushed and
-/// committed. Each segment has 5 batches.
+/// Creates a log that holds a Raft no-op (at index 2, offset 0), followed by the given number of single-record batches.
+/// All entries are flushed and committed. Each segment has 5 batches.
 fn filled(disk: &Arc<dyn Disk>, batches: u8) -> Log {
     Log::create(disk, Path::new(DIR), identity(), Bytes::new()).expect("a new log");
     let mut log = open(disk, 1).expect("opens");
@@ -862,7 +862,7 @@ fn many_logs_work_with_few_descriptors() {
     for value in 1..20 {
         for log in &mut logs {
             let entry = entry(log, value);
-            log.reserve(entry.data_bytes()).expect("room");
+            log.reserve(entry.data_bytes()).expect("space");
             log.append(&[entry], NOW).expect("appended");
             log.flush().expect("flushed");
             log.commit_to(log.last_index());

@@ -342,7 +342,8 @@ impl Run {
         record.transaction.is_none_or(|at| self.transactions[at].ended.is_some())
     }
 
-    /// Returns whether compaction must have removed the record: it was removable, and a finished pass covered it.
+    /// Returns whether the record must be missing from the log: compaction was allowed to remove it, and a finished
+    /// compaction pass has processed its offset.
     fn must_be_gone(&self, offset: i64, record: &Written) -> bool {
         let (clean_to, _) = self.passes.last().copied().unwrap_or((0, 0));
         if offset >= clean_to {

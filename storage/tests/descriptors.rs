@@ -1,4 +1,5 @@
-//! A process without free file descriptors. This test has its own file, because the limit applies to the whole process.
+//! Tests the log in a process that has run out of file descriptors. This test has its own file, because the descriptor
+//! limit applies to the whole process.
 
 use std::fs::File;
 use std::path::Path;

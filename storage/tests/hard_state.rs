@@ -147,7 +147,8 @@ fn full_file_is_replaced_with_newest_states() {
     assert!(states.values().all(|state| state.term == Term::new(499)));
 }
 
-/// Returns a hard-state file that is almost full, and the last term that was written for each of a few replicas.
+/// Fills a hard-state file (the file that stores Raft terms and votes) almost completely, by writing rising terms for a
+/// few replicas. Returns the file and the last term written, which is the same for all replicas.
 fn almost_full(disk: &Arc<dyn Disk>) -> (HardStateFile, u64) {
     let (mut file, _) = open(disk);
     let mut round = 0;

@@ -39,8 +39,8 @@ fn incoming() -> PathBuf {
     PathBuf::from(format!("{DIR}.incoming"))
 }
 
-/// Checks that the replica created by a snapshot install equals the source `log` up to the checkpoint of `log`, and
-/// that the install left no temporary files.
+/// Checks the replica that a snapshot install has created. It must equal the source `log` up to that log's checkpoint,
+/// and the install must have left no temporary files.
 fn check_copy(disk: &Arc<dyn Disk>, log: &mut Log, replica: u64) {
     let mut copy = open(disk, 2_000, RaftIndex::new(1));
     assert_eq!(copy.identity(), &identity(replica));
@@ -416,8 +416,8 @@ fn install_through_crashes(seed: u64, seen: &mut Seen) {
     check_copy(&disk, &mut log, 2);
 }
 
-/// Runs a snapshot install until it completes or the simulated process ends, and returns whether it completed.
-/// `flushed` tracks the index up to which the install is flushed. That progress must survive a restart.
+/// Runs a snapshot install until it completes or the simulated process crashes, and returns whether it completed.
+/// Stores in `flushed` the Raft index up to which the received entries are durable; a restart must not lose them.
 fn one_life(
     disk: &Arc<dyn Disk>,
     source: &SimDisk,

@@ -1,4 +1,4 @@
-//! Only the owner may read a data directory.
+//! Tests that only the owner of a data directory may read it.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;

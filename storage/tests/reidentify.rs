@@ -1,4 +1,4 @@
-//! Opens the log of a surviving replica under a new replica id.
+//! Tests opening a replica's log under a new replica id, as a forced recovery does after the loss of a Raft majority.
 
 mod source;
 

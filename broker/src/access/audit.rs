@@ -131,8 +131,8 @@ impl Audit {
         }
     }
 
-    /// Logs repeated audit events whose period for counting repeats has ended by `now`. Each is logged once, with its
-    /// count.
+    /// Writes to the audit log the repeats of logins and denied requests. Repeats of an event are counted for a period
+    /// of time. Each event whose period has ended by `now` is written once, with its count.
     fn report_repeats(&self, now: Instant) {
         for repeats in [&self.logins, &self.failed_logins, &self.denials] {
             let due = repeats.lock().take_due(now);

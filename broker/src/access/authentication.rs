@@ -50,8 +50,8 @@ pub(crate) struct Access {
 #[derive(Debug)]
 pub(super) struct Attempt {
     user: String,
-    /// Version of the user's credentials. `Err` if the login must fail whatever the password; it holds the reason for
-    /// the audit log.
+    /// Version of the user's credentials. `Err` if the login must fail even with the right password; the error is the
+    /// reason to write to the audit log.
     version: Result<u64, &'static str>,
 }
 
@@ -268,7 +268,7 @@ impl Access {
         Ok(Caller::client(&self.policy, origin, identity?))
     }
 
-    /// Returns a token that stands for the caller's password login in later gRPC calls.
+    /// Issues a token to a client that has logged in with a password. The token authenticates its later gRPC calls.
     ///
     /// # Errors
     /// `INVALID_REQUEST` if the caller has not logged in with a password.

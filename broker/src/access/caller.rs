@@ -19,7 +19,7 @@ use super::origin::{Channel, Origin};
 use super::policy::Policy;
 use super::quotas::{ConnectionQuota, Usage};
 
-/// Maximum length of the description of a change in the audit log, in bytes.
+/// Maximum length in bytes of the text with which an audit event describes a requested change.
 const DETAIL_BYTES_MAX: usize = 2 << 10;
 
 /// The sender of a request: a client, or another broker of the cluster. Cloning is cheap.
@@ -87,7 +87,8 @@ impl Caller {
         Self(Sender::Client(Arc::new(Client { identity, origin: origin.clone(), policy: Arc::clone(policy) })))
     }
 
-    /// Creates the caller for a broker that sends a request for itself.
+    /// Creates a `Caller` that represents the broker `id`, for requests that it sends on its own behalf, not for a
+    /// client.
     pub(crate) fn broker(id: BrokerId) -> Self {
         Self(Sender::Broker(id))
     }
@@ -145,8 +146,8 @@ impl Caller {
         if is_enforced { Err(denied(&client.identity, operation, resource, denial.acl())) } else { Ok(()) }
     }
 
-    /// Checks the caller's permission like [`Self::check`], for a request that changes something. Also writes an
-    /// allowed `request` to the audit log, unless permission checks are off (access mode `open`).
+    /// Checks that the caller may perform `operation`, which changes `resource`. If so, also writes `request` to the
+    /// audit log, unless permission checks are off (access mode `open`). Fails like [`Self::check`].
     pub(crate) fn check_change(
         &self,
         operation: Operation,
@@ -201,7 +202,8 @@ impl Caller {
         if client.mode(&rules) == Mode::Enforce && !rules.allows_anonymous() { Err(login_needed()) } else { Ok(()) }
     }
 
-    /// Like [`Self::must_log_in`], and writes a refusal to the audit log.
+    /// Refuses an anonymous caller if the cluster requires a login, like [`Self::must_log_in`]. Also writes the refusal
+    /// to the audit log.
     pub(crate) fn require_login(&self) -> Result<(), Error> {
         let checked = self.must_log_in();
         if let (Err(_), Some(client)) = (&checked, self.as_client()) {
@@ -226,7 +228,7 @@ impl Caller {
         self.as_client()?.identity.expires_in()
     }
 
-    /// Returns a watch that tells an open stream when to check the caller's permissions again.
+    /// Returns a handle that notifies a long-running streaming call when it must check the caller's permissions again.
     pub(crate) fn watch(&self) -> CallerWatch {
         let mut changes = self.as_client().map(|client| client.policy.changes());
         // The rules may have changed since the stream's first check.

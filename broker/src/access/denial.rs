@@ -1,4 +1,5 @@
-//! The errors of denied requests. Each says what was denied, and how to allow it.
+//! Builds the errors for requests that lack a permission. Each error says which operation was denied, and how to allow
+//! it.
 
 use flowstone_coordination::access::{Acl, Operation, Resource};
 use flowstone_protocol::{Error, ErrorCode};

@@ -7,7 +7,7 @@ use flowstone_protocol::{Error, ErrorCode};
 
 use crate::clock::now;
 
-/// Principal of all users of the local socket.
+/// Principal of every client that connects through the broker's Unix socket.
 const LOCAL: &str = "Socket:local";
 /// Maximum length of a user's name in a certificate or a JWT, in bytes.
 const NAME_BYTES_MAX: usize = 1024;
@@ -88,7 +88,7 @@ impl Identity {
         }
     }
 
-    /// Returns the time until the client's JWT expires. `None` for all other proofs.
+    /// Returns the time until the client's JWT expires. `None` if the client did not log in with a JWT.
     pub(super) fn expires_in(&self) -> Option<Duration> {
         let Proof::Oidc { expires_ms } = self.proof else { return None };
         Some(Duration::from_millis(u64::try_from(expires_ms.saturating_sub(now().get())).unwrap_or(0)))

@@ -69,10 +69,10 @@ impl Login {
         Ok(Self { access: Arc::clone(access), origin, expects })
     }
 
-    /// Handles the client's next message.
+    /// Handles the client's next SASL message in this login.
     ///
     /// # Errors
-    /// `UNAUTHENTICATED` if the login fails. It cannot be continued then.
+    /// `UNAUTHENTICATED` if the login fails. A failed login cannot be continued.
     pub(crate) async fn step(&mut self, message: &[u8]) -> Result<Step, Error> {
         let (access, origin) = (&self.access, &self.origin);
         let malformed = |mechanism: &str, why: &dyn fmt::Display| {

@@ -19,9 +19,11 @@ use crate::config::OidcConfig;
 /// Time between two scheduled reloads of the identity provider's signing keys. A key that the provider has removed
 /// stays valid for at most this long.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(3600);
-/// Time until a failed refresh is repeated. Also the shortest time between two refreshes for tokens with unknown keys.
+/// Delay before retrying a failed reload of the identity provider's signing keys. Also the minimum interval between
+/// reloads that are triggered by tokens signed with an unknown key.
 const RETRY_INTERVAL: Duration = Duration::from_secs(30);
-/// Time limit for loading the identity provider's keys. The check of a token with an unknown key waits for the load.
+/// Timeout for loading the identity provider's signing keys. Verifying a token that is signed with an unknown key waits
+/// for such a load.
 const LOAD_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The identity provider whose tokens this broker accepts.
@@ -63,10 +65,11 @@ impl Oidc {
         Ok(Some(Arc::new(Self { expected, keys, last_demand: Arc::default() })))
     }
 
-    /// Returns the owner of a token. Refreshes the keys first if the token's key is unknown.
+    /// Verifies a JWT and returns the identity of its user. If the token is signed with an unknown key, first reloads
+    /// the identity provider's signing keys.
     ///
     /// # Errors
-    /// The reason why the token is refused, for the client.
+    /// Fails if the token is refused. The error is a message for the client that says why.
     pub(crate) async fn verify(&self, token: &str) -> Result<jwt::Identity, String> {
         let mut keys = self.keys.current.load_full();
         let mut result = jwt::verify(token, &keys, &self.expected, now().get());

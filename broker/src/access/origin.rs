@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 /// The connection on which a request arrived.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Origin {
-    /// Address of the client; `None` on the local socket.
+    /// IP address and port of the client; `None` if it is connected through the broker's Unix socket.
     pub(crate) address: Option<SocketAddr>,
     pub(crate) channel: Channel,
     /// User name in the client's verified certificate, without `User:`; `None` if the client showed no certificate.
@@ -21,7 +21,8 @@ pub(crate) enum Channel {
     /// TCP without encryption.
     Plain,
     Tls,
-    /// The Unix socket of `listen.local`. Its users are administrators, because they can read the disk anyway.
+    /// The broker's Unix socket (setting `listen.local`). Its clients count as administrators, because they can read
+    /// the broker's files anyway.
     Local,
 }
 

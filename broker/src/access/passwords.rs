@@ -1,4 +1,4 @@
-//! Limits what password logins can cost the broker, and slows down clients that guess passwords.
+//! Limits the work that the broker spends on hashing login passwords, and slows down clients that guess passwords.
 
 use std::collections::{HashMap, HashSet};
 use std::fmt;
@@ -105,7 +105,8 @@ struct FailureCount {
 }
 
 impl FailureCount {
-    /// Returns the number of failed logins, or 0 if the last one is at least `FORGET_AFTER` old at `now`.
+    /// Returns this count of failed logins as of `now`. The count expires to 0 once the time `FORGET_AFTER` has passed
+    /// since the last failure.
     fn at(&self, now: Instant) -> u32 {
         if now.saturating_duration_since(self.last) < FORGET_AFTER { self.count } else { 0 }
     }

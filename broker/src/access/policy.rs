@@ -20,9 +20,10 @@ pub(super) struct Policy {
     /// Copy of the access rules in the cluster metadata. Permission checks read it without a lock, so they can run
     /// while the metadata is locked.
     rules: ArcSwap<AccessRules>,
-    /// Notified after `rules` was replaced.
+    /// Notifies subscribers after the broker's access rules were replaced.
     changes: watch::Sender<()>,
-    /// Whether all listeners enforce permissions, because the broker has not read `security.access` yet.
+    /// Whether all listeners enforce permissions as a precaution. True while the broker has not yet read the cluster
+    /// setting `security.access`, which normally decides this.
     is_cautious: AtomicBool,
     pub(super) audit: Arc<Audit>,
     pub(super) quotas: Arc<Quotas>,
@@ -41,7 +42,7 @@ impl Policy {
         }
     }
 
-    /// Returns the current rules. Do not hold the result across an `await`.
+    /// Returns the current access rules, such as ACLs. Do not hold the result across an `await`.
     pub(super) fn rules(&self) -> Guard<Arc<AccessRules>> {
         self.rules.load()
     }

@@ -1,7 +1,7 @@
-//! Applies the quotas of users and addresses on this broker: measures what they use, and says how long they must wait.
+//! Applies the quotas of users and IP addresses on this broker: measures their usage, and computes throttle times.
 //!
-//! Each rate has a token bucket that holds the amount of one second. A request is never refused for its size. It is
-//! served, the bucket goes into debt, and the client waits until the debt is paid.
+//! Each rate quota has a token bucket that holds one second's worth of tokens. A request is never refused for its size.
+//! It is served, the bucket's balance goes negative (into debt), and the client waits until the balance is zero again.
 
 use std::borrow::Borrow;
 use std::collections::HashMap;
@@ -14,12 +14,12 @@ use flowstone_coordination::access::{AccessRules, QuotaKey};
 use flowstone_protocol::{Error, ErrorCode};
 use parking_lot::Mutex;
 
-/// Longest wait that a quota imposes at once. Debt beyond it is forgiven.
+/// Longest time for which a quota throttles a client at once. Excess usage that would need a longer delay is ignored.
 const THROTTLE_MAX: Duration = Duration::from_secs(30);
 /// Size of a quota's token bucket, as a time: a full bucket holds what the quota's rate allows in this time.
 const BURST: Duration = Duration::from_secs(1);
-/// Maximum number of users, and of addresses, that are remembered without an open connection. The rates of further
-/// ones are measured only while they are connected.
+/// Maximum number of users, and of IP addresses, whose quota usage is remembered while they have no open connection.
+/// Beyond this limit, usage is tracked only while the user or address is connected.
 const ACCOUNTS_MAX: usize = 100_000;
 /// Minimum interval between two searches for idle users and addresses, whose quota usage can be forgotten.
 const SWEEP_EVERY: Duration = Duration::from_secs(10);
@@ -50,7 +50,8 @@ pub(crate) struct Quotas {
 }
 
 impl Quotas {
-    /// Charges `amount` to a user and to its address. Returns the longer of their two waits.
+    /// Charges `amount` to the quotas of a user and of the client's IP address. Returns how long the client must be
+    /// throttled: the longer of the delays that the two quotas impose.
     pub(crate) fn throttle(
         &self,
         rules: &AccessRules,
@@ -157,7 +158,7 @@ impl Exceeded {
 /// A token bucket, stored as the time at which it will be full again.
 #[derive(Clone, Copy, Debug)]
 struct Bucket {
-    /// Tokens per second. A bucket starts full again when its quota changes.
+    /// Refill rate of the token bucket, in tokens per second. If the quota's rate changes, the bucket is reset to full.
     rate: u64,
     full_at: Instant,
 }
@@ -172,7 +173,7 @@ impl Bucket {
         Self { rate, full_at: (from + refill).min(now + BURST + THROTTLE_MAX) }
     }
 
-    /// Returns the time until the bucket is out of debt.
+    /// Returns how long a client must wait until this token bucket's balance is no longer negative.
     fn wait(self, now: Instant) -> Duration {
         self.full_at.saturating_duration_since(now + BURST)
     }
@@ -227,7 +228,8 @@ impl<K: Hash + Eq> Accounts<K> {
         bucket.insert(Bucket::charged(*bucket, rate, amount, now)).wait(now)
     }
 
-    /// Counts a new connection, unless it exceeds a limit. A refused connection is not charged.
+    /// Counts a new connection of `owner`, a user or an IP address. Fails if the connection would exceed a quota; it
+    /// then does not count against any quota.
     fn connect<Q>(&mut self, owner: &Q, limit: impl Fn(QuotaKey) -> Option<u64>, now: Instant) -> Result<(), Exceeded>
     where
         K: Borrow<Q>,

@@ -18,7 +18,8 @@ use parking_lot::Mutex;
 /// How long a login token is valid, and also how long a signing key is used for new tokens. Each key must therefore be
 /// kept for twice this time, until the last token that it signed has expired.
 pub(super) const LIFETIME: Duration = Duration::from_secs(30 * 60);
-/// Minimum interval between two requests for the keys of one broker. Forged tokens cannot cause more of them.
+/// Minimum interval between two requests to the same broker for its token-signing keys. Limits the number of requests
+/// that a client can cause with forged login tokens.
 const FETCH_EVERY: Duration = Duration::from_secs(1);
 
 /// Fetches the keys with which other brokers sign login tokens.

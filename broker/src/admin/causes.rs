@@ -24,7 +24,8 @@ pub(super) enum Cause {
     /// Replicas on the broker are not in sync: they are still receiving a snapshot transfer, or lag behind their
     /// leaders.
     Behind(BrokerId),
-    /// A replica on the broker was replaced, but is still a voter of its Raft group.
+    /// A replica on this broker was replaced by another replica, but has not been removed from its Raft group's voters
+    /// yet.
     Leaving(BrokerId),
 }
 
@@ -109,8 +110,8 @@ impl Causes {
         self.found.entry(cause).or_default();
     }
 
-    /// Counts one leaderless or under-replicated partition as affected by each of `causes`. Each element pairs a cause
-    /// with a detail text for the operator.
+    /// Records why one partition is leaderless or under-replicated: adds 1 to the count of affected partitions for each
+    /// cause. Each element of `causes` pairs a cause with a detail text for the operator.
     pub(super) fn concern(&mut self, causes: impl IntoIterator<Item = (Cause, String)>, is_leaderless: bool) {
         // A map, because one cause may affect two replicas of the partition and must be counted only once.
         let mut causes: BTreeMap<Cause, String> = causes.into_iter().collect();
@@ -125,8 +126,8 @@ impl Causes {
         }
     }
 
-    /// Converts the collected causes of bad cluster health to protobuf messages for clients. `controller` is the id of
-    /// the controller, which reports them.
+    /// Converts the collected causes of bad cluster health to protobuf messages for clients. `controller` is the
+    /// controller's broker id, for use in the descriptions.
     pub(super) fn told(self, controller: BrokerId) -> Vec<pb::HealthCause> {
         let told = self.found.into_iter().map(|(cause, (partitions, detail))| {
             let (what, remedy) = cause.explained(&detail, controller);

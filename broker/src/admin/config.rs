@@ -91,7 +91,8 @@ pub(crate) fn topic_defaults(node: &Node, caller: &Caller) -> Result<Arc<TopicOv
     Ok(node.table.with(|table| Arc::clone(table.config().topic_defaults())))
 }
 
-/// Changes a topic's settings. Unlike [`super::topics::alter`], does not wait for the topic's leaders or describe it.
+/// Changes a topic's settings. Unlike [`super::topics::alter`], does not wait for the leaders of the topic's
+/// partitions, and returns no description of the topic.
 pub(crate) async fn alter_topic(
     node: &Node,
     caller: &Caller,

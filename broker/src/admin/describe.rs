@@ -134,8 +134,8 @@ fn stale(why: String) -> pb::ErrorDetail {
 }
 
 /// Returns the ids of the brokers with an in-sync replica, that is, a voter that has all committed entries. The result
-/// is based on `report`, the status of the partition's leader. A follower is left out if the status reports collected
-/// from all brokers (`rows`) show it as out of service.
+/// is based on the leader's status `report`. A follower is left out if its own broker reports it as out of service;
+/// `rows` holds these reports from all brokers.
 pub(crate) fn in_sync(
     (tp, entry): (TopicPartition, &PartitionEntry),
     leader: BrokerId,

@@ -18,17 +18,18 @@ pub(crate) enum Election {
     Unclean,
 }
 
-/// Result of an [`Election`].
+/// Result of a leader election that an operator requested for one partition.
 #[derive(Debug)]
 pub(crate) enum Elected {
     Done,
-    /// The partition already has the wanted leader.
+    /// The partition already has the leader that the election asks for, so no election was held.
     NotNeeded,
     /// The requested replica cannot become leader. Contains the reason.
     Impossible(String),
 }
 
-/// Returns whether the partition lacks the leader that `election` asks for.
+/// Returns whether the partition needs a leader election of this type. A preferred election is needed if the first
+/// replica is not the leader. An unclean election is needed if the partition has no live leader.
 pub(crate) fn is_needed(node: &Node, election: Election, tp: TopicPartition, entry: &PartitionEntry) -> bool {
     let leader = node.led(tp, entry.leader()).alive(|broker| is_down(node, broker));
     match election {

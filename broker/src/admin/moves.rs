@@ -46,7 +46,7 @@ pub(super) async fn bytes_by_partition(node: &Node) -> HashMap<TopicPartition, u
     reports.leaders().into_iter().map(|(tp, (_, report))| (tp, report.log_bytes)).collect()
 }
 
-/// Returns the error for a request that names a broker without a replica of the partition.
+/// Returns the error for a request that names `broker`, although that broker has no replica of the partition.
 pub(super) fn not_a_replica(node: &Node, broker: BrokerId, entry: &PartitionEntry) -> Error {
     let holders: Vec<String> = entry.replicas().iter().map(|place| place.broker.to_string()).collect();
     let known = node.table.with(|table| table.broker(broker).is_some());

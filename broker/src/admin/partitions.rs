@@ -25,7 +25,8 @@ use crate::node::Node;
 use crate::partitions::calls::transfer as transfer_here;
 use crate::partitions::open::LocalReplica;
 
-/// Timeout for asking another broker to transfer the leadership of a partition. A healthy Raft group needs less.
+/// Timeout for asking another broker to transfer the leadership of a partition. In a healthy Raft group, the transfer
+/// takes less time than this.
 const TRANSFER_MAX: Duration = Duration::from_secs(10);
 /// Maximum time that an admin request waits for this broker to learn of recent changes, such as the new leader after a
 /// leadership transfer.

@@ -59,9 +59,9 @@ pub(crate) async fn create(
     Ok(pb::CreateTopicResponse { topic })
 }
 
-/// Returns whether `name` looks like an internal topic's: it starts with `__` and contains no `.` or `-`. Existing
-/// clients expect such names to be refused. Names like `__debezium-heartbeat.orders` are allowed, because tools use
-/// them.
+/// Returns whether `name` looks like the name of an internal topic: it starts with `__` and contains no `.` or `-`.
+/// Existing clients expect the broker to refuse such names for new topics. Names like `__debezium-heartbeat.orders` are
+/// allowed, because tools use them.
 fn looks_internal(name: &str) -> bool {
     name.starts_with("__") && !name.contains(['.', '-'])
 }
@@ -168,9 +168,9 @@ pub(crate) async fn reached(node: &Node, id: TopicId, partitions: usize) {
     served(node, id, partitions).await;
 }
 
-/// Waits until the local metadata shows at least `partitions` partitions of the topic, and each partition has a leader
-/// or has failed to open. Unlike [`reached`], does not first wait for the local metadata to catch up with the
-/// controller.
+/// Waits until this broker's metadata shows at least `partitions` partitions of the topic, and each partition has a
+/// leader or has failed to open. The function [`reached`] does the same, but first waits for that metadata to catch up
+/// with the controller.
 pub(super) async fn served(node: &Node, id: TopicId, partitions: usize) {
     let (mut replicas, mut changes) = (node.replicas.changes(), node.table.changes());
     let is_served = |tp: TopicPartition, entry: &PartitionEntry| {

@@ -26,11 +26,13 @@ use crate::net::acceptor::{Acceptor, Remote};
 use crate::net::listener::canonical;
 use crate::net::stream::ByteStream;
 
-/// Maximum number of open connections. This is far more than probes and scrapers need, and costs little memory.
+/// Maximum number of open connections to the admin HTTP listener. This is far more than health probes and metrics
+/// scrapers need, and costs little memory.
 const CONNECTIONS_MAX: usize = 128;
 /// Maximum time that a connection stays open. Even a request for `/metrics` needs much less.
 const CONNECTION_AGE_MAX: Duration = Duration::from_secs(60);
-/// Maximum size of a request's head. Probes and scrapers send a few hundred bytes.
+/// Maximum size of an HTTP request's head (request line and headers). Health probes and metrics scrapers send a few
+/// hundred bytes.
 const HEAD_BYTES_MAX: usize = 16 << 10;
 /// Pause after a connection could not be accepted because file descriptors or memory ran out.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
@@ -46,7 +48,7 @@ pub(super) struct Endpoint {
     pub(super) tls: Option<Acceptor>,
     /// Whether this listener always enforces permissions, regardless of the setting `security.access`.
     pub(super) is_exposed: bool,
-    /// Time limit for the TLS handshake, and again for the head of the request.
+    /// Timeout that applies separately to the TLS handshake and to receiving the HTTP request line and headers.
     pub(super) head_timeout: Duration,
 }
 
@@ -166,8 +168,8 @@ impl OpenConnections {
         Self { most, state: Mutex::default() }
     }
 
-    /// Adds a connection from `address`. At the limit, this closes the oldest connection of the address that has the
-    /// most open connections.
+    /// Registers a new connection from `address`. If the connection limit is reached, first closes the oldest
+    /// connection of the IP address that has the most open connections.
     fn take(self: &Arc<Self>, address: IpAddr) -> ConnectionPermit {
         let mut state = self.state.lock();
         let state = &mut *state;

@@ -115,7 +115,8 @@ impl Guard {
         origin.channel == Channel::Plain && self.tls.as_ref().is_some_and(Acceptor::requires_tls)
     }
 
-    /// Returns the user in the header `Authorization`. Without it, returns the user of the connection.
+    /// Authenticates an HTTP request by its `Authorization` header. Without that header, returns the user that the
+    /// connection itself identifies.
     async fn caller(&self, origin: &Origin, headers: &HeaderMap) -> Result<Caller, Error> {
         let Some(value) = headers.get(header::AUTHORIZATION) else { return self.access.caller(origin) };
         let (scheme, credentials) = value.to_str().ok().and_then(|value| value.split_once(' ')).unwrap_or_default();

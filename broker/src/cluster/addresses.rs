@@ -30,7 +30,8 @@ enum Probe {
     NoAnswer,
     /// The broker at the address has no cluster, or belongs to a different one.
     OtherCluster,
-    /// The broker at the address belongs to this cluster. Contains its response and all brokers that it knows.
+    /// The broker at the probed address belongs to this cluster. Holds that broker's response, and the list of brokers
+    /// that it knows.
     Member(Box<SeedResponse>, Vec<KnownBroker>),
 }
 
@@ -168,7 +169,7 @@ fn registered(table: &MetadataTable) -> Vec<MetadataMember> {
     brokers.collect()
 }
 
-/// Returns whether `entry` belongs to a broker that was decommissioned.
+/// Returns whether the address book entry `entry` belongs to a broker that was decommissioned.
 fn was_removed(table: &MetadataTable, broker: BrokerId, entry: &PeerEntry) -> bool {
     entry.directory.is_some_and(|directory| table.removed(directory) == Some(broker))
 }

@@ -31,7 +31,7 @@ use flowstone_protocol::{BrokerId, ClusterId, DirectoryId, ReplicaId, peer};
 
 /// Number of initial voters in a cluster with fewer than five seeds.
 const VOTERS: usize = 3;
-/// Number of initial voters in a cluster with five or more seeds.
+/// Number of initial voters of the metadata log's Raft group, if there are five or more seed brokers.
 const VOTERS_OF_MANY: usize = 5;
 /// Interval at which each seed is asked. A seed that has answered is asked again, because its answer may change.
 const ASK_EVERY: Duration = Duration::from_millis(200);
@@ -73,7 +73,7 @@ impl BootstrapRecord {
         }
     }
 
-    /// Converts from protobuf. Returns `None` if the message is incomplete.
+    /// Converts a bootstrap record from its protobuf form. Returns `None` if the message is incomplete.
     pub(crate) fn from_message(message: &peer::Founding) -> Option<Self> {
         let voters = message.voters.iter().map(member_from_message).collect::<Option<Vec<_>>>()?;
         if voters.is_empty() {
@@ -134,7 +134,7 @@ pub(crate) struct SeedResponse {
 }
 
 impl SeedResponse {
-    /// Converts from protobuf. Returns `None` if required fields are missing.
+    /// Converts a seed broker's `Hello` response from its protobuf form. Returns `None` if required fields are missing.
     pub(crate) fn from_message(message: &peer::HelloResponse) -> Option<Self> {
         let answerer = message.answerer.as_ref()?;
         let bootstrap_record = match &message.founding {
@@ -231,8 +231,8 @@ impl Discovery {
         self.seeds.iter().filter_map(|seed| seed.asked.map(|asked| asked + ASK_EVERY)).min()
     }
 
-    /// Stores the response of the seed with index `number` to the `Hello` request sent at `at`. Does nothing if the
-    /// result of a later request is already stored.
+    /// Stores a seed broker's response to a `Hello` request. `number` is the broker's index in the seed list, and `at`
+    /// is when the request was sent. Does nothing if the result of a later request is already stored.
     pub(crate) fn heard(&mut self, number: usize, response: SeedResponse, at: Instant) {
         if let Some(seed) = self.seeds.get_mut(number).filter(|seed| seed.is_latest(at)) {
             (seed.state, seed.requested_at) = (SeedState::Answered { response, at }, Some(at));

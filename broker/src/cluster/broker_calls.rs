@@ -27,7 +27,7 @@ pub(crate) enum Again {
 
 /// A call that a broker can forward to another one.
 pub(crate) trait BrokerCall: Clone + Send + Sync + Sized {
-    /// Name of the call in [`ForwardRequest::method`].
+    /// Name that identifies this kind of broker-to-broker call on the wire, sent in [`ForwardRequest::method`].
     const NAME: &'static str;
     /// Whether the call may be sent again after its response was lost.
     const AGAIN: Again;
@@ -128,7 +128,8 @@ macro_rules! declare {
     )*};
 }
 
-/// Declares forwarded calls that need a fully started broker, and generates `run_forwarded` to dispatch them.
+/// Declares the broker-to-broker calls that a broker can execute only once it has fully started. Also generates the
+/// function `run_forwarded`, which passes a received call to its handler.
 macro_rules! forwarded {
     ($($(#[$doc:meta])* $name:ident($request:ty) -> $response:ty, $again:ident, $wire:literal $(, id = $id:ident)?;)*) => {
         declare! { $($(#[$doc])* $name($request) -> $response, $again, $wire $(, id = $id)?;)* }
@@ -163,7 +164,8 @@ forwarded! {
     MetadataEnd(()) -> MetadataPosition, Harmless, "MetadataEnd";
     /// Creates a topic. The request's field `request_id` must be set; it also becomes the id of the new topic.
     CreateTopic(pb::CreateTopicRequest) -> pb::CreateTopicResponse, Harmless, "CreateTopic", id = request_id;
-    /// Creates one of the internal topics of the coordinators if it does not exist. Clients cannot call this.
+    /// Creates a coordinator's internal topic, such as `__consumer_offsets`, if it does not exist. Clients cannot call
+    /// this.
     EnsureInternalTopic(pb::CreateTopicRequest) -> pb::CreateTopicResponse, Harmless, "EnsureInternalTopic";
     /// Creates a topic whose replica assignment the client has specified.
     CreateAssignedTopic(CreateAssignedTopicRequest) -> pb::TopicDescription, Harmless, "CreateAssignedTopic";
@@ -195,7 +197,7 @@ forwarded! {
     AlterQuotas(pb::AlterQuotasRequest) -> (), Harmless, "AlterQuotas";
     /// Waits until the called broker has applied the newest users, ACLs and quotas.
     ApplyRules(()) -> (), Harmless, "ApplyRules";
-    /// Asks a broker for its records of requests that lacked a permission.
+    /// Asks a broker to list the client requests for which it found that the client lacked a permission.
     ListDenials(()) -> pb::ListDenialsResponse, Harmless, "ListDenials";
     /// Asks a broker for the keys with which it signs the tokens that clients get when they log in.
     FetchTokenKeys(()) -> TokenKeys, Harmless, "FetchTokenKeys";

@@ -202,8 +202,8 @@ impl ControllerClient {
         receiver.await.map_err(|_| shutting_down())?
     }
 
-    /// Returns the committed end offset of the metadata log, with the id of that log's last forced recovery. First
-    /// waits until a majority has confirmed that this broker is still the controller.
+    /// Returns the committed end offset of the metadata log, and the id of the last forced recovery of that log (after
+    /// a loss of its majority). First waits until a majority has confirmed that this broker is still the controller.
     ///
     /// # Errors
     /// This broker is not the controller.
@@ -284,9 +284,9 @@ impl ControllerClient {
         self.at_controller(C::AGAIN, run).await
     }
 
-    /// Finds the controller and runs `call` with its broker id. Tries another broker if the called one is not the
-    /// controller or is not ready. `again` determines whether to retry after a timeout, when the call may already have
-    /// been executed.
+    /// Finds the controller and runs the closure `call` with the controller's broker id. Tries another broker if the
+    /// called one is not the controller or is not ready. The argument `again` says whether to retry after a timeout
+    /// too, although the call may already have been executed.
     ///
     /// # Errors
     /// The controller's error, or an error saying that there is no controller.

@@ -1,6 +1,6 @@
-//! Checks a client's permission again on the broker to which its call was forwarded.
+//! Checks a client's permission a second time, on the broker to which another broker has forwarded the client's call.
 //!
-//! The forwarding broker has checked it already, but its metadata may be older than the controller's.
+//! The forwarding broker has checked the permission already, but its metadata may be older than the controller's.
 
 use flowstone_protocol::peer::ForwardRequest;
 use flowstone_protocol::{BrokerId, Error, TopicId};

@@ -47,7 +47,7 @@ const LOG_EVERY: Duration = Duration::from_secs(10);
 const REPORT_AGAIN_AFTER: Duration = Duration::from_secs(5);
 /// Maximum number of brokers that are asked in turn to relay a heartbeat when the controller is unreachable.
 const DETOURS_MAX: usize = 2;
-/// Maximum number of leaderships reported in one heartbeat.
+/// Maximum number of partitions that one heartbeat reports as led by this broker.
 const ROWS_MAX: usize = 10_000;
 
 /// What this broker has reported to the controller.
@@ -55,11 +55,12 @@ const ROWS_MAX: usize = 10_000;
 struct Reported {
     /// Leader epoch last reported to the controller for each partition, and when it was reported.
     leaders: HashMap<TopicPartition, (LeaderEpoch, Instant)>,
-    /// Identifies the last forced recovery of the metadata log, as of the last accepted heartbeat; 0 if there was none.
+    /// Id of the latest forced recovery of the metadata log that was known when the controller last accepted a
+    /// heartbeat; 0 if there was no recovery.
     recovery: i64,
     /// When this broker last checked all its replicas and found nothing to report to the controller.
     checked_at: Option<Instant>,
-    /// When an error was last logged because the controller does not know this broker's session.
+    /// When this broker last logged the error that the controller does not know its session.
     unknown_since: Option<Instant>,
 }
 
@@ -398,9 +399,9 @@ pub(crate) fn lost(partition: &OpenPartition) -> Option<LostReplica> {
     })
 }
 
-/// Returns a heartbeat entry that marks this replica as empty, so that the controller does not recover the partition
-/// from it. Returns `None` unless the replica is receiving a snapshot transfer and its topic's flush policy is
-/// `Relaxed`, which can lose data.
+/// Returns a heartbeat entry that reports this broker's replica as empty, so that the controller does not recover the
+/// partition from it. This applies only while the replica is receiving a snapshot and the topic uses the flush policy
+/// `Relaxed`, which can lose data. Otherwise returns `None`.
 fn empty_replica_report(partition: &OpenPartition) -> Option<LostReplica> {
     if partition.replica.status().role != Role::Pulling || partition.config().flush != FlushPolicy::Relaxed {
         return None;

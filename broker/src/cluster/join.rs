@@ -1,5 +1,5 @@
-//! Polls the seed brokers until this broker can join or bootstrap a cluster. [`Discovery`] decides; this module has the
-//! timers and calls.
+//! Polls the seed brokers until this broker can join or bootstrap a cluster. This module sends the requests and runs
+//! the timers; [`Discovery`] decides what to do with the responses.
 
 use std::collections::HashSet;
 use std::time::{Duration, Instant};
@@ -11,7 +11,7 @@ use tokio::task::JoinSet;
 use super::bootstrap::{BootstrapRecord, Decision, Discovery, SeedResponse, ThisBroker};
 use crate::readiness::Readiness;
 
-/// Timeout of a call to a seed.
+/// Timeout of a request to a seed broker.
 pub(super) const ANSWER_MAX: Duration = Duration::from_secs(2);
 /// How long a starting broker waits for the seed brokers before it logs the reason for the wait. Brokers that start
 /// together usually find each other within this time.

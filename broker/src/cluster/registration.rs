@@ -90,7 +90,8 @@ mod tests {
     use super::*;
     use crate::partitions::open::LocalReplicas;
 
-    /// Registers with a fake controller, broker 2. `say` maps the number of each attempt to the controller's response.
+    /// Registers with a fake controller, whose broker id is 2. The closure `say` gets the number of the attempt, and
+    /// returns the controller's response.
     async fn register_at(
         patience: Duration,
         say: impl Fn(u32) -> Result<RegisterResponse, Error>,

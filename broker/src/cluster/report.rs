@@ -134,8 +134,8 @@ pub(crate) struct Reports {
 }
 
 impl Reports {
-    /// Asks `brokers` in parallel for the status of their replicas of `topics` (all topics if empty). Skips fenced
-    /// brokers.
+    /// Asks `brokers` in parallel for the status of their replicas of `topics`, or of all topics if `topics` is empty.
+    /// Skips brokers that the controller has fenced.
     pub(crate) async fn of(node: &Node, brokers: impl IntoIterator<Item = BrokerId>, topics: &[TopicId]) -> Self {
         // A fenced broker would only use up the timeout.
         let is_up =
@@ -224,7 +224,7 @@ pub(crate) mod tests {
 
     use super::*;
 
-    /// Returns the location of a replica. All replicas in these tests have the same data directory id.
+    /// Builds a test `ReplicaLocation` from a broker id and a replica id, with a fixed data directory id.
     pub(crate) fn place(broker: i32, replica: u64) -> ReplicaLocation {
         ReplicaLocation {
             broker: BrokerId::new(broker),

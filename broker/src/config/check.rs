@@ -12,8 +12,9 @@ use super::values::{is_unspecified, split_address};
 const REQUEST_OVERHEAD_BYTES: usize = 1 << 10;
 
 impl Config {
-    /// Checks rules that concern several keys. For example, listeners that other machines can reach need TLS or
-    /// `security.insecure`, and the topic defaults must obey the limits. Also reads and checks the files in `[tls]`.
+    /// Checks the rules that involve several configuration keys. For example, listeners that other machines can reach
+    /// need TLS or `security.insecure`, and the topic defaults must obey the configured limits. Also reads and checks
+    /// the files named in the `[tls]` section.
     ///
     /// # Errors
     /// [`ConfigError::Conflict`], with an explanation of what to change.
@@ -87,7 +88,8 @@ impl Config {
         topics.map_err(|error| ConfigError::Conflict(format!("section [topic]: {}", error.message)))
     }
 
-    /// Checks that the Kafka listeners are protected, and that each has an address to advertise.
+    /// Checks that each Kafka listener has an address to advertise. A listener that other machines can reach must also
+    /// require TLS, unless `security.insecure` is set.
     fn check_kafka(&self) -> Result<(), ConfigError> {
         let conflict = |text: String| Err(ConfigError::Conflict(text));
         for listener in &self.kafka.listen {

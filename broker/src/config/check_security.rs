@@ -30,7 +30,7 @@ impl Config {
         )))
     }
 
-    /// Checks that the keys in `[tls]` fit together, and that their files can be used.
+    /// Checks that the settings in the section `[tls]` are consistent, and that the files they name are usable.
     pub(super) fn check_tls(&self) -> Result<(), ConfigError> {
         let conflict = |text: String| Err(ConfigError::Conflict(text));
         let is_set = |path: &Path| !path.as_os_str().is_empty();
@@ -85,7 +85,8 @@ impl Config {
         Ok(())
     }
 
-    /// Returns the configured address at which other brokers reach this one. Its port may still be 0.
+    /// Returns the configured address at which other brokers reach this one. Its port may be 0, which stands for a free
+    /// port that is chosen when the listener is bound.
     pub(crate) fn peer_address(&self) -> &str {
         if self.advertise.peer.is_empty() { &self.listen.peer } else { &self.advertise.peer }
     }

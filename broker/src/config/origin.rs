@@ -10,7 +10,7 @@ pub enum Origin {
     Default,
     /// The configuration file with this path.
     File(PathBuf),
-    /// The environment variable with this name.
+    /// The value comes from the environment variable with this name.
     Env(String),
     /// The option `--set` on the command line.
     Set,
@@ -50,7 +50,7 @@ pub enum ConfigError {
     Unreadable {
         /// Path of the configuration file.
         path: PathBuf,
-        /// Error from the operating system.
+        /// I/O error that occurred when the configuration file was read.
         source: std::io::Error,
     },
     /// The configuration file is not valid TOML.
@@ -75,16 +75,16 @@ pub enum ConfigError {
     /// The value is not valid for its key.
     #[error("config {key} = `{value}` ({origin}): {reason}")]
     Invalid {
-        /// Name of the key.
+        /// Configuration key whose value is invalid.
         key: String,
         /// The value as written in the configuration.
         value: String,
-        /// Source that contains the value.
+        /// Where the invalid value was set, such as the configuration file or an environment variable.
         origin: Origin,
         /// Why the value is invalid, and what a valid value looks like.
         reason: String,
     },
-    /// Several values contradict each other. The text explains what to change.
+    /// Several configuration values contradict each other. The string explains what to change.
     #[error("{0}")]
     Conflict(String),
 }

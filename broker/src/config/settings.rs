@@ -42,8 +42,8 @@ pub struct Config {
     pub transaction: TransactionConfig,
     /// Section `[producer]`: idempotent producers.
     pub producer: ProducerConfig,
-    /// Section `[topic]`: defaults for topic settings, used if this broker creates a new cluster. Maps Kafka's names of
-    /// the settings to values in canonical form.
+    /// Section `[topic]`: cluster-wide defaults for topic settings. They take effect only if this broker creates a new
+    /// cluster. Maps each setting's Kafka name, such as `retention.ms`, to its value in canonical form.
     pub topic: TopicOverrides,
     /// Section `[log]`: the broker's log messages.
     pub log: LogConfig,
@@ -93,8 +93,8 @@ pub struct KafkaConfig {
 /// Section `[cluster]` of the configuration.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ClusterConfig {
-    /// Addresses of the brokers that form the cluster, as reached by other brokers. An empty list, or a list with only
-    /// this broker's address, means a cluster with one broker.
+    /// Peer addresses (`host:port`) of the brokers that form the cluster. An empty list, or a list with only this
+    /// broker's address, means a cluster with one broker.
     pub seeds: Vec<String>,
     /// Whether the leadership of a partition automatically returns to its preferred replica.
     pub preferred_leaders: bool,
@@ -138,7 +138,8 @@ pub struct TlsConfig {
     pub clients: TlsMode,
     /// Whether connections between brokers must use TLS.
     pub peers: TlsMode,
-    /// PEM file with the CAs that sign the certificates of clients. Without it, clients are not asked for one.
+    /// PEM file with the CAs that sign client certificates. If this is not set, the broker does not ask clients for a
+    /// certificate.
     pub client_ca: PathBuf,
     /// Field of a client certificate that has the user's name: `cn`, `uri`, `dns` or `dn`.
     pub principal: String,

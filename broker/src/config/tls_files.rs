@@ -26,7 +26,8 @@ impl fmt::Debug for TlsFiles {
     }
 }
 
-/// The files in `[tls]`, parsed and checked against each other.
+/// Certificates and private key named in the `[tls]` section of the configuration, parsed and checked against each
+/// other.
 #[derive(Debug)]
 pub(crate) struct TlsMaterial {
     pub(crate) identity: Identity,

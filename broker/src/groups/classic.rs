@@ -33,8 +33,8 @@ pub(super) type Machine = ClassicGroup<JoinSender, SyncSender>;
 /// the partition.
 #[derive(Debug)]
 pub(crate) struct ClassicGroups {
-    /// State machine of each group, keyed by group name; `None` once this broker stops leading the partition. Never
-    /// locked across an `await`.
+    /// State machine of each classic consumer group, keyed by group name. `None` once this broker stops leading the
+    /// groups' partition of `__consumer_offsets`. Never locked across an `await`.
     machines: Mutex<Option<HashMap<Arc<str>, Machine>>>,
     /// Notified when the first group with Kafka's classic protocol appears, so that a background task starts checking
     /// the timeouts of such groups.
@@ -65,7 +65,8 @@ impl ClassicGroups {
         self.machines.lock().as_ref().is_none_or(HashMap::is_empty)
     }
 
-    /// Fails all pending requests and refuses new ones. Called when this broker stops coordinating these groups.
+    /// Fails all pending requests of these classic consumer groups, and refuses new ones. Called when this broker stops
+    /// being the groups' coordinator.
     pub(super) fn close(&self) {
         // Dropping the machines drops the senders, which the waiting requests notice.
         *self.machines.lock() = None;
@@ -131,7 +132,7 @@ impl LedGroups {
             machines.insert(Arc::clone(name), machine);
             self.classic.has_groups.notify_one();
         }
-        let machine = machines.get_mut(name).unwrap_or_else(|| unreachable!("group `{name}` was put in above"));
+        let machine = machines.get_mut(name).unwrap_or_else(|| unreachable!("group `{name}` was inserted above"));
         let (result, effects) = handle(machine);
         self.carry_out(node, effects);
         Ok(result)
@@ -189,8 +190,8 @@ impl LedGroups {
         }
     }
 
-    /// Writes the result of a rebalance to the log in the background, then answers the `JoinGroup` requests in
-    /// `waiting`.
+    /// Writes a group's new generation to `__consumer_offsets` in the background. Afterwards answers the members'
+    /// pending `JoinGroup` requests, which `waiting` lists.
     fn store(self: &Arc<Self>, node: &Arc<Node>, finished: FinishedGeneration, waiting: Vec<(JoinSender, Joined)>) {
         let (name, generation) = (Arc::clone(&finished.group), finished.generation.id);
         let command = PartitionCommand::Groups(GroupCommand::StoreGeneration(finished));

@@ -32,8 +32,8 @@ use crate::cluster::broker_calls::{ListOffsets, ListOffsetsOnceNew, send};
 use crate::node::Node;
 use crate::partitions::open::{LocalReplica, OpenPartition};
 
-/// Minimum pause between two computations of the lag. After a long computation the pause is longer, so that
-/// computations take at most a tenth of the time.
+/// Minimum pause between two computations of the consumer groups' lag. After a long computation the pause is longer, so
+/// that the broker spends at most a tenth of its time on them.
 const LOOK_EVERY: Duration = Duration::from_secs(5);
 /// Maximum number of (group, partition) pairs whose lag is computed.
 const PLACES_MAX: usize = 100_000;
@@ -287,7 +287,8 @@ impl Follower {
         }
     }
 
-    /// Stores the partition ends that another broker has reported. After a failure, schedules the next request.
+    /// Stores the partition end offsets that another broker has returned from a long poll. If the poll failed,
+    /// schedules a retry.
     fn heard(&mut self, (broker, tps, answer): Answered) {
         let Some(news) = self.news.get_mut(&broker) else { return };
         news.waiting = None;
@@ -324,8 +325,8 @@ impl Follower {
         }
     }
 
-    /// Recomputes the lag wherever the committed offset or the partition's end offset has changed. Returns whether
-    /// anything was recomputed.
+    /// Recomputes each consumer group's lag in the partitions where the committed offset or the end offset has changed.
+    /// Returns whether any lag was recomputed.
     async fn count(&mut self, replicas: &HashMap<TopicPartition, (Replica, Offset)>) -> bool {
         let mut is_new = false;
         let mut here = Vec::new();
@@ -356,10 +357,10 @@ impl Follower {
     }
 }
 
-/// A consumer group's lag that must be recomputed, given by the partition and the group's next offset in it.
+/// A partition in which a consumer group's lag must be recomputed, with the next offset that the group will read.
 struct Uncounted {
-    /// Index of the `LagEntry` that receives the recomputed lag. The index runs over the entries of all
-    /// `__consumer_offsets` partitions, as if they were one list.
+    /// Position of the `LagEntry` (one consumer group's lag in one partition) to update. Positions count through the
+    /// entries of all `__consumer_offsets` partitions, as if they were one list.
     at: usize,
     tp: TopicPartition,
     from: Offset,

@@ -20,12 +20,12 @@ use crate::partitions::open::OpenPartition;
 #[derive(Debug)]
 pub(crate) struct LedGroups {
     pub(crate) partition: Arc<OpenPartition>,
-    /// Raft term in which this broker leads the groups' partition of `__consumer_offsets`.
+    /// Raft term in which this broker leads the `__consumer_offsets` partition that stores these consumer groups.
     pub(super) term: Term,
     pub(crate) view: Published<GroupTable>,
     pub(super) members: LiveMembers,
-    /// The groups that use Kafka's classic protocol, in which the members assign the partitions themselves. The field
-    /// `members` does not track their members.
+    /// The consumer groups that use Kafka's classic protocol, in which the members assign the partitions themselves.
+    /// Members of these groups are tracked here, not in the sibling field `members`.
     pub(super) classic: ClassicGroups,
 }
 
@@ -55,8 +55,8 @@ impl LedGroups {
         }
     }
 
-    /// Records that the stream of `session` has closed. The member stays in the group until its session timeout
-    /// expires.
+    /// Records that a consumer group member's stream to the coordinator has closed. The member stays in the group until
+    /// its session timeout expires.
     pub(crate) fn end_stream(&self, group: &Arc<str>, member: &Arc<str>, session: &Arc<MemberSession>) {
         if let Some(live) = self.members.lock().get_mut(&(Arc::clone(group), Arc::clone(member)))
             && live.session.as_ref().is_some_and(|current| Arc::ptr_eq(current, session))
@@ -83,7 +83,8 @@ impl LedGroups {
         }
     }
 
-    /// Returns the number of groups and the number of members in this partition.
+    /// Returns how many consumer groups this partition of `__consumer_offsets` stores, and their total number of
+    /// members.
     fn counts(&self) -> (usize, usize) {
         self.view.with(|table| (table.group_count(), table.member_count()))
     }

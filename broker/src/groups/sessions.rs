@@ -124,6 +124,6 @@ mod tests {
         members.close();
         assert_eq!(second.ended().map(|error| error.code), Some(ErrorCode::NotCoordinator));
         let late = members.begin_session(&group, &member).map_err(|error| error.code);
-        assert_eq!(late.err(), Some(ErrorCode::NotCoordinator), "nobody would ever wake it");
+        assert_eq!(late.err(), Some(ErrorCode::NotCoordinator), "a late session would never be notified");
     }
 }

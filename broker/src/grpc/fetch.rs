@@ -63,17 +63,18 @@ pub(crate) struct FetchSession {
     /// message was handled.
     held: CallReservations,
     guard: StreamGuard,
-    /// Partitions that the client reads, by the client's fetch id. `positions` and `failed` together have at most
-    /// `limits.fetch_partitions` entries.
+    /// Read position in each partition of this stream, keyed by the fetch id (a number that the client chose for the
+    /// partition). This map and the map `failed` together have at most `limits.fetch_partitions` entries.
     positions: HashMap<u32, Position>,
-    /// Maps each partition to the fetch id that the client chose for it. A stream reads a partition under one fetch id
-    /// only.
+    /// Maps each partition to its fetch id: the number by which the client refers to the partition on this stream. A
+    /// partition has at most one fetch id per stream.
     readers: HashMap<TopicPartition, u32>,
     /// Partitions that could not be read and whose error has not been sent yet. The key is the fetch id, a number that
     /// the client chose for the partition.
     failed: HashMap<u32, Generation>,
-    /// Fetch ids of partitions that wait for their next read, the longest waiting first. Some entries may be stale,
-    /// because the client has removed or replaced the partition.
+    /// Queue of the partitions that wait for their next log read, the longest waiting first. Each is given by its fetch
+    /// id, a number that the client chose. An entry is stale if the client has since removed the partition or requested
+    /// it again.
     waiting: VecDeque<(u32, Generation)>,
     arrivals: Arc<Arrivals>,
     /// Responses whose checksums are verified and that wait for flow control credit, oldest first. May include outdated

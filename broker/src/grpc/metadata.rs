@@ -1,4 +1,4 @@
-//! The calls `Metadata` and `WatchMetadata`: brokers, topics, and the leaders of partitions.
+//! Handles the gRPC calls `Metadata` and `WatchMetadata`, which tell clients the brokers, topics and partition leaders.
 
 use std::pin::Pin;
 use std::sync::Arc;

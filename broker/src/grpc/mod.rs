@@ -180,10 +180,10 @@ fn parse_tp(topic_id: &[u8], partition: i32) -> Result<TopicPartition, Error> {
     }
 }
 
-/// Returns the error for a stream whose next message could not be read. Returns `None` if the client has closed the
-/// connection.
+/// Converts a failure to read the next message of a gRPC request stream to an error for the client. Returns `None` if
+/// the client has closed the connection.
 ///
-/// The other arguments are used in the error text. `carries` names the type of the stream's messages. `limit` is the
+/// Three arguments only appear in the error text. `carries` names the type of the stream's messages. `limit` is the
 /// configuration key for the maximum size of a message, and `bytes_max` the value of this key.
 fn unreadable(status: &Status, carries: &str, limit: &str, bytes_max: usize) -> Option<Error> {
     match status.code() {

@@ -56,7 +56,7 @@ pub(crate) struct ProduceSession {
     ending: Option<Result<(), Error>>,
 }
 
-/// Identifies a produce request, so that its answer can be sent.
+/// Identifies a produce request, and the stream on which its response must be sent.
 struct Sender {
     request_id: u64,
     acks: Acks,

@@ -110,8 +110,9 @@ impl Gate {
     }
 }
 
-/// Serves clients until `drain` becomes true. From then on it accepts no new connections or calls, and returns when all
-/// existing ones have ended. If `cut` becomes true, it closes the remaining connections.
+/// Runs the gRPC server for clients. Once the watch channel `drain` becomes true, the server accepts no new connections
+/// or calls, and returns when all existing ones have ended. Once the watch channel `cut` becomes true, the server
+/// closes the remaining connections.
 pub(crate) async fn serve(
     gate: Arc<Gate>,
     config: Config,

@@ -15,7 +15,8 @@ use crate::node::{Node, shutting_down};
 /// Detects when a client's produce or fetch stream must end, pause for a quota, or have its permissions rechecked.
 pub(super) struct StreamGuard {
     caller: Caller,
-    /// Yields `Ok` after each change of the access rules, and an error when the client's stream has to end.
+    /// Notifications for a client's produce or fetch stream: `Ok` after each change of the access rules, and an error
+    /// when that stream has to end.
     events: BoxStream<'static, Result<(), Error>>,
     /// Timer of the current pause for a quota.
     pause: Option<Pin<Box<Sleep>>>,

@@ -21,8 +21,8 @@ pub(super) struct Call {
     pub(super) version: i16,
     /// The client's `client.id`; empty if it sent none.
     pub(super) client_id: ByteString,
-    /// Name of the listener that the client uses. The client is told the addresses that brokers advertise under this
-    /// name.
+    /// Name of the listener through which the client connected. Responses to this client contain the broker addresses
+    /// that are advertised for that listener name.
     pub(super) listener: Arc<str>,
     /// How long the client must be throttled because this request exceeded its quotas.
     pub(super) throttle: Throttle,

@@ -1,5 +1,5 @@
-//! The reasons why the broker closes a Kafka client's connection. The protocol cannot tell them to the client, so they
-//! are written for the broker's log.
+//! Reasons why the broker closes a Kafka client's connection. Kafka's protocol cannot send such a reason to the client,
+//! so the texts appear only in the broker's log.
 
 use flowstone_kafka::{ApiKey, DecodeError, EncodeError, RequestError};
 

@@ -194,8 +194,8 @@ impl Connection {
         if starts_soon { Accept::All } else { Accept::Small }
     }
 
-    /// Exchanges the messages of a login that begins with the request `first`. Later requests come from the user that
-    /// has logged in.
+    /// Runs a SASL login, whose first request is `first`. The connection's later requests are then attributed to the
+    /// user that has logged in.
     async fn log_in(
         &mut self,
         first: Arrived,
@@ -263,7 +263,8 @@ impl Connection {
         Ok(())
     }
 
-    /// Starts to handle the request that has arrived, if it need not wait for earlier ones.
+    /// Starts to handle the connection's next received request, unless that request must wait, for example for earlier
+    /// requests.
     fn start_next(&mut self) -> Result<(), Closed> {
         if self.throttle.is_set() || self.session.has_ended() {
             return Ok(());

@@ -7,9 +7,9 @@ use super::closed::Closed;
 use super::throttle::Throttle;
 use super::{admin, cluster, groups, membership, records, transactions};
 
-/// The result of a handled request.
+/// Result of handling a Kafka request: the encoded response, if any, and the quota throttling.
 pub(super) struct Answer {
-    /// `None` if the client expects no response.
+    /// Encoded response; `None` if the client expects no response.
     pub(super) response: Option<Frame>,
     /// Quota throttling that the response reports to the client in `throttle_time_ms`.
     pub(super) throttle: Throttle,
@@ -57,8 +57,8 @@ macro_rules! handlers {
     };
 }
 
-/// Handles one request and encodes its response. The connection itself handles `Produce`, `ApiVersions` and
-/// logins.
+/// Handles one Kafka request and encodes its response. `Produce`, `ApiVersions` and login requests do not get here: the
+/// connection's own code handles them.
 pub(super) async fn handle(call: Call, correlation_id: i32, body: RequestBody) -> Handled {
     match call.api {
         api if records::serves(api) => records::handle(call, correlation_id, body).await,

@@ -170,7 +170,8 @@ const fn denied(api: ApiKey) -> Code {
     }
 }
 
-/// Returns the code for a producer that was replaced by a newer one with the same transactional id.
+/// Returns the Kafka error code that this API version uses for a fenced producer, one that was replaced by a newer
+/// producer with the same transactional id.
 const fn fenced(api: ApiKey, version: i16) -> Code {
     let has_own_code = match api {
         ApiKey::InitProducerId => version >= 4,

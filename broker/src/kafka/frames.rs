@@ -17,17 +17,17 @@ use crate::net::buffer_space::{BufferSpace, FREE_BYTES_MAX, Reserved};
 const PRODUCE_BYTES_MAX: usize = 100 << 20;
 /// Maximum size of any request other than `Produce`.
 const REQUEST_BYTES_MAX: usize = 16 << 20;
-/// Maximum size of a frame from a client that has to log in first, and of every message of a login.
+/// Maximum size in bytes of a request frame from a client that has yet to log in. Also limits every SASL message.
 pub(super) const LOGIN_BYTES_MAX: usize = 64 << 10;
-/// Size of the length in front of each frame.
+/// Size in bytes of the length prefix of each request frame.
 const LENGTH_BYTES: usize = 4;
 /// Size of a frame's length prefix plus the API key that follows it.
 const LENGTH_AND_KEY_BYTES: usize = LENGTH_BYTES + 2;
 /// Size of the read buffer while the next frame's length is unknown. Large enough to read a small request in one system
 /// call.
 const READ_BYTES: usize = 4 << 10;
-/// Number of bytes of an unfinished frame that a client must send per `limits.message_timeout`. Slower clients are
-/// disconnected.
+/// Minimum number of bytes that a client must send within each `limits.message_timeout` period while its request frame
+/// is incomplete. Slower clients are disconnected.
 const PROGRESS_BYTES_MIN: usize = 1 << 20;
 
 /// Reasons why no further frame can be received.
@@ -76,8 +76,8 @@ pub(super) struct Frames<S> {
     waiting: Option<BoxFuture<'static, Reserved>>,
     /// Buffer space reserved for the frame that is being received.
     reserved: Option<Reserved>,
-    /// A pair of a deadline and the length of `buffer` when the deadline was set. By the deadline, the client must
-    /// finish the frame or send another [`PROGRESS_BYTES_MIN`] bytes.
+    /// Time by which the client must finish the current frame or send another [`PROGRESS_BYTES_MIN`] bytes. The second
+    /// value is the number of bytes that were buffered when this deadline was set.
     deadline: Option<(Instant, usize)>,
 }
 

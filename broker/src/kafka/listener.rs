@@ -21,8 +21,8 @@ use crate::net::buffer_space::BufferSpace;
 use crate::net::connections::{Connections, Handshake, Incoming};
 use crate::node::Node;
 
-/// A new connection must send 14 bytes within the handshake timeout. That is the size of a length prefix and the
-/// shortest request header.
+/// Requires a new connection to send at least 14 bytes within `limits.handshake_timeout`. That is the size of a length
+/// prefix plus the shortest request header.
 const HANDSHAKE: Handshake =
     Handshake { bytes: 14, missing: "no request of Kafka's protocol within limits.handshake_timeout" };
 

@@ -19,7 +19,7 @@ use crate::metrics::{LATENCY_BUCKETS, Metrics};
 const SOFTWARE_NAMES_MAX: usize = 32;
 const SOFTWARE_NAME_BYTES_MAX: usize = 64;
 
-/// Name of a client library, as the value of a label.
+/// Name of a Kafka client library, used as the value of a metric label.
 pub(super) type Software = Arc<String>;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]

@@ -34,9 +34,9 @@ impl Call {
         }
     }
 
-    /// Checks a permission like [`Self::check`], ahead of a second check by the broker's protocol-independent code. A
-    /// missing permission is written to the audit log only if this check refuses the request. If permissions are only
-    /// observed, the second check logs it, so it is not counted twice.
+    /// Checks a permission like [`Self::check`], for a request that the broker's protocol-independent code will check
+    /// again. A missing permission is written to the audit log here only if the request is refused. If permissions are
+    /// not enforced, only the later check logs it, so it is not counted twice.
     pub(super) fn check_early(&self, operation: Operation, resource: Resource<'_>) -> Result<(), Error> {
         if self.caller.may(operation, resource) { Ok(()) } else { self.check(operation, resource) }
     }

@@ -45,11 +45,11 @@ pub(super) struct Turn {
 pub(super) enum Reply {
     /// A regular Kafka response: the API key and version of the request that it answers, and the encoded response.
     Response(ApiKey, i16, Frame),
-    /// A SASL message with its length in front.
+    /// A SASL message with only a length prefix and no Kafka response header, as used after `SaslHandshake` version 0.
     Raw(Bytes),
 }
 
-/// State of a login after one frame.
+/// State of a SASL login after one client message: still in progress, succeeded or failed.
 pub(super) enum Outcome {
     Continues(Box<Sasl>),
     LoggedIn(Caller),
@@ -57,7 +57,8 @@ pub(super) enum Outcome {
 }
 
 impl Sasl {
-    /// Handles a SASL request that arrives outside a login. Only `SaslHandshake` begins one.
+    /// Handles a SASL request that arrives while no login is in progress. `SaslHandshake` begins a login, and
+    /// `SaslAuthenticate` is refused.
     pub(super) fn begin(
         access: &Arc<Access>,
         origin: Origin,

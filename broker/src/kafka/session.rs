@@ -20,7 +20,8 @@ pub(super) struct Session {
     /// Future that completes when the client's login is no longer valid. `None` until a SASL login, or until the first
     /// request that needs permissions.
     revoked: Option<BoxFuture<'static, Error>>,
-    /// Why the login has ended. No request starts once this is set.
+    /// Why this connection's login is no longer valid, for example because it expired. Once this is set, the connection
+    /// starts no more requests.
     ended: Option<Error>,
 }
 
@@ -80,7 +81,7 @@ impl Session {
         Ok(self.ended.is_none())
     }
 
-    /// Waits until the login ends. Completes only once for each login. It is safe to cancel.
+    /// Waits until this connection's login expires or is revoked. Completes only once for each login. Cancel-safe.
     pub(super) async fn ends(&mut self) {
         match &mut self.revoked {
             Some(revoked) if self.ended.is_none() => self.ended = Some(revoked.as_mut().await),

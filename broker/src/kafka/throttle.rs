@@ -39,7 +39,7 @@ impl Throttle {
         self.0.is_some()
     }
 
-    /// Waits until the pause is over.
+    /// Waits until the client is no longer throttled for exceeding a quota.
     pub(super) async fn passed(self) {
         if let Some(until) = self.0 {
             tokio::time::sleep_until(until).await;

@@ -8,7 +8,8 @@ use uuid::Uuid;
 use crate::names::repeated;
 use crate::node::Node;
 
-/// A topic in a request. Depending on the version, either the name is empty or the id is nil.
+/// A topic as a Kafka request identifies it: by name or by id, depending on the API version. The unused field is empty
+/// or nil.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct TopicName {
     pub(super) name: ByteString,

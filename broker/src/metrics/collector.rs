@@ -58,8 +58,8 @@ pub(crate) struct BrokerCollector {
     pub(crate) replicas: LocalReplicas,
     pub(crate) table: Published<MetadataTable>,
     pub(crate) disk_space: DiskSpace,
-    /// Directory that holds set-aside replicas. The broker moves a replica's files there if a forced recovery of the
-    /// metadata log has left the cluster metadata without that replica.
+    /// Directory to which the broker moves the files of replicas that are missing from the cluster metadata after a
+    /// forced recovery of the metadata log.
     pub(crate) set_aside: PathBuf,
     /// Maximum number of partitions that `/metrics` reports individually.
     pub(crate) partitions_max: usize,

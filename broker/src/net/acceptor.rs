@@ -53,7 +53,7 @@ pub(crate) struct Remote {
     pub(crate) is_tls: bool,
     /// Certificate that the connecting client or broker presented, if any. The TLS handshake has verified it.
     pub(crate) certificate: Option<Certificate>,
-    /// User name in the certificate of a client.
+    /// User name from the TLS certificate that the connecting client presented, if any.
     pub(crate) user: Option<String>,
 }
 

@@ -13,7 +13,8 @@ pub(crate) struct Admission {
     pub(crate) access: Arc<Access>,
     /// Acceptor for TLS connections; `None` if the broker has no certificate.
     tls: Option<Acceptor>,
-    /// Value of `security.insecure`.
+    /// Value of the setting `security.insecure`: whether listeners that other machines can reach may accept connections
+    /// without TLS and leave permissions unchecked.
     is_insecure: bool,
 }
 
@@ -33,13 +34,13 @@ impl Admission {
         self.tls.as_ref().map(|acceptor| Arc::clone(acceptor.certificates()))
     }
 
-    /// Returns the TLS acceptor for the listener of `service`; `None` without TLS.
+    /// Returns the TLS acceptor for the listener that serves `service`; `None` if the broker has no certificate.
     pub(crate) fn acceptor(&self, service: Service) -> Option<Acceptor> {
         self.tls.as_ref().map(|acceptor| acceptor.for_service(service))
     }
 
-    /// Returns whether other machines can reach a listener (`is_off_loopback`) and `security.insecure` is not set. Such
-    /// a listener always enforces permissions, even if the setting `security.access` turns enforcement off.
+    /// Returns whether a listener must enforce permissions even if the setting `security.access` turns enforcement off.
+    /// It must if other machines can reach it (`is_off_loopback`), unless `security.insecure` is set.
     pub(crate) fn is_exposed(&self, is_off_loopback: bool) -> bool {
         is_off_loopback && !self.is_insecure
     }

@@ -7,8 +7,9 @@ use std::sync::Arc;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// Maximum size of a message that needs no reservation of buffer space. The limit on open calls bounds the memory of
-/// such messages. So small requests still get through while large unfinished ones use up all buffer space.
+/// Maximum size of a request message that the broker receives without reserving space in its shared memory budget.
+/// Small requests thus get through even while large, unfinished ones use up that budget. The limit on open calls bounds
+/// the memory of the small messages.
 pub(crate) const FREE_BYTES_MAX: u32 = 64 << 10;
 
 /// Memory budget, shared by all clients, for requests that the broker is receiving.

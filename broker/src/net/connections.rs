@@ -45,7 +45,7 @@ const LOG_EVERY_MS: u64 = 1_000;
 /// users on one connection.
 const USERS_PER_CONNECTION_MAX: usize = 64;
 
-/// Stands for the address of a client on the Unix socket.
+/// Placeholder address (`0.0.0.0:0`) for clients on the Unix socket, which have no IP address.
 const NO_ADDRESS: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0);
 
 /// Metrics of one listener's connections.
@@ -190,7 +190,7 @@ impl Connections {
 struct ConnectionPermit {
     connections: Arc<Connections>,
     slot: Slot,
-    /// Completes when the connection must make way for a newer one. `None` after that.
+    /// Completes when this connection must be closed so that the listener can accept a newer one. `None` after that.
     evicted: Option<oneshot::Receiver<()>>,
     /// Counts the connection against the quotas of its address.
     _quota: Option<ConnectionQuota>,
@@ -231,7 +231,7 @@ pub(crate) struct Incoming {
     is_exposed: bool,
     connections: Arc<Connections>,
     handshake: Handshake,
-    /// Closes every connection when its value becomes true.
+    /// Signal that closes all connections of this listener when it becomes true.
     cut: watch::Receiver<bool>,
     pause: Option<Pin<Box<Sleep>>>,
 }
@@ -301,10 +301,10 @@ pub(crate) struct ConnectionCalls {
 struct CallsState {
     connections: Arc<Connections>,
     slot: Slot,
-    /// The connection as it was accepted, before any TLS handshake.
+    /// Information about the connection's origin, as known when it was accepted, before any TLS handshake.
     accepted: Origin,
-    /// What is known about the other side's use of TLS and its certificate. Set before the connection delivers its
-    /// first byte, if the listener has TLS.
+    /// Whether the remote end uses TLS, and its certificate. If the listener has TLS, this is set before the first byte
+    /// is read from the connection.
     remote: OnceLock<Remote>,
     is_authenticated: AtomicBool,
     /// Users that have sent requests on this connection, each with a guard that counts the connection against that
@@ -339,12 +339,13 @@ impl ConnectionCalls {
         self.tls().is_some()
     }
 
-    /// Returns the verified certificate of the other side, if it has shown one.
+    /// Returns the verified TLS certificate of the connection's remote end, if it has presented one.
     pub(crate) fn certificate(&self) -> Option<&Certificate> {
         self.tls()?.certificate.as_ref()
     }
 
-    /// Returns the error for every request on this connection, if it is plain and the listener requires TLS.
+    /// Returns the error with which to refuse every request if this connection is unencrypted but its listener requires
+    /// TLS. Returns `None` otherwise.
     pub(crate) fn refusal(&self) -> Option<Error> {
         let is_refused = self.state.connections.requires_tls() && !self.is_tls();
         is_refused.then(|| Error::new(ErrorCode::Unsupported, "this listener requires TLS; add --ca"))
@@ -421,9 +422,9 @@ pub(crate) struct GuardedSocket {
     place: ConnectionPermit,
     calls: ConnectionCalls,
     handshake: Handshake,
-    /// Number of received bytes. Counted only until the handshake is complete.
+    /// Number of bytes received on this connection. Counting stops once the client has completed its handshake.
     handshake_bytes: usize,
-    /// Deadline of the handshake. After the handshake, the deadline of an idle connection.
+    /// Timer that closes the connection: first the handshake timeout, and after the handshake the idle timeout.
     deadline: Pin<Box<Sleep>>,
     cut: Pin<Box<dyn Future<Output = ()> + Send>>,
 }
@@ -467,7 +468,8 @@ impl GuardedSocket {
         }
     }
 
-    /// Returns the stream once any TLS handshake is complete. Fails if the connection must make way for a newer one.
+    /// Returns the connection's byte stream once any TLS handshake is complete. Fails if this connection must be closed
+    /// so that the listener can accept a newer one.
     fn poll_open(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<Pin<&mut ByteStream>>> {
         if !self.calls.is_authenticated() {
             self.place.check(cx)?;

@@ -13,7 +13,7 @@ use super::connections::{CallGuard, ConnectionCalls, GuardedSocket, Handshake};
 use super::receiving::Receiving;
 use super::status_details::StatusDetails;
 
-/// What an HTTP/2 client must send first: the preface, and the header of the SETTINGS frame after it.
+/// Handshake that an HTTP/2 client must send first: the connection preface, then the header of a SETTINGS frame.
 pub(crate) const HTTP2: Handshake = Handshake { bytes: 24 + 9, missing: "no HTTP/2 within limits.handshake_timeout" };
 /// Maximum number of HTTP/2 stream errors, such as frames for a finished call, before the connection is closed. Each
 /// one costs the broker a response. This is the HTTP/2 library's default.

@@ -31,7 +31,7 @@ use super::buffer_space::{BufferSpace, FREE_BYTES_MAX, Reserved};
 /// Number of bytes of an unfinished message that a client must send per `limits.message_timeout`. Without this minimum,
 /// a client could hold buffer space indefinitely by trickling bytes.
 const PROGRESS_BYTES_MIN: usize = 1 << 20;
-/// Size of the prefix of a gRPC message: a flag and the length.
+/// Size of the prefix of a gRPC message: the compression flag and the message length.
 const PREFIX_BYTES: usize = 5;
 /// Paths of the client-streaming gRPC calls, in which a client may pause indefinitely between messages.
 const STREAMS: [&str; 7] = [
@@ -43,15 +43,16 @@ const STREAMS: [&str; 7] = [
     "/flowstone.peer.v1.Peer/Appends",
     "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo",
 ];
-/// Paths of the gRPC calls that need no login. Their messages reserve no buffer space, so that strangers cannot use it
-/// up. Their services must therefore refuse messages above [`PUBLIC_BYTES_MAX`].
+/// Paths of the gRPC calls that need no login. Their messages are exempt from the memory budget for incoming requests,
+/// so that unauthenticated clients cannot use the budget up. The handlers of these calls must therefore refuse messages
+/// above [`PUBLIC_BYTES_MAX`].
 pub(crate) const PUBLIC: [&str; 4] = [
     "/flowstone.v1.Auth/Login",
     "/grpc.health.v1.Health/Check",
     "/grpc.health.v1.Health/Watch",
     "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo",
 ];
-/// Maximum size of a message of a call that needs no login, in bytes.
+/// Maximum size in bytes of a request message in the gRPC calls that need no login.
 pub(crate) const PUBLIC_BYTES_MAX: usize = FREE_BYTES_MAX as usize;
 
 /// Limits how much memory a listener's incoming requests may use, and how long they may take to arrive.
@@ -134,8 +135,8 @@ struct MeteredBody {
 }
 
 impl MeteredBody {
-    /// Reserves buffer space for the messages in `data`, and returns the bytes that may go to the gRPC decoder. If
-    /// space runs out, keeps the rest in `pending`.
+    /// Reserves buffer space for the gRPC messages in the received bytes `data`, and returns the bytes that may go to
+    /// the decoder. If space runs out, the remaining bytes wait in the field `pending`.
     fn admit(&mut self, mut data: Bytes) -> Bytes {
         let mut seen = 0;
         while seen < data.len() {
@@ -322,12 +323,12 @@ mod tests {
         first.send(message(60)[..20].to_vec().into()).expect("open");
         second.send(message(60).into()).expect("open");
         assert_eq!(next(&mut one).await.expect("bytes").len(), 20);
-        assert_eq!(receiving.space.free(), 40, "room for all of it, though it has only begun");
-        assert!(waits(&mut two).await, "there is no room for the second");
+        assert_eq!(receiving.space.free(), 40, "a partly received message reserves space for all of its bytes");
+        assert!(waits(&mut two).await, "the second message does not fit");
         held_one.release();
         assert_eq!(next(&mut two).await.expect("bytes"), message(60));
         drop((held_two, two));
-        assert_eq!(receiving.space.free(), 100, "a call that ends gives its room back");
+        assert_eq!(receiving.space.free(), 100, "an ended call releases its buffer space");
     }
 
     #[tokio::test]

@@ -21,7 +21,7 @@ pub(super) enum Limit {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Slot {
     address: IpAddr,
-    /// Number of connections that were admitted before this one.
+    /// Serial number of the connection: how many connections the listener admitted before it.
     number: u64,
 }
 
@@ -50,13 +50,13 @@ impl FromAddress {
     }
 }
 
-/// A connection that [`Slots::admit`] has let in.
+/// A new connection that was admitted under the listener's connection limits, as returned by [`Slots::admit`].
 #[derive(Debug)]
 pub(super) struct Admitted {
     pub(super) slot: Slot,
     /// Completes when the connection must make way for a newer one.
     pub(super) evicted: oneshot::Receiver<()>,
-    /// Number of older connections that were closed for this one.
+    /// Number of older connections that were closed so that the new connection fits within the connection limits.
     pub(super) displaced: u64,
 }
 
@@ -108,7 +108,8 @@ impl Slots {
         true
     }
 
-    /// Stops counting a connection, and closes it. Releasing it again has no effect.
+    /// Closes a connection, and stops counting it against the connection limits. A second call for the same connection
+    /// has no effect.
     pub(super) fn release(&mut self, slot: Slot) {
         let Some(from) = self.by_address.get_mut(&slot.address) else { return };
         let was_unauthenticated = from.unauthenticated.remove(&slot.number).is_some();

@@ -9,7 +9,7 @@ use http::HeaderMap;
 use http::header::USER_AGENT;
 use tonic::Status;
 
-/// Start of the user agent of Flowstone's client crate.
+/// Prefix of the `user-agent` header that Flowstone's client crate sends.
 const CLIENT_USER_AGENT: &[u8] = b"flowstone-client/";
 /// Prefix of the HTTP path of every gRPC call between brokers.
 const PEER_PATHS: &str = "/flowstone.peer.";

@@ -91,7 +91,7 @@ impl AsyncWrite for ByteStream {
 pub(crate) struct ReadAhead {
     socket: TcpStream,
     buffer: Vec<u8>,
-    /// Number of bytes at the start of `buffer` that TLS has taken.
+    /// Number of bytes at the start of the read buffer that the TLS library has already consumed.
     taken: usize,
     /// Whether the last write found the socket full.
     is_full: bool,
@@ -114,8 +114,8 @@ impl ReadAhead {
         }
     }
 
-    /// Replaces the contents of the buffer with the next bytes from the socket. It stays empty at the end of the
-    /// stream.
+    /// Replaces the contents of the read buffer with the next bytes from the socket. At the end of the stream, the
+    /// buffer stays empty.
     fn poll_fill(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.buffer.clear();
         self.taken = 0;

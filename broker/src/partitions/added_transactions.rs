@@ -53,8 +53,8 @@ impl AddedTransactions {
         added.insert(producer, (confirmation, Instant::now()));
     }
 
-    /// Removes the producer's transaction from the cache after it has ended. The producer's next batch is then checked
-    /// with the coordinator.
+    /// Removes a producer's ended transaction from this partition's cache of open transactions. The producer's next
+    /// batch is then checked with the transaction coordinator.
     pub(crate) fn remove(&self, producer: ProducerId) {
         self.added.lock().remove(&producer);
     }

@@ -30,8 +30,8 @@ const STEP_EVERY: Duration = Duration::from_millis(150);
 const SURVEY_EVERY: Duration = Duration::from_secs(2);
 /// Maximum number of Raft groups whose status is requested in parallel.
 const AT_ONCE: usize = 64;
-/// Maximum number of Raft groups whose members are changed at the same time. A group that makes no progress blocks
-/// others for at most [`STEPS_MAX`] steps.
+/// Maximum number of Raft groups whose members are changed at the same time. A group counts against this limit for at
+/// most [`STEPS_MAX`] consecutive membership changes, so a stuck group cannot block others for ever.
 const STEPPING_MAX: usize = 256;
 /// Timeout of the request for the status of a Raft group. A group that takes longer is left to the next check.
 const VIEW_MAX: Duration = Duration::from_secs(1);
@@ -57,8 +57,9 @@ pub(crate) struct MembershipDriver {
     /// Partitions whose Raft members differed from the replicas assigned in the metadata, as of the last periodic
     /// check.
     mismatched: HashSet<TopicPartition>,
-    /// Idle Raft groups that the periodic membership check skips, because their members matched the metadata at the
-    /// offset in the field `settled_by`. Each value is the Raft tick at which the group became idle (quiesced).
+    /// Idle Raft groups that the periodic membership check skips, because their members are known to match the cluster
+    /// metadata. Each value is the clock tick at which the group became idle (quiesced). The field `settled_by` holds
+    /// the metadata log offset at which the members matched.
     settled: HashMap<TopicPartition, u64>,
     settled_by: Offset,
     steps: JoinSet<()>,
@@ -141,8 +142,9 @@ impl MembershipDriver {
         }
     }
 
-    /// Compares the members of all Raft groups led here with the metadata, and starts leadership transfers that are
-    /// due. Skips groups that matched earlier and have been idle since.
+    /// Compares the members of each Raft group that this broker leads with the replicas assigned in the cluster
+    /// metadata. Also starts leadership transfers that are due. Skips groups that matched earlier and have been idle
+    /// since.
     async fn survey(&mut self) {
         let (full, unfit) = (self.exchange.full(), self.exchange.unfit());
         let applied = self.control.table.with(MetadataTable::applied);

@@ -21,7 +21,8 @@ use crate::cluster::identity_file::{ClusterIdentity, IdentityFile};
 
 /// Interval at which a failed replacement of the metadata replica is retried.
 const REPLACE_RETRY_EVERY: Duration = Duration::from_secs(1);
-/// Maximum size of a batch of metadata records. A topic with very many partitions is a single record.
+/// Maximum size in bytes of a batch in the metadata log. It is large because a topic is stored as a single record, even
+/// if it has very many partitions.
 const METADATA_BATCH_BYTES_MAX: usize = 64 << 20;
 /// Retention size of the metadata log, in bytes. Older records are deleted; their effect is preserved in checkpoints.
 const METADATA_LOG_BYTES: u64 = 128 << 20;
@@ -85,7 +86,7 @@ impl MetadataReplacement {
     }
 }
 
-/// Returns the specification with which this broker's replica of the metadata is opened.
+/// Returns the settings for opening this broker's replica of the metadata log.
 pub(crate) fn metadata_spec(data_dir: &DataDir, replica: ReplicaId, peers: Peers, start: Start) -> ReplicaSpec {
     ReplicaSpec {
         tp: METADATA_PARTITION,

@@ -1,7 +1,7 @@
 //! Reconciles this broker's replicas with the committed metadata: opens, reconfigures, closes and deletes replicas.
 //!
-//! Only the metadata decides which replicas exist, never a request or a folder on disk. The record that creates a
-//! replica contains the replica's id and its data directory.
+//! Only the metadata decides which replicas exist, never a request or a folder on disk. The metadata record that
+//! creates a replica contains the replica's id and its data directory.
 
 #[cfg(test)]
 mod tests;
@@ -62,8 +62,8 @@ pub(crate) struct Reconciler {
     clearing: HashMap<TopicPartition, task::Id>,
     /// The task that notifies watchers when the leadership or health of a replica changes.
     _watch: JoinSet<()>,
-    /// Replaces this broker's metadata replica when the controller assigns a new one. `None` if the reconciler does not
-    /// manage that replica.
+    /// State needed to replace this broker's replica of the metadata log when the controller assigns a new one. `None`
+    /// if the reconciler does not manage the metadata replica.
     replacement: Option<MetadataReplacement>,
     /// Whether the controller assigned a new metadata replica to this broker while the previous one was still being
     /// opened.
@@ -388,7 +388,8 @@ impl Reconciler {
         here.filter(|(tp, slot)| !is_known(*tp, slot)).map(|(tp, _)| tp).collect()
     }
 
-    /// Updates the peers of this broker's metadata replica, which depend on the registered brokers.
+    /// Tells this broker's replica of the metadata log on which broker each of its Raft peers runs, according to the
+    /// cluster metadata `table`.
     fn update_metadata_peers(&self, table: &MetadataTable) {
         let Some(LocalReplica::Open(metadata)) = self.replicas.get(METADATA_PARTITION) else { return };
         let peers: Peers = metadata_places(table).map(|place| (place.replica, place.broker)).collect();
@@ -537,7 +538,8 @@ struct Differences {
     wanted: Vec<AssignedTopic>,
     /// Replicas on this broker that are no longer assigned to it.
     gone: Vec<TopicPartition>,
-    /// What happens to the files of the replicas that are no longer assigned to this broker (the field `gone`).
+    /// Whether the files of the replicas that are no longer assigned to this broker are deleted, or moved to the folder
+    /// `set-aside`.
     removal: Removal,
 }
 

@@ -12,8 +12,8 @@ use flowstone_storage::{DataDir, DataDirError, ReplicaIdentity};
 
 use crate::cluster::identity_file::IdentityFile;
 
-/// Folder that keeps the files of replicas which are missing from the metadata after a forced recovery of the metadata
-/// log. The broker never reads these files again.
+/// Folder to which a replica's files are moved if the cluster metadata no longer lists the replica after a forced
+/// recovery of the metadata log. The broker never reads these files again.
 pub(crate) const SET_ASIDE: &str = "set-aside";
 
 /// Removes folders of replicas that the metadata does not assign to this data directory. Such folders remain if the
@@ -104,8 +104,9 @@ fn held(data_dir: &DataDir, tp: TopicPartition) -> Option<ReplicaId> {
     ReplicaIdentity::read(data_dir.disk(), &data_dir.replica_dir(tp)).ok().map(|identity| identity.replica)
 }
 
-/// Returns whether the assigned replica `wanted` may use the files on disk, which belong to replica `held`. That is the
-/// case if the ids are equal, or if a forced recovery created `wanted` from `held`.
+/// Returns whether the replica with the id `wanted` may use a partition's existing files, which were written by the
+/// replica with the id `held`. It may if the ids are equal, or if a forced recovery of the partition created `wanted`
+/// from `held`.
 pub(super) fn may_use_files(entry: &PartitionEntry, wanted: ReplicaId, held: ReplicaId) -> bool {
     let from = entry.recovered().filter(|recovered| recovered.replica == wanted).map(|recovered| recovered.from);
     held == wanted || from == Some(held)

@@ -33,8 +33,8 @@ pub struct PeerBook {
 struct Inner {
     /// Address and data directory of each broker. Locked for single reads and changes only, never while waiting.
     entries: Mutex<HashMap<BrokerId, PeerEntry>>,
-    /// Incarnation id and address with which each broker is registered. Locked for single reads and changes only, never
-    /// while waiting.
+    /// Incarnation id (which changes with every restart) and address with which each broker is registered. The lock is
+    /// held only briefly, never while waiting.
     processes: Mutex<HashMap<BrokerId, RegisteredProcess>>,
     /// Number of changes so far. Readers compare it to find out whether anything has changed.
     version: AtomicU64,
@@ -81,8 +81,8 @@ impl PeerBook {
         });
     }
 
-    /// Stores the address that a broker has announced for itself. The announced data directory id is stored only if
-    /// none is known yet, because the id in the broker's registration takes precedence.
+    /// Stores the address and data directory id that another broker has announced for itself. An already known
+    /// directory id is not overwritten, because the id registered in the cluster metadata takes precedence.
     pub fn introduce(&self, broker: BrokerId, address: &str, directory: DirectoryId) {
         self.change(|entries| {
             let entry = entries.entry(broker).or_insert_with(|| PeerEntry { address: String::new(), directory: None });
@@ -105,14 +105,14 @@ impl PeerBook {
         });
     }
 
-    /// Restores the address with which `broker` is registered, if `incarnation` is the id of its registered process.
-    /// Called when that broker opens a Raft stream to this one.
+    /// Resets the address of `broker` to the one in its registration, if `incarnation` is the id of its registered
+    /// process. Called when that broker opens a Raft stream to this one.
     ///
-    /// The address book can hold a wrong address after these steps:
+    /// This corrects the address book after these steps:
     ///
     /// 1. The broker does not answer for a while.
-    /// 2. A copy of its data directory starts elsewhere and sends its own address.
-    /// 3. The broker returns. Without this function, other brokers would still use the address of the copy.
+    /// 2. A second process starts elsewhere on a copy of the broker's data directory, and announces its own address.
+    /// 3. The original process returns, but the address book still has the address of the second process.
     pub(crate) fn heard(&self, broker: BrokerId, incarnation: u64) {
         let processes = self.inner.processes.lock();
         let registered = processes.get(&broker).filter(|start| start.incarnation == incarnation);
@@ -123,8 +123,8 @@ impl PeerBook {
         }
     }
 
-    /// Returns the incarnation id of a broker's registered process, which changes with every restart. Returns `None` if
-    /// it is unknown.
+    /// Returns the incarnation id with which a broker is registered, or `None` if it is unknown. The incarnation id
+    /// identifies one run of the broker's process, and changes with every restart.
     pub fn incarnation_of(&self, broker: BrokerId) -> Option<u64> {
         self.inner.processes.lock().get(&broker).map(|start| start.incarnation)
     }

@@ -10,7 +10,7 @@ use crate::tls::Certificates;
 /// Settings of a [`super::PeerNetwork`]. Brokers use the values from [`PeerConfig::new`]; only tests change them.
 #[derive(Clone, Debug)]
 pub struct PeerConfig {
-    /// Limits of the peer listener: those of the client listener, adjusted for traffic between brokers.
+    /// Limits of the listener for other brokers. They are derived from the limits of the client listener.
     pub limits: LimitsConfig,
     /// Limits of the queue for votes, heartbeats and their answers. There is one such queue for each other broker.
     pub votes_queue: QueueLimits,
@@ -56,12 +56,12 @@ pub(crate) const RESPONSE_BYTES_MAX: usize = 256 << 20;
 /// Connection limit of the peer listener, unless the limit for clients is higher. Each other broker opens four
 /// connections, two of them for Raft streams.
 const CONNECTIONS_MAX: usize = 4096;
-/// Maximum number of open calls on one connection.
+/// Maximum number of concurrent gRPC calls on one connection between brokers.
 const STREAMS_PER_CONNECTION: u32 = 64;
 /// Maximum size of a record batch sent between brokers. Only metadata batches get this large; batches from clients are
 /// smaller.
 const BATCH_BYTES_MAX: usize = 64 << 20;
-/// Maximum size of everything in a message except its batches.
+/// Maximum number of bytes that a message between brokers may contain in addition to its record batches.
 const MESSAGE_OVERHEAD_BYTES: usize = 1 << 20;
 const _: () = assert!(RESPONSE_BYTES_MAX > BATCH_BYTES_MAX + MESSAGE_OVERHEAD_BYTES);
 

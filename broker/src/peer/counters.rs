@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::net::connections::ConnectionMetrics;
 
-/// Snapshot of the peer network's metrics: counters since the start, and gauges.
+/// Snapshot of the metrics of broker-to-broker traffic: counters since this broker started, and gauges.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PeerStats {
     /// Number of Raft messages sent, including heartbeats.
@@ -25,7 +25,7 @@ pub struct PeerStats {
     pub pulled_bytes: u64,
     /// Number of bytes that this broker has sent in snapshot transfers.
     pub served_bytes: u64,
-    /// Number of brokers to which both the vote stream and the append stream are open.
+    /// Number of other brokers to which both Raft streams are open: the one for votes and the one for appends.
     pub brokers_connected: u64,
     /// Number of open connections from other brokers.
     pub connections: u64,

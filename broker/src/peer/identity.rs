@@ -28,15 +28,15 @@ pub(crate) enum Trust {
     /// Any broker with the same protocol version may call. Used for `Hello`, which brokers send before they have joined
     /// a cluster.
     Anyone,
-    /// The caller belongs to the same cluster. It need not be registered.
+    /// The calling broker must belong to the same cluster. It need not be registered with the controller.
     SameCluster,
     /// The caller must be registered in this cluster, and its data directory id must match the registration.
     Registered,
 }
 
 impl PeerIdentity {
-    /// Converts the identity to protobuf. `to` is the broker that the caller expects to reach, if it knows the broker's
-    /// id.
+    /// Converts this identity into the protobuf message that accompanies a call to another broker. `to` is the id of
+    /// the broker being called, if known.
     pub(crate) fn to_caller(self, to: Option<BrokerId>) -> pb::Caller {
         pb::Caller {
             protocol_version: PROTOCOL_VERSION,
@@ -48,7 +48,7 @@ impl PeerIdentity {
         }
     }
 
-    /// Converts from protobuf.
+    /// Reads a calling broker's identity from the protobuf message that accompanies its call.
     ///
     /// # Errors
     /// The protocol version differs, or an id is malformed.

@@ -82,9 +82,9 @@ impl PeerNetwork {
         PeerClient::new(Arc::clone(&self.shared))
     }
 
-    /// Serves other brokers until `drain` becomes true. It then refuses new connections, ends the streams, and returns
-    /// when all calls have ended. Calls that are still open when `cut` becomes true are aborted. Clients that connect
-    /// here by mistake get an error that names `client_address`.
+    /// Serves other brokers on `listener`. Once the flag `drain` becomes true, refuses new connections, ends the
+    /// streams, and returns when all calls have ended. Once the flag `cut` becomes true, aborts the calls that are
+    /// still open. A client that connects to this port by mistake gets an error that tells it to use `client_address`.
     ///
     /// # Errors
     /// The listener has failed.
@@ -99,12 +99,12 @@ impl PeerNetwork {
         server::serve(Arc::clone(&self.shared), listener, calls, client_address, drain, cut).await
     }
 
-    /// Refuses the caller `from` if another process is registered under the same broker id and is still connected to
-    /// this broker. One of the two processes then runs on a copied data directory, and both would vote with the same
-    /// replica ids.
+    /// Refuses the calling broker `from` if a different process is registered under the same broker id and is still
+    /// connected to this broker. Two such processes exist only if a data directory was copied, and both would vote with
+    /// the same replica ids.
     ///
     /// # Errors
-    /// The registered process has open streams to this broker.
+    /// Fails if that other, registered process has open streams to this broker.
     pub fn check_incarnation(&self, from: &PeerIdentity) -> Result<(), Error> {
         self.shared.check_incarnation(from)
     }

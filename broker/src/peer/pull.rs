@@ -23,7 +23,8 @@ const PULL_BYTES_MAX: u32 = 16 << 20;
 const CHECKPOINT_BYTES_GUESS: u32 = 64 << 10;
 /// Maximum time for which another broker's snapshot transfer request is queued before it is refused.
 const TURN_MAX: Duration = Duration::from_secs(5);
-/// Fetches a checkpoint or a log range from broker `from`, and sends the result or the error to `asked`.
+/// Fetches a checkpoint or a log range from the broker with the id `from`. Sends the result or the error through the
+/// reply handle `asked`.
 pub(crate) async fn run(shared: Arc<NetworkState>, from: BrokerId, request: PullRequest, asked: PendingReply) {
     let answer = pull(&shared, from, request).await;
     asked.answer(answer);

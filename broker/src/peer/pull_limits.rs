@@ -49,7 +49,8 @@ impl ServeLimits {
 pub(super) struct Rate {
     /// Maximum number of bytes per second. 0 means that there is no limit.
     bytes_per_second: u64,
-    /// Earliest time at which the next snapshot transfer request may be sent. Locked for single reads and changes only.
+    /// Earliest time at which the rate limit allows the next snapshot transfer request. The lock is held only to read
+    /// or update this time.
     next: Mutex<Option<Instant>>,
 }
 
@@ -98,9 +99,9 @@ mod tests {
         assert_eq!(at(rate.take(500, start)), 0);
         assert_eq!(at(rate.take(500, start)), 500);
         rate.correct(500, 100);
-        assert_eq!(at(rate.take(500, start)), 600, "what did not come is given back");
+        assert_eq!(at(rate.take(500, start)), 600, "unused bytes are refunded");
         rate.correct(500, 1_500);
-        assert_eq!(at(rate.take(1, start)), 2_100, "what came beyond is owed");
+        assert_eq!(at(rate.take(1, start)), 2_100, "excess bytes are charged");
         let later = start + Duration::from_secs(100);
         assert_eq!(at(rate.take(1_000, later)), 100_000, "a pause saves up no more than a burst");
         assert_eq!(at(rate.take(1_000, later)), 101_000);

@@ -154,7 +154,7 @@ mod tests {
         assert_eq!(taken(&queue, 100, usize::MAX), 1);
         assert_eq!(queue.push(vec![append(3, &[6_000]), append(4, &[6_000])]), 1);
         assert_eq!(queue.clear(), 1);
-        assert_eq!(queue.push(vec![append(5, &[6_000])]), 0, "what was cleared takes no room");
+        assert_eq!(queue.push(vec![append(5, &[6_000])]), 0, "cleared messages take no buffer space");
     }
 
     #[test]
@@ -177,7 +177,7 @@ mod tests {
         assert_eq!(taken(&queue, MESSAGES_KEPT, usize::MAX), MESSAGES_KEPT);
         assert!(capacity() >= 10 * MESSAGES_KEPT, "kept while some wait: {}", capacity());
         taken(&queue, usize::MAX, usize::MAX);
-        assert!(queue.is_empty() && capacity() <= MESSAGES_KEPT, "room for {}", capacity());
+        assert!(queue.is_empty() && capacity() <= MESSAGES_KEPT, "capacity for {} messages", capacity());
     }
 
     /// Waker that counts how often it was called.

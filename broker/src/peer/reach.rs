@@ -12,8 +12,8 @@ const LOG_AFTER: Duration = Duration::from_secs(5);
 /// Interval at which the warning is repeated while connections with another broker keep failing.
 const LOG_AGAIN_AFTER: Duration = Duration::from_mins(5);
 
-/// Maximum gap between two refusals of another broker's calls or streams. After a longer gap, a refusal counts as a new
-/// problem for the purpose of logging.
+/// If this broker refuses other brokers' calls or streams repeatedly, refusals at most this far apart are logged as one
+/// problem. After a longer gap, a refusal counts as a new problem.
 const REFUSED_AGAIN_WITHIN: Duration = Duration::from_secs(15);
 
 /// Tracks for how long another broker has been unreachable, to limit warnings about it.
@@ -57,7 +57,7 @@ impl Reachability {
 /// Tracks for how long this broker has been refusing streams and calls of other brokers, to limit warnings about it.
 #[derive(Debug, Default)]
 pub(crate) struct Refusals {
-    /// Times of the first and the latest refusal in the current series of refused calls or streams.
+    /// When this broker first and last refused a call or stream of another broker, in the current series of refusals.
     run: Option<(Instant, Instant)>,
     reported_at: Option<Instant>,
 }

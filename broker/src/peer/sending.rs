@@ -53,10 +53,10 @@ const SEND_BUFFER_BYTES: usize = 2 << 20;
 const ANSWER_BYTES_MAX: usize = 16 << 10;
 /// HTTP/2 flow-control window for the responses on an outgoing Raft stream.
 const ANSWER_WINDOW_BYTES: u32 = 64 << 10;
-/// Minimum interval between two `unreachable` events while messages are dropped because of a full queue.
+/// Minimum interval between two notifications to Raft that a full send queue has dropped messages.
 const REPORT_EVERY: Duration = Duration::from_millis(100);
-/// Reconnect delay when the wrong broker answers at the target broker's address. The delay ends early if the target
-/// connects to this broker or gets a new address.
+/// Delay before reconnecting if a broker's address turns out to belong to a different broker. The delay ends early if
+/// the intended broker connects to this one or gets a new address.
 const WRONG_BROKER_PAUSE: Duration = Duration::from_secs(5);
 
 const _: () = assert!(MESSAGE_ITEMS_MAX < wire::ITEMS_MAX);
@@ -70,7 +70,7 @@ enum End {
     Refused(Error),
     /// The other broker closed or reset the connection.
     Gone(String),
-    /// The stream ended for any other reason.
+    /// The stream failed, although the other broker did not refuse it, close the connection or move. Holds the reason.
     Broken(String),
     /// The other broker has a new address, or has left the cluster.
     Moved,
@@ -165,9 +165,9 @@ impl Link {
         }
     }
 
-    /// Sends the event `peer_gone` to this broker's shard threads if `end` shows that the remote broker has exited or
-    /// is shutting down. Of the two streams to each broker (votes and appends), only the vote stream does this, so that
-    /// the event is sent once.
+    /// Notifies this broker's shard threads if the stream ended because the remote broker has exited or is shutting
+    /// down. There are two streams to each broker, for votes and for appends. Only the vote stream notifies, so that
+    /// the shards are notified once.
     fn report_end(&self, shared: &NetworkState, end: &End) {
         let is_gone = match end {
             End::Gone(_) => true,
@@ -232,7 +232,7 @@ struct Stream {
     sender: SendStream<Chunks>,
     answers: Answers,
     ping: Option<PingPong>,
-    /// Send time of the outstanding HTTP/2 ping, if there is one.
+    /// When the HTTP/2 ping that is still unanswered was sent; `None` if there is no such ping.
     asked: Option<Instant>,
     keepalive: Interval,
     /// Reusable buffer for the Raft messages that are packed into the next gRPC message.

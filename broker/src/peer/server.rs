@@ -42,7 +42,7 @@ const REQUEST_BYTES_MIN: usize = 16 << 20;
 /// HTTP/2 window of a connection, which all its streams and calls share.
 const CONNECTION_WINDOW_BYTES: u32 = 12 << 20;
 
-/// Paths of the calls with which a new broker joins.
+/// gRPC method paths of the calls that a new broker makes to join the cluster.
 const JOINING_PATHS: [&str; 2] = ["/flowstone.peer.v1.Peer/Hello", "/flowstone.peer.v1.Peer/Register"];
 
 const _: () = assert!(FRAME_BYTES < 1 << 24 && FRAME_BYTES < STREAM_WINDOW_BYTES);

@@ -125,8 +125,8 @@ impl NetworkState {
         }
     }
 
-    /// Refuses the caller `from` if another process is registered under the same broker id and has an open Raft stream
-    /// to this broker.
+    /// Returns an error if the calling broker `from` is a duplicate: a different process is registered under the same
+    /// broker id, and that process has an open Raft stream to this broker.
     pub(crate) fn check_incarnation(&self, from: &PeerIdentity) -> Result<(), Error> {
         let Some(registered) = self.book.incarnation_of(from.broker).filter(|start| *start != from.incarnation) else {
             return Ok(());

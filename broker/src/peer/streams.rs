@@ -1,5 +1,6 @@
-//! Receives Raft messages on a stream from another broker. There is no separate task: whenever HTTP/2 polls the
-//! response body, the body reads incoming messages and passes them to the shards.
+//! Receives Raft messages on a gRPC stream from another broker. The stream has no task of its own. Instead, each time
+//! HTTP/2 polls the stream's response body, incoming messages are read and passed to the shards (the threads that run
+//! replicas).
 
 use std::future::Future;
 use std::pin::Pin;
@@ -73,15 +74,18 @@ struct Session {
     /// Buffer space reserved for messages that are still arriving.
     held: CallReservations,
     received: Chunks,
-    /// Length of the message at the start of `received`. `None` until the message's prefix has been read.
+    /// Length of the first message in the receive buffer (the field `received`). `None` until that message's length
+    /// prefix has been read.
     expected: Option<usize>,
     from: Option<Sender>,
-    /// Time by which the sender must have identified itself.
+    /// Time by which the broker that opened this stream must have sent its identity.
     deadline: Pin<Box<Sleep>>,
     drained: Pin<Box<dyn Future<Output = ()> + Send>>,
-    /// Pending response that accepts or refuses the other broker's Raft stream.
+    /// Response that tells the other broker whether its Raft stream is accepted or refused, if one is waiting to be
+    /// sent.
     answer: Option<pb::StreamAnswer>,
-    /// gRPC status with which to close the Raft stream, after any pending response (the field `answer`) has been sent.
+    /// gRPC status with which to close the Raft stream. It is sent after the pending response in the field `answer`, if
+    /// there is one.
     end: Option<Status>,
     ended: bool,
 }
@@ -92,11 +96,11 @@ struct Sender {
     /// Version of this broker's list of known brokers at the last check of the stream's sender. When the list changes,
     /// the sender's identity is checked again.
     book_version: u64,
-    /// Random id of the sending broker's process (its incarnation), as registered in the cluster metadata when the
-    /// sender's identity was last checked.
+    /// Incarnation id that the cluster metadata listed for the sending broker when its identity was last checked. An
+    /// incarnation id is random, and changes with every restart.
     registered: Option<u64>,
-    /// Completes when the sending broker opens a newer Raft stream of the same kind (votes or appends), which replaces
-    /// this stream.
+    /// Completes when the sending broker replaces this stream by opening a newer one of the same kind. There are two
+    /// kinds of Raft streams: one for votes and one for appends.
     superseded: oneshot::Receiver<()>,
 }
 

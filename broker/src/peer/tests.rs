@@ -65,12 +65,12 @@ fn batch(filled_with: u8, bytes: usize) -> Bytes {
     builder.build()
 }
 
-/// Returns the number of the Raft group for which the test helper [`heartbeat`] or [`append`] built this message.
+/// Returns the Raft group number that was passed to the test helper [`heartbeat`] or [`append`] to build `message`.
 fn group_of(message: &GroupMessage) -> u64 {
     message.message.from.get()
 }
 
-/// Time limit for each wait. No step takes this long, even on a slow machine.
+/// Timeout for anything that these tests wait for. It is not reached even on a slow machine.
 const LONG: Duration = Duration::from_secs(60);
 const CLUSTER: u128 = 0xc1;
 
@@ -117,7 +117,7 @@ enum NetworkEvent {
 #[derive(Clone)]
 struct Events {
     told: mpsc::UnboundedSender<NetworkEvent>,
-    /// Answers requests of other brokers for a range of a log.
+    /// Closure that answers other brokers' requests for a range of a log.
     range: Arc<dyn Fn(PullRequest) -> Result<PullAnswer, Error> + Send + Sync>,
 }
 

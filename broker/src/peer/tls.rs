@@ -82,8 +82,8 @@ impl PeerTls {
 
     /// Returns whether to connect without TLS after the handshake with `address` has failed with `error`.
     ///
-    /// A closed connection or a timeout is no reason. The other broker may only be restarting, and would then keep a
-    /// plain connection although it has TLS.
+    /// Returns false for a closed connection or a timeout. The other broker may only be restarting, and a fallback
+    /// would leave a plaintext connection to a broker that supports TLS.
     fn falls_back(&self, address: &str, error: &io::Error) -> bool {
         if self.acceptor.requires_tls() {
             return false;
@@ -108,8 +108,8 @@ impl PeerTls {
         }
     }
 
-    /// Checks that `connection` comes from some broker. This runs before a request is read, so that nobody else can
-    /// use the listener's memory.
+    /// Checks that an incoming connection on the broker-to-broker listener comes from a broker. The check runs before
+    /// any request is read, so that other callers cannot make the listener allocate memory.
     pub(super) fn check_connection(&self, book: &PeerBook, connection: &ConnectionCalls) -> Result<(), Error> {
         if connection.is_authenticated() {
             return Ok(());
@@ -168,9 +168,9 @@ impl AllowedHosts {
         )))
     }
 
-    /// Checks that `certificate` belongs to `broker`. It must be valid for the host of `announced`, the address that
-    /// the broker claims, or for the broker's known host if `announced` is empty. The certificate must have passed
-    /// [`Self::check_any_broker`].
+    /// Checks that `certificate` belongs to the broker with the id `broker`. The certificate must be valid for the host
+    /// in `announced`, the address that the broker claims to have. If `announced` is empty, the broker's known host is
+    /// used. The certificate must already have passed [`Self::check_any_broker`].
     pub(super) fn check_broker(
         &self,
         book: &PeerBook,

@@ -66,8 +66,8 @@ mod field {
         pub(in super::super) const ENDED: u32 = 19;
         pub(in super::super) const GROUP_HEARTBEAT: u32 = 20;
         pub(in super::super) const GROUP_HEARTBEAT_ANSWER: u32 = 21;
-        /// Protobuf field number of the commit index in the message `HeartbeatRow`. Only this field and `ROW_LANE` need
-        /// their own constants: the other fields are numbered as in the message `GroupMessage`.
+        /// Protobuf field number of the commit index in the message `HeartbeatRow`. Apart from this field and the next
+        /// one, `HeartbeatRow` has the same field numbers as `GroupMessage`, and shares its constants.
         pub(in super::super) const ROW_COMMIT: u32 = 7;
         pub(in super::super) const ROW_LANE: u32 = 8;
     }
@@ -78,8 +78,8 @@ mod field {
         pub(in super::super) const SUM: u32 = 4;
         pub(in super::super) const JOINS: u32 = 5;
         pub(in super::super) const LEAVES: u32 = 6;
-        /// Protobuf field number of `is_known` in the response to a combined heartbeat for many idle Raft groups. Only
-        /// the response has the fields `IS_KNOWN` and `LEFT`; the heartbeat does not.
+        /// Protobuf field number of `is_known` in the response to a group heartbeat (one heartbeat for many idle Raft
+        /// groups). This field and the next one occur only in the response, not in the heartbeat itself.
         pub(in super::super) const IS_KNOWN: u32 = 4;
         pub(in super::super) const LEFT: u32 = 5;
     }
@@ -919,8 +919,8 @@ mod tests {
         assert!(decode(&rows[..]).is_err());
     }
 
-    /// The decoder must accept or refuse any bytes without a panic. Its memory stays within the limits, because it
-    /// reserves none for bytes that are missing.
+    /// Tests that the decoder accepts or refuses corrupted messages without a panic. Its memory use stays bounded,
+    /// because it reserves memory only for bytes that are present, whatever length a message claims.
     #[test]
     fn mutated_messages_are_refused_or_decoded() {
         let mut rng = StdRng::seed_from_u64(54);

@@ -18,7 +18,7 @@ const PEER_PATHS: &str = "/flowstone.peer.";
 pub(crate) enum Port {
     /// The client listener, which serves all calls except those between brokers.
     Client,
-    /// Only calls between brokers.
+    /// The peer listener, which serves only calls between brokers.
     Peer,
 }
 

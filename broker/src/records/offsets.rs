@@ -18,7 +18,7 @@ use crate::routing::find;
 pub(crate) const QUERIES_AT_ONCE: usize = 32;
 /// Maximum time that a long poll for new end offsets waits before it returns the unchanged ones.
 const NEWS_MAX: Duration = Duration::from_secs(300);
-/// Interval at which a long poll checks for new end offsets.
+/// Interval at which a waiting (long-poll) offset request checks whether its partitions have new end offsets.
 const NEWS_EVERY: Duration = Duration::from_secs(2);
 
 /// Result of an [`OffsetQuery`]: the offset found, and the start and end of its partition.

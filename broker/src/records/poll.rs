@@ -46,7 +46,8 @@ pub(crate) struct PollSettings {
     pub(crate) committed: bool,
     /// Whether the fetch may read from a follower, and not only from the partition's leader.
     pub(crate) any_replica: bool,
-    /// Brokers in the client's rack. A leader redirects the client to an in-sync replica on one of them.
+    /// Brokers in the same rack as the fetching client. A partition's leader redirects the client to an in-sync replica
+    /// on one of these brokers.
     pub(crate) nearer: Vec<BrokerId>,
 }
 
@@ -83,9 +84,9 @@ struct LongPoll<'a> {
     node: &'a Node,
     settings: &'a PollSettings,
     partitions: Vec<Result<PolledPartition, Refusal>>,
-    /// Size of the batches that were read.
+    /// Total size in bytes of the batches that this fetch has read so far.
     bytes: usize,
-    /// Whether the client must be answered without waiting for more records.
+    /// Whether the fetch must be answered now, without waiting for more records.
     is_due: bool,
 }
 

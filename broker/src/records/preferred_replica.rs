@@ -24,8 +24,8 @@ pub(crate) fn nearer_brokers(node: &Node, rack: &str, is_reachable: impl Fn(&Bro
     })
 }
 
-/// Returns the broker among `brokers` that has the most up-to-date in-sync voter of the partition. Returns `None` if
-/// there is no such voter, or if the local replica is not the leader.
+/// Chooses one of `brokers` for a consumer to fetch the partition from: the one whose replica is the most up-to-date
+/// in-sync Raft voter. Returns `None` if none has such a replica, or if the local replica is not the leader.
 pub(super) async fn preferred_replica(
     node: &Node,
     partition: &OpenPartition,

@@ -32,8 +32,8 @@ pub(crate) struct ReadFrom {
 #[derive(Debug)]
 pub(crate) struct PartitionReader {
     partition: Arc<OpenPartition>,
-    /// Position of the next read. Its `last_epoch` is cleared once records have been read, because divergence needs
-    /// checking only once.
+    /// Position of the next read. Its `last_epoch`, the leader epoch of the client's last record, serves to detect that
+    /// the client has diverged from the log. One check is enough, so the epoch is cleared once records were read.
     from: ReadFrom,
     /// Token that lives as long as the reader. Dropping it cancels a read that is waiting for new records.
     alive: Arc<()>,

@@ -95,8 +95,8 @@ pub(crate) struct Write<T> {
 
 /// What the most recently received batch is waiting for before it can be appended.
 enum Preparing<T> {
-    /// The batch is being validated on another thread. A failure yields the error and the value that identifies the
-    /// batch to its connection.
+    /// The batch is being validated on another thread. If validation fails, the result is the error and the tag by
+    /// which the client connection identifies the batch.
     Check(Pending<Result<Checked<T>, (T, Error)>>),
     /// The batch waits for buffer space in its shard.
     BufferSpace(Pending<(Checked<T>, Permit)>),
@@ -128,7 +128,7 @@ impl<T: Send + 'static> Writer<T> {
         }
     }
 
-    /// Returns whether the newest batch still waits for its check or for buffer space.
+    /// Returns whether the most recently received batch is still being validated, or is waiting for buffer space.
     pub(crate) fn is_preparing(&self) -> bool {
         self.preparing.is_some()
     }
@@ -174,9 +174,10 @@ impl<T: Send + 'static> Writer<T> {
         }
     }
 
-    /// Starts to write a batch. The caller must then call [`Self::drive`].
+    /// Starts to write a client's record batch to its partition. The caller must then poll [`Self::drive`] to complete
+    /// the write.
     pub(crate) fn write(&mut self, write: Write<T>) {
-        debug_assert!(self.preparing.is_none(), "the batch before is not done");
+        debug_assert!(self.preparing.is_none(), "the previous batch is still being prepared");
         let received = Instant::now();
         let Write { sender, tp, acks, transactional_id, version, batch } = write;
         let partition = match self.check_target(tp) {

@@ -18,7 +18,7 @@ pub enum StartError {
     Bind {
         /// Name of the listener: `client`, `peer`, `admin` or `kafka`.
         listener: &'static str,
-        /// Address in the configuration.
+        /// Configured address on which the broker failed to listen.
         address: String,
         /// Error from the operating system.
         source: std::io::Error,

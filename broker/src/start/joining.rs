@@ -105,8 +105,9 @@ impl Joining {
         }
     }
 
-    /// Registers this broker with the controller. `control` is the controller client, which exists once this broker's
-    /// metadata replica is open. If it is given, the controller that it knows is tried first.
+    /// Registers this broker with the controller. The argument `control` is this broker's client for calls to the
+    /// controller; it is `None` until the local metadata replica is open. If that client knows the controller, that
+    /// broker is tried first.
     pub(super) async fn register(
         &self,
         control: Option<&Arc<ControllerClient>>,

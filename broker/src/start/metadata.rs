@@ -29,7 +29,8 @@ use crate::partitions::calls::{close, open_handle, settled};
 use crate::partitions::metadata_replica::metadata_spec;
 use crate::partitions::open::{OpenPartition, Replica};
 
-/// Interval at which a starting broker asks the controller to replace a local metadata replica that has lost data.
+/// Interval at which a starting broker whose replica of the metadata log has lost data asks the controller to replace
+/// that replica.
 const TELL_EVERY: Duration = Duration::from_millis(200);
 /// How long a starting broker waits without receiving new metadata before it registers with the controller again. The
 /// wait doubles after each registration.

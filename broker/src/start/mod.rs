@@ -1,8 +1,8 @@
 //! Starts a broker.
 //!
 //! 1. The listeners are bound. Clients get a retriable error. Other brokers can ask for this broker's identity.
-//! 2. The broker finds its cluster or bootstraps a new one (`joining`).
-//! 3. It opens its replica of the metadata (`metadata`). If the replica is not an initial voter, the broker must
+//! 2. The broker finds its cluster or bootstraps a new one (module `joining`).
+//! 3. It opens its replica of the metadata (module `metadata`). If the replica is not an initial voter, the broker must
 //!    register first.
 //! 4. It registers with the controller, and waits until its own replica of the metadata contains the registration.
 //! 5. It opens its other replicas. They are not opened earlier, because two returning brokers could elect a leader
@@ -68,7 +68,7 @@ use crate::running::{BrokerTasks, RunningBroker};
 use crate::transactions::progress::Transactions;
 use crate::{admin_http, groups, kafka, transactions};
 
-/// Starts a broker in this process.
+/// Entry point for starting a broker in this process.
 #[derive(Debug)]
 pub struct Broker;
 

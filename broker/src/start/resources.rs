@@ -16,7 +16,7 @@ use crate::records::write::REQUEST_BYTES_MIN;
 /// Number of hard-state files in a new data directory. It cannot change later. Several files can be flushed in
 /// parallel.
 const HARD_STATE_FILES: u32 = 8;
-/// Number of extra slots in each shard's inbox for requests other than appends.
+/// Extra capacity of each shard thread's request queue, in requests. It is meant for requests other than appends.
 const OTHER_REQUESTS_MAX: usize = 1 << 16;
 /// Maximum number of reads that wait for new records at the end of one log. It is set so high that it should never be
 /// reached.

@@ -2,9 +2,9 @@
 //! batch's partition. In transaction protocol version 1 the producer adds the partition itself, and the broker's
 //! request only verifies that it has done so.
 //!
-//! Requests that arrive during a call to the same broker are batched into the next call, so even a large burst needs
-//! few calls. The coordinator never waits for a single request to become possible, because that would delay the whole
-//! call. A request that cannot succeed yet is retried later.
+//! While a call to a coordinator's broker is in progress, further requests for that broker are queued and then sent
+//! together in one call. So even a large burst needs few calls. If a request cannot succeed yet, the coordinator does
+//! not wait, because that would delay the other requests in the call. Such a request is retried later.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -229,8 +229,9 @@ pub(super) async fn add_here(node: &Arc<Node>, additions: Vec<Addition>) -> Vec<
     results
 }
 
-/// Submits a list of add-partition requests (`of`) to the transaction coordinator that leads `partition` of
-/// `__transaction_state`. The caller has tagged each request with a number. Returns each request's number and result.
+/// Submits requests to add partitions to transactions. They go to the coordinator that leads `partition` of
+/// `__transaction_state`. The argument `of` lists the requests, each with a number chosen by the caller. Returns each
+/// request's number and result.
 async fn add_at(node: &Arc<Node>, partition: Arc<OpenPartition>, of: Numbered) -> Vec<(usize, Added)> {
     let additions = of.iter().map(|(_, addition)| addition.clone()).collect();
     let command = PartitionCommand::Transactions(TransactionCommand::Add(additions));

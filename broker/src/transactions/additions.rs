@@ -31,8 +31,9 @@ struct Queue {
 }
 
 impl WaitingAdditions {
-    /// Queues an add-partition request for the next call to a broker. Returns the receiver for its result. Also returns
-    /// whether the caller must start sending, because no call to this broker is in progress.
+    /// Queues a request to add a partition to a transaction, for the next call to the coordinator on `broker`. Returns
+    /// a receiver for the request's result, and a flag. The flag is true if no call to that broker is in progress, so
+    /// that the caller must start one.
     ///
     /// # Errors
     /// `OVERLOADED` if the queue is full.

@@ -24,15 +24,15 @@ const ENDING_MAX: Duration = Duration::from_secs(1);
 /// Why partitions could not be added to a transaction.
 #[derive(Debug)]
 pub(crate) enum NotAdded {
-    /// The whole request was refused with this error, as opposed to individual partitions.
+    /// The request as a whole was refused. The error does not concern a particular partition.
     Request(Error),
     /// Some partitions are invalid, so none was added. Holds each partition's error in request order, or `None` if it
     /// is valid.
     Partitions(Vec<Option<Error>>),
 }
 
-/// Adds the partitions `named`, given as topic name and number, to a transaction. Begins the transaction if it is not
-/// open.
+/// Adds partitions to a transaction, and begins the transaction if it is not open. `named` gives each partition as a
+/// topic name and a partition number.
 ///
 /// # Errors
 /// If the caller cannot write to one of the partitions, or the coordinator refuses the producer.
@@ -61,7 +61,8 @@ pub(crate) async fn partitions(
     add(node, transaction, &tps, None).await.map_err(NotAdded::Request)
 }
 
-/// Adds the offsets of a consumer group to a transaction. Begins the transaction if it is not open.
+/// Adds a consumer group to a transaction, so that the transaction can commit offsets for that group. Begins the
+/// transaction if it is not open.
 ///
 /// # Errors
 /// If the group's name is invalid, or the coordinator refuses the producer.

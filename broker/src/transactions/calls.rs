@@ -79,12 +79,12 @@ pub(super) async fn after_ending<T, F: Future<Output = Result<T, Error>>>(
 }
 
 /// Registers a producer for a transactional id, without waiting for the previous transaction to end. Returns the new
-/// producer id and epoch. An existing producer bumps its epoch by passing its id and epoch as `known`; retrying that
-/// request does not fence it.
+/// producer id and epoch. An existing producer can bump its epoch by passing its current producer id and epoch as
+/// `known`. A retry of such a request does not fence the producer.
 ///
 /// # Errors
 /// - `CONCURRENT_TRANSACTIONS` while the previous transaction is being ended;
-/// - `PRODUCER_FENCED` if another producer has taken over the id from the `known` one;
+/// - `PRODUCER_FENCED` if the producer in `known` has lost the transactional id to another producer;
 /// - `NOT_COORDINATOR` if this broker does not coordinate the id.
 pub(crate) async fn init_at_once(
     node: &Node,
@@ -117,7 +117,8 @@ pub(crate) async fn init_at_once(
 /// - `PRODUCER_FENCED` if another producer has taken over the transactional id, or an operator has aborted the
 ///   transaction;
 /// - `TRANSACTION_ABORTED` if the transaction cannot be committed because it exceeded its timeout;
-/// - `INVALID_TRANSACTION_STATE` if the transaction was already ended the other way, or in version 1 never began;
+/// - `INVALID_TRANSACTION_STATE` if the transaction has already ended with the opposite outcome, or if it never began
+///   (in transaction protocol version 1 only);
 /// - `CONCURRENT_TRANSACTIONS` if the producer's previous transaction is still being ended;
 /// - `NOT_COORDINATOR` if this broker does not coordinate the id.
 pub(crate) async fn end(
@@ -215,7 +216,7 @@ pub(crate) struct Described {
     pub(crate) listed: Listed,
     pub(crate) partitions: BTreeSet<TopicPartition>,
     pub(crate) groups: BTreeSet<Arc<str>>,
-    /// Partitions that do not have the marker of the ended transaction yet.
+    /// Partitions to which the transaction's commit or abort marker has yet to be written.
     pub(crate) pending_markers: BTreeSet<TopicPartition>,
 }
 

@@ -25,9 +25,8 @@ use crate::routing::local_replica;
 /// Maximum duration of a call that writes markers on another broker.
 const CALL_MAX: Duration = Duration::from_secs(5);
 
-/// Determines which of the partitions in `unknown` have been deleted. Waits until this broker's metadata has caught up
-/// with the controller, and returns the partitions that are missing from it. Returns an empty list if catching up
-/// fails.
+/// Returns those partitions in `unknown` that have been deleted. To find them, waits until this broker's metadata has
+/// caught up with the controller, then looks each partition up. Returns an empty list if catching up fails.
 pub(super) async fn gone(node: &Node, unknown: Vec<TopicPartition>) -> Vec<TopicPartition> {
     if unknown.is_empty() || node.control.caught_up().await.is_err() {
         return Vec::new();
@@ -71,8 +70,8 @@ pub(super) async fn write(
     tps.into_iter().zip(results).collect()
 }
 
-/// Ends a transaction in one partition that this broker leads: writes the marker, or in `__consumer_offsets` applies or
-/// drops the transaction's offsets.
+/// Ends a transaction in one partition that this broker leads, by writing a commit or abort marker. In a partition of
+/// `__consumer_offsets`, applies or drops the transaction's pending offsets instead.
 async fn mark(node: &Arc<Node>, tp: TopicPartition, decision: Decision, coordinator: LeaderEpoch) -> Result<(), Error> {
     let partition = local_replica(node, tp)?;
     if InternalTopic::named(&partition.topic) == Some(InternalTopic::Groups) {

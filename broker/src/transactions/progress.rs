@@ -17,7 +17,7 @@ use crate::partitions::open::OpenPartition;
 /// State that the transaction coordinators of a broker keep in memory.
 #[derive(Debug, Default)]
 pub(crate) struct Transactions {
-    /// Queued requests to add partitions to transactions. Their coordinators may be on any broker.
+    /// Queued requests to add partitions to transactions. The coordinator of each transaction may be on any broker.
     pub(super) additions: WaitingAdditions,
     /// Wakes the background task that ends transactions, when a transaction coordinated by this broker may need ending.
     pub(super) decided: Notify,
@@ -31,7 +31,7 @@ pub(crate) struct Transactions {
 }
 
 impl Transactions {
-    /// Notifies the background task that a transaction may have to be ended.
+    /// Wakes the background task that commits and aborts transactions, because a transaction may be ready to end.
     pub(crate) fn wake(&self) {
         self.decided.notify_one();
     }

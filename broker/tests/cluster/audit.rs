@@ -10,7 +10,7 @@ use crate::secured::{change_of, local_channel};
 use crate::world::{Topic, World, until};
 
 /// Creates one user through each running broker, and waits until the topic `__audit` has an event for each creation.
-/// Each user's name consists of the prefix `round` and the broker's id.
+/// Each user is named `<round>-<broker id>`.
 async fn create_users_everywhere(world: &World, round: &str) {
     for (id, broker) in &world.running {
         let mut security = SecurityClient::new(local_channel(broker.local_socket.clone().expect("a socket")).await);

@@ -51,7 +51,7 @@ async fn first_seed_killed_before_others_join_restores_same_cluster() {
     world.ended(1).await;
     for (id, starting) in &others {
         let has_heard = world.places[id].dir.join("founding").exists();
-        assert!(!has_heard && !starting.is_finished(), "broker {id} waits for the founder");
+        assert!(!has_heard && !starting.is_finished(), "broker {id} waits for the first seed");
     }
     world.set(1, "listen.peer", &told);
     world.start(1).await;
@@ -62,7 +62,7 @@ async fn first_seed_killed_before_others_join_restores_same_cluster() {
     for (id, broker) in &world.running {
         let cluster = broker.cluster_id.to_bytes();
         let is_the_first = bootstrap_record.windows(cluster.len()).any(|bytes| bytes == cluster);
-        assert!(is_the_first, "broker {id} is of another cluster than was founded: {}", broker.cluster_id);
+        assert!(is_the_first, "broker {id} is not in the bootstrapped cluster: {}", broker.cluster_id);
     }
     world.healthy().await;
 }
@@ -129,5 +129,5 @@ async fn foreign_directory_and_taken_broker_id_are_refused() {
     world.set(9, "node.id", "1");
     let error = soon("refusal", world.starting(9)).await.expect_err("the id is taken");
     assert!(error.to_string().contains("node.id 1"), "{error}");
-    assert!(world.any().cluster().await.is_ok(), "the cluster did not mind");
+    assert!(world.any().cluster().await.is_ok(), "the cluster is unaffected");
 }

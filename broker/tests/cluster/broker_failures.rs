@@ -248,8 +248,8 @@ async fn restarted_broker_that_missed_nothing_is_in_sync() {
     }
 }
 
-/// Returns the id of the broker through which broker 4 is expected to send its heartbeats when it cannot reach the
-/// controller directly. `controller` is the controller's broker id.
+/// Returns the id of the broker that is expected to relay broker 4's heartbeats to the controller, when broker 4 cannot
+/// reach the controller directly. `controller` is the controller's broker id.
 fn relaying_broker(controller: i32) -> i32 {
     if controller == 1 { 2 } else { 1 }
 }

@@ -56,7 +56,7 @@ async fn isolated_controller_answers_heartbeat_with_retriable_error() {
     let others: BTreeMap<_, _> = world.running.extract_if(.., |id, _| *id != number).collect();
     drop(others);
     let answered = send_heartbeat(&mut controller, &caller, replica ^ 1).await;
-    let error = answered.expect_err("what it knows may be from before");
+    let error = answered.expect_err("the controller's metadata may be outdated");
     assert!(error.is_retriable(), "{error}");
 }
 
@@ -86,7 +86,7 @@ async fn registration_at_moved_controller_returns_its_new_address() {
             ..peer::RegisterRequest::default()
         };
         let mut controller = peer_of(&world, 1);
-        let taken_in = until("it takes in", async || {
+        let taken_in = until("the registration is accepted", async || {
             let answer = soon("a registration", controller.register(request.clone())).await;
             let answer = answer.map_err(|status| status.to_string())?.into_inner();
             match &answer.error {
@@ -96,7 +96,7 @@ async fn registration_at_moved_controller_returns_its_new_address() {
         })
         .await;
         let told: Vec<&str> = taken_in.metadata_replicas.iter().map(|it| it.peer_address.as_str()).collect();
-        assert!(told.contains(&address.as_str()), "round {round}: {told:?} may be {before}, where nobody is any more");
+        assert!(told.contains(&address.as_str()), "round {round}: {told:?} may be the outdated address {before}");
         let broker = soon("start", starting).await.expect("no panic").expect("it starts");
         world.running.insert(1, broker);
         before = address;

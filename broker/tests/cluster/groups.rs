@@ -18,7 +18,7 @@ use crate::world::*;
 
 const GROUP: &str = "readers";
 const PARTITIONS: i32 = 6;
-/// Session timeout of the members. It is so long that no member is removed, even on a slow machine.
+/// Session timeout of the consumer group members. It is long enough that no member times out, even on a slow machine.
 const SESSION_TIMEOUT_MS: i32 = 120_000;
 /// Maximum duration of one call, because a killed broker never answers.
 const CALL_MAX: Duration = Duration::from_secs(5);
@@ -29,8 +29,8 @@ struct Seen {
     /// Client addresses of the running brokers, by broker id.
     brokers: BTreeMap<i32, SocketAddr>,
     owners: HashMap<i32, String>,
-    /// Highest offset that was sent in a commit, by partition. Each commit uses a higher offset, so no offset is sent
-    /// twice.
+    /// For each partition, the highest offset that a consumer has tried to commit. Each attempt uses a higher offset
+    /// than all earlier ones.
     attempted: BTreeMap<i32, i64>,
     acknowledged: BTreeMap<i32, i64>,
     joins: usize,
@@ -84,7 +84,7 @@ async fn consume(id: String, rack: String, topic: Topic, seen: Shared) {
             owned: shown(&topic, &owned),
             ..Default::default()
         };
-        requests.send(pb::SessionRequest { request: Some(Ask::Join(join)) }).await.expect("room");
+        requests.send(pb::SessionRequest { request: Some(Ask::Join(join)) }).await.expect("space");
         let mut client = GroupsClient::new(channel(address));
         let Ok(Ok(answers)) = tokio::time::timeout(CALL_MAX, client.session(ReceiverStream::new(receiver))).await
         else {
@@ -250,8 +250,8 @@ impl Consumers {
         .await;
     }
 
-    /// Stops the consumers, and checks that the coordinator still has every acknowledged offset. Returns how often
-    /// members have joined the group.
+    /// Stops the consumers, and checks that the coordinator has lost no acknowledged offset commit. Returns the total
+    /// number of times that a consumer joined the group.
     async fn end(mut self) -> usize {
         self.seen.lock().expect("no panic").over = true;
         while let Some(ended) = self.running.join_next().await {

@@ -38,7 +38,7 @@ async fn only_the_third_disk_is_left() -> (World, Topic) {
 }
 
 /// Force-recovers the partition of the topic `orders` from broker 3, which must already be serving requests. Then
-/// restarts brokers 1 and 2, whose data was wiped, and checks that the record survives.
+/// restarts brokers 1 and 2, whose data was wiped. Checks that the one record written before the wipe survives.
 async fn goes_on(mut world: World, topic: Topic) {
     until("the partition is recovered", async || {
         let answered = soon("recover", world.client(3).admin.recover_partition(recovery("orders", 3))).await;
@@ -203,7 +203,7 @@ async fn starting_member_returns_its_cluster_in_hello() {
         said.map_err(|error| error.to_string())?.map_err(|status| status.to_string())
     })
     .await;
-    assert!(said.into_inner().founding.is_some(), "an empty first seed that hears this would found a second cluster");
+    assert!(said.into_inner().founding.is_some(), "an empty first seed would now bootstrap a second cluster");
     starting.abort();
     drop((starting.await, third));
 }
@@ -239,7 +239,7 @@ async fn running_broker_follows_older_recovered_metadata_without_loss() {
     }
     begin_recovery(&world.places[&3].dir);
     world.start(3).await;
-    until("the fourth is taken in again, without a restart", async || {
+    until("broker 4 rejoins without a restart", async || {
         let health = world.client(3).health().await.map_err(|error| error.to_string())?;
         let fourth = health.brokers.iter().find(|broker| broker.broker_id == 4).ok_or("unknown")?;
         if fourth.state() == pb::BrokerState::Alive { Ok(()) } else { Err(format!("{fourth:?}")) }
@@ -256,7 +256,7 @@ async fn running_broker_follows_older_recovered_metadata_without_loss() {
         let metadata = told.metadata.expect("told");
         if metadata.metadata_recovery > 0 {
             assert!(metadata.topics.iter().all(|topic| topic.name != "late"), "{metadata:?}");
-            assert!(metadata.topics.iter().any(|topic| topic.name == "orders"), "everything is told anew");
+            assert!(metadata.topics.iter().any(|topic| topic.name == "orders"), "all metadata is sent again");
             break;
         }
     }

@@ -263,7 +263,7 @@ async fn impossible_requests_are_refused_by_every_broker() {
         assert!(error.message.contains('3'), "{error}");
         let drain = pb::DrainBrokerRequest { broker_id: 2, ..Default::default() };
         let error =
-            error_of(soon("drain", client.admin.drain_broker(drain)).await.expect_err("nobody could take them"));
+            error_of(soon("drain", client.admin.drain_broker(drain)).await.expect_err("no broker is available"));
         assert!(error.message.contains("cannot be drained"), "{error}");
         let request = pb::DecommissionBrokerRequest { broker_id: 3, validate_only: false };
         let answered = soon("decommission", client.admin.decommission_broker(request)).await;
@@ -327,7 +327,7 @@ async fn isolated_broker_marks_its_description_as_old() {
     }
     let described = world.client(asked).describe("orders").await.expect("described");
     let partition = &described.partitions[0];
-    let error = partition.error.as_ref().expect("who is asked knows that it may be old");
+    let error = partition.error.as_ref().expect("the broker reports that its data may be stale");
     assert!(error.message.contains("may be old"), "{error:?}");
-    assert_eq!(partition.records, 1, "what it has is shown all the same");
+    assert_eq!(partition.records, 1, "the broker still reports its record count");
 }

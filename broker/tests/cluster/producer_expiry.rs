@@ -5,8 +5,8 @@ use flowstone_protocol::{Error, ErrorCode, pb};
 
 use super::world::{Topic, World, sequenced, soon, until};
 
-/// Makes broker `leader` lead partition 0, produces the batch there, and returns its offset. Retries after retriable
-/// errors.
+/// Transfers the leadership of partition 0 of `topic` to the broker `leader`, and produces `batch` to that partition.
+/// Returns the batch's offset. Retries after retriable errors.
 async fn produce(world: &World, leader: i32, topic: &Topic, batch: &Bytes) -> Result<i64, Error> {
     until("an answer of the leader", async || {
         world.hand_over(&topic.name, 0, leader).await;

@@ -14,7 +14,7 @@ async fn configure(client: &mut Client, set: &[(&str, &str)]) -> Result<Vec<pb::
 }
 
 /// Transfers the topic's leadership to each broker in turn. Checks that each leader accepts batches of up to
-/// `bytes_max` bytes, and that it describes this limit as coming from the cluster's configuration.
+/// `bytes_max` bytes. Also checks that each leader reports the cluster's configuration as the source of this limit.
 async fn all_take(world: &World, topic: &Topic, bytes_max: usize) {
     for id in world.ids() {
         until("the leader follows", async || {
@@ -23,7 +23,7 @@ async fn all_take(world: &World, topic: &Topic, bytes_max: usize) {
             world.hand_over(&topic.name, 0, id).await;
             let mut client = world.client(id);
             let described = client.describe(&topic.name).await.map_err(|error| error.to_string())?;
-            let config = described.configs.into_iter().find(|config| config.key == KEY).expect("every key is told");
+            let config = described.configs.into_iter().find(|config| config.key == KEY).expect("every key is listed");
             if (config.value.as_str(), config.source()) != (bytes_max.to_string().as_str(), pb::ConfigSource::Cluster) {
                 return Err(format!("broker {id}: {config:?}"));
             }
@@ -57,7 +57,7 @@ async fn cluster_default_overrides_broker_files() {
 
     // One request to any broker changes the limit on all of them.
     let configs = configure(&mut world.client(2), &[("topic.max.message.bytes", "3000")]).await.expect("changed");
-    let told = configs.iter().find(|config| config.key == "topic.max.message.bytes").expect("every key is told");
+    let told = configs.iter().find(|config| config.key == "topic.max.message.bytes").expect("every key is listed");
     assert_eq!((told.value.as_str(), told.source()), ("3000", pb::ConfigSource::Cluster));
     all_take(&world, &topic, 3_000).await;
 

@@ -352,7 +352,7 @@ async fn successor_writes_missing_marker() {
         if how == Leaves::HandsOver {
             until("another one coordinates", async || {
                 let coordinates = coordinator(&world, "billing").await;
-                if coordinates == leaves { Err(format!("broker {leaves} does still")) } else { Ok(()) }
+                if coordinates == leaves { Err(format!("broker {leaves} still coordinates")) } else { Ok(()) }
             })
             .await;
             one_marker_is_missing(&world, "billing").await;
@@ -418,7 +418,7 @@ async fn deleted_topic_does_not_block_its_transaction() {
     assert_eq!(committed(&world, None, &topic, 0, end).await, ["kept", "next"]);
 }
 
-/// Returns the group's committed offset in partition 0 of the topic, or -1 if there is none.
+/// Returns the offset that the consumer group `group` has committed for partition 0 of `topic`, or -1 if there is none.
 async fn committed_offset(world: &World, group: &str, topic: &Topic, require_stable: bool) -> Result<i64, Error> {
     let partitions = pb::TopicPartitions { topic_id: topic.id.clone(), partitions: vec![0], topic: String::new() };
     let request = pb::FetchOffsetsRequest {
@@ -497,5 +497,5 @@ async fn offsets_are_committed_only_with_their_transaction() {
     let pending = committed_offset(&world, "billing", &orders, true).await;
     assert_eq!(code(pending), ErrorCode::UnstableOffsets);
     tx.end(&world, false).await.expect("aborted");
-    assert_eq!(until("the offset", stable).await, 3, "as if the second had never been");
+    assert_eq!(until("the offset", stable).await, 3, "the aborted transaction left the offset unchanged");
 }

@@ -153,7 +153,7 @@ impl Transactor {
 /// batch's base offset.
 pub(crate) async fn produce(client: &mut Client, request: pb::ProduceRequest) -> Result<i64, Error> {
     let (requests, receiver) = mpsc::channel(1);
-    requests.send(request).await.expect("room");
+    requests.send(request).await.expect("the request is queued");
     let answers = soon("produce", client.log.produce(ReceiverStream::new(receiver))).await.map_err(error_of)?;
     let answer = soon("an answer", answers.into_inner().message()).await.map_err(error_of)?;
     let Some(answer) = answer else {
@@ -174,8 +174,8 @@ pub(crate) async fn settled(world: &World, topic: &Topic, partition: i32) -> i64
     .await
 }
 
-/// Returns the committed values of a partition up to offset `end`. Reads them from broker `at`, or from any broker that
-/// leads the partition.
+/// Returns the values of a partition's committed records up to offset `end`. Reads them from the broker with the id
+/// `at`, or from the partition's leader if `at` is `None`.
 pub(crate) async fn committed(world: &World, at: Option<i32>, topic: &Topic, partition: i32, end: i64) -> Vec<String> {
     until("what is committed", async || {
         let mut why = "nobody runs".to_owned();

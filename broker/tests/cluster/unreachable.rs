@@ -31,7 +31,7 @@ async fn start_without_metadata_fails_after_decommission() {
         answered.map(|_| ()).map_err(|status| error_of(status).to_string())
     })
     .await;
-    let error = soon("the end of the start", starting).await.expect("no panic").expect_err("it belongs to nothing");
+    let error = soon("the end of the start", starting).await.expect("no panic").expect_err("it has no cluster");
     assert!(error.to_string().contains("decommissioned"), "{error}");
 }
 
@@ -55,12 +55,12 @@ async fn batch_of_blocked_transaction_is_refused_early() {
     let next = tx.request(&topic, partition, tx.batch(0, "two"));
     until("a refusal long before the broker itself gives up", async || {
         let began = Instant::now();
-        let refused = produce(&mut world.client(leader), next.clone()).await.expect_err("the one before is not ended");
+        let refused = produce(&mut world.client(leader), next.clone()).await.expect_err("a transaction is unfinished");
         let is_soon = refused.code == ErrorCode::ConcurrentTransactions && began.elapsed() < Duration::from_secs(5);
         if is_soon { Ok(()) } else { Err(format!("{refused} after {:?}", began.elapsed())) }
     })
     .await;
     world.start(away).await;
-    tx.write(&world, &topic, partition, "two").await.expect("written once the one before is ended");
+    tx.write(&world, &topic, partition, "two").await.expect("written after the previous transaction ends");
     tx.end(&world, true).await.expect("decided");
 }

@@ -207,7 +207,7 @@ impl World {
         self.client(*self.running.keys().next().expect("one runs"))
     }
 
-    /// Waits until broker `ask` knows the leader of the partition, and returns the leader's id.
+    /// Waits until the broker with the id `ask` knows the partition's leader, and returns the leader's id.
     pub(crate) async fn leader(&self, ask: i32, topic: &str, partition: i32) -> i32 {
         until("a leader", async || self.client(ask).leader(topic, partition).await).await
     }
@@ -275,7 +275,7 @@ impl World {
         self.at_leader("an acknowledgement", ask).await
     }
 
-    /// Returns all values of a partition, up to the high watermark of its leader.
+    /// Returns the values of all records in a partition, up to the leader's high watermark.
     pub(crate) async fn values(&self, topic: &Topic, partition: i32) -> Vec<String> {
         self.at_leader("all values", async |mut client: Client| client.values(topic, partition).await).await
     }
@@ -400,7 +400,7 @@ impl Client {
             batch,
             ..Default::default()
         };
-        requests.send(request).await.expect("room");
+        requests.send(request).await.expect("space");
         let answers = soon("produce", self.log.produce(ReceiverStream::new(receiver))).await.map_err(error_of)?;
         let answer = soon("an answer", answers.into_inner().message()).await.map_err(error_of)?;
         let Some(answer) = answer else {
@@ -425,7 +425,7 @@ impl Client {
         }
     }
 
-    /// Returns all values of a partition. Fails if this broker is not the leader.
+    /// Returns the values of all records in a partition. Fails if the connected broker is not the leader.
     pub(crate) async fn values(&mut self, topic: &Topic, partition: i32) -> Result<Vec<String>, Error> {
         let (end, _) = self.ends(topic, partition).await?;
         self.read(topic, partition, end, false).await
@@ -465,8 +465,8 @@ impl Client {
         Ok(values)
     }
 
-    /// Fetches from one partition up to the offset `end`. Calls `take` with each response; `take` must return the
-    /// offset that follows the response's last batch.
+    /// Fetches from one partition up to the offset `end`, and passes each response to the closure `take`. The closure
+    /// must return the offset that follows the response's last batch.
     pub(crate) async fn fetch(
         &mut self,
         set: pb::FetchPartition,
@@ -475,7 +475,7 @@ impl Client {
     ) -> Result<(), Error> {
         let (requests, receiver) = mpsc::channel(1);
         let request = pb::FetchRequest { set: vec![set], remove: Vec::new(), credit_bytes: 64 << 20 };
-        requests.send(request).await.expect("room");
+        requests.send(request).await.expect("space");
         let answers = soon("fetch", self.log.fetch(ReceiverStream::new(receiver))).await.map_err(error_of)?;
         let mut answers = answers.into_inner();
         let mut next = 0;

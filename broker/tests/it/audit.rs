@@ -44,7 +44,7 @@ async fn read(channel: &Channel, topic: &Topic, is_enough: impl Fn(&[Value]) -> 
         .await
 }
 
-/// Returns the events that have all fields of `wanted`.
+/// Returns the audit events that contain every key of the JSON object `wanted`, with the same value.
 fn matching<'a>(events: &'a [Value], wanted: &Value) -> Vec<&'a Value> {
     let fields = wanted.as_object().expect("an object");
     events.iter().filter(|event| fields.iter().all(|(key, value)| event[key] == *value)).collect()

@@ -36,7 +36,7 @@ async fn probes_and_metrics_show_the_state_of_the_broker() {
         assert!(text.contains(line), "wanted `{line}` in:\n{text}");
     }
     // The buffer space of a request is released a moment after its response.
-    until("the room is given back", async || {
+    until("the buffer space is released", async || {
         get(admin, "/metrics").await.1.contains("flowstone_in_flight_bytes 0\n").then_some(())
     })
     .await;

@@ -177,7 +177,7 @@ async fn very_many_small_batches_wait_instead_of_ending_their_connection() {
             let mut message = BytesMut::new();
             message.put_u8(0);
             message.put_u32(request.encoded_len() as u32);
-            request.encode(&mut message).expect("room");
+            request.encode(&mut message).expect("space");
             sender.reserve_capacity(message.len());
             while sender.capacity() < message.len() {
                 let Some(Ok(_)) = std::future::poll_fn(|cx| sender.poll_capacity(cx)).await else { return };

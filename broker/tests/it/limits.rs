@@ -28,7 +28,7 @@ async fn connections_above_limit_are_closed() {
     assert_eq!(world.metric("flowstone_connections_refused_total").await, 1);
     world.create("orders", 1).await;
     drop(second);
-    until("there is a place again", async || (world.metric("flowstone_connections").await == 1).then_some(())).await;
+    until("one connection is left", async || (world.metric("flowstone_connections").await == 1).then_some(())).await;
     let mut again = pb::log_client::LogClient::new(channel(&world.broker).await);
     soon("served", again.metadata(pb::MetadataRequest::default())).await.expect("served");
     drop(again);

@@ -1,4 +1,5 @@
-//! Sends every gRPC call as every kind of principal. A call of the API that has no case here fails the test.
+//! Tests permission checks by sending every gRPC call as every kind of principal. The test fails if a method of the API
+//! has no test case here.
 
 use std::collections::BTreeSet;
 
@@ -29,8 +30,8 @@ struct Case {
     path: &'static str,
     request: Bytes,
     needs: Vec<Permission>,
-    /// Text that the broker leaves out of its answer if the caller lacks a permission. `None` if the call then fails
-    /// instead.
+    /// Text that the broker omits from its response if the caller lacks a permission. `None` if a missing permission
+    /// makes the whole call fail.
     hides: Option<&'static str>,
 }
 
@@ -138,7 +139,7 @@ fn data_cases(id: &Bytes) -> Vec<Case> {
     ]
 }
 
-/// Returns the calls of operators. Their requests change nothing, even where they are allowed.
+/// Returns the test cases for administrative gRPC calls. Their requests change nothing, even if they are allowed.
 fn admin_cases() -> Vec<Case> {
     let set = vec![message!(ConfigEntry, key: "retention.ms", value: "1d")];
     let described = || message!(DescribeTopicRequest, name: NAME);
@@ -247,7 +248,7 @@ async fn call(channel: &Channel, token: Option<&str>, case: &Case) -> Outcome {
     if is_denied { Outcome::Denied } else { Outcome::Allowed }
 }
 
-/// Creates a user with exactly these permissions, and connects with its certificate.
+/// Creates a user with exactly these permissions, and returns a gRPC channel authenticated by that user's certificate.
 async fn user_with(secured: &Secured, name: String, permissions: &[Permission]) -> Channel {
     let acls = permissions.iter().map(|(operation, resource)| allow(&name, *operation, *resource, "*"));
     secured.add_acls(acls.collect()).await;

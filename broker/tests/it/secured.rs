@@ -69,7 +69,7 @@ impl Secured {
         self.broker.shutdown(Duration::from_secs(1)).await;
     }
 
-    /// Returns a client of the service `Security` that may do everything.
+    /// Returns a client of the gRPC service `Security` that has all permissions, because it uses the local socket.
     pub(crate) fn security(&self) -> SecurityClient<Channel> {
         SecurityClient::new(self.local.clone())
     }
@@ -135,7 +135,7 @@ impl Secured {
     }
 }
 
-/// Logs in on `channel` with SCRAM-SHA-256, and returns the token.
+/// Logs in on `channel` with SCRAM-SHA-256, and returns the login token that the broker issues.
 pub(crate) async fn login(channel: Channel, user: &str, password: &str) -> Result<String, Error> {
     let (login, first) = ClientLogin::start(Hash::Sha256, user, &Secret::new(password), &scram::nonce());
     let mut exchange = LoginCall::begin(channel).await;

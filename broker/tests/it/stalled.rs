@@ -17,7 +17,7 @@ async fn producer_that_reads_no_responses_has_to_wait() {
         } else {
             tokio::time::sleep(std::time::Duration::from_millis(1)).await;
         }
-        assert!(sent < 1_000_000, "a million requests were read of a client that reads no answer");
+        assert!(sent < 1_000_000, "the broker read a million requests of a client that reads no answer");
     }
     // No batch is lost: the producer only had to wait, and can continue when it reads its answers.
     for _ in 0..sent {

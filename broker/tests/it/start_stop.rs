@@ -115,7 +115,7 @@ async fn shutdown_answers_requests_in_flight_and_ends_streams() {
         match producer.result().await {
             Ok(Some(result)) if result.error.is_none() => acknowledged += 1,
             Ok(Some(result)) => panic!("refused in the middle: {result:?}"),
-            Ok(None) => panic!("a stream that ends without a word"),
+            Ok(None) => panic!("the stream ended without an error"),
             Err(error) => break error,
         }
     };
@@ -224,7 +224,7 @@ async fn draining_broker_is_live_but_not_ready() {
     let World { broker, dir, log, admin: admin_client, .. } = world;
     drop((log, admin_client));
     let stopping = tokio::spawn(broker.shutdown(PATIENCE));
-    until("draining is told", async || {
+    until("the probe reports draining", async || {
         let (status, text) = get(admin, "/readyz").await;
         (status == 503 && text.contains("draining")).then_some(())
     })

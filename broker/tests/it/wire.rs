@@ -84,7 +84,7 @@ fn prefix(flag: u8, length: usize) -> BytesMut {
 
 fn framed(message: &impl Message) -> BytesMut {
     let mut bytes = prefix(0, message.encoded_len());
-    message.encode(&mut bytes).expect("room");
+    message.encode(&mut bytes).expect("buffer space");
     bytes
 }
 

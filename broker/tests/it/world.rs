@@ -285,7 +285,7 @@ impl Producer {
             batch,
             ..Default::default()
         };
-        soon("room to send", self.requests.send(request)).await.expect("the stream is open");
+        soon("space to send", self.requests.send(request)).await.expect("the stream is open");
         request_id
     }
 
@@ -340,7 +340,7 @@ impl Fetcher {
     }
 
     pub(crate) async fn send(&mut self, request: pb::FetchRequest) {
-        soon("room to send", self.requests.send(request)).await.expect("the stream is open");
+        soon("space to send", self.requests.send(request)).await.expect("the stream is open");
     }
 
     pub(crate) async fn response(&mut self) -> Result<pb::FetchResponse, Error> {

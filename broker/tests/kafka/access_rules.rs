@@ -1,4 +1,4 @@
-//! The APIs that manage ACLs, quotas and passwords.
+//! Tests of the Kafka APIs that manage ACLs, quotas and passwords.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -150,8 +150,8 @@ async fn alter(client: &mut Client, entry: AlterableQuotas, validate_only: bool)
     client.call(1, &AlterClientQuotasRequest { entries: vec![entry], validate_only }).await.entries.remove(0)
 }
 
-/// Sends `DescribeClientQuotas` and returns the values of the matching quotas. `filter` is an optional entity with
-/// Kafka's match type.
+/// Sends `DescribeClientQuotas` and returns the values of the matching quotas. `filter`, if given, holds the quota
+/// entity to look for and the request's `match_type` code.
 async fn values(client: &mut Client, filter: Option<(Entity, i8)>, strict: bool) -> Vec<f64> {
     let components = filter.map(|((kind, name), match_type)| QuotaFilter {
         entity_type: kind.into(),

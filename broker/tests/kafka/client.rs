@@ -12,7 +12,8 @@ use uuid::Uuid;
 use crate::cluster;
 use crate::world::{Topic, World, soon};
 
-/// Settings of every broker in these tests. Few internal partitions let coordinators start quickly.
+/// Settings of every broker in these tests. The internal topics get only a few partitions, so that the coordinators
+/// start quickly.
 pub(crate) const SETTINGS: [(&str, &str); 2] = [("listen.kafka", "127.0.0.1:0"), ("cluster.internal_partitions", "4")];
 
 /// Starts one broker with these additional settings.

@@ -14,7 +14,7 @@ pub(crate) const LATEST: i64 = -1;
 pub(crate) const EARLIEST: i64 = -2;
 const MAX_TIMESTAMP: i64 = -3;
 
-/// Returns a request for partition 0 of the topic `orders`.
+/// Builds a `ListOffsets` request that looks up `timestamp` in partition 0 of the topic `orders`.
 pub(crate) fn list_request(timestamp: i64) -> ListOffsetsRequest {
     let partitions = vec![ListOffsetsPartition { timestamp, ..Default::default() }];
     let topics = vec![ListOffsetsTopic { name: "orders".into(), partitions }];

@@ -31,7 +31,8 @@ async fn started(sets: &[(&str, &str)]) -> Secured {
     secured
 }
 
-/// Asserts that the client has the permissions of `ada`, also for writing.
+/// Asserts that the client has the permissions of the test user `ada`: it can see and write to the topic `orders`, and
+/// is denied the topic `other`.
 async fn assert_is_ada(client: &mut Client) {
     assert_eq!((client.sees("orders").await, client.sees("other").await), (Code::NONE, DENIED));
     let response = client.call(9, &produce_request("orders", 0, batch(&["a"]))).await;
@@ -277,7 +278,7 @@ impl Provider {
         started(&[("oidc.issuer", Self::ISSUER), ("oidc.audience", "flowstone"), ("oidc.jwks", jwks)]).await
     }
 
-    /// Logs in as `ada`, with a token that expires after `seconds`.
+    /// Logs in as the test user `ada` over SASL/OAUTHBEARER, with a token for `audience` that expires after `seconds`.
     async fn log_in(&self, client: &mut Client, audience: &str, seconds: i64) -> SaslAuthenticateResponse {
         client.handshake(1, "OAUTHBEARER").await;
         let claims = json!({ "iss": Self::ISSUER, "aud": audience, "sub": "ada", "exp": now() / 1_000 + seconds });

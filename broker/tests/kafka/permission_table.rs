@@ -258,7 +258,7 @@ fn all_but(missing: Permission) -> Vec<Permission> {
     all.filter(|granted| !implies(*granted, missing)).collect()
 }
 
-/// The test's users: for each set of permissions, a connection of a user that has this set.
+/// Connections for the test, keyed by a set of permissions. Each is logged in as a user who has those permissions.
 struct Users<'a> {
     secured: &'a Secured,
     clients: HashMap<Vec<Permission>, Client>,

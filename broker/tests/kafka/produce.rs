@@ -17,7 +17,7 @@ const ATTRIBUTES_AT: usize = 21;
 const LAST_OFFSET_DELTA_AT: usize = 23;
 const RECORD_COUNT_AT: usize = 57;
 
-/// Returns the answer for the first partition of a request.
+/// Sends a `Produce` request, and returns the response for its first partition.
 pub(crate) async fn produce(client: &mut Client, version: i16, request: &ProduceRequest) -> PartitionProduceResponse {
     client.call(version, request).await.responses.remove(0).partition_responses.remove(0)
 }

@@ -49,7 +49,7 @@ pub(crate) fn metadata_request(topic: &str) -> MetadataRequest {
     MetadataRequest { topics: Some(topics), allow_auto_topic_creation: false, ..Default::default() }
 }
 
-/// Waits until a metric without labels has this value.
+/// Waits until the broker reports `value` for the metric `name`, which must have no labels.
 pub(crate) async fn metric_becomes(secured: &Secured, name: &str, value: u64) {
     let (config, wanted) = (secured.client_config(Some(ROOT), &[]), format!("{name} {value}"));
     until(&wanted, async || {
@@ -95,7 +95,7 @@ impl Client {
         self.authenticate(2, plain::message(user, &Secret::new(password))).await
     }
 
-    /// Logs in with SCRAM and this version of `SaslAuthenticate`, and returns the broker's last response.
+    /// Logs in with SCRAM, using the given API version of `SaslAuthenticate`. Returns the broker's last response.
     pub(crate) async fn scram(
         &mut self,
         hash: Hash,

@@ -15,7 +15,7 @@ const TOPIC: &str = "orders";
 const GROUP: &str = "billing";
 const TIMEOUT_MS: i32 = 600_000;
 
-/// Returns `code` if it is final, or `None` if a client would retry.
+/// Returns `None` if `code` is a Kafka error code on which a client would retry, and `Some(code)` otherwise.
 pub(crate) fn settled(code: Code) -> Option<Code> {
     let retriable = [
         Code::COORDINATOR_LOAD_IN_PROGRESS,

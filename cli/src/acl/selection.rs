@@ -69,8 +69,9 @@ impl Action {
         }
     }
 
-    /// Returns the operations that this action stands for on `resource`. With `denies`, the shortcuts `produce` and
-    /// `consume` leave out `describe`: a consumer needs that operation even if it must not produce.
+    /// Expands a command-line operation or shortcut (`produce`, `consume`) to the ACL operations on `resource`. For a
+    /// deny ACL (`denies`), the shortcuts leave out `describe`: a user who must not produce still needs `describe` to
+    /// consume.
     fn operations(self, resource: &Resource, denies: bool) -> Vec<Operation> {
         let with_describe = |operation| if denies { vec![operation] } else { vec![operation, Operation::Describe] };
         match (self, resource) {
@@ -133,7 +134,7 @@ fn host(text: &str) -> Result<String, String> {
     }
 }
 
-/// Returns the name of the flag for a type of resource, without the dashes.
+/// Returns the command-line flag that selects this type of ACL resource, without the dashes: `topic` for `--topic`.
 pub(super) fn flag(resource: &Resource) -> &'static str {
     match resource {
         Resource::Topic(_) => "topic",
@@ -143,7 +144,7 @@ pub(super) fn flag(resource: &Resource) -> &'static str {
     }
 }
 
-/// Returns the names that an ACL covers, as they are written on the command line.
+/// Returns an ACL's resource name as it is written on the command line, with a trailing `*` if it is a prefix.
 pub(super) fn pattern(acl: &Acl) -> String {
     format!("{}{}", acl.resource.name(), if acl.is_prefix { "*" } else { "" })
 }

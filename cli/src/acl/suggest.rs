@@ -30,7 +30,7 @@ struct Suggestion {
     operations: Vec<&'static str>,
     resource: &'static str,
     name: String,
-    /// Number of denied requests.
+    /// Number of this principal's requests on this resource that the brokers denied.
     count: u64,
     /// Time of the last denied request, in RFC 3339.
     last: String,
@@ -106,9 +106,9 @@ pub(super) async fn run(only: Option<&str>, common: &Common) -> Outcome {
     output::print(common.output, &Script(suggestions))
 }
 
-/// Tests a previously denied request against the current ACLs. Returns `denial` if the request still lacks a
-/// permission. Returns `None` if it is now allowed, if an ACL explicitly denies it, or if it contains a name that is
-/// not valid in an ACL.
+/// Tests a previously denied request, `denial`, against the current ACLs. Returns `Some(denial)` if the request is
+/// still denied only because no ACL allows it. Returns `None` if it is now allowed, if an ACL explicitly denies it, or
+/// if it contains a name that is not valid in an ACL.
 async fn lacking_permission(security: &Security, denial: Denial) -> Outcome<Option<Denial>> {
     let test = AccessTest::new(&denial.principal, denial.operation, denial.resource.clone());
     let test = if denial.host.is_empty() { test } else { test.host(&denial.host) };

@@ -68,7 +68,7 @@ async fn shares(client: &Client, topic: &Topic, wanted: u64, consumers: i32) -> 
     Ok(shares)
 }
 
-/// Reads `wanted` records and measures how long it waits for each batch.
+/// Consumes as many records as the argument `wanted` says, and measures the wait for each batch.
 async fn read(mut consumer: Consumer, wanted: u64, timeout: std::time::Duration) -> Outcome<Measured> {
     let began = Instant::now();
     let mut measured = Measured { records: 0, bytes: 0, took: began.elapsed(), latencies: Latencies::new(), errors: 0 };

@@ -31,7 +31,7 @@ impl Values {
         self.size
     }
 
-    /// Returns the value for the record with this number.
+    /// Returns the value to send in the benchmark's record with the index `number`.
     pub(crate) fn value(&self, number: u64) -> &[u8] {
         let start = (number as usize).wrapping_mul(31) % STARTS;
         &self.source[start..start + self.size]

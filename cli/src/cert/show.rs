@@ -1,4 +1,4 @@
-//! `flowstone cert show`: prints what the certificates in a file are good for.
+//! `flowstone cert show`: prints the names, validity periods and usages of the certificates in a file.
 
 use crate::args::Common;
 use crate::failure::{Failure, Outcome};

@@ -132,8 +132,8 @@ impl Row for PartitionHealth {
 struct ProblemGroup<'a>(Vec<&'a PartitionHealth>);
 
 impl ProblemGroup<'_> {
-    /// Groups the partitions that have the same health problem with the same details. The groups are in the order of
-    /// their first partitions.
+    /// Groups the partitions that have the same health problem with the same detail text. The groups are ordered by
+    /// their first appearance in `partitions`.
     fn of(partitions: &[PartitionHealth]) -> Vec<ProblemGroup<'_>> {
         let mut groups: Vec<ProblemGroup<'_>> = Vec::new();
         for partition in partitions {
@@ -151,7 +151,8 @@ impl Row for ProblemGroup<'_> {
     const HEADINGS: &'static [&'static str] = PartitionHealth::HEADINGS;
     const NARROW: usize = PartitionHealth::NARROW;
 
-    /// Summarizes these partitions in one table row: how many there are, and the values they have in common.
+    /// Returns one table row for this group of partitions with the same health problem. The row shows how many
+    /// partitions there are. A column in which their values differ shows `-`.
     fn cells(&self) -> Vec<String> {
         let [first, others @ ..] = &self.0[..] else { return Vec::new() };
         let mut cells = first.cells();

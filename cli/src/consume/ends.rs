@@ -42,7 +42,7 @@ impl Goal {
     }
 
     /// Computes the offset at which to stop reading each partition, from the partitions' current end offsets. Returns
-    /// `None` if reading never stops, or if no partition has grown to the `--until` offset yet.
+    /// `None` if the command reads without a limit, or if no partition has reached the offset given with `--until` yet.
     fn cut(self, ends: impl Iterator<Item = i64> + Clone) -> Option<Vec<i64>> {
         match self {
             Goal::Never => None,
@@ -53,8 +53,8 @@ impl Goal {
     }
 }
 
-/// The offset at which `flowstone consume` stops in each partition. These offsets are looked up at startup, and again
-/// periodically if no partition has reached the `--until` offset yet.
+/// The offset at which `flowstone consume` stops in each partition. These offsets are looked up at startup. If the user
+/// gave an offset with `--until`, the lookup is repeated until some partition has reached that offset.
 #[derive(Debug)]
 pub(super) struct Ends {
     admin: Admin,

@@ -145,8 +145,8 @@ struct Reading {
     admin: Admin,
     /// Committed offsets last seen for the partitions that the group is still reading. A change counts as progress.
     committed: Vec<i64>,
-    /// Positions that this member last committed in order to record the start offset of `--from OFFSET`. They are kept
-    /// so that the same commit is not repeated.
+    /// Positions that this member last committed because `--from OFFSET` was given. Remembered to avoid committing the
+    /// same start offsets again.
     committed_starts: Vec<Position>,
     /// When any member of the group last made progress.
     progress_at: Instant,

@@ -64,7 +64,7 @@ struct Process {
 }
 
 impl Process {
-    /// Returns whether the process has ended since the last call.
+    /// Polls the broker's process. Returns true only once: in the first call after the process has exited.
     fn ends_now(&mut self) -> bool {
         if self.ended.is_none() {
             // This call cannot fail, because only this process waits for its child.

@@ -31,7 +31,8 @@ pub(super) struct Address {
     pub(super) socket: Option<String>,
 }
 
-/// The facts for the startup message of `flowstone dev` that are known before the brokers are ready.
+/// Data for the startup message of `flowstone dev` that is known before the brokers are ready, such as the data
+/// directory.
 #[derive(Debug)]
 pub(super) struct Greeting {
     data_dir: PathBuf,

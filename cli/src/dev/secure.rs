@@ -19,7 +19,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
-/// Name of the administrator.
+/// Name of the administrator account that `flowstone dev --secure` creates.
 const USER: &str = "admin";
 /// Name of the folder in a development cluster's data directory that holds the certificates and the administrator's
 /// password.
@@ -30,10 +30,10 @@ const PASSWORD_FILE: &str = "admin.password";
 /// Maximum length in bytes of a data directory's path such that the brokers' Unix sockets can be created inside it. The
 /// operating system limits a socket's path to 107 bytes.
 const DATA_DIR_BYTES_MAX: usize = 107 - "/broker-99/admin.sock".len();
-/// Time limit for creating the administrator.
+/// Time limit for creating the administrator account of a secure development cluster.
 const SETUP_MAX: Duration = Duration::from_secs(60);
 
-/// The files of a secure development cluster.
+/// The folders and the administrator's password of a development cluster that runs with `flowstone dev --secure`.
 #[derive(Debug)]
 pub(super) struct Secure {
     folder: PathBuf,
@@ -49,7 +49,7 @@ pub(super) struct Access {
     pub(super) ca: String,
     pub(super) user: &'static str,
     pub(super) password_file: String,
-    /// File with the settings for kcat and other programs that use librdkafka.
+    /// Path of the file with the connection settings for kcat and other programs that use librdkafka.
     pub(super) kafka_properties: String,
     /// Name of the CLI connection profile for this development cluster; `None` if the profile could not be stored.
     pub(super) profile: Option<String>,
@@ -105,7 +105,7 @@ impl Secure {
         self.folder.join("broker.key")
     }
 
-    /// Returns the keys of a broker's section `[tls]` with their values.
+    /// Returns the keys and values for the section `[tls]` of a development broker's configuration.
     pub(super) fn tls_section(&self) -> [(&'static str, String); 4] {
         [("certificate", self.certificate()), ("key", self.key()), ("ca", self.ca()), ("client_ca", self.ca())]
             .map(|(key, path)| (key, path.display().to_string()))
@@ -176,7 +176,7 @@ impl Secure {
     }
 }
 
-/// Removes a file of an earlier run, if there is one.
+/// Removes the file at `path`, which an earlier run of `flowstone dev` may have left. Succeeds if it does not exist.
 fn remove(path: &Path) -> Outcome {
     match std::fs::remove_file(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {

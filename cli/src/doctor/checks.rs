@@ -1,4 +1,5 @@
-//! The checks of `flowstone doctor`: pure functions of the collected facts, one for each subject.
+//! The checks of `flowstone doctor`, one for each subject, such as clocks or disks. Each is a pure function of the data
+//! that the command has collected from the cluster.
 
 use super::facts::{Broker, BrokerInfo, Facts, HANGING, Locality, METRICS_REFUSED, Probe, ProbeFailure};
 use super::{Finding, Verdict};
@@ -139,7 +140,7 @@ fn certificates(facts: &Facts, findings: &mut Findings) {
     }
 }
 
-/// Advice for an address whose port is not a broker's port for clients.
+/// Advice that `flowstone doctor` prints if an address has a port other than that of the broker's client listener.
 const CLIENT_PORT: &str = "name the port of `listen.client`, 7070 unless set";
 /// Advice for a broker that accepts connections but does not answer.
 const HANGS: &str = "check its log, disk and load; restart it if it is stuck";
@@ -228,7 +229,8 @@ fn addresses(facts: &Facts, findings: &mut Findings) {
     findings.ok_unless_found(CHECK, brokers);
 }
 
-/// Returns the brokers that answered at their advertised address.
+/// Returns the brokers that answered `flowstone doctor` at their advertised address, with the expected broker id and
+/// cluster id.
 fn answering(facts: &Facts) -> impl Iterator<Item = (&Broker, &BrokerInfo)> {
     let cluster = facts.cluster();
     facts.brokers.iter().filter_map(move |broker| {
@@ -583,7 +585,8 @@ mod tests {
         check(with(-1), Verdict::Problem, "certificates", &["expired 1d"]);
     }
 
-    /// Applies `change` to the facts of a healthy cluster, runs all checks, and returns the findings that are not `ok`.
+    /// Builds test input that describes a healthy cluster, modifies it with `change`, and runs all checks of
+    /// `flowstone doctor` on it. Returns the findings that are not `ok`.
     fn found(change: impl FnOnce(&mut Facts)) -> Vec<(Verdict, &'static str, String)> {
         let mut facts = sound();
         change(&mut facts);

@@ -40,7 +40,7 @@ pub(crate) struct Facts {
     /// Transactional ids whose transaction has been open for so long that it counts as hanging ([`HANGING`]), or the
     /// error if listing them failed.
     pub(crate) hanging: Result<Vec<String>, String>,
-    /// The certificates of the brokers and of this client, as far as they are known. Empty without TLS.
+    /// Expiry of each broker certificate and client-side certificate that could be read. Empty without TLS.
     pub(crate) certificates: Vec<Expiry>,
 }
 
@@ -93,12 +93,12 @@ pub(crate) struct BrokerInfo {
     pub(crate) cluster: String,
     pub(crate) feature_level: i32,
     pub(crate) uptime_ms: i64,
-    /// How far the broker's clock is ahead of this machine's clock, and the possible error of that number, in
-    /// milliseconds. `None` if the broker did not send its time.
+    /// Estimate of how far the broker's clock is ahead of this machine's clock, and the margin of error of that
+    /// estimate. Both are in milliseconds. `None` if the broker did not send its time.
     pub(crate) clock_ahead: Option<(i64, i64)>,
     /// Address of the broker's admin HTTP listener, as reachable from this machine.
     pub(crate) admin_address: Option<String>,
-    /// All brokers in this broker's metadata, as id, address and version.
+    /// Id, address and version of every broker that the probed broker lists in its cluster metadata.
     pub(crate) brokers: Vec<(i32, String, String)>,
 }
 
@@ -109,11 +109,11 @@ pub(crate) enum ProbeFailure {
     NoName(String),
     /// The connection failed: nothing listens at the address, or a firewall blocks it.
     Unreachable(String),
-    /// Something accepted the connection but does not use the broker's protocol.
+    /// A server at the address accepted the connection, but it is not a Flowstone broker: it uses another protocol.
     NoBroker(String),
-    /// Something accepted the connection but did not answer.
+    /// A server at the address accepted the connection, but did not answer in time.
     Hangs,
-    /// A broker answered with an error, which says why it does not serve requests.
+    /// A broker answered the probe with an error. The string is the broker's reason for not serving requests.
     Refused(String),
     /// The login failed, the user may not describe the cluster, or the broker's certificate is not trusted.
     Denied(String),
@@ -233,8 +233,8 @@ pub(crate) fn why_not_reached(servers: &[Probe]) -> String {
     denial.unwrap_or_else(|| "no broker answers".to_owned())
 }
 
-/// Returns the address and version of each broker id, merged from the metadata that `servers` returned. If two servers
-/// disagree, the first one wins.
+/// Returns the address and version of each broker, by broker id. Merges the cluster metadata that the probed bootstrap
+/// addresses (`servers`) returned. If two of them disagree, the first one wins.
 fn known(servers: &[Probe]) -> BTreeMap<i32, (String, String)> {
     let cluster = servers.iter().find_map(|server| Some(server.told.as_ref().ok()?.cluster.clone()));
     let mut known = BTreeMap::new();
@@ -300,7 +300,8 @@ fn place(addresses: impl Iterator<Item = IpAddr>) -> Locality {
     }
 }
 
-/// Probes a broker's client and admin listeners. `servers` holds the results of earlier probes, which are reused.
+/// Probes a broker's client and admin listeners. `servers` holds the results of probing the bootstrap addresses; an
+/// address in that list is not probed again.
 async fn probe_broker(
     (admin, login): (&Admin, &Prepared),
     id: i32,

@@ -50,8 +50,8 @@ impl Input {
         Ok(Input { name, again: SecondReader::of(&file), is_terminal: file.is_terminal(), reader: Box::new(file) })
     }
 
-    /// Starts to read on a separate thread, because a read from a terminal or a pipe may block forever and cannot be
-    /// cancelled.
+    /// Starts a thread that reads the input's lines. A separate thread is needed because a read from a terminal or a
+    /// pipe may block forever and cannot be cancelled.
     pub(super) fn read_ahead(self, raw: bool, line_bytes_max: usize) -> ReadAhead {
         let (chunks, receiver) = mpsc::channel(CHUNKS_AHEAD);
         let ahead = ReadAhead { from: self.name.clone(), is_typed: self.is_terminal, chunks: receiver };
@@ -90,13 +90,13 @@ impl Input {
     }
 }
 
-/// An input that a separate thread reads.
+/// Receiving end for the lines of a file or stdin, which a separate thread reads ahead.
 pub(super) struct ReadAhead {
     /// Name of the input, for messages.
     pub(super) from: String,
     /// Whether a user types the input in a terminal.
     pub(super) is_typed: bool,
-    /// Chunks of lines of the input. If an error occurs, it is the last item.
+    /// Channel on which the reading thread delivers the input's lines in chunks. A read error is the last item sent.
     pub(super) chunks: mpsc::Receiver<Result<Chunk, String>>,
 }
 

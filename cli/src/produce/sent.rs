@@ -11,7 +11,7 @@ use std::collections::VecDeque;
 use std::io::{self, Write};
 use std::time::Duration;
 
-/// Why the command stopped reading its input.
+/// Why `flowstone produce` stopped reading its input.
 #[derive(Debug)]
 pub(super) enum End {
     Input,
@@ -30,7 +30,7 @@ pub(super) struct Pending {
     pub(super) bytes: usize,
 }
 
-/// The records that were sent, and their results.
+/// Tracks the records that `flowstone produce` has sent: which are pending, acknowledged or failed.
 #[derive(Debug)]
 pub(super) struct Sent {
     /// Line number of the input line that was read last.

@@ -49,8 +49,9 @@ fn with_login((mut common, stored): (Common, Credentials), asking: Asking) -> Ou
     Ok(common)
 }
 
-/// Resolves the broker addresses and the timeout, and also returns the profile's settings for TLS and login. The
-/// callback `open` loads the profiles file, and is passed `true` if the user explicitly selected a profile.
+/// Resolves the broker addresses and the timeout from flags, environment and profile. Also returns the profile's
+/// settings for TLS and login. The callback `open` loads the profiles file; its argument says whether the user
+/// explicitly selected a profile.
 fn settle_with(
     mut common: Common,
     open: impl FnOnce(bool) -> Outcome<Option<Profiles>>,

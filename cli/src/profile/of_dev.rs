@@ -26,7 +26,7 @@ impl DevProfile {
             profile.is_of_dev && (is_gone || *ca == credentials.ca || profile.server.as_deref() == Some(server))
         };
         let mut names = std::iter::once("dev".to_owned()).chain((2_u64..).map(|number| format!("dev-{number}")));
-        let name = names.find(|name| profiles.get(name).map_or(true, is_left_over)).expect("the names do not end");
+        let name = names.find(|name| profiles.get(name).map_or(true, is_left_over)).expect("an unused name exists");
         profiles.set(&name, Some(server), None);
         profiles.set_credentials(&name, &credentials, true)?;
         profiles.save()?;

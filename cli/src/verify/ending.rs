@@ -16,8 +16,8 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pause before `flowstone verify` retries a failed write or read in its final phase.
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// Waits until all producers and readers have stopped and the cluster accepts writes, then reads all records. Returns
-/// the offset of the final record written to each partition.
+/// Ends a run of `flowstone verify`. Waits until all producers and readers have stopped, writes a final record to each
+/// partition, and then reads all records. Returns the offset of each final record.
 pub(super) async fn wait_and_read_all(
     bench: &Arc<Workbench>,
     heal: Duration,

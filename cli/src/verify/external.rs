@@ -1,6 +1,6 @@
 //! `flowstone verify --with COMMAND`: another program writes and reads the records, for example with a Kafka client.
 //!
-//! Orders go to the program's standard input and results come from its standard output, one per line.
+//! Instructions go to the program's standard input and results come from its standard output, one per line.
 //! `docs/testing.md` describes the lines.
 
 use super::ending::{stuck, told};
@@ -94,9 +94,9 @@ struct ExternalClient {
     /// Record values whose send result the external program has not reported yet. The key is the id in the `send`
     /// instruction that the program received.
     in_flight: HashMap<usize, ValueId>,
-    /// Highest offset that the program has written, by partition.
+    /// For each partition, the highest offset that the external client program has written.
     written: Vec<i64>,
-    /// Last offset that the program has read, by partition.
+    /// For each partition, the last offset that the external client program has read.
     read: Vec<i64>,
 }
 

@@ -10,7 +10,8 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 impl Workbench {
-    /// Creates the shared state of a workload without a cluster. Its topic has one partition, whose first offset is 0.
+    /// Creates the state that the clients of `flowstone verify` share, for a test that has no cluster. `topic` gets one
+    /// partition, whose first offset is 0.
     pub(super) fn forged(topic: &str, history: &Arc<Mutex<History>>) -> Arc<Workbench> {
         let id = history.lock().expect("no panic").log(topic, 0.into());
         Arc::new(Workbench {

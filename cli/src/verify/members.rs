@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-/// Number of members that run at the same time.
+/// Number of consumer group members that `flowstone verify` runs at the same time.
 const MEMBERS: usize = 3;
 /// Maximum time that a consumer of `flowstone verify` stays in the consumer group. The actual time is random.
 const LIFE_MAX: Duration = Duration::from_secs(12);
@@ -64,8 +64,8 @@ pub(super) async fn start(bench: &Arc<Workbench>, client: &Client) -> Outcome<Me
 }
 
 impl Members {
-    /// Waits until the consumer group has read each partition up to its offset in `ends`, or until the timeout `heal`
-    /// expires. Then stops the members and checks that they skipped no record.
+    /// Waits until the consumer group has read each partition up to the offset given in `ends`, but no longer than the
+    /// duration `heal`. Then stops the group's members and checks that they skipped no record.
     pub(super) async fn finish(&mut self, heal: Duration, ends: &[(Log, i64)]) {
         let committed = self.group.wait(heal, ends).await;
         let _ = self.stop.send(true);
@@ -106,7 +106,8 @@ impl Group {
         }
     }
 
-    /// Asks the cluster for the group's committed offsets, by partition, and adds them to the history.
+    /// Returns the consumer group's committed offsets by partition, as the cluster reports them. Also adds them to the
+    /// history of observations that `flowstone verify` checks.
     async fn committed(&self, client: &Client) -> flowstone_client::Result<HashMap<i32, i64>> {
         let asked: Vec<_> = {
             let history = self.bench.history();
@@ -132,8 +133,8 @@ impl Group {
         Ok(committed)
     }
 
-    /// Waits until the consumer group has committed past each partition's offset in `ends`, or until the timeout `heal`
-    /// expires. Returns the last known committed offsets.
+    /// Waits until the consumer group's committed offset in each partition exceeds the offset given in `ends`, but no
+    /// longer than the duration `heal`. Returns the last known committed offsets.
     pub(super) async fn wait(&self, heal: Duration, ends: &[(Log, i64)]) -> HashMap<i32, i64> {
         self.bench.progress.show(|| "waiting for the group to read everything".to_owned());
         let deadline = Instant::now() + heal;
@@ -306,7 +307,7 @@ async fn read(group: &Group, consumer: &mut GroupConsumer) {
     }
 }
 
-/// Asks for the group's committed offsets at regular intervals.
+/// Fetches the consumer group's committed offsets at regular intervals, and records them for the final check.
 async fn ask(group: Arc<Group>, client: Client, mut stop: Stop) {
     let asking = async {
         loop {

@@ -14,8 +14,8 @@ use tokio::task::JoinSet;
 
 /// Maximum number of records in flight for each producer and partition. It is enough for several batches.
 const UNDER_WAY_MAX: usize = 16;
-/// A long and a short delivery timeout; the producers use them alternately. The short timeout makes some sends end with
-/// an unknown outcome, which forces the producer to restart its sequence numbers.
+/// Two delivery timeouts: half of the producers get the long one, and the others the short one. The short timeout makes
+/// some sends end with an unknown outcome, which forces the producer to restart its sequence numbers.
 const PATIENCE: [Duration; 2] = [Duration::from_secs(30), Duration::from_secs(2)];
 /// Time to wait before the next send after the client library's producer has refused to accept a record.
 const PAUSE: Duration = Duration::from_millis(50);
@@ -51,8 +51,8 @@ pub(super) struct Line {
 }
 
 impl Line {
-    /// Creates a writer for one partition, given by `log`, without a rate limit. It is used to check whether that
-    /// partition accepts records.
+    /// Creates a writer, without a rate limit, for the partition `log`. `flowstone verify` uses this writer to check
+    /// whether the partition accepts records.
     pub(super) fn new(bench: &Arc<Workbench>, producer: Producer, sender: SenderId, log: Log) -> Self {
         Line { bench: bench.clone(), producer, sender, log, interval: Duration::ZERO }
     }

@@ -13,16 +13,18 @@ use tokio::task::JoinSet;
 
 /// Isolation levels of the readers that follow the end of the topic. There is one reader for each level.
 const FOLLOWERS: [Isolation; 2] = [Isolation::ReadCommitted, Isolation::ReadUncommitted];
-/// Number of records after which the random-offset reader jumps to a new offset.
+/// One reader of `flowstone verify` rereads the topic from random offsets. It picks a new offset after this many
+/// records.
 const REREAD_MAX: usize = 20_000;
-/// Maximum time before the random-offset reader jumps to a new offset.
+/// One reader of `flowstone verify` rereads the topic from random offsets. It picks a new offset after at most this
+/// time.
 const REREAD_FOR: Duration = Duration::from_secs(5);
-/// Time between two requests for the end offsets.
+/// Pause between two rounds in which `flowstone verify` asks for the end offsets of its partitions.
 const ASK_INTERVAL: Duration = Duration::from_millis(50);
 /// Pause of a reader after an error.
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// Starts the readers. Each reader ends when it is told to stop.
+/// Starts the tasks of `flowstone verify` that read the topic and its end offsets. They run until `stop` is signalled.
 pub(super) async fn start(bench: &Arc<Workbench>, stop: &Stop) -> Outcome<JoinSet<Outcome>> {
     let mut tasks = JoinSet::new();
     for isolation in FOLLOWERS {
@@ -66,7 +68,8 @@ impl Reading {
         Ok(Reading { bench: bench.clone(), consumer, reader, observer })
     }
 
-    /// Waits for the next records and adds them to the history. Returns the number of records.
+    /// Waits for the next batch, and adds its records to the history that `flowstone verify` checks at the end. Returns
+    /// the number of records.
     ///
     /// # Errors
     /// The consumer's error. The next call continues at the same position of the partition.
@@ -191,7 +194,7 @@ async fn reread(bench: Arc<Workbench>, client: Client, mut stop: Stop) -> Outcom
     Ok(())
 }
 
-/// Asks for the end offsets at regular intervals.
+/// Asks for each partition's end offset at regular intervals, and records the answers for the anomaly checker.
 async fn ask(bench: Arc<Workbench>, admin: Admin, mut stop: Stop) -> Outcome {
     let asking = async {
         loop {

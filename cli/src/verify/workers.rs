@@ -1,6 +1,6 @@
-//! Workers that read as members of a consumer group and copy each record to a second topic. They commit the offsets of
-//! the copied records in the same transaction as the copies. Every record must be copied exactly once, even if workers
-//! or brokers crash.
+//! Workers of `flowstone verify` that test transactions. They read an input topic as members of a consumer group, and
+//! copy each record to an output topic. They commit the input offsets in the same transaction as the copies. Every
+//! record must be copied exactly once, even if workers or brokers crash.
 
 use super::ending::heal_and_read_all;
 use super::members::{Current, Dice, Group};
@@ -29,7 +29,7 @@ const WORKERS: usize = 3;
 const LIFE_MAX: u64 = 200;
 const SESSION_TIMEOUT: Duration = Duration::from_secs(6);
 const TRANSACTION_TIMEOUT: Duration = Duration::from_secs(10);
-/// Pause of a worker after an error.
+/// How long a record-copying worker of `flowstone verify` pauses after an error.
 const PAUSE: Duration = Duration::from_millis(200);
 
 /// Tasks of `flowstone verify` that test transactions: workers that copy records to an output topic, and readers of
@@ -41,7 +41,7 @@ pub(super) struct Workers {
     stop: watch::Sender<bool>,
 }
 
-/// State that all workers share: the group that they read with and the topic that they write to.
+/// State shared by the workers of `flowstone verify` that copy records from an input topic to an output topic.
 struct Pipe {
     /// Consumer group through which the workers read the input topic.
     group: Arc<Group>,
@@ -151,8 +151,8 @@ impl Pipe {
     }
 }
 
-/// Runs a succession of workers that share one transactional id, each starting when the previous one ends. After any
-/// error, the next worker continues from the committed offsets.
+/// Runs workers, which copy records in transactions, one after another under the same transactional id. After any
+/// error, the next worker continues from the consumer group's committed offsets.
 async fn be_workers(pipe: Arc<Pipe>, client: Client, number: usize, mut stop: Stop) {
     let id = format!("verify-{:016x}-{number}", pipe.out.run.0);
     let mut dice = Dice(pipe.out.run.0 ^ (number as u64 + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15));
@@ -210,8 +210,8 @@ struct Worker<'a> {
 type Sent = Vec<(ValueId, Ack)>;
 
 impl Worker<'_> {
-    /// Copies batches to the output topic until something fails or a randomly chosen number of batches is reached.
-    /// Returns whether the worker that replaces this one should fence it.
+    /// Copies batches from the input topic to the output topic. Stops when something fails, or after a random number of
+    /// batches. Returns whether the next worker with the same transactional id should fence this worker's producer.
     async fn work(&mut self, dice: &mut Dice) -> bool {
         let mut events = self.consumer.events();
         let mut current = Current::default();
@@ -300,7 +300,8 @@ impl Worker<'_> {
     }
 }
 
-/// Copies every record of a batch. Returns the sent values, and whether the producer accepted all records.
+/// Sends a copy of every record of `batch` to the output topic, within `transaction`. Returns the pending
+/// acknowledgements with the ids of the sent values, and whether the producer accepted all records.
 async fn send_all(
     pipe: &Pipe,
     sender: SenderId,

@@ -37,7 +37,7 @@ fn links_lead_to_existing_files_and_headings() {
     assert!(checked > 100, "only {checked} links were found");
 }
 
-/// Returns the path in a piece of inline code, if it names a file or directory of the repository.
+/// Returns the repository path that `code`, a text in backticks, refers to; `None` if the text is not such a path.
 fn source(code: &str) -> Option<&str> {
     let path = code.split("::").next()?;
     let (first, rest) = path.split_once('/')?;

@@ -5,11 +5,11 @@ use flowstone_broker::Config;
 use flowstone_protocol::ErrorCode;
 use std::collections::BTreeSet;
 
-/// Names that look like error codes but are not: a placeholder and a flag of the Linux kernel.
+/// Upper-case names in the documentation that could be mistaken for error codes: a placeholder and a Linux flag.
 const NO_CODES: [&str; 2] = ["DATA_DIR", "RWF_NOWAIT"];
 /// Kafka settings in the documentation that could be mistaken for Flowstone configuration keys.
 const KAFKA_KEYS: [&str; 3] = ["group.protocol", "security.protocol", "transaction.version"];
-/// Keys of the cluster's configuration that a broker's configuration does not have.
+/// Configuration keys that exist only in the cluster-wide configuration, not in a broker's own configuration.
 const CLUSTER_KEYS: [&str; 1] = ["security.access"];
 /// Crate names in the documentation that could be mistaken for metric names.
 const CRATES: [&str; 2] = ["flowstone_broker", "flowstone_client"];
@@ -87,7 +87,7 @@ fn environment_variables_of_settings_exist() {
     }
 }
 
-/// Returns the names of all metrics on a page.
+/// Returns the metric names that a documentation page mentions in inline code.
 fn metrics(page: &Page) -> BTreeSet<&str> {
     let words =
         page.inline_code().into_iter().flat_map(|code| code.split(|c: char| !(c.is_ascii_lowercase() || c == '_')));

@@ -1,7 +1,7 @@
 //! Splits shell text into simple commands. Supports only what the documentation uses: quotes, comments, pipes and
 //! redirections.
 
-/// Returns the words of each simple command, without redirections.
+/// Splits shell text into its individual commands, and returns the words of each command, without redirections.
 pub(crate) fn commands(text: &str) -> Vec<Vec<String>> {
     let (mut commands, mut command) = (Vec::new(), Vec::new());
     let mut word = None::<String>;

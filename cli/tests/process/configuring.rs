@@ -12,7 +12,7 @@ const PATIENCE: Duration = Duration::from_secs(120);
 fn retention(broker: &Daemon) -> (String, String) {
     let described = broker.run(&["topic", "describe", "t", "-o", "json"]).json();
     let configs = described["configs"].as_array().expect("an array");
-    let row = configs.iter().find(|row| row["key"] == "retention.ms").expect("every key is told");
+    let row = configs.iter().find(|row| row["key"] == "retention.ms").expect("every key is listed");
     (row["value"].as_str().expect("text").to_owned(), row["source"].as_str().expect("text").to_owned())
 }
 
@@ -23,7 +23,7 @@ fn cluster_defaults_apply_to_topics_and_override_files() {
     let broker = setup.start();
     let of = |value: &str, source: &str| (value.to_owned(), source.to_owned());
     broker.run(&["topic", "create", "t"]).ok();
-    assert_eq!(retention(&broker), of("172800000", "cluster"), "a cluster begins with its founder's section");
+    assert_eq!(retention(&broker), of("172800000", "cluster"), "taken from the bootstrapping broker's section");
 
     let set = ["cluster", "config", "set", "topic.retention.ms=3d", "topic.segment.ms=1h"];
     broker.run(&[&set[..], &["--dry-run"]].concat()).ok();
@@ -55,7 +55,7 @@ fn cluster_defaults_apply_to_topics_and_override_files() {
     assert_eq!(retention(&broker), of("259200000", "cluster"));
     let configs = broker.run(&["cluster", "config", "unset", "topic.retention.ms", "-o", "json"]).json();
     let row = configs.as_array().expect("an array").iter().find(|row| row["key"] == "topic.retention.ms");
-    assert_eq!(row.expect("every key is told")["source"], "default");
+    assert_eq!(row.expect("every key is listed")["source"], "default");
     assert_eq!(retention(&broker), of("604800000", "default"));
     let (_, messages) = broker.stop();
     assert!(messages.contains("flowstone cluster config set topic.retention.ms=172800000"), "{messages}");

@@ -35,7 +35,7 @@ fn wait_for(broker: &Daemon, command: &[&str], wanted: impl Fn(&serde_json::Valu
                 return json;
             }
         }
-        assert!(began.elapsed() < HANG, "{command:?} does not tell what is waited for");
+        assert!(began.elapsed() < HANG, "{command:?} did not print the expected output in time");
         std::thread::sleep(Duration::from_millis(20));
     }
 }
@@ -244,9 +244,9 @@ fn seek_to_time_changes_watched_lag() {
         broker.run(&["group", "seek", "g", "--to", moment, "--topic", "t"]).ok();
         broker.run(&["consume", "t", "-g", "g", "-e"]).text()
     };
-    assert_eq!(read_from(&format!("@{}", hours_ago(2))), "2\n1\n", "from the first that is as new");
+    assert_eq!(read_from(&format!("@{}", hours_ago(2))), "2\n1\n", "from the first record since that time");
     assert_eq!(read_from("@-90m"), "1\n");
-    assert_eq!(read_from("@-1m"), "", "none is as new: only what comes from now on");
+    assert_eq!(read_from("@-1m"), "", "no record is that recent, so reading starts at the end");
     broker.run(&["group", "seek", "g", "--to", "@yesterday"]).fails(2, &["yesterday"]);
     // Each change of the lag prints a table and an empty line.
     let mut watching = broker.begin(&["group", "lag", "g", "--watch"]);
@@ -275,7 +275,7 @@ fn whole_input_is_one_transaction() {
         lines.sort();
         lines
     };
-    assert_eq!(seen("read_committed"), ["1", "2", "3"], "once the command has ended, whoever reads finds all of it");
+    assert_eq!(seen("read_committed"), ["1", "2", "3"], "all records are readable once the command has ended");
     // If a line is not a valid record, the whole transaction is aborted.
     let json = [&produce[..], &["--input", "json"]].concat();
     broker.feed(&json, b"{\"value\":\"x\"}\nno record\n").fails(1, &["aborted", "line 2"]);

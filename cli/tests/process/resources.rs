@@ -147,7 +147,7 @@ fn full_disk_refuses_writes_until_space_is_free() {
     let setup = Setup::new(&folder.path().join("data")).set(&format!("node.data_dir={}", data.display()));
     let broker = setup.start();
     // This file represents other users of the disk. It is removed later.
-    std::fs::write(mounted.0.join("other"), vec![1; 24 << 20]).expect("there is room");
+    std::fs::write(mounted.0.join("other"), vec![1; 24 << 20]).expect("space is left");
     broker.run(&["topic", "create", "t", "-c", "segment.bytes=8388608"]).ok();
     broker.feed(&["produce", "t"], b"before\n").ok();
     // These lines do not compress well, and they need more than the free disk space.
@@ -223,7 +223,7 @@ fn broker_without_free_byte_waits_and_reports_full_disk() {
     // Other files fill even the space that the broker left free.
     let fill = |name: &str| {
         let path = mounted.0.join(name);
-        let mut file = std::fs::File::create(&path).expect("a name takes no room");
+        let mut file = std::fs::File::create(&path).expect("an empty file fits");
         while file.write_all(&[1; 1 << 12]).is_ok() {}
         path
     };
@@ -240,7 +240,7 @@ fn broker_without_free_byte_waits_and_reports_full_disk() {
             fillers.drain(..).for_each(|filler| std::fs::remove_file(filler).expect("it is ours"));
         }
     });
-    assert!(fillers.is_empty(), "it was ready without room");
+    assert!(fillers.is_empty(), "the broker became ready on a full disk");
     trim_most(&broker);
     broker.feed(&["produce", "t", "--timeout", "60s"], b"after\n").ok();
     assert_eq!(broker.run(&["consume", "t", "--from", "-1", "-e"]).text(), "after\n");

@@ -27,7 +27,7 @@ fn wait_for_end(server: &str, topic: &str, at_least: i64) -> i64 {
     }
 }
 
-/// Starts a workload that runs until the test interrupts it.
+/// Starts `flowstone verify` with a duration so long that it runs until the test interrupts it.
 fn endless(broker: &Daemon, topic: &str) -> Running {
     broker.begin(&["verify", "--for", "1h", "--topic", topic, "--partitions", "1", "-o", "json"])
 }

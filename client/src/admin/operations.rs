@@ -148,13 +148,13 @@ pub struct MoveDescription {
     pub topic: String,
     /// Number of the partition.
     pub partition: i32,
-    /// Ids of the brokers that receive a replica.
+    /// Ids of the brokers that gain a replica through this partition reassignment.
     pub adding: Vec<i32>,
     /// Ids of the brokers that lose their replica.
     pub removing: Vec<i32>,
     /// Number of bytes that the slowest new replica has received.
     pub bytes_done: u64,
-    /// Size of the leader's log, in bytes.
+    /// Size of the leader's log of the partition that is being moved, in bytes.
     pub bytes_total: u64,
     /// Human-readable state of the partition move.
     pub state: String,
@@ -164,9 +164,9 @@ pub struct MoveDescription {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct RebalancePlan {
-    /// Replicas that move to other brokers.
+    /// Partition reassignments in this rebalance plan, which move replicas to other brokers.
     pub moves: Vec<PlannedMove>,
-    /// Number of partitions whose leadership moves.
+    /// Number of partitions that get a different leader in this rebalance plan.
     pub leader_transfers: i32,
 }
 

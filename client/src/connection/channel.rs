@@ -21,7 +21,7 @@ use crate::login::Credentials;
 #[derive(Clone, Debug)]
 pub(crate) struct BrokerChannel {
     pub(super) channel: Channel,
-    /// The broker for which the calls are meant.
+    /// Address of the broker that this channel's calls are meant to reach.
     pub(super) address: Arc<ServerAddress>,
     pub(super) admission: Admission,
 }
@@ -29,7 +29,7 @@ pub(crate) struct BrokerChannel {
 /// What a channel must do before it sends a call to its broker, such as getting a login token.
 #[derive(Clone, Debug)]
 pub(super) enum Admission {
-    /// Calls are sent without preparation: the client is anonymous, or its certificate identifies it.
+    /// Calls need no login token: the client is anonymous, or its TLS certificate identifies it.
     Direct,
     /// Each call must carry a login token, which is obtained from these credentials.
     Token(Arc<Credentials>),
@@ -43,7 +43,7 @@ impl Service<Request<Body>> for BrokerChannel {
     type Error = Status;
     type Future = BoxFuture<'static, Result<Response<Body>, Status>>;
 
-    /// Is always ready, because each call waits for the connection by itself.
+    /// Always reports the channel as ready, because each call waits for the connection by itself.
     fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Status>> {
         Poll::Ready(Ok(()))
     }

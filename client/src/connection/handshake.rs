@@ -16,7 +16,7 @@ use crate::error::{Error, ErrorCode, Result};
 use crate::locked;
 use crate::tls::{Tls, TlsFiles};
 
-/// Size of the buffers between rustls and the socket. Without them, each record of 16 KiB costs a system call.
+/// Size of the buffers between rustls and the socket. Without them, each TLS record (16 KiB) would cost a system call.
 const BUFFER_BYTES: usize = 256 << 10;
 /// How long a client with a certificate waits to learn whether the broker accepts it.
 const VERDICT_WAIT_MAX: Duration = Duration::from_secs(1);

@@ -263,7 +263,7 @@ impl<'a> IntoIterator for &'a RecordBatch {
 pub(crate) struct WantedOffsets {
     /// First offset to keep. A fetched batch may start earlier.
     pub(crate) from: i64,
-    /// Exclusive end of the range of offsets to keep.
+    /// Offset from which on the records of a fetch response are dropped during decoding.
     pub(crate) until: i64,
     /// Largest size of one batch after decompression, in bytes.
     pub(crate) decompressed_bytes_max: usize,

@@ -19,8 +19,11 @@ const LOOKS: BackoffPolicy = BackoffPolicy { first: Duration::from_secs(1), most
 /// Maximum number of partitions in one check for open transactions.
 const LOOK_PARTITIONS_MAX: usize = 100;
 
-/// Result of checking one partition for an open transaction. It consists of the partition's index in the consumer, the
-/// partition's count of fetch restarts (`session`) when the check began, and the offsets that the leader reported.
+/// Result of checking one partition for an open transaction. It consists of:
+///
+/// - the partition's index in the consumer;
+/// - how often fetching of the partition had been restarted when the check began;
+/// - the offsets that the partition's leader reported.
 type CheckedPartition = (usize, u32, OffsetInfo);
 
 /// Periodic check for open transactions that block a caught-up consumer. Fetch responses do not reveal such

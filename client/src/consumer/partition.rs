@@ -58,7 +58,7 @@ pub(super) enum Fetching {
     LookedUp,
     /// Fetching stopped because of an error, which is returned to the application. A seek resumes it.
     Stopped,
-    /// The partition has been read up to its end offset.
+    /// The partition has been read up to the offset at which the consumer was told to stop.
     Done,
     /// The partition was unassigned from the consumer. Its slot in the consumer's partition list can be reused.
     Gone,
@@ -93,8 +93,8 @@ impl Partition {
         snapshot.topic(&self.topic).is_some_and(|topic| topic.id == self.topic_id)
     }
 
-    /// Returns the broker from which to read this partition: the nearest replica, or the leader. Returns `None` if the
-    /// topic is not known, or the partition has no leader.
+    /// Returns the broker from which to read this partition: a replica in the consumer's rack if there is one,
+    /// otherwise the leader. Returns `None` if the topic is not known, or the partition has no leader.
     pub(super) fn source(&self, snapshot: &Snapshot, rack: &str, now: Instant) -> Option<i32> {
         if !self.is_known(snapshot) {
             return None;

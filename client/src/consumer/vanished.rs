@@ -17,9 +17,11 @@ use crate::error::{Error, ErrorCode};
 /// or access to them is denied.
 #[derive(Default)]
 pub(super) struct VanishedTopics {
-    /// For each vanished topic's id, the indexes of the consumer's partitions that wait to learn why it has vanished.
+    /// Maps the id of each topic that has vanished from the metadata to the indexes of its partitions in the consumer.
+    /// These partitions wait until the consumer knows whether the topic was deleted or access is denied.
     waiting: HashMap<Bytes, Vec<usize>>,
-    /// Running lookups of the vanished topics. Each returns the topic's id, and the error if access was denied.
+    /// Pending lookups of topics that have vanished from the client's metadata. Each lookup returns the topic's id, and
+    /// an error if access to the topic was denied.
     asking: FuturesUnordered<BoxFuture<'static, (Bytes, Option<Error>)>>,
 }
 

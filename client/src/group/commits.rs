@@ -21,10 +21,10 @@ use crate::offsets::LogPosition;
 /// single queued commit, which is sent once an earlier one is answered.
 pub(super) const COMMITS_IN_FLIGHT_MAX: usize = 16;
 
-/// Positions to commit, by partition.
+/// Consumer offsets to commit, by partition.
 pub(super) type Offsets = BTreeMap<Part, LogPosition>;
 
-/// Errors of failed commits, by partition.
+/// Errors of failed offset commits, by partition.
 pub(super) type Failures = BTreeMap<Part, Error>;
 
 /// Sends the result of a commit to the program that waits for it.
@@ -68,7 +68,7 @@ enum Attempt {
 #[derive(Debug)]
 struct Reply {
     sender: ReplySender,
-    /// Partitions in the caller's commit.
+    /// Partitions whose offsets the waiting caller asked to commit.
     parts: BTreeSet<Part>,
     failure: OnceLock<Error>,
 }
@@ -193,11 +193,11 @@ impl Commits {
         unasked
     }
 
-    /// Marks the offset commit at queue index `at` for resending, without the partitions that a later commit also
-    /// contains. If it loses partitions this way, its callers wait for the later commit too.
+    /// Marks the offset commit at queue index `at` for resending. Drops from it the partitions that a later commit also
+    /// contains. If any are dropped, the callers that await this commit also wait for the later one.
     ///
     /// Returns false if no partition is left to resend. The commit is then finished, and any error that no caller
-    /// awaits is added to `unasked`.
+    /// awaits is added to the list `unasked`.
     fn wait_again(&mut self, at: usize, unasked: &mut Vec<Error>) -> bool {
         let Some(mut commit) = self.queue.remove(at) else { return false };
         for later in self.queue.range_mut(at..) {

@@ -59,13 +59,14 @@ struct ExplicitPositions {
     /// partition leaders are asked whether they are valid.
     unseen: Vec<Position>,
     /// Whether the application chose these positions by seeking, rather than by passing them to `commit_positions`. A
-    /// position from a seek is not committed if another offset was committed for its partition after the seek.
+    /// position from a seek is dropped instead of committed if another offset of its partition was committed after the
+    /// seek.
     is_seek: bool,
 }
 
 impl ExplicitPositions {
-    /// Returns the positions to which the application has seeked beyond all fetched records. They may lie beyond the
-    /// end of the log, so they must be validated before a commit.
+    /// Returns the application's seek positions that lie beyond all fetched records. They may also lie beyond the end
+    /// of the log, so they must be validated before they are committed.
     fn unseen(state: &MemberState) -> Self {
         let owned = state.unseen();
         let position = |((_, partition), (topic, _, place)): (&Part, &(String, u64, LogPosition))| {
@@ -147,8 +148,8 @@ impl GroupConsumer {
     /// that error once and `None` from then on. Dropping the future loses no records.
     ///
     /// # Errors
-    /// `FENCED_INSTANCE` if another member took over the instance id, and any other error that ends the membership.
-    /// Errors of [`Consumer::next_batch`], once per partition.
+    /// - Any error that ends the membership, such as `FENCED_INSTANCE` if another member took over the instance id.
+    /// - The errors of [`Consumer::next_batch`]. Each is returned once for the partition that it affects.
     pub async fn next_batch(&mut self) -> Option<Result<RecordBatch>> {
         std::future::poll_fn(|context| self.poll_next_batch(context)).await
     }
@@ -349,7 +350,8 @@ impl GroupConsumer {
         async move { placed?.commit(&shared, &coordinator).await }
     }
 
-    /// Prepares the application's positions for a commit. Fails if this member does not own one of the partitions.
+    /// Converts the offsets that the application wants to commit to `ExplicitPositions`, noting which of them must be
+    /// validated first. Fails if this member does not own one of the partitions.
     fn places(&self, positions: &[Position]) -> Result<ExplicitPositions> {
         let mut placed = ExplicitPositions::default();
         for position in positions {
@@ -401,12 +403,13 @@ impl GroupConsumer {
         self.shared.state().is_settled()
     }
 
-    /// Returns those of `positions` that the consumer group has not reached yet. If this member owns the partition, its
-    /// own read position counts. Otherwise the group's committed offset counts. A position also counts as reached if no
-    /// record precedes it, or if its topic was deleted.
+    /// Returns those of `positions` that the consumer group has not reached yet. For a partition that this member owns,
+    /// the position is compared with this member's read position. For any other partition, it is compared with the
+    /// group's committed offset. A position also counts as reached if no record precedes it, or if its topic was
+    /// deleted.
     ///
-    /// A program can use this to read up to the ends that partitions had when the program started. This works even if
-    /// other members crash: their partitions then move to the remaining members.
+    /// A program can use this to read up to the end offsets that the partitions had when the program started. This
+    /// works even if other members crash: their partitions then move to the remaining members.
     ///
     /// # Errors
     /// `TIMED_OUT` if the coordinator or a leader does not answer.

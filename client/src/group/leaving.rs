@@ -1,4 +1,5 @@
 //! Makes a member leave its consumer group when the program exits while the member's background task is still running.
+//! Without this module, the following could happen:
 //!
 //! 1. `main` returns or unwinds, and its [`GroupConsumer`](crate::GroupConsumer) is dropped.
 //! 2. The runtime drops the session task and its connections before the task has told the coordinator.
@@ -61,9 +62,9 @@ impl Drop for LeaveWhenDropped {
     }
 }
 
-/// Time that this process has spent waiting for unresponsive coordinators while its members leave their consumer
-/// groups. Members that leave right after one another share one timeout, so a dead cluster delays the program's exit
-/// only once. The timeout starts afresh if some time passes between two members, or if a coordinator responded.
+/// Time that this process has spent waiting for unresponsive coordinators while its consumers leave their groups.
+/// Consumers that leave right after one another share one timeout, so a dead cluster delays the program's exit only
+/// once. The timeout starts afresh after a pause between two departures, or when a coordinator responds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct LeaveWait {
     spent: Duration,
@@ -71,8 +72,7 @@ struct LeaveWait {
     at: Option<Instant>,
 }
 
-/// Maximum gap between two members leaving their consumer groups for which both still draw on the same time budget for
-/// waiting on unresponsive coordinators.
+/// Consumers that leave their groups at most this far apart share one timeout for unresponsive coordinators.
 const TOGETHER: Duration = Duration::from_millis(100);
 
 impl LeaveWait {
@@ -84,8 +84,8 @@ impl LeaveWait {
         }
     }
 
-    /// Returns the total waiting time, increased by the interval `from..to` in which a member that was leaving its
-    /// consumer group got no response from the coordinator.
+    /// Adds the interval `from..to` to the time spent waiting for unresponsive coordinators, and returns the new total.
+    /// In that interval, a consumer tried to leave its group and got no response.
     fn add(self, from: Instant, to: Instant) -> Self {
         Self { spent: LEAVE_MAX - self.left(from) + (to - from), at: Some(to) }
     }

@@ -2,10 +2,11 @@
 
 use crate::error::Error;
 
-/// How a member leaves its group.
+/// Why a member leaves its consumer group: the application either closed or dropped the consumer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Closing {
-    /// The consumer was dropped. The records that it returned last do not count as processed.
+    /// The application dropped the consumer without closing it. The last records that the consumer returned do not
+    /// count as processed.
     Dropped,
     /// The application closed the consumer. All records that the consumer has returned to it count as processed.
     Closed,
@@ -77,7 +78,7 @@ impl Life {
         }
     }
 
-    /// Records an error that does not end the membership.
+    /// Stores an error for the application to receive. The consumer stays a member of its group.
     pub(crate) fn fail(&mut self, error: Error) {
         if let Self::Active { failure } = self {
             *failure = Some(error);

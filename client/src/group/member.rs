@@ -21,7 +21,7 @@ impl Member {
         Self { shared, coordinator, serial }
     }
 
-    /// Returns the group's name and the member's id.
+    /// Returns the name of the consumer group, and this member's id in that group.
     pub(crate) fn name(&self) -> (String, String) {
         let membership = &self.shared.state().membership;
         (membership.group().to_owned(), membership.member_id().to_owned())
@@ -36,8 +36,8 @@ impl Member {
         self.shared.commits_answered(part).await;
     }
 
-    /// Returns the serial number that the batch's partition had when the batch was fetched. A partition gets a new
-    /// serial number each time it is assigned to this member.
+    /// Returns the serial number of the assignment under which this member fetched a record batch. Each time a
+    /// partition is assigned to the member, that assignment gets a new serial number.
     pub(crate) fn serial(&self) -> u64 {
         self.serial
     }

@@ -130,13 +130,14 @@ impl Membership {
         self.session_timeout
     }
 
-    /// Returns whether the coordinator has accepted the member on the current stream.
+    /// Returns whether the group coordinator has accepted the join request that this member sent on its current gRPC
+    /// stream.
     pub(crate) fn is_member(&self) -> bool {
         matches!(self.phase, Phase::Joined | Phase::Assigned)
     }
 
-    /// Returns whether the member owns exactly its assigned partitions and has a read position for each. `held` is the
-    /// number of partitions that have a read position.
+    /// Returns whether the member owns exactly its assigned partitions, and its consumer knows the next offset to read
+    /// in each. `held` is the number of partitions for which the consumer knows that offset.
     pub(crate) fn is_settled(&self, held: usize) -> bool {
         self.phase == Phase::Assigned && self.owned == self.assigned && self.owned.len() == held
     }
@@ -217,7 +218,8 @@ impl Membership {
         steps
     }
 
-    /// Releases these revoked partitions, because the program has finished their records.
+    /// Gives up ownership of the revoked partitions `parts`, because the application has processed all records that it
+    /// received from them. Returns the heartbeat that reports this to the coordinator, if one must be sent.
     pub(crate) fn released(&mut self, parts: &[Part], now: Instant) -> Option<Step> {
         let mut is_news = false;
         for part in parts {
@@ -390,14 +392,14 @@ mod tests {
         }
     }
 
-    /// Returns the partitions that a heartbeat reports as owned.
+    /// Returns the numbers of the partitions that the heartbeat in `step` reports as owned by the group member.
     fn told(step: &Step) -> Vec<i32> {
         match step {
             Step::Send(request) => match &request.request {
                 Some(Say::Heartbeat(heartbeat)) if heartbeat.owned_set => {
                     heartbeat.owned.iter().flat_map(|topic| topic.partitions.clone()).collect()
                 }
-                other => panic!("no word of what is owned: {other:?}"),
+                other => panic!("not a heartbeat with owned partitions: {other:?}"),
             },
             other => panic!("nothing to send: {other:?}"),
         }

@@ -59,7 +59,7 @@ struct LookupResult {
 
 type Lookups = FuturesUnordered<BoxFuture<'static, LookupResult>>;
 
-/// Start position of a partition.
+/// Position at which a group member starts to read a partition, and where that position came from.
 struct Start {
     part: Part,
     topic: Arc<crate::metadata::TopicInfo>,

@@ -26,7 +26,8 @@ use crate::offsets::LogPosition;
 /// An assignment change that the consumer must apply before it returns more records.
 #[derive(Debug)]
 pub(crate) enum Change {
-    /// The consumer must start reading a partition of `topic`, at the offset and leader epoch given in `place`.
+    /// The consumer must start reading a partition of `topic`. The field `place` holds the offset to start at, and its
+    /// leader epoch.
     Begin { topic: Arc<crate::metadata::TopicInfo>, place: LogPosition },
     /// Stop reading this partition.
     End,
@@ -39,7 +40,7 @@ pub(crate) enum StartOrigin {
     Committed,
     /// The group has no committed offset, so the start offset was looked up at the partition's leader.
     Found,
-    /// The start offset was configured with `StartAt::Offset`. It may be beyond the end of the log.
+    /// The application chose the start offset with `StartAt::Offset`. The offset may be beyond the end of the log.
     Asked,
 }
 
@@ -52,8 +53,9 @@ pub(crate) struct OwnedPartition {
     pub(crate) serial: u64,
     /// Position up to which the program has processed all records.
     pub(crate) processed: LogPosition,
-    /// Offset most recently submitted for commit, used to skip redundant commits. It begins as the start offset, or as
-    /// -1 if the start offset was looked up at the leader. A seek resets it to -1 to force the next commit.
+    /// Offset most recently submitted for commit, used to skip redundant commits. Initially the offset at which reading
+    /// starts, or -1 if the group had no committed offset and the start was looked up at the partition's leader. A seek
+    /// resets it to -1, so that the next commit is not skipped.
     committed: i64,
     /// Last committed offset that the coordinator confirmed. Initially the offset at which reading starts, or -1 if the
     /// group had no committed offset and the start was looked up at the partition's leader.
@@ -67,8 +69,8 @@ pub(crate) struct OwnedPartition {
     /// Whether the partition is being revoked. Its records are then no longer returned. The partition is released once
     /// the application has processed the records it received, and has dropped every `Revocation` for the partition.
     pub(crate) revoking: bool,
-    /// Number of `Revocation` values for this partition that the application has not dropped yet. Each delays the
-    /// release.
+    /// Number of `Revocation` guards for this partition that the application has not dropped yet. The revoked partition
+    /// is not released to the group coordinator while any of them exists.
     guards: usize,
     /// Whether transactions commit this partition's offsets, so that the member's own commits must skip it.
     in_transactions: bool,
@@ -126,8 +128,8 @@ pub(crate) enum Notice {
 #[derive(Debug)]
 pub(crate) struct Guard {
     shared: Arc<SharedMember>,
-    /// Revoked partitions that this guard keeps the member from handing back. Each has the number of its assignment to
-    /// this member, to detect that the partition was lost and assigned again.
+    /// Revoked partitions that the member does not release to the coordinator while this guard exists. Each comes with
+    /// a serial number, which changes if the member loses the partition and is assigned it again.
     parts: Vec<(Part, u64)>,
 }
 
@@ -151,7 +153,8 @@ pub(crate) struct MemberState {
     pub(crate) held: HashMap<Part, OwnedPartition>,
     /// Partition of the records that the program is processing, if there are any.
     processing: Option<Part>,
-    /// Revoked partitions that are released as soon as their offset commits are answered.
+    /// Revoked partitions whose final offset commits are in progress. The member releases each partition to the
+    /// coordinator once its commits are answered.
     leaving: BTreeSet<Part>,
     /// Owned partitions whose start position is not known yet, each with the number that identifies its pending lookup.
     beginning: HashMap<Part, u64>,
@@ -167,7 +170,7 @@ pub(crate) struct MemberState {
     /// Requests waiting to be sent to the coordinator. The queue stays short while connected: it holds only heartbeats
     /// and a limited number of offset commits.
     pub(crate) outgoing: VecDeque<pb::SessionRequest>,
-    /// Partitions whose start position must be looked up next.
+    /// Queue of newly assigned partitions for which the offset to start reading at must be looked up.
     pub(crate) to_begin: Vec<StartLookup>,
     commits: Commits,
     /// Error that is stored when this member loses a partition before committing all records that the application
@@ -228,7 +231,7 @@ impl SharedMember {
         locked(&self.state)
     }
 
-    /// Tells the session task to leave the group.
+    /// Tells the background task that talks to the group coordinator to leave the group.
     pub(crate) fn begin_close(&self, how: Closing) {
         self.state().life.leave(how);
         self.work.notify_one();
@@ -340,8 +343,8 @@ impl SharedMember {
         });
     }
 
-    /// Waits until the member has no pending offset commit for this partition. If the partition's offsets are now
-    /// committed through transactions, the member starts no new commit during the wait.
+    /// Waits until the member has no pending offset commit for this partition. If the application commits the
+    /// partition's offsets through transactions, the member itself starts no new commit during the wait.
     pub(crate) async fn commits_answered(&self, part: &Part) {
         loop {
             let answered = self.answered.notified();
@@ -470,8 +473,8 @@ impl MemberState {
         self.delay.clone().filter(|_| !self.beginning.is_empty())
     }
 
-    /// Returns whether the given lookup of a partition's start offset is still needed. It is not if the partition was
-    /// revoked after the lookup began.
+    /// Returns whether a lookup of the offset at which to start reading a partition is still needed. Returns false if
+    /// the partition was revoked after the lookup began.
     pub(crate) fn is_beginning(&self, (part, _, serial): &StartLookup) -> bool {
         self.beginning.get(part) == Some(serial)
     }
@@ -485,8 +488,8 @@ impl MemberState {
         self.membership.is_settled(self.held.len()) && self.changes.is_empty()
     }
 
-    /// Starts handing revoked partitions back to the coordinator, committing their processed offsets first. Skips those
-    /// in `parts` that the application is still using.
+    /// Starts releasing the revoked partitions `parts` to the coordinator, after committing their processed offsets.
+    /// Skips a partition while the application is processing its records or holds a `Revocation` for it.
     fn release(&mut self, parts: &[Part], now: Instant) {
         let mut done = Vec::new();
         for part in parts {
@@ -519,8 +522,8 @@ impl MemberState {
         self.forfeited.take()
     }
 
-    /// Tells the coordinator that this member has given up revoked partitions. These are the partitions in `done`, plus
-    /// all revoked partitions whose final offset commit has been answered.
+    /// Tells the coordinator that this member has released revoked partitions. Reports the partitions in the argument
+    /// `done`, and every revoked partition whose final offset commit has been answered.
     fn give_up(&mut self, mut done: Vec<Part>, now: Instant) {
         let answered: Vec<Part> = self.leaving.iter().filter(|part| !self.commits.has(part)).cloned().collect();
         for part in answered {
@@ -591,9 +594,9 @@ impl MemberState {
         self.commit(offsets, Some(reply));
     }
 
-    /// Returns the partitions in which the application has sought to an offset that may lie beyond the end of the log.
-    /// Such an offset must be validated before it is committed. Each map value holds the topic name, the number of the
-    /// partition's assignment to this member, and the seek position.
+    /// Returns the partitions whose position was set by a seek and may lie beyond the end of the log. Such a position
+    /// must be validated before it is committed. Each map value holds the topic name, a serial number that changes
+    /// whenever the partition is assigned to this member anew, and the position.
     pub(crate) fn unseen(&self) -> BTreeMap<Part, (String, u64, LogPosition)> {
         let unseen = self.held.iter().filter(|(_, held)| !held.in_transactions && held.is_unseen(held.returned));
         unseen.map(|(part, held)| (part.clone(), (held.topic.to_string(), held.serial, held.returned))).collect()
@@ -697,9 +700,9 @@ impl MemberState {
         revoking
     }
 
-    /// Records that the partition's records before `next` are being handed to the application. Returns the number that
-    /// identifies the partition's assignment to this member, or `None` if the partition was revoked. For further
-    /// records of the same batch, pass that number as `serial`.
+    /// Notes that the application is about to receive the partition's records up to the position `next` (exclusive).
+    /// Returns `None` if the partition was revoked. Otherwise returns a serial number that changes whenever the
+    /// partition is assigned to this member anew. Pass that number as `serial` for further records of the same batch.
     pub(crate) fn begin_processing(&mut self, part: &Part, next: LogPosition, serial: Option<u64>) -> Option<u64> {
         if self.changes.contains_key(part) {
             return None;
@@ -720,8 +723,8 @@ impl MemberState {
         Some(serial)
     }
 
-    /// Marks the partition's records from `offset` on as not yet returned to the application. `offset` is the start of
-    /// a batch whose records are about to be returned one by one.
+    /// Marks the partition's records from `offset` on as not yet returned to the application. Called with the first
+    /// offset of a batch, before the batch's records are returned one by one.
     pub(crate) fn hold_at(&mut self, part: &Part, offset: i64) {
         self.processing.take_if(|known| known == part);
         if let Some(held) = self.held.get_mut(part) {
@@ -767,8 +770,8 @@ impl MemberState {
         }
     }
 
-    /// Returns the number that identifies the partition's current assignment to this member; `None` if the consumer has
-    /// not applied the assignment yet.
+    /// Returns the partition's serial number, which changes whenever the partition is assigned to this member anew.
+    /// Returns `None` if the member does not own the partition, or the consumer has not started reading it yet.
     pub(crate) fn serial(&self, part: &Part) -> Option<u64> {
         if self.changes.contains_key(part) {
             return None;
@@ -776,7 +779,8 @@ impl MemberState {
         self.held.get(part).map(|held| held.serial)
     }
 
-    /// Returns whether the member has owned this partition without interruption since the assignment numbered `serial`.
+    /// Returns whether the member has owned this partition without interruption since it got the serial number
+    /// `serial`. A partition gets a new serial number each time it is assigned to this member.
     pub(crate) fn owns(&self, part: &Part, serial: u64) -> bool {
         self.held.get(part).is_some_and(|held| held.serial == serial)
     }
@@ -827,7 +831,8 @@ mod tests {
     }
 
     impl Member {
-        /// Creates a member with epoch 1 that owns these partitions and has committed nothing.
+        /// Creates a test group member that has joined with member epoch 1, owns `partitions`, and has committed no
+        /// offsets.
         fn with(partitions: &[i32], auto_commit: bool) -> Self {
             let now = Instant::now();
             let join = pb::JoinGroup { group: "g".into(), member_id: "m".into(), ..Default::default() };
@@ -891,8 +896,8 @@ mod tests {
             answered
         }
 
-        /// Removes and returns the member's outgoing requests, in order: offset commits, and heartbeats that list the
-        /// partitions it owns.
+        /// Drains the requests that the member has queued for the coordinator, and returns them in order. Each is an
+        /// offset commit, or a heartbeat that lists the member's partitions.
         fn said(&self) -> Vec<Said> {
             let requests = std::mem::take(&mut self.shared.state().outgoing);
             let said = |request: pb::SessionRequest| match request.request {

@@ -1,4 +1,4 @@
-//! One SCRAM exchange with a broker, over `Auth.Login`.
+//! Runs the client's side of a SCRAM login at a broker, using the gRPC call `Auth.Login`.
 
 use std::sync::{Arc, Mutex};
 

@@ -1,4 +1,5 @@
-//! The result of sending a batch, shared by all its records, and the acknowledgement of one record.
+//! Results of producing: the outcome of a batch, which all its records share, and `Ack`, the future with which the
+//! application awaits one record's acknowledgement.
 
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -58,7 +59,7 @@ impl Delivery {
         Arc::new(Self { topic, partition, outcome, waiting, wanted, send_now })
     }
 
-    /// Creates the pending delivery result for one of the two batches into which this batch was split.
+    /// Creates the `Delivery` (the pending send result) for one half of this batch, when the batch is split in two.
     pub(crate) fn part(&self) -> Arc<Self> {
         let part = Self::new(self.topic.clone(), self.partition, self.send_now.clone());
         part.want();
@@ -89,8 +90,9 @@ impl Delivery {
         }
     }
 
-    /// Returns the batch's outcome. If there is no outcome yet, adds the task's waker to the batch's list of wakers.
-    /// The waker's index in that list is stored in `place`, so that the next poll can reuse it.
+    /// Returns the batch's outcome. If there is no outcome yet, registers the task's waker in the batch's list of
+    /// wakers. The caller keeps the waker's index in that list in the argument `place`, so that the next poll replaces
+    /// the waker instead of adding another.
     fn poll_outcome(&self, place: &mut Option<usize>, context: &mut Context<'_>) -> Poll<&Outcome> {
         if let Some(outcome) = self.outcome.get() {
             return Poll::Ready(outcome);

@@ -333,7 +333,7 @@ impl PartitionBatches {
         sent.chain(&self.building).chain(waiting)
     }
 
-    /// Returns what the sender must do next.
+    /// Returns the producer's next action for this partition, such as compressing a batch, sending one, or waiting.
     pub(crate) fn next(&mut self, now: Instant) -> Next {
         if self.building.is_some() {
             return Next::Idle;
@@ -618,8 +618,8 @@ impl PartitionBatches {
         self.give_up(|batch| now.saturating_duration_since(batch.created) >= timeout, Self::timed_out)
     }
 
-    /// Fails all batches with `error`, because the partition's leader has refused this client. Records that are sent
-    /// later are still accepted.
+    /// Fails all pending batches with `error`, because the partition's leader has refused this client. The application
+    /// can still add new records afterwards.
     pub(crate) fn refuse(&mut self, error: &Error) -> Ended {
         let refused = |this: &Self, maybe_stored: bool| match maybe_stored {
             true => {
@@ -630,8 +630,8 @@ impl PartitionBatches {
         self.give_up(|_| true, refused)
     }
 
-    /// Fails batches, oldest first, as long as `late` returns true for them. `failure` builds each error; its flag says
-    /// whether the broker may have stored the batch.
+    /// Fails batches, oldest first, as long as the predicate `late` returns true for them. The closure `failure` builds
+    /// each batch's error. Its `bool` argument is true if the broker may have stored that batch.
     fn give_up(&mut self, late: impl Fn(&Batch) -> bool, failure: impl Fn(&Self, bool) -> Error) -> Ended {
         let mut ended = Vec::new();
         // Batches are in order of age, so the search stops at the first batch that is not too old.

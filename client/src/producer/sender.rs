@@ -47,7 +47,8 @@ pub(crate) enum Attempt {
     Added(Ack),
     /// The topic's metadata is not loaded yet.
     UnknownTopic,
-    /// The buffer is full. This many bytes must be free before the next attempt.
+    /// The record was not added, because the producer's buffer is full. Holds the number of bytes that must be free
+    /// before the next attempt.
     BufferFull(usize),
     Refused(Error),
 }
@@ -490,8 +491,8 @@ impl ProducerCore {
         }
     }
 
-    /// Removes finished batches from a partition's queue and reports their outcomes. The closure `end` runs under the
-    /// queue's lock, and removes and returns these batches. Returns whether there were any.
+    /// Removes finished batches from a partition's queue and reports their outcomes. The closure `end` does the removal
+    /// while the queue is locked, and returns the removed batches. Returns whether any batch was removed.
     fn end_batches(&self, queue: &PartitionQueue, end: impl FnOnce(&mut PartitionBatches) -> Ended) -> bool {
         let ended = {
             let mut state = locked(&queue.state);
@@ -629,7 +630,7 @@ impl ProducerCore {
         }
     }
 
-    /// Returns the first failure of a record since the last call.
+    /// Returns and clears the first error with which a record has failed since this function was last called.
     pub(crate) fn take_failure(&self) -> Option<Error> {
         locked(&self.failure).take()
     }
@@ -885,8 +886,8 @@ async fn run_link(core: Arc<ProducerCore>, link: Arc<Link>) {
     }
 }
 
-/// Opens a produce stream to the broker of `link` and handles its responses. Returns the error that ends the stream.
-/// Sets `answered` once a response has arrived.
+/// Opens a produce stream to the broker that `link` connects to, and handles the broker's responses. Returns the error
+/// that ends the stream. Sets the flag `answered` once a response has arrived.
 async fn serve_link(core: &Arc<ProducerCore>, link: &Arc<Link>, answered: &mut bool) -> Error {
     let address = core.cluster.snapshot().address(link.broker).cloned();
     let Some(address) = address else {

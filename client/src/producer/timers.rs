@@ -25,7 +25,8 @@ struct TimerState {
     lingering: VecDeque<(Instant, u64, Arc<PartitionQueue>)>,
     /// Partitions that are backing off after an error, each with the time of its retry. The list is short.
     alarms: Vec<(Instant, Arc<PartitionQueue>)>,
-    /// Deadline until which the timer task sleeps. `None` if it sleeps without a deadline, or is running.
+    /// Deadline until which the producer's timer task sleeps. `None` if the task is running, or sleeps without a
+    /// deadline.
     armed: Option<Instant>,
 }
 

@@ -118,12 +118,12 @@ pub enum Resource {
 }
 
 impl Resource {
-    /// Returns the topic with this name.
+    /// Returns the ACL resource for the topic with this name.
     pub fn topic(name: impl Into<String>) -> Self {
         Self::Topic(name.into())
     }
 
-    /// Returns the consumer group with this name.
+    /// Returns the ACL resource for the consumer group with this name.
     pub fn group(name: impl Into<String>) -> Self {
         Self::Group(name.into())
     }
@@ -133,7 +133,7 @@ impl Resource {
         Self::TransactionalId(id.into())
     }
 
-    /// Returns `topic`, `group`, `transactional-id` or `cluster`.
+    /// Returns the resource's type: `topic`, `group`, `transactional-id` or `cluster`.
     pub const fn kind(&self) -> &'static str {
         match self {
             Self::Topic(_) => "topic",
@@ -181,7 +181,8 @@ impl fmt::Display for Resource {
     }
 }
 
-/// Allows or denies a principal one operation on some resources. A denial wins over every permission.
+/// A rule that allows or denies a principal one operation on some resources. An ACL that denies overrides all ACLs that
+/// allow.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
 #[non_exhaustive]
 pub struct Acl {

@@ -39,7 +39,7 @@ impl AccessTest {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct AccessDecision {
-    /// Whether the operation is allowed while permissions are enforced.
+    /// Whether the tested operation would be allowed, assuming that the cluster enforces permissions.
     pub is_allowed: bool,
     /// Human-readable explanation of why the operation is allowed or denied.
     pub reason: String,
@@ -57,7 +57,8 @@ pub struct Denials {
     pub silent_brokers: Vec<i32>,
 }
 
-/// Requests that were denied, or would have been denied if permissions were enforced.
+/// A group of identical requests that were denied for lack of permission, or would have been if the cluster enforced
+/// permissions.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct Denial {
@@ -65,7 +66,7 @@ pub struct Denial {
     pub principal: String,
     /// IP address of the client.
     pub host: String,
-    /// The operation that the client was not allowed.
+    /// The operation for which the client lacked permission.
     pub operation: Operation,
     /// The resource on which the operation was denied.
     pub resource: Resource,
@@ -76,7 +77,8 @@ pub struct Denial {
 }
 
 impl Security {
-    /// Explains whether a principal would be allowed an operation if permissions were enforced.
+    /// Returns whether a principal may perform an operation, and why. The answer assumes that the cluster enforces
+    /// permissions.
     ///
     /// # Errors
     /// `INVALID_REQUEST` for an invalid principal or host.

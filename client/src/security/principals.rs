@@ -22,12 +22,13 @@ pub struct PrincipalChange {
 }
 
 impl PrincipalChange {
-    /// Creates a principal. The call fails if the principal exists.
+    /// Builds a change that creates the principal (user or group) `name`. Applying it fails if the principal exists.
     pub fn create(name: impl AsRef<str>) -> Self {
         Self::new(name.as_ref(), pb::Existence::New)
     }
 
-    /// Changes a principal. The call fails if the principal does not exist.
+    /// Builds a change of the existing principal (user or group) `name`. Applying it fails if the principal does not
+    /// exist.
     pub fn existing(name: impl AsRef<str>) -> Self {
         Self::new(name.as_ref(), pb::Existence::Existing)
     }
@@ -114,7 +115,7 @@ fn role_name(role: &str) -> String {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct PrincipalDescription {
-    /// `User:NAME` or `Group:NAME`.
+    /// Name of the user or group, in the form `User:NAME` or `Group:NAME`.
     pub principal: String,
     /// The SCRAM mechanisms for which the user has a password, such as `SCRAM-SHA-256`. Empty without a password.
     pub mechanisms: Vec<String>,

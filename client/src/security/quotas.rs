@@ -60,7 +60,7 @@ impl Serialize for QuotaKind {
 pub struct Quota {
     /// `User:NAME` or `Ip:ADDRESS`. `User:*` and `Ip:*` apply to each user or address without such a limit of its own.
     pub entity: String,
-    /// What is limited.
+    /// Quantity that the quota limits, such as produced bytes per second.
     pub kind: QuotaKind,
     /// The limit, in the unit of `kind`.
     pub value: u64,

@@ -12,7 +12,7 @@ use futures::FutureExt;
 use crate::support::within;
 use crate::{batch, member, produce, read, settle, start};
 
-/// A program that fails: its `main` returns an error while its group member has an unprocessed batch.
+/// Imitates an application whose `main` returns an error while its consumer group member has an unprocessed batch.
 fn failing_program(address: String) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
     runtime.block_on(async {
@@ -41,7 +41,7 @@ async fn program_that_ends_on_an_error_leaves_its_group_at_once() {
         assert_eq!(group.members.len(), 0, "{how}");
     }
     let mut next = member(&client).join().await.unwrap();
-    assert_eq!(read(&mut next, 5).await[&0], [0, 1, 2, 3, 4], "what was in hand is read again");
+    assert_eq!(read(&mut next, 5).await[&0], [0, 1, 2, 3, 4], "the unprocessed batch is read again");
     next.close(Duration::from_secs(30)).await.unwrap();
     broker.stop().await;
 }

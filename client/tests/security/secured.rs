@@ -58,7 +58,7 @@ impl Files {
 /// A broker with the topic `orders`, which has one partition, and the user `billing`, which has no permissions.
 pub(crate) struct Secured {
     pub(crate) broker: TestBroker,
-    /// Client of the local socket.
+    /// Client that is connected through the broker's Unix socket.
     pub(crate) local: Client,
     pub(crate) files: Files,
 }

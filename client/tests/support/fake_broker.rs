@@ -80,7 +80,7 @@ struct Known {
 /// State that all brokers of a fake cluster share. Appended records are committed at once.
 struct State {
     topics: Vec<(String, Bytes, Vec<Part>)>,
-    /// Number of the next topic to create. The topic's id is this byte repeated 16 times.
+    /// Counter that generates topic ids: the id of the next new topic is this byte repeated 16 times.
     next_topic: u8,
     next_producer: i64,
     controller: i32,
@@ -169,7 +169,8 @@ struct Service {
 }
 
 impl Shared {
-    /// Creates topics with replicas on these brokers. The first broker leads every partition.
+    /// Creates the shared state of a fake cluster with the given topics. `replicas` lists the brokers that host each
+    /// partition. The first of them leads every partition.
     pub fn new(topics: &[(&str, usize)], replicas: &[i32]) -> Self {
         let state = State {
             topics: Vec::new(),
@@ -290,8 +291,8 @@ impl FakeBroker {
         self.own().hint = broker;
     }
 
-    /// Sets the highest offset that this broker, as a follower, knows to be committed. With `impatient`, consumers that
-    /// know a higher offset get a retriable error.
+    /// Sets the highest offset that this broker, as a follower, knows to be committed. If `impatient` is true, a
+    /// consumer that knows a higher offset gets a retriable error instead of waiting for this broker to catch up.
     pub fn set_committed(&self, offset: Option<i64>, impatient: bool) {
         let mut own = self.own();
         own.committed = offset;
@@ -329,7 +330,7 @@ impl FakeBroker {
         self.own().watermarks.clone()
     }
 
-    /// Puts a different address for this broker into the metadata, such as the address of a proxy.
+    /// Makes the metadata advertise `address` for this broker, for example the address of a proxy.
     pub fn advertise(self, address: SocketAddr) -> Self {
         let mut state = self.shared.state.lock().unwrap();
         state.brokers.iter_mut().find(|member| member.id == self.id).unwrap().address = address;
@@ -389,7 +390,7 @@ impl FakeBroker {
         self.own().sessions
     }
 
-    /// Returns all values of a partition, in order.
+    /// Returns the values of all records in a partition, in order.
     pub fn values(&self, topic: &str, partition: usize) -> Vec<String> {
         let state = self.shared.state.lock().unwrap();
         let (_, _, parts) = state.topics.iter().find(|(name, ..)| name == topic).unwrap();

@@ -32,7 +32,8 @@ fn partition(number: i32) -> TopicPartition {
     TopicPartition { topic: TOPIC, partition: PartitionId::new(number) }
 }
 
-/// A coordinator that leads its partition. Its records count as committed as soon as they are appended.
+/// Benchmark fixture: the state machine of a group or transaction coordinator, acting as its partition's leader. The
+/// records that it produces count as committed as soon as they are appended.
 #[derive(Debug)]
 struct Leading {
     machine: PartitionMachine,
@@ -66,11 +67,11 @@ impl Leading {
     }
 }
 
-/// Consumer groups with one member each.
+/// Benchmark fixture: a group coordinator, and its consumer groups with one member each.
 #[derive(Debug)]
 pub(crate) struct Groups {
     leading: Leading,
-    /// Name of each group, with its member's id and epoch.
+    /// For each consumer group: the group's name, and the id and epoch of its only member.
     members: Vec<(Arc<str>, Arc<str>, i32)>,
 }
 
@@ -190,8 +191,8 @@ impl Transactions {
         view.with(|table| table.get(id).map(|it| read(it)))
     }
 
-    /// Runs a whole transaction in three commands: adds all its partitions at once, commits, and reports that the
-    /// markers were written. Returns the size of the records in bytes.
+    /// Runs a whole transaction as three coordinator commands: add all partitions, commit, and report that the markers
+    /// were written. Returns the size in bytes of the log records that the coordinator produces.
     ///
     /// # Errors
     /// If the coordinator refuses a command.
@@ -233,7 +234,8 @@ pub(crate) struct Sharing {
 }
 
 impl Sharing {
-    /// Returns a group whose members own nothing yet, with this number of partitions in ten topics.
+    /// Returns a consumer group with `members` members that own no partitions yet. The group reads ten topics, which
+    /// have `partitions` partitions in total.
     pub(crate) fn new(members: usize, partitions: u32) -> Self {
         const TOPICS: u32 = 10;
         let topic = |number: u32| WantedTopic {
@@ -251,7 +253,8 @@ impl Sharing {
         Self { topics: (0..TOPICS).map(topic).collect(), members: (0..members).map(member).collect() }
     }
 
-    /// Returns the group after all members have taken their assigned partitions and one member has left.
+    /// Assigns the consumer group's partitions to its members, and then removes one member. Returns the resulting
+    /// group, as input for the next assignment.
     pub(crate) fn after_one_left(mut self) -> Self {
         let targets = self.targets();
         self.members.iter_mut().zip(targets).for_each(|(member, target)| member.current = target);

@@ -1,4 +1,4 @@
-//! One ACL: its validation, its canonical form, and the operations that it covers.
+//! Defines an ACL (access control rule): how it is validated and normalized, and which operations it covers.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -24,7 +24,8 @@ pub struct Acl {
     pub is_prefix: bool,
     /// Name of the resource, or `*` for all of its type. Empty for the cluster.
     pub name: String,
-    /// Address of the client; `None` for all. Never an IPv4 address in IPv6 form.
+    /// IP address of the clients to which the ACL applies; `None` for all clients. Never an IPv4-mapped IPv6 address
+    /// such as `::ffff:10.0.0.7`.
     pub host: Option<IpAddr>,
     pub operation: pb::AclOperation,
     pub denies: bool,

@@ -15,7 +15,7 @@ type ByName = BTreeMap<Arc<str>, Arc<PrincipalAcls>>;
 /// All ACLs, indexed by principal. Clones of the index share each principal's ACLs until these are modified.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct AclIndex {
-    /// ACLs of users and groups, by principal.
+    /// ACLs of users and of user groups, by principal name.
     named: ByName,
     /// ACLs of roles, by the role's name without `Role:`.
     roles: ByName,
@@ -26,7 +26,8 @@ pub(super) struct AclIndex {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct PrincipalAcls {
     sorted: Vec<Arc<Acl>>,
-    /// Number of prefix ACLs for each length of prefix. Only prefixes of these lengths are looked up.
+    /// Maps each prefix length to the number of ACLs that match resource names by a prefix of that length. A permission
+    /// check looks up only prefixes of these lengths.
     prefix_lengths: BTreeMap<usize, usize>,
     /// Number of this principal's ACLs that allow rather than deny.
     allowing: usize,
@@ -37,7 +38,7 @@ impl AclIndex {
         self.count
     }
 
-    /// Returns all ACLs: those of groups and users, sorted, then those of roles, sorted.
+    /// Returns all ACLs in sorted order, except that the ACLs of roles come after those of users and user groups.
     pub(super) fn iter(&self) -> impl Iterator<Item = &Acl> {
         self.named.values().chain(self.roles.values()).flat_map(|acls| acls.sorted.iter().map(Arc::as_ref))
     }

@@ -1,4 +1,5 @@
-//! Tests of the commands that change principals, ACLs, quotas and `security.access`, and of their checkpoints.
+//! Tests of the commands that change principals, ACLs, quotas and `security.access`, and of storing the resulting state
+//! in checkpoints.
 
 use std::sync::Arc;
 
@@ -11,7 +12,7 @@ use super::{ACLS_MAX, ANONYMOUS, AccessCommand, AccessRules, Mode, PRINCIPALS_MA
 use crate::coordinator::StateMachine;
 use crate::metadata::commands::{AlterClusterConfig, MetadataCommand};
 
-/// Returns a valid SHA-256 key that consists of this byte.
+/// Returns valid SCRAM-SHA-256 credentials whose salt and keys are filled with `byte`.
 fn key(byte: u8) -> pb::ScramKey {
     pb::ScramKey {
         hash: pb::ScramHash::Sha256.into(),

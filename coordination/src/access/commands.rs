@@ -15,10 +15,11 @@ use super::quota::{Entity, Limits, QuotaKey};
 use super::records::{show_acls, show_decoy_key, show_principal, show_quota};
 use super::rules::AccessRules;
 
-/// Minimum feature level for principals, ACLs, quotas, the setting `security.access` and the topic `__audit`. Older
-/// brokers cannot read the metadata records of these features, and would let every client in.
+/// Lowest cluster feature level that supports principals, ACLs, quotas, the setting `security.access` and the topic
+/// `__audit`. Brokers of older releases cannot read the metadata records of these features, and would admit every
+/// client.
 pub const FEATURE_LEVEL: i32 = 2;
-/// Maximum number of users and groups.
+/// Maximum number of principals in the cluster: users and user groups together.
 pub const PRINCIPALS_MAX: usize = 10_000;
 /// Maximum number of ACLs.
 pub const ACLS_MAX: usize = 50_000;
@@ -41,7 +42,7 @@ pub enum Authority {
 #[derive(Clone)]
 pub enum AccessCommand {
     Principals {
-        /// The changes of users and groups, in the order in which they are applied.
+        /// Changes to users and user groups, in the order in which they are applied.
         changes: Vec<pb::PrincipalChange>,
         authority: Authority,
         /// Secret random bytes. If this command creates the cluster's first user, they become the secret from which
@@ -95,7 +96,8 @@ pub(crate) fn check_level(feature_level: i32, what: &str) -> Result<(), Error> {
     Err(Error::new(ErrorCode::Unsupported, message))
 }
 
-/// Checks that a sender with this authority may set `security.access` to `mode`.
+/// Checks that a client with the privilege level `authority` may set `security.access`, the setting that turns
+/// permission checks on or off, to `mode`.
 pub(crate) fn check_mode_change(rules: &AccessRules, mode: Mode, authority: Authority) -> Result<(), Error> {
     if authority < Authority::Admin {
         let message = "only the role `admin` may change `security.access`; ask an administrator";
@@ -115,8 +117,8 @@ pub(crate) fn check_mode_change(rules: &AccessRules, mode: Mode, authority: Auth
 /// Which administrators the cluster has. Disabled users do not count.
 struct Administrators {
     exist: bool,
-    /// Whether at least one administrator has a password. The metadata does not show whether an administrator without a
-    /// password has a way to log in.
+    /// Whether at least one administrator has a password. Only such an administrator is certain to be able to log in:
+    /// for the others, the metadata does not show whether they have another way.
     has_password: bool,
 }
 
@@ -194,8 +196,8 @@ fn check_administrator_stays(rules: &AccessRules, after: &Administrators) -> Res
     )))
 }
 
-/// Refuses a change that raises a count from `before` to an `after` that exceeds `max`. `things` names the counted
-/// objects in the error message.
+/// Fails if a change raises the number of some objects, such as ACLs, above the limit `max`. `before` and `after` are
+/// the numbers before and after the change. `things` names the objects in the error message.
 fn check_count(things: &str, before: usize, after: usize, max: usize) -> Result<(), Error> {
     if after <= max.max(before) {
         return Ok(());

@@ -11,7 +11,7 @@ pub enum Decision<'a> {
     Viewer,
     /// Allowed or denied by this ACL.
     ByAcl(&'a Acl),
-    /// Denied, because no ACL allows it.
+    /// The operation is denied because no ACL allows it.
     NoAcl,
     /// Denied, because the resource is an internal topic, and no ACL with the topic's full name allows it.
     InternalTopic,
@@ -30,7 +30,7 @@ impl<'a> Decision<'a> {
         }
     }
 
-    /// Returns the ACL that decided, if one did.
+    /// Returns the ACL that allowed or denied the operation; `None` if the decision was not based on an ACL.
     pub fn acl(self) -> Option<&'a Acl> {
         match self {
             Self::ByAcl(acl) => Some(acl),

@@ -81,10 +81,10 @@ impl Limits {
     }
 }
 
-/// The clients to which limits apply.
+/// The user or IP address to which a quota applies.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Entity {
-    /// `User:NAME`, or `User:*` for each user.
+    /// Clients of one user, written `User:NAME`. `User:*` stands for the default that applies to each user.
     User(String),
     /// Clients at one IP address. `None` stands for `Ip:*`, the default that applies to each address.
     Address(Option<IpAddr>),

@@ -11,7 +11,8 @@ pub enum Operation {
     Write,
     Create,
     Delete,
-    /// Changes the resource itself, for example its partitions, but not its settings.
+    /// Changes a resource, for example by adding partitions to a topic. Does not cover changes of the resource's
+    /// settings.
     Alter,
     Describe,
     AlterConfigs,

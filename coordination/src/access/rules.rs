@@ -42,7 +42,7 @@ impl fmt::Debug for AccessRules {
 }
 
 impl AccessRules {
-    /// Returns the value of `security.access`.
+    /// Returns whether permissions are ignored, only logged, or enforced: the cluster setting `security.access`.
     pub fn mode(&self) -> Mode {
         self.mode
     }
@@ -166,7 +166,7 @@ impl AccessRules {
         self.principals.iter().map(|(name, principal)| (name.as_ref(), principal.as_ref()))
     }
 
-    /// Returns all ACLs. Those of one principal follow each other.
+    /// Returns all ACLs, grouped by principal.
     pub fn acls(&self) -> impl Iterator<Item = &Acl> {
         self.acls.iter()
     }

@@ -39,7 +39,7 @@ impl ClusterConfig {
         Self { topic_defaults: Arc::new(defaults), settings }
     }
 
-    /// Returns a cluster configuration that contains `defaults` for topics and nothing else.
+    /// Returns a cluster configuration that contains only the given default settings for topics.
     pub fn of_topics(defaults: &TopicOverrides) -> Self {
         Self::new(defaults.iter().map(|(key, value)| (format!("{TOPIC}{key}"), value.clone())).collect())
     }
@@ -53,18 +53,19 @@ impl ClusterConfig {
         &self.topic_defaults
     }
 
-    /// Returns the level of all brokers' log messages; `None` if each broker uses the level from its own file.
+    /// Returns the cluster-wide log level; `None` if each broker uses the level in its own configuration file.
     pub fn log_level(&self) -> Option<&str> {
         self.settings.get(LOG_LEVEL).map(String::as_str)
     }
 
-    /// Returns the value of `security.access`. A value that only a newer release knows counts as `enforce`.
+    /// Returns the value of the setting `security.access`. An unknown value, which a newer release may have written, is
+    /// treated as `enforce`.
     pub fn access_mode(&self) -> Mode {
         self.settings.get(SECURITY_ACCESS).map_or(Mode::Open, |name| Mode::named(name).unwrap_or(Mode::Enforce))
     }
 
-    /// Returns every known key, sorted, with its value and whether the cluster sets it. The value of an unset
-    /// `log.level` is empty. `security.access` is listed only if it is set.
+    /// Returns all cluster settings, sorted by key. Each item holds the key, its effective value, and whether it is set
+    /// explicitly. The value of an unset `log.level` is empty. `security.access` is listed only if it is set.
     pub fn entries(&self) -> impl Iterator<Item = (String, &str, bool)> {
         let listed = keys().filter(|(key, _)| key != SECURITY_ACCESS || self.settings.contains_key(key));
         listed.map(move |(key, default)| {
@@ -195,7 +196,7 @@ mod tests {
     fn differences_from_broker_section_are_reported() {
         let section =
             overrides(&[("flowstone.flush", "relaxed"), ("retention.ms", "604800000"), ("segment.ms", "500")]);
-        assert!(ClusterConfig::of_topics(&section).differences(&section).is_empty(), "it founded the cluster");
+        assert!(ClusterConfig::of_topics(&section).differences(&section).is_empty(), "it bootstrapped the cluster");
         let config = ClusterConfig::of_topics(&overrides(&[("flowstone.flush", "quorum"), ("segment.ms", "500")]));
         let told = config.differences(&section);
         assert_eq!(told.len(), 1, "{told:?}");
@@ -204,7 +205,7 @@ mod tests {
         {
             assert!(told[0].contains(part), "{part}: {told:?}");
         }
-        assert!(config.differences(&TopicOverrides::new()).is_empty(), "a file that says nothing agrees");
+        assert!(config.differences(&TopicOverrides::new()).is_empty(), "an empty file has no differences");
     }
 
     #[test]

@@ -19,8 +19,8 @@ const SEGMENT_MS_MIN: u64 = 100;
 /// Largest valid `segment.bytes`: positions within a segment have 32 bits.
 const SEGMENT_BYTES_MAX: u64 = 2 << 30;
 
-/// Longest valid key or value of a setting, in bytes. Longer ones are refused first, so that no error message quotes
-/// them.
+/// Maximum length of a topic setting's key or value, in bytes. The length is checked before anything else, so that
+/// error messages never quote an overlong key or value.
 const QUOTED_BYTES_MAX: usize = 200;
 
 /// When a partition acknowledges a batch: after a majority has flushed it, or once a majority has it in memory.
@@ -80,12 +80,12 @@ pub struct TopicConfig {
     pub flush: FlushPolicy,
 }
 
-/// One setting of topics.
+/// Definition of one topic setting, such as `retention.ms`: its name, default value, description and validation.
 #[derive(Debug)]
 pub struct TopicKey {
     /// Name of the key, as users write it.
     pub name: &'static str,
-    /// Default value, in canonical form.
+    /// Default value of the topic setting, in normalized form: durations and sizes are plain milliseconds and bytes.
     pub default: &'static str,
     /// Description for the configuration reference.
     pub doc: &'static str,
@@ -455,7 +455,7 @@ fn positive_milliseconds(value: &str) -> Result<String, String> {
     if ms == "0" { Err("must be above 0".to_owned()) } else { Ok(ms) }
 }
 
-/// Parses a share from 0 to 1, rounded to a thousandth.
+/// Parses a number from 0 to 1, and returns it as text, rounded to three decimal places.
 fn ratio(value: &str) -> Result<String, String> {
     match value.parse::<f64>() {
         Ok(share) if (0.0..=1.0).contains(&share) => Ok(((share * 1_000.0).round() / 1_000.0).to_string()),

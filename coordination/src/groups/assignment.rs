@@ -67,7 +67,7 @@ pub struct Candidate {
     pub order: String,
     /// Rack of the member; empty if unknown.
     pub rack: String,
-    /// Indexes of the topics to which the member subscribes, sorted.
+    /// Topics to which the group member subscribes, as sorted indexes into the assignor's list of topics.
     pub topics: Vec<usize>,
     /// Partitions that the previous assignment gave to the member.
     pub current: Vec<TopicPartition>,
@@ -177,7 +177,7 @@ struct Balance<'a> {
     /// For each topic, the member classes (same topics and rack) that subscribe to it.
     takers: Vec<Vec<usize>>,
     by_rank: Vec<usize>,
-    /// Partitions of each member, by topic.
+    /// For each group member, the numbers of the partitions assigned to it so far, keyed by topic index.
     owned: Vec<BTreeMap<usize, Vec<u32>>>,
     load: Vec<usize>,
     index: HashMap<TopicId, usize>,

@@ -62,23 +62,24 @@ pub enum GroupCommand {
     /// Commits offsets of a Kafka client. Outside of a transaction, a negative offset removes the committed one.
     KafkaCommit {
         commit: Commit,
-        /// Whether to accept a commit without a member id even if the group has members. The broker sets this for
-        /// transactional commits, and for commits that
-        /// [`ClassicGroup::admit_commit`](super::classic::ClassicGroup::admit_commit) has already accepted.
+        /// Whether to accept an offset commit that has no member id, even if the group has members. The broker sets
+        /// this for transactional commits. It also sets this if it has already checked the commit with
+        /// [`ClassicGroup::admit_commit`](super::classic::ClassicGroup::admit_commit).
         is_admitted: bool,
     },
     /// Removes the committed and pending offsets of partitions, even if the group has members.
     DeleteOffsets { group: Arc<str>, partitions: Vec<TopicPartition> },
-    /// Ends a producer's transaction: commits or discards the consumer offsets that are pending in the transaction. A
-    /// repeated command gets the same reply.
+    /// Ends a producer's transaction: commits or discards the consumer offsets that are pending in the transaction. If
+    /// the same command is submitted again, it gets the same reply as the first time.
     EndPending {
         producer: ProducerId,
-        /// Producer epoch of the producer's next transaction. The command commits or discards the pending offsets that
-        /// have a lower producer epoch. Offset commits with a lower epoch are refused from then on.
+        /// Epoch that the producer will use for its next transaction. The command commits or discards the pending
+        /// consumer offsets that the producer sent with a lower epoch. From then on, its offset commits with a lower
+        /// epoch are refused.
         epoch: ProducerEpoch,
-        /// Number of the transaction to end. Set only under transaction protocol version 1, where consecutive
-        /// transactions share one producer epoch. If set, the command also commits or discards the pending offsets
-        /// whose producer epoch equals the field `epoch` and whose transaction number is at most this number.
+        /// Serial number of the transaction to end. Set only under transaction protocol version 1, where consecutive
+        /// transactions share one producer epoch. If set, the command also commits or discards pending consumer offsets
+        /// of the current epoch (the field `epoch`), from transactions up to and including this number.
         number: Option<TransactionNumber>,
         commit: bool,
     },
@@ -89,10 +90,13 @@ pub enum GroupCommand {
     Delete { group: Arc<str> },
     /// Removes the committed offsets of deleted topics.
     ForgetTopics(Vec<TopicId>),
-    /// Removes expired offsets, expired groups, and expired state of ended transactions. Writes at most about
-    /// `records_max` log records. A group with members loses only the offsets of topics that it has long stopped
-    /// reading; `unread` lists these topics. Only data that had expired by the time `by` is removed. That is when the
-    /// caller checked for expiry; the clock may have jumped forward since.
+    /// Removes expired offsets, expired groups, and expired state of ended transactions.
+    ///
+    /// - `records_max`: approximate limit on the number of log records that the command writes.
+    /// - `unread`: the topics that each group stopped reading long ago. A group with members loses only the offsets of
+    ///   these topics.
+    /// - `by`: the time at which the caller checked for expiry. Data that expired later is kept, because the clock may
+    ///   have jumped forward since.
     Expire { records_max: usize, unread: Arc<ExpiredTopics>, by: Timestamp },
 }
 
@@ -113,11 +117,11 @@ pub struct Join {
     pub subscription: Subscription,
     /// Assignor that the member requests; empty for any.
     pub assignor: String,
-    /// Session timeout of the member. It and `rebalance_timeout_ms` have already been checked against this broker's
-    /// limits.
+    /// Session timeout of the member, in milliseconds. The caller has already checked this value and the field
+    /// `rebalance_timeout_ms` against this broker's limits.
     pub session_timeout_ms: i32,
     pub rebalance_timeout_ms: i32,
-    /// Partitions that the member still owns.
+    /// Partitions that a rejoining member reports it still owns.
     pub owned: Vec<TopicPartition>,
 }
 
@@ -170,7 +174,8 @@ pub struct NewOffset {
 #[derive(Clone, Debug)]
 pub struct Commit {
     pub group: Arc<str>,
-    /// Id and epoch of the committing member; `None` for a commit to a group without members.
+    /// Member id and member epoch of the consumer that commits. `None` if the commit comes from outside the group,
+    /// which must then have no members.
     pub member: Option<(Arc<str>, i32)>,
     pub offsets: Vec<(TopicPartition, NewOffset)>,
     /// Transaction that contains the offsets; `None` if they take effect at once.
@@ -248,7 +253,8 @@ pub fn fenced_instance() -> Error {
     Error::new(ErrorCode::FencedInstance, what)
 }
 
-/// Returns the error for a request under a member epoch that is not valid.
+/// Returns the `STALE_MEMBER_EPOCH` error for a request that carries the member epoch `asked` while the member's epoch
+/// is `current`.
 pub fn stale(asked: i32, current: i32) -> Error {
     let what =
         format!("member epoch {asked} is not the current one, {current}: apply the newest assignment, then try again");
@@ -268,8 +274,8 @@ fn check_group_limit(table: &GroupTable) -> Result<(), Error> {
     Err(Error::new(ErrorCode::GroupFull, what))
 }
 
-/// Returns the error for a client that tries to join a classic Kafka group, whose members assign the partitions
-/// themselves, with another group protocol.
+/// Returns the error for a client that tries to join `group` with broker-side assignment, while the group's members use
+/// Kafka's classic protocol and assign the partitions themselves.
 pub fn is_classic(group: &str) -> Error {
     let what = format!(
         "the members of group `{group}` are Kafka clients that assign the partitions themselves; stop them first, or join \
@@ -330,8 +336,8 @@ fn begin(mut draft: Draft<'_>, wanted: Join, polls: bool) -> Result<Decided, Err
     Ok((draft.into_records(), reply))
 }
 
-/// Replaces the static group member with the member id `place` by a joining member that has the same instance id. The
-/// new member inherits the old member's partitions.
+/// Replaces a static group member by a joining member that has the same instance id. The argument `place` is the old
+/// member's id. The new member inherits the old member's partitions.
 fn take_over(mut draft: Draft<'_>, place: &Arc<str>, wanted: Join, polls: bool) -> Result<Decided, Error> {
     let Some(before) = draft.member(place).cloned() else { return begin(draft, wanted, polls) };
     draft.put(place, None);

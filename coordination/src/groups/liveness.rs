@@ -8,12 +8,12 @@ use flowstone_protocol::TopicPartition;
 
 use super::state::Member;
 
-/// Liveness of one member.
+/// When a consumer group member last sent a message, and when it was asked to give up each revoked partition.
 #[derive(Clone, Debug)]
 pub struct MemberLiveness {
     heard: Instant,
-    /// Partitions that the member has to give up, with the time when it was asked. The rebalance timeout applies to
-    /// each partition separately.
+    /// Maps each partition that the member has to give up to the time at which the coordinator revoked it. The
+    /// rebalance timeout applies to each partition separately.
     revoking: BTreeMap<TopicPartition, Instant>,
 }
 
@@ -44,8 +44,8 @@ impl MemberLiveness {
         self.revoking.values_mut().for_each(|since| *since = now);
     }
 
-    /// Sets the partitions that the member has been asked to give up, and records `now` as the request time for new
-    /// ones. `revoking` must be sorted.
+    /// Replaces the set of partitions that the member must give up with `revoking`, which must be sorted. For
+    /// partitions that were not in the set before, the rebalance timeout starts at `now`.
     pub fn asked(&mut self, revoking: &[TopicPartition], now: Instant) {
         self.revoking.retain(|tp, _| revoking.binary_search(tp).is_ok());
         for tp in revoking {

@@ -67,7 +67,8 @@ impl AssignmentInput {
         topics.into_values().cloned().collect()
     }
 
-    /// Computes the members' target assignment. Returns `None` if the stored one is up to date.
+    /// Computes a consumer group's target assignment: the partitions that each member should own. Returns `None` if the
+    /// group's stored target assignment is up to date.
     ///
     /// A member's pattern matches only topics that `rules` let the member read.
     pub fn plan(&self, topics: &[WantedTopic], patterns: &mut Patterns, rules: &AccessRules) -> Option<Install> {
@@ -124,8 +125,8 @@ pub fn wanted_topic(topic: &Topic, has_racks: bool, table: &MetadataTable) -> Wa
     }
 }
 
-/// Returns whether changes to topics can affect the group's target assignment. That is the case if a member subscribes
-/// to a topic in `changed`, or should own a partition of a topic in `deleted`.
+/// Returns whether changes to topics can affect the group's target assignment (the partitions that each member should
+/// own). They can if a member subscribes to a topic in `changed`, or is assigned a partition of a topic in `deleted`.
 pub fn concerns(group: &Group, changed: &[Arc<Topic>], deleted: &HashSet<TopicId>, patterns: &mut Patterns) -> bool {
     group.members.values().any(|member| {
         let is_gone = member.target.iter().any(|tp| deleted.contains(&tp.topic));

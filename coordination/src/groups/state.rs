@@ -45,20 +45,21 @@ impl Default for GroupRules {
 
 /// A member of a group.
 ///
-/// `owned` and `revoking` have no partition in common, and no other member may own a partition in them. `owned` is a
-/// subset of `target`, except while a new target is being applied.
+/// The partitions that the member owns (field `owned`) and those that it must give up (`revoking`) are disjoint. No
+/// other member may own any of them. The owned partitions are a subset of the member's target assignment (`target`),
+/// except while a new target is being applied.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
     /// Instance id of a static member; empty for a dynamic one.
     pub instance: String,
     pub client_id: String,
     pub host: String,
-    /// Who the member is, for permission checks. `None` stands for [`Identity::anonymous`].
+    /// Authenticated identity of the member's client, for permission checks. `None` stands for [`Identity::anonymous`].
     pub identity: Option<Arc<Identity>>,
     pub rack: String,
     pub topics: Vec<String>,
     pub pattern: String,
-    /// Assignor that the member requests; empty for any.
+    /// Name of the partition assignment strategy that the member requests; empty if it has no preference.
     pub assignor: String,
     pub session_timeout_ms: i32,
     pub rebalance_timeout_ms: i32,
@@ -69,7 +70,7 @@ pub struct Member {
     /// Partitions that the member is to own once their current owners have given them up. The list is sorted, and so
     /// are `owned` and `revoking`.
     pub target: Vec<TopicPartition>,
-    /// Partitions that the member was given and is not asked to give up.
+    /// Partitions that the member currently owns, excluding those that the coordinator is revoking.
     pub owned: Vec<TopicPartition>,
     /// Partitions that the member was asked to give up and still holds.
     pub revoking: Vec<TopicPartition>,
@@ -188,14 +189,15 @@ pub struct PendingOffset {
 pub struct TransactionEnd {
     /// Producer epoch in the marker that ended the transaction. The producer uses this epoch for its next transaction.
     pub epoch: ProducerEpoch,
-    /// Number that distinguishes the ended transaction from others with the same producer epoch. `None` if ending the
+    /// Transaction number, which tells apart a producer's transactions within one producer epoch. `None` if ending the
     /// transaction bumped the producer epoch.
     pub number: Option<TransactionNumber>,
 }
 
 impl TransactionEnd {
-    /// Returns whether this commit or abort marker proves that the producer's transaction with the given producer
-    /// `epoch` and transaction `number` has ended. It does if it belongs to that transaction or to a later one.
+    /// Returns whether this commit or abort marker proves that the transaction with the given producer `epoch` and
+    /// transaction `number` has ended. That is so if the marker ends that transaction or a later one of the same
+    /// producer.
     pub fn covers(self, epoch: ProducerEpoch, number: Option<TransactionNumber>) -> bool {
         epoch < self.epoch || (epoch == self.epoch && number.is_some() && number <= self.number)
     }
@@ -210,7 +212,7 @@ pub struct Generation {
     /// Name of the protocol that the classic group selected in `JoinGroup`, such as an assignor's name. Empty if the
     /// group has no members.
     pub protocol: String,
-    /// Member id of the leader; empty without members.
+    /// Member id of the group leader, which assigns the partitions; empty if the group has no members.
     pub leader: Arc<str>,
 }
 
@@ -222,14 +224,14 @@ pub struct Group {
     /// Group epoch for which the members' target assignments were last computed.
     pub assigned_epoch: i32,
     pub assignor: String,
-    /// Last finished generation if the group uses Kafka's classic protocol; `None` if the broker assigns the
-    /// partitions. A group can switch between the two only while it has no members.
+    /// Last finished generation if the group uses Kafka's classic protocol; `None` if it uses server-side assignment. A
+    /// group can change its protocol only while it has no members.
     pub classic: Option<Generation>,
     /// When the last member left; `None` while the group has members.
     pub empty_since: Option<Timestamp>,
     pub members: BTreeMap<Arc<str>, Arc<Member>>,
     pub offsets: HashMap<TopicPartition, CommittedOffset>,
-    /// Offsets in open transactions, by producer.
+    /// Offset commits of this group that belong to open transactions, by producer and partition.
     pub pending: BTreeMap<ProducerId, BTreeMap<TopicPartition, PendingOffset>>,
     /// Offset in `__consumer_offsets` of the latest record that stores the group itself, rather than one of its members
     /// or committed offsets.
@@ -240,7 +242,7 @@ pub struct Group {
     holders: HashMap<TopicPartition, Arc<str>>,
     /// Target assignment: for each partition, the id of the member that should own it.
     targets: HashMap<TopicPartition, Arc<str>>,
-    /// Members by instance id.
+    /// Maps the instance id of each static member to its member id.
     instances: HashMap<String, Arc<str>>,
     /// For each partition, the number of open transactions that contain an offset commit of this group for it.
     pending_counts: HashMap<TopicPartition, usize>,
@@ -301,8 +303,8 @@ impl Group {
         !self.members.is_empty() && self.classic.is_none() && self.assigned_epoch == self.epoch
     }
 
-    /// Returns whether no member subscribes to the partition's topic any more: the group has members, but the partition
-    /// is neither owned by nor assigned to any of them. Returns `false` while the target assignment is being computed.
+    /// Returns whether the group has stopped consuming the partition: the group has members, but none of them owns the
+    /// partition or is due to get it. Returns `false` while a new assignment is being computed.
     pub fn is_unread(&self, tp: TopicPartition) -> bool {
         self.is_assigned() && self.target(tp).is_none() && self.holder(tp).is_none()
     }
@@ -323,12 +325,12 @@ impl Group {
         self.offsets.len() + self.pending.values().map(BTreeMap::len).sum::<usize>()
     }
 
-    /// Returns whether an offset of this partition is pending in a transaction.
+    /// Returns whether an open transaction contains an offset commit of this group for the partition `tp`.
     pub fn is_pending(&self, tp: TopicPartition) -> bool {
         self.pending_counts.contains_key(&tp)
     }
 
-    /// Returns the producers whose open transactions contain an offset of this partition.
+    /// Returns the producers whose open transactions contain an offset commit of this group for the partition `tp`.
     pub fn pending_of(&self, tp: TopicPartition) -> impl Iterator<Item = ProducerId> + '_ {
         let all =
             self.is_pending(tp).then(|| self.pending.iter().filter(move |(_, offsets)| offsets.contains_key(&tp)));
@@ -379,7 +381,7 @@ pub struct GroupTable {
     /// For each producer, the marker that ended its last transaction in this partition of `__consumer_offsets`, and
     /// when that happened.
     ended: HashMap<ProducerId, (TransactionEnd, Timestamp)>,
-    /// Offset of the last applied record.
+    /// Offset in `__consumer_offsets` of the last record that was applied to this table.
     applied: Option<Offset>,
 
     // Derived from the fields above:

@@ -235,7 +235,7 @@ impl World {
             fresh.restore(&self.table.checkpoint()).expect("a checkpoint");
         } else {
             for (at, record) in (0..).zip(&self.log) {
-                fresh.apply(record.clone(), Offset::new(at)).expect("it was taken in before");
+                fresh.apply(record.clone(), Offset::new(at)).expect("it was accepted before");
             }
         }
         assert_eq!(fresh.checkpoint(), self.table.checkpoint(), "a replay equals the live state");
@@ -751,7 +751,8 @@ struct Believer {
     /// Member epoch and partitions that the coordinator has sent to this member, and that the member has not applied
     /// yet.
     told: Option<(i32, BTreeSet<TopicPartition>)>,
-    /// The member's report that is on its way to the coordinator: member epoch and owned partitions.
+    /// Member epoch and owned partitions that the simulated member has reported, in a message that the coordinator has
+    /// not received yet.
     said: Option<(i32, BTreeSet<TopicPartition>)>,
     instance: String,
 }
@@ -778,7 +779,7 @@ impl Life {
         let id = format!("m{}", self.born);
         let instance = if self.below(3) == 0 { format!("i{}", self.below(3)) } else { String::new() };
         let join = Join { instance: instance.clone(), ..self.world.joining(&id) };
-        let (epoch, displaced) = self.world.join_as(join).expect("there is room");
+        let (epoch, displaced) = self.world.join_as(join).expect("below the limit");
         if let Some(displaced) = displaced {
             // The old member's session ends before the new member gets an assignment.
             self.members.remove(&*displaced);
@@ -1184,7 +1185,7 @@ fn member_metadata_is_limited() {
     assert_eq!(world.group().word_bytes(), words);
     world.leave("m0");
     let join = Join { subscription: names(1_000), ..world.joining("another") };
-    world.join_as(join).expect("there is room again");
+    world.join_as(join).expect("below the limit again");
 }
 
 #[test]

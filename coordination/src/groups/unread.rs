@@ -20,7 +20,8 @@ pub type ExpiredTopics = HashMap<Arc<str>, HashSet<TopicId>>;
 pub struct UnreadTopics(HashMap<Arc<str>, HashMap<TopicId, Instant>>);
 
 impl UnreadTopics {
-    /// Removes the topics that the member reads or should read from the group's unread topics.
+    /// Marks the topics of the partitions that `member` owns or is assigned as being read by `group`, so that they no
+    /// longer count as unread.
     pub fn read_by(&mut self, group: &str, member: &Member) {
         if let Some(unread) = self.0.get_mut(group) {
             for topic in topics_of(member) {
@@ -46,9 +47,9 @@ impl UnreadTopics {
         }
     }
 
-    /// Updates a group's unread topics: those for which it has committed offsets but which no member consumes. `read`
-    /// lists the topics that members do consume, and these stop counting as unread. Other topics start counting as
-    /// unread only if `is_complete` is set.
+    /// Updates a group's unread topics: those for which it has committed offsets but which no member consumes. The
+    /// topics in `read` are being consumed, so they stop counting as unread. The group's other topics start counting as
+    /// unread only if `is_complete` is true, which means that `read` lists every consumed topic.
     fn set(&mut self, name: &Arc<str>, group: &Group, read: &HashSet<TopicId>, is_complete: bool, now: Instant) {
         let committed: HashSet<TopicId> = group.offsets.keys().map(|tp| tp.topic).collect();
         let unread = self.0.entry(Arc::clone(name)).or_default();

@@ -1,5 +1,5 @@
-//! Plans that spread replicas and preferred leaders evenly over brokers. Callers carry the plans out, a few moves at a
-//! time.
+//! Computes plans that spread replicas and preferred leaders evenly over brokers. Callers carry the plans out, a few
+//! replica moves at a time.
 
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use super::table::{METADATA_TOPIC_ID, MetadataTable, Topic};
 /// Plan that moves all replicas off one broker.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Emptied {
-    /// Planned replica moves, up to the caller's limit.
+    /// Planned moves of replicas off the broker that is being drained. The caller limits their number.
     pub moves: Vec<PlannedMove>,
     /// Partitions whose replica must stay on the draining broker because no other broker can take it.
     pub stuck: Vec<TopicPartition>,
@@ -52,7 +52,8 @@ pub fn emptied(table: &MetadataTable, broker: BrokerId, moves_max: usize, draws:
 /// Changes that spread replicas and leaders evenly over the brokers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Plan {
-    /// Planned moves: first those that copy data, then those that only change the preferred leader.
+    /// Planned partition reassignments: first those that copy a replica to another broker, then those that only change
+    /// the preferred leader.
     pub moves: Vec<PlannedMove>,
     /// Planned leadership transfers: each partition that is not led by its preferred leader, with that preferred
     /// leader.
@@ -217,7 +218,8 @@ impl BalanceState {
         }
     }
 
-    /// Returns the next partition to move, with its source and target brokers.
+    /// Chooses the next replica to move from a broker with many replicas to a broker with few. Returns the index of its
+    /// partition, the source broker and the target broker.
     fn next_move(
         &self,
         counts: &BTreeMap<BrokerId, i64>,

@@ -122,7 +122,7 @@ impl PartitionEntry {
         &self.replicas
     }
 
-    /// Returns the members of the Raft group that are to be removed.
+    /// Returns the replicas that the current reassignment removes from the partition's Raft group.
     pub fn leaving(&self) -> &[ReplicaLocation] {
         self.unsettled.as_ref().map_or(&[], |unsettled| &unsettled.leaving)
     }
@@ -344,8 +344,8 @@ impl Assignment {
         assignment
     }
 
-    /// Normalizes the assignment by clearing state that is no longer needed. For example, `before` and `may_remove` are
-    /// cleared once no replica remains to be removed.
+    /// Normalizes the replica assignment by clearing state that is no longer needed. For example, the state of a
+    /// reassignment is cleared once no replica remains to be removed.
     fn normal(mut self) -> Self {
         let members: BTreeSet<ReplicaId> =
             self.replicas.iter().chain(&self.leaving).map(|place| place.replica).collect();

@@ -9,7 +9,7 @@ const CHUNK: usize = 64;
 /// one pointer per chunk.
 #[derive(Clone, Debug)]
 pub struct Chunked<T> {
-    /// All chunks except the last hold exactly [`CHUNK`] items.
+    /// The vector's items, split into chunks. All chunks except the last hold exactly [`CHUNK`] items.
     chunks: Vec<Arc<Vec<T>>>,
 }
 

@@ -57,7 +57,8 @@ pub enum MetadataCommand {
     Access(AccessCommand),
     /// Creates a topic.
     CreateTopic(CreateTopic),
-    /// Creates a topic on the given brokers: one list for each partition, the preferred leader first.
+    /// Creates a topic with an explicit replica assignment. `assigned` lists the brokers of each partition, the
+    /// preferred leader first.
     CreateAssignedTopic { topic: CreateTopic, assigned: Vec<Vec<BrokerId>> },
     /// Adds at least one partition to a topic.
     AddPartitions(AddPartitions),
@@ -69,7 +70,7 @@ pub enum MetadataCommand {
     EnsureAuditTopic { topic_id: TopicId, seed: u64 },
     /// Deletes a topic.
     DeleteTopic { name: String },
-    /// Deletes a topic, but never a newer one with the same name.
+    /// Deletes the topic with this id. A newer topic that reuses the name has another id, and so is not affected.
     DeleteTopicById(TopicId),
     /// Moves a partition's replicas to the given brokers.
     MovePartition(MovePartition),
@@ -123,7 +124,8 @@ pub struct AlterClusterConfig {
     /// Cluster settings to set, as keys and values exactly as the user wrote them.
     pub set: Vec<(String, String)>,
     pub unset: Vec<String>,
-    /// Privilege level of the client that requests the change. It is checked only if `security.access` changes.
+    /// Privilege level of the client that requests the change. It is checked only if the change affects the setting
+    /// `security.access`, which says whether permissions are enforced.
     pub authority: Authority,
     pub validate_only: bool,
 }
@@ -173,8 +175,8 @@ pub struct MovePartition {
     pub topic: String,
     /// Partition number that the client requested, not validated yet.
     pub partition: i32,
-    /// Target brokers, the preferred leader first. A different number of brokers than before changes the number of
-    /// replicas.
+    /// Brokers that are to hold the partition's replicas, the preferred leader first. The length of this list becomes
+    /// the partition's replication factor.
     pub brokers: Vec<BrokerId>,
     pub seed: u64,
     pub validate_only: bool,
@@ -237,7 +239,7 @@ pub enum MetadataReply {
     ClusterConfig(ClusterConfig),
     /// The topic after the change, or as it would be with `validate_only`.
     Topic(Arc<Topic>),
-    /// Id of the deleted topic.
+    /// The topic with this id was deleted.
     Deleted(TopicId),
     /// Partition reassignments that the command has started or planned.
     Moves {
@@ -253,7 +255,8 @@ pub enum MetadataReply {
 
 type Decided = (Vec<Kind>, MetadataReply);
 
-/// Returns the records and the reply that `command` leads to in the state of `table`.
+/// Evaluates `command` against the current cluster metadata in `table`. Returns the records to append to the metadata
+/// log, and the reply for the caller.
 pub fn decide(table: &MetadataTable, command: MetadataCommand, now: Timestamp) -> Result<Decided, Error> {
     match command {
         MetadataCommand::Found { cluster, voters, feature_level } => {

@@ -14,16 +14,16 @@ use super::table::{METADATA_PARTITION, MetadataTable};
 #[derive(Clone, Debug)]
 pub struct GroupGoal {
     wanted: Vec<ReplicaId>,
-    /// Broker of each target replica, in the order of `wanted`.
+    /// Broker of each replica that the Raft group should have, in the same order as the replicas in the field `wanted`.
     hosts: Vec<BrokerId>,
     leaving: Vec<ReplicaId>,
-    /// Learners that are never promoted.
+    /// Replicas that should be in the Raft group as permanent learners: they are never promoted to voters.
     observers: Vec<ReplicaId>,
     may_remove: bool,
     is_changing: bool,
-    /// Leader epoch of the partition according to the cluster metadata. A leader with a different epoch must not act on
-    /// this target membership, which may be stale. `None` for the metadata partition, whose leader always has current
-    /// metadata.
+    /// Leader epoch of the partition according to the cluster metadata. A leader with a different epoch must not change
+    /// its Raft group's members to match this `GroupGoal`, which may be stale. `None` for the metadata partition, whose
+    /// leader always has current metadata.
     epoch: Option<LeaderEpoch>,
     /// The preferred leader's broker and replica, if the broker is alive and accepts replicas.
     preferred: Option<(BrokerId, ReplicaId)>,

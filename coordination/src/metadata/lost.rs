@@ -8,7 +8,7 @@
 //! | a majority in any other case | waits for the other reports, or for an operator, who may choose an intact replica |
 //!
 //! After a power failure of all brokers, the first broker that is back looks like a minority, but may have the best log
-//! of all. A replica that lost only entries in memory is therefore replaced in two cases:
+//! of all. A replica that lost only entries in memory is therefore replaced only if one of these holds:
 //!
 //! - The partition has elected another leader since the report.
 //! - The other replicas' brokers have been up for one session timeout without reporting a loss.
@@ -43,15 +43,15 @@ pub enum ReportedLoss {
     LostMemory(LogEnd),
     /// Entries or votes that the replica had confirmed as stored are gone or unreadable.
     Lost,
-    /// The replica is empty and is waiting to copy the log from other replicas. Its broker must repeat this report in
-    /// every heartbeat, or the controller forgets the report.
+    /// The replica has no entries, and is waiting to copy the log from other replicas. Its broker must report this
+    /// state in every heartbeat, or the controller forgets it.
     Nothing,
 }
 
 impl ReportedLoss {
-    /// Classifies a replica's data loss. `lost_memory` means that only unflushed entries were lost, and `end` is the
-    /// last remaining entry. Returns the variant `Nothing` (an empty replica) if `lost_memory` is set and the log is
-    /// empty.
+    /// Classifies a replica's data loss. The argument `lost_memory` says that only unflushed entries were lost, and
+    /// `end` identifies the last remaining entry. If only unflushed entries were lost but no entry remains, the replica
+    /// is classified as empty.
     pub fn of(lost_memory: bool, end: LogEnd) -> Self {
         match lost_memory {
             true if end.index == RaftIndex::new(0) => Self::Nothing,
@@ -77,8 +77,8 @@ pub struct LostReplicas {
 }
 
 impl LostReplicas {
-    /// Forgets the earlier reports by broker `by` that its replicas are empty. Call this before processing each
-    /// heartbeat of that broker: the heartbeat reports again the replicas that are still empty.
+    /// Forgets which replicas the broker with the id `by` has reported as empty. Call this before processing each
+    /// heartbeat of that broker, because every heartbeat lists the replicas that are still empty.
     pub fn heard(&mut self, by: BrokerId) {
         for told in self.told.values_mut() {
             told.retain(|_, word| word.told != ReportedLoss::Nothing || word.by != by);

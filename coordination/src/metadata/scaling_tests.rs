@@ -66,7 +66,7 @@ fn taken_over(table: &MetadataTable, dead: BrokerId) -> Vec<MetadataCommand> {
     by_broker.into_iter().map(|(broker, leaders)| MetadataCommand::LeadersChanged { broker, leaders }).collect()
 }
 
-/// Returns the size of the batch that the coordinator would append for a command.
+/// Returns the size in bytes of the record batch that `command` would append to the metadata log.
 fn batch_bytes(machine: &mut Coordinator<MetadataTable>, command: MetadataCommand) -> usize {
     let Commanded { batch, reply } = machine.command(command, Timestamp::new(1_700_000_000_000));
     reply.expect("decided");

@@ -86,8 +86,8 @@ impl BrokerEntry {
 pub struct BrokerLoad {
     /// Number of replicas assigned to the broker, excluding those being removed.
     pub replicas: u32,
-    /// Number of partitions for which the broker is the preferred leader. The field `replicas` counts these partitions
-    /// too.
+    /// Number of partitions for which the broker is the preferred leader. Its replicas of these partitions are also
+    /// counted in the broker's total number of replicas.
     pub preferred: u32,
     /// Number of replicas that reassignments are removing from the broker.
     pub leaving: u32,
@@ -104,7 +104,7 @@ pub struct Topic {
     pub internal: bool,
     /// Topic-level configuration overrides, in canonical form.
     pub overrides: TopicOverrides,
-    /// Format of the control batches in all logs of the topic.
+    /// Whether internal control batches, such as Raft no-ops, occupy an offset. The same in all logs of the topic.
     pub control_format: ControlFormat,
     pub partitions: Chunked<PartitionEntry>,
     /// Offset of the last metadata record that changed the topic. Changes of partition leaders do not count.
@@ -124,7 +124,8 @@ impl Topic {
     }
 }
 
-/// A recovery of a partition from one replica's log. Acknowledged records may have been lost.
+/// A forced recovery, in which a partition that lost its majority continued from one replica's log. Acknowledged
+/// records may have been lost.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Recovery {
     pub tp: TopicPartition,
@@ -231,8 +232,8 @@ impl MetadataTable {
         self
     }
 
-    /// Returns the cluster's feature level, which limits what brokers may write. Before the cluster is bootstrapped,
-    /// this is the newest level of this release.
+    /// Returns the cluster's feature level, a version number that limits which formats brokers may write. Before the
+    /// cluster is bootstrapped, returns the newest level that this Flowstone release supports.
     pub fn feature_level(&self) -> i32 {
         self.bootstrap_record.as_ref().map_or(self.supports, |record| record.feature_level)
     }

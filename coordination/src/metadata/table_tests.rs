@@ -425,7 +425,7 @@ fn check_counts(table: &MetadataTable, seed: u64) {
     assert_eq!(table.has_orphaned_replicas(), strays, "seed {seed}");
 }
 
-/// Checks that two tables are equal, except for fields that a checkpoint does not contain.
+/// Checks that two copies of the cluster metadata are equal, ignoring fields that a checkpoint does not contain.
 fn check_same(table: &MetadataTable, live: &MetadataTable) {
     assert_eq!(table.bootstrap_record(), live.bootstrap_record());
     assert_eq!(table.config(), live.config());
@@ -440,7 +440,7 @@ fn check_same(table: &MetadataTable, live: &MetadataTable) {
     assert_eq!(table.applied(), live.applied());
 }
 
-/// Checks conditions that must hold for every partition after any command.
+/// Checks invariants that every partition must meet after any metadata command, such as unique replica ids.
 fn check_entries(table: &MetadataTable, seed: u64) {
     let mut ids = std::collections::BTreeSet::new();
     for (topic, tp, entry) in table.entries() {

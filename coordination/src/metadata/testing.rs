@@ -76,7 +76,7 @@ impl Cluster {
             replica: ReplicaId::new(1_000 + id as u64),
         });
         let voters = voters.collect();
-        cluster.run(MetadataCommand::Found { cluster: ClusterId::new(9), voters, feature_level: 1 }).expect("founded");
+        cluster.run(MetadataCommand::Found { cluster: ClusterId::new(9), voters, feature_level: 1 }).expect("created");
         for (id, rack) in (1..).zip(racks) {
             cluster.register_in(id, rack);
         }
@@ -129,7 +129,7 @@ impl Cluster {
         self.run(MetadataCommand::RegisterBroker(registration(id, directory, "", incarnation)))
     }
 
-    /// Registers the broker again, with the same data directory.
+    /// Simulates a restart of broker `id`: registers it again with the same data directory.
     pub(super) fn restart(&mut self, id: i32) {
         let directory = self.table.broker(BrokerId::new(id)).expect("registered").directory;
         self.try_register(id, directory.get()).expect("registered");

@@ -4,8 +4,8 @@
 //! - It moves replicas off draining brokers.
 //! - It adds replicas to internal topics that were created when there were too few brokers.
 //!
-//! This module keeps no state: each call of [`due`] examines the table, so a new controller continues where the last
-//! one stopped.
+//! This module keeps no state: each call of [`due`] examines the cluster metadata, so a new controller continues where
+//! the last one stopped.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,5 @@
-//! Producers whose state was removed. Their late batches get a different error than batches of producers that were
-//! never known.
+//! Remembers the producers whose full state a partition has removed. A late batch from such a producer can then get a
+//! different error than a batch from a producer that the partition has never seen.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -7,7 +7,8 @@ use flowstone_protocol::{ProducerEpoch, ProducerId};
 
 use super::producer::{Continuation, Producer};
 
-/// Maximum number of removed producers that are remembered. Beyond it, the oldest ones are forgotten.
+/// Maximum number of producers that a partition still remembers after removing their full state. Beyond this limit, the
+/// earliest removed producers are forgotten completely.
 const FORGOTTEN_MAX: usize = 10_000;
 
 /// What a partition still remembers about a producer after it has removed that producer's full state.
@@ -51,8 +52,9 @@ impl Forgotten {
         self.rests.get(&id).map(|(_, rest)| *rest)
     }
 
-    /// Rebuilds a producer's state after the partition has removed it, so that the producer can continue writing.
-    /// Returns `None` unless the producer uses Kafka's transaction protocol version 1.
+    /// Rebuilds the state of a producer whose full state the partition has removed, from the little that is still
+    /// remembered. This lets the producer continue writing. Returns `None` unless the producer is remembered and uses
+    /// Kafka's transaction protocol version 1.
     pub(super) fn resumed(&self, id: ProducerId) -> Option<Producer> {
         let RemovedProducer { epoch, continuation, .. } = self.get(id).filter(|rest| rest.continuation.is_some())?;
         Some(Producer { epoch, transactional: true, continuation, ..Producer::unknown() })

@@ -11,7 +11,7 @@ use flowstone_replication::MachineEntry;
 /// batch is recognised.
 pub(super) const BATCHES_MAX: usize = 5;
 
-/// A batch that a producer wrote.
+/// Sequence numbers, log position and timestamp of a record batch that a producer wrote.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Batch {
     pub(super) first: Sequence,
@@ -47,8 +47,8 @@ pub(super) struct Ended {
 /// State carried over to a producer's next transaction when the epoch is not bumped (transaction protocol version 1).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Continuation {
-    /// Number that identifies the producer's last ended transaction. Transactions are numbered if they share one
-    /// producer epoch.
+    /// Number of the producer's last committed or aborted transaction. Transaction numbers tell apart the transactions
+    /// that share one producer epoch.
     pub(super) ended: TransactionNumber,
     /// Sequence number with which the first batch of the producer's next transaction must begin.
     pub(super) next: Sequence,
@@ -63,7 +63,8 @@ pub struct ActiveProducer {
     pub last_sequence: Sequence,
     /// Timestamp of the producer's last batch or marker.
     pub last_timestamp: Timestamp,
-    /// Epoch of the coordinator that wrote the last marker; [`LeaderEpoch::NONE`] without a marker.
+    /// Epoch of the transaction coordinator that wrote this producer's last commit or abort marker;
+    /// [`LeaderEpoch::NONE`] if there is no marker.
     pub coordinator: LeaderEpoch,
     /// First offset of the producer's open transaction.
     pub open_since: Option<Offset>,
@@ -88,7 +89,7 @@ pub(super) struct Producer {
     pub(super) last_index: RaftIndex,
 }
 
-/// Change of a producer's state, as one log entry contains it.
+/// Change that one log entry (a record batch or a transaction marker) makes to a producer's state.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum ProducerChange {
     Wrote { id: ProducerId, epoch: ProducerEpoch, transactional: bool, batch: Batch },
@@ -148,7 +149,8 @@ impl Producer {
         }
     }
 
-    /// Applies a log entry of this producer. A new epoch clears the remembered batches.
+    /// Updates the producer's state for one of its record batches or transaction markers. A new producer epoch clears
+    /// the list of the producer's recent batches.
     pub(super) fn take(&mut self, said: &ProducerChange) {
         match *said {
             ProducerChange::Wrote { epoch, transactional, batch, .. } => {
@@ -185,7 +187,7 @@ impl Producer {
         }
     }
 
-    /// Returns the sequence with which the next batch of this epoch must begin.
+    /// Returns the sequence number with which the producer's next batch in its current epoch must begin.
     pub(super) fn next_sequence(&self) -> Sequence {
         let after_marker = || self.continuation.map_or(Sequence::new(0), |continuation| continuation.next);
         self.last().map_or_else(after_marker, |batch| batch.last.next())

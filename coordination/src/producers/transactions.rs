@@ -32,12 +32,13 @@ pub(super) struct Transactions {
 }
 
 impl Transactions {
-    /// Adds an open transaction, which began at `first`.
+    /// Adds an open transaction that began at offset `first`.
     pub(super) fn open(&mut self, first: Offset, producer: ProducerId) {
         self.open.insert(first, producer);
     }
 
-    /// Ends the transaction that began at `first`, with the marker at offset `marker`.
+    /// Commits or aborts the transaction that began at offset `first`. `marker` is the offset of its commit or abort
+    /// marker.
     pub(super) fn end(&mut self, first: Offset, marker: Offset, commit: bool) {
         let Some(producer) = self.open.remove(&first) else { return };
         if !commit {
@@ -46,7 +47,8 @@ impl Transactions {
         }
     }
 
-    /// Returns the last stable offset: the first offset of the oldest open transaction, capped at `end`.
+    /// Returns the last stable offset: the first offset of the oldest open transaction, or the offset `end` if that is
+    /// lower or no transaction is open.
     pub(super) fn stable(&self, end: Offset) -> Offset {
         self.open.first_key_value().map_or(end, |(first, _)| end.min(*first))
     }
@@ -66,7 +68,7 @@ impl Transactions {
         self.open.len()
     }
 
-    /// Returns the number of remembered aborted transactions.
+    /// Returns the number of aborted transactions that the partition still tracks.
     pub(super) fn aborted_count(&self) -> usize {
         self.aborted.len()
     }

@@ -24,7 +24,8 @@ const PARTITION_BYTES: usize = 32;
 #[derive(Clone, Debug)]
 pub enum TransactionCommand {
     /// Assigns a producer id and epoch to a new producer of the transactional id, and fences the previous producer.
-    /// `fresh` is a random producer id, used if the transactional id is new or the epochs are exhausted.
+    /// `fresh` is a random producer id, used if the transactional id is new or the current epoch cannot be bumped any
+    /// further.
     Init { id: String, timeout: Duration, fresh: ProducerId },
     /// Bumps the epoch of an existing producer, and aborts its open transaction. A retry gets the same reply. `known`
     /// is the producer's current id and epoch. `fresh` is a new producer id, used if the transactional id has expired
@@ -50,8 +51,9 @@ pub enum TransactionCommand {
     Abort { id: String, fresh: ProducerId },
     /// Completes a transaction after its commit or abort marker has been written to all its partitions.
     Written { id: Arc<str>, decision: Decision },
-    /// Removes the given transactional ids if they are still unused and have expired. Expiry is judged at `by`, the
-    /// time at which the caller selected the ids, because the clock may have jumped forward since.
+    /// Removes the given transactional ids if they are still unused and had expired by the time `by`. That is the time
+    /// at which the caller selected the ids. The current time is not used, because the clock may have jumped forward
+    /// since.
     Forget { ids: Vec<Arc<str>>, by: Timestamp },
 }
 
@@ -324,7 +326,8 @@ fn decided_with(
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum EpochAge {
     Current,
-    /// The request carries the producer id and epoch of the transaction that ended last, instead of the current ones.
+    /// The request's producer id and epoch are outdated: they are those of the transactional id's most recently ended
+    /// transaction.
     Ended,
     Older,
 }

@@ -33,7 +33,7 @@ pub type Ending = (TopicPartition, LeaderEpoch, Arc<str>, Decision);
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Turn {
     pub ending: Ending,
-    /// Partitions that do not have their marker yet.
+    /// Partitions to which the transaction's commit or abort marker has yet to be written.
     pub left: BTreeSet<TopicPartition>,
     /// Backoff before the next attempt to write the transaction's markers, if this attempt fails.
     pause: Duration,
@@ -43,8 +43,8 @@ pub struct Turn {
 #[derive(Debug)]
 pub struct Endings {
     places: usize,
-    /// Transactions whose markers are being written right now. The field `again` holds those among them that are
-    /// retries.
+    /// Transactions whose commit or abort markers are being written right now, in a first attempt or a retry. The
+    /// retries are also listed in the field `again`.
     working: HashSet<Ending>,
     again: HashSet<Ending>,
     /// Transactions that wait for another attempt to write their markers. The key is the due time, plus a counter that
@@ -147,8 +147,8 @@ mod tests {
         BTreeSet::from([tp(1)])
     }
 
-    /// Starts attempts to write transaction markers: first all retries that are due, then a first attempt for each
-    /// producer id in `fresh`. Returns the started attempts.
+    /// Test helper that starts attempts to write transaction markers, and returns them. Starts all retries that are
+    /// due, and then a first attempt for one transaction of each producer id in `fresh`.
     fn begun(endings: &mut Endings, fresh: impl IntoIterator<Item = i64>, now: Instant) -> Vec<Turn> {
         let mut begun = Vec::new();
         while let Some(turn) = endings.begin_due(now) {

@@ -190,7 +190,7 @@ struct Client {
     sequences: HashMap<usize, i32>,
     /// Request for which this simulated client awaits a response. The client resends it after a while.
     asked: Option<Message>,
-    /// Values acknowledged in the open transaction.
+    /// Values that this simulated client has written in its open transaction, and for which it got an acknowledgement.
     wrote: Vec<u64>,
 }
 
@@ -306,7 +306,8 @@ impl Model {
         coordinator.live = replayed;
     }
 
-    /// Writes markers and aborts transactions, as the broker does, based only on the committed state.
+    /// Does the transaction coordinator's background work, as a real broker does: aborts timed-out transactions, and
+    /// writes commit and abort markers. Acts only on the coordinator's committed state.
     fn drive(&mut self) {
         let epoch = self.coordinator.epoch;
         let mut times = OpenTimes::default();

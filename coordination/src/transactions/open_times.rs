@@ -187,7 +187,7 @@ mod tests {
         let mut times = OpenTimes::default();
         times.look(&table, wall(), began);
         let later = began + 10 * SECOND;
-        assert_eq!(times.started_at("t", it, wall().after(10 * SECOND), later), wall(), "the log's word");
+        assert_eq!(times.started_at("t", it, wall().after(10 * SECOND), later), wall(), "the logged start time");
         let set_back = wall().before(HOUR);
         assert_eq!(times.started_at("t", it, set_back, later), set_back.before(10 * SECOND));
     }

@@ -64,7 +64,7 @@ pub enum Stage {
     /// The producer has not written anything yet.
     Empty = 1,
     Ongoing = 2,
-    /// Decided to commit; the markers are being written.
+    /// The coordinator has decided to commit the transaction, and is writing the commit markers.
     PrepareCommit = 3,
     PrepareAbort = 4,
     CompleteCommit = 5,
@@ -127,8 +127,8 @@ impl ForcedEnd {
         }
     }
 
-    /// Parses the name of a reason for a transaction's forced end. An unknown name comes from a newer release. It is
-    /// treated as an abort by an operator, which fences the producer.
+    /// Parses the stored text that says why a transaction was ended by force, such as `timed out`. An unknown text was
+    /// written by a newer release. It is treated as an abort by an operator, which fences the producer.
     pub(super) fn named(name: &str) -> Self {
         match name {
             "" => Self::None,
@@ -143,10 +143,12 @@ impl ForcedEnd {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Transaction {
     /// Producer id that may currently write under this transactional id. While a transaction's commit or abort markers
-    /// are being written, this field and `epoch` already hold the values for the next transaction.
+    /// are being written, this field and the field `epoch` already hold the producer id and epoch for the next
+    /// transaction.
     pub producer: ProducerId,
     pub epoch: ProducerEpoch,
-    /// Producer id of the previous transaction, if it differs from the current producer id.
+    /// Producer id that this transactional id's previous transaction used; `None` if it is the same as the current
+    /// producer id.
     pub previous: Option<ProducerId>,
     pub stage: Stage,
     pub timeout: Duration,
@@ -159,8 +161,8 @@ pub struct Transaction {
     pub groups: BTreeSet<Arc<str>>,
     /// Epoch of the previous transaction, and whether it committed. Used to answer a retried `EndTxn`.
     pub last_ended: Option<(ProducerEpoch, bool)>,
-    /// Why the previous transaction was ended by force or the previous producer was fenced, for example a timeout or an
-    /// operator's abort.
+    /// Reason, if any, why the coordinator aborted the previous transaction or fenced the previous producer: a timeout,
+    /// an operator's abort, or a new producer with the same transactional id.
     pub cut: ForcedEnd,
     /// Version of the transaction protocol that the open transaction uses, or that the last one used.
     pub version: TransactionVersion,
@@ -177,8 +179,9 @@ pub type Owner = (ProducerId, ProducerEpoch, Option<TransactionNumber>);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Decision {
     pub producer: ProducerId,
-    /// Producer epoch to write in the transaction's commit or abort markers. It is the transaction's epoch plus one,
-    /// except that a producer that ends its transaction under Kafka's transaction protocol version 1 keeps its epoch.
+    /// Producer epoch to write in the transaction's commit or abort markers. Normally this is the transaction's epoch
+    /// plus one. If the producer itself ends the transaction under Kafka's transaction protocol version 1, the epoch is
+    /// not raised.
     pub epoch: ProducerEpoch,
     /// Serial number that distinguishes this transaction from others with the same producer epoch. Set only if ending
     /// the transaction does not bump the epoch, as in Kafka's transaction protocol version 1.

@@ -14,11 +14,13 @@ use super::endings::{Ending, Endings, Turn};
 use super::open_times::OpenTimes;
 use super::state::{Decision, TransactionTable};
 
-/// Maximum number of transactional ids to remove, and of transactions to abort, per call of [`due_of`].
+/// Maximum number of expired transactional ids to remove, and of timed-out transactions to abort, in one round of the
+/// coordinator's background work ([`due_of`]).
 const AT_ONCE: usize = 1_000;
 
-/// Returns commands that abort timed-out transactions, judged by the wall clock alone. If `forgets` is set, expired
-/// transactional ids are removed too. `fresh` generates random producer ids.
+/// Returns commands that abort timed-out transactions, judged by the wall clock alone. If `forgets` is set, also
+/// returns commands that remove expired transactional ids. The closure `fresh` generates a random producer id, for a
+/// producer whose epoch cannot be bumped any further.
 pub fn due(
     table: &TransactionTable,
     wall: Timestamp,
@@ -84,7 +86,7 @@ pub fn marker_of(decision: Decision, coordinator: LeaderEpoch) -> Marker {
     }
 }
 
-/// What the coordinator does after a partition has refused a marker.
+/// Whether the transaction coordinator retries a commit or abort marker that a partition has refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum After {
     /// The refused commit or abort marker needs no retry, because the transaction has already ended in that partition.

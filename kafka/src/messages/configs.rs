@@ -3,7 +3,7 @@
 use super::*;
 
 messages! {
-    /// Requests settings, with their sources and their documentation.
+    /// Requests the settings of resources such as topics and brokers, with each setting's source and documentation.
     DescribeConfigsRequest {
         [0+] resources: Vec<DescribeConfigsResource>,
         [1+] include_synonyms: bool,

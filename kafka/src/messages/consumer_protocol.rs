@@ -11,7 +11,7 @@ use crate::wire::EncodeError;
 
 /// Protocol type of consumer groups in JoinGroup.
 pub const CONSUMER_PROTOCOL_TYPE: &str = "consumer";
-/// Newest version of these messages that the crate supports.
+/// Newest supported version of the subscriptions and assignments that members of a classic consumer group exchange.
 pub const CONSUMER_PROTOCOL_VERSION: i16 = 3;
 
 const VERSION: &Field = &field!("ConsumerProtocol.version", [0+]);
@@ -40,10 +40,10 @@ messages! {
 }
 
 impl ConsumerProtocolSubscription {
-    /// Decodes a member's metadata.
+    /// Decodes the subscription that a consumer group member sends as its metadata in JoinGroup.
     ///
     /// # Errors
-    /// If the bytes are malformed. The broker does not check them, so any client can have sent them.
+    /// If the bytes are malformed. That can happen because the broker passes them on from clients unchecked.
     pub fn decode(bytes: Bytes) -> Result<Self, DecodeError> {
         decode(bytes)
     }
@@ -61,7 +61,7 @@ impl ConsumerProtocolAssignment {
     /// Decodes a member's assignment.
     ///
     /// # Errors
-    /// If the bytes are malformed. The broker does not check them, so any client can have sent them.
+    /// If the bytes are malformed. That can happen because the broker passes them on from clients unchecked.
     pub fn decode(bytes: Bytes) -> Result<Self, DecodeError> {
         decode(bytes)
     }

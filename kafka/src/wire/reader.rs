@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::{Field, Value, Versions};
 
-/// Base memory allowance for decoding a message, in bytes, regardless of the frame's size.
+/// Memory in bytes that any decoded Kafka message may take, on top of an allowance that grows with its encoded size.
 pub const FREE_BYTES: usize = 64 << 10;
 /// Memory that a decoded message may take for each byte of its frame, in bytes, in addition to [`FREE_BYTES`].
 const BYTES_PER_FRAME_BYTE: usize = 8;
@@ -52,7 +52,7 @@ pub enum DecodeReason {
     /// The array has more elements than the rest of the frame can contain.
     #[error("claims {0} elements, more than the frame can hold")]
     LongArray(usize),
-    /// The decoded message would take too much memory for the length of its frame.
+    /// The decoded message would take too much memory in proportion to its encoded size.
     #[error("the message would take more than 8 times the memory of its frame")]
     TooLarge,
     /// The total number of elements in all arrays of the request exceeds the limit.
@@ -75,7 +75,7 @@ pub struct Reader {
     flexible: bool,
     /// Remaining memory that may be allocated for decoded arrays, in bytes.
     budget: usize,
-    /// Number of elements that all remaining arrays may have together.
+    /// Number of array elements that the rest of the message may still contain, summed over all its arrays.
     elements_left: usize,
     /// Field that is being read. Errors contain its name.
     field: &'static Field,
@@ -94,7 +94,7 @@ impl Reader {
         Self { elements_left: REQUEST_ELEMENTS_MAX, ..Self::new(frame) }
     }
 
-    /// Sets the version and the encoding of the values that follow.
+    /// Sets the Kafka API version for decoding the following values, and whether they use Kafka's flexible encoding.
     pub fn set_version(&mut self, version: i16, flexible: bool) {
         (self.version, self.flexible) = (version, flexible);
     }
@@ -138,7 +138,7 @@ impl Reader {
         Ok(())
     }
 
-    /// Returns an error about the current field.
+    /// Returns a decoding error with `reason` and the name of the field that is being read.
     pub(super) fn error(&self, reason: DecodeReason) -> DecodeError {
         DecodeError { field: self.field.name, reason }
     }

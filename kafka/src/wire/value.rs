@@ -1,4 +1,4 @@
-//! Types of fields, with the code that reads and writes each of them.
+//! Wire encodings of the types that the fields of Kafka messages can have.
 
 use bytes::Bytes;
 use bytestring::ByteString;
@@ -11,7 +11,7 @@ use crate::ErrorCode;
 /// A Kafka message or nested structure, encoded as a sequence of fields. Implemented by the types in
 /// [`crate::messages`].
 pub trait Fields: Sized {
-    /// Minimum size of the structure in bytes, in any version that has it.
+    /// Minimum encoded size of this structure in bytes, over all message versions that contain the structure.
     const BYTES_MIN: usize;
 
     /// Reads the fields that exist in the message version set on `reader`. All other fields get their default values.
@@ -29,7 +29,7 @@ pub trait Value: Sized {
     /// Reads a value of this type.
     fn read(reader: &mut Reader) -> Result<Self, DecodeError>;
 
-    /// Writes the value.
+    /// Encodes this value in Kafka's wire format, and appends it to `writer`.
     fn write(&self, writer: &mut Writer);
 }
 
@@ -219,7 +219,7 @@ impl<T: Fields> Value for T {
     }
 }
 
-/// Encodes a nullable structure with an additional first byte: 1 if the structure follows, or -1 for null.
+/// Encodes a structure that may be null by putting one byte in front: 1 if the structure follows, or -1 for null.
 impl<T: Fields> Nullable for T {
     fn read_nullable(reader: &mut Reader) -> Result<Option<Self>, DecodeError> {
         if i8::read(reader)? < 0 { Ok(None) } else { T::read_fields(reader).map(Some) }

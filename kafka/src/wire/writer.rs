@@ -20,9 +20,10 @@ const FRAME: &Field = &Field { name: "frame", versions: Versions::ALL, nullable:
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("`{field}`: {reason}")]
 pub struct EncodeError {
-    /// Name of the field that could not be encoded, with its structure, as in `FetchPartition.fetch_offset`.
+    /// Name of the field that could not be encoded, prefixed with the name of its struct:
+    /// `FetchPartition.fetch_offset`.
     pub field: &'static str,
-    /// What is wrong with the field.
+    /// Why the message field could not be encoded.
     pub reason: EncodeReason,
 }
 
@@ -35,7 +36,7 @@ pub enum EncodeReason {
     /// The value is longer than the protocol allows.
     #[error("a length of {0} is more than the protocol allows")]
     TooLong(usize),
-    /// The message has no such version.
+    /// The message type does not exist in the requested API version.
     #[error("version {0} is not supported")]
     UnsupportedVersion(i16),
 }
@@ -60,7 +61,7 @@ pub struct Writer {
     field: &'static Field,
     /// First encoding error, if any. Writing continues regardless, and [`Writer::finish`] returns the error.
     error: Option<EncodeError>,
-    /// First error code that the message contains.
+    /// First Kafka error code that was written into the message so far.
     first_code: ErrorCode,
 }
 

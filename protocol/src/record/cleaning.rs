@@ -32,7 +32,8 @@ pub enum Horizon {
     /// Set the batch's delete horizon (the time after which its tombstones may be removed) to this time, unless the
     /// batch already has one. A batch without remaining tombstones gets no delete horizon.
     OfTombstones(Timestamp),
-    /// Set this delete horizon unless the batch already has one. Used for transaction markers.
+    /// Set the batch's delete horizon (the time after which its transaction marker may be removed) to this time, unless
+    /// the batch already has one.
     Always(Timestamp),
     /// Leave the batch's delete horizon unchanged.
     Untouched,

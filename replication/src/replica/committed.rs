@@ -12,8 +12,8 @@ use crate::membership::MembershipChange;
 use crate::state_machine::{Machine, MachineBody, MachineEntry};
 
 impl<M: Machine> Replica<M> {
-    /// Applies the committed entry `index` to the state machine. Returns the batch header and, for a control batch, the
-    /// control type and payload.
+    /// Applies the committed log entry at `index` to the state machine. Returns the header of the entry's batch and,
+    /// for a control batch, the control type and payload.
     fn give(&mut self, index: RaftIndex) -> Result<(BatchHeader, Option<(ControlType, Bytes)>), Ended> {
         let log = self.raft.log_mut();
         let header = log.header(index).map_err(Ended::Storage)?;

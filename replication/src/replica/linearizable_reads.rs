@@ -40,8 +40,8 @@ impl<M: Machine> Replica<M> {
         Ok(())
     }
 
-    /// Handles the results of Raft ReadIndex requests. Each result confirms that this replica is still the leader, for
-    /// the responses that were held back for that request.
+    /// Handles the results of Raft ReadIndex requests. Each result confirms that this replica is still the leader, so
+    /// the responses that were waiting for that confirmation may be sent.
     pub(super) fn confirm_leadership(&mut self, states: Vec<raft::ReadState>) {
         for state in states {
             if let Some(request) = raft_adapter::request_of(&state.request_ctx) {

@@ -140,8 +140,8 @@ impl<M: Machine> Replica<M> {
         }
     }
 
-    /// Appends committed entries fetched from another replica, as if the leader had sent them. This is safe because
-    /// every leader has all committed entries.
+    /// Appends committed entries that were copied from another replica, as if the leader had sent them. This is safe
+    /// even if that replica is not the leader, because Raft guarantees that the leader has the same committed entries.
     pub(super) fn pulled(&mut self, pulled: Pulled) -> Result<(), Ended> {
         let Pulled { first, next, compared, bytes } = pulled;
         let Some(leader) = self.raft.leader().filter(|&leader| leader != self.config.replica) else { return Ok(()) };

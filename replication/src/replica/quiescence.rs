@@ -76,9 +76,10 @@ impl<M: Machine> Replica<M> {
         }
     }
 
-    /// Returns a summary of the Raft state if the Raft group is idle. With it, the shard thread that runs this replica
-    /// handles heartbeats itself. Before it next calls `Replica::step`, the thread must report those heartbeats through
-    /// [`Replica::heard_leader`] and [`Replica::heard_follower`].
+    /// Returns a summary of the Raft state if the Raft group is idle, and `None` otherwise. The thread that runs this
+    /// replica uses the summary to handle heartbeats without calling the replica. Before its next call of
+    /// `Replica::step`, the thread must report those heartbeats through [`Replica::heard_leader`] and
+    /// [`Replica::heard_follower`].
     pub(crate) fn rest(&self) -> Option<QuiescedGroup> {
         if self.is_idle() { self.raft.rest() } else { None }
     }

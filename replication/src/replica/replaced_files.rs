@@ -66,7 +66,7 @@ impl<M: Machine> Replica<M> {
     }
 
     /// Seals the active segment if it holds the committed data at `offset`, because only sealed segments can be
-    /// repaired. This needs no coordination: segment boundaries may differ between replicas.
+    /// repaired. Other replicas need not do the same, since segment boundaries may differ between replicas.
     ///
     /// # Errors
     /// The log accepts no more writes.

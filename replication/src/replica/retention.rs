@@ -26,8 +26,8 @@ impl<M: Machine> Replica<M> {
         self.checkpoints.has_failed() || self.machine.may_expire() || self.log().may_retain(&self.config.retention, now)
     }
 
-    /// Runs retention: deletes local segments that are no longer needed, and proposes the deletions that must go
-    /// through Raft.
+    /// Runs retention. Proposes Raft entries that advance the log start and expire idle producers, and deletes local
+    /// segments that are no longer needed.
     pub(super) fn delete_old(&mut self, now: Timestamp) -> Result<(), Ended> {
         self.checkpoints.retry();
         let mut retention = self.retention();
@@ -69,8 +69,8 @@ impl<M: Machine> Replica<M> {
         }
     }
 
-    /// Proposes a Raft entry that moves the log start offset to `to`. The entry also stores where the deleted data
-    /// records end. A reader below the new log start has missed records only if it is also below that end.
+    /// Proposes a Raft entry that moves the log start offset to `to`. The entry also stores the offset after the last
+    /// deleted data record. A reader between that offset and the new log start has missed no records.
     pub(super) fn accept_log_start(&mut self, to: Offset) -> Result<RaftIndex, Error> {
         // Records of aborted transactions count as records here. So a reader of committed transactions that stopped
         // before them gets OFFSET_OUT_OF_RANGE once they are deleted, although it has missed nothing. To exclude them,

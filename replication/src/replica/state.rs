@@ -1,5 +1,5 @@
-//! Parts of a replica's state. Each part keeps its own invariants and depends neither on the replica nor on the other
-//! parts.
+//! Self-contained types that each hold one part of a replica's state. None of them depends on `Replica` or on another
+//! of these types.
 
 mod checkpoints;
 mod hard_states;

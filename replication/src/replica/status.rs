@@ -28,8 +28,8 @@ impl<M: Machine> Replica<M> {
         self.members.current().voters.contains(&self.config.replica)
     }
 
-    /// Returns whether the log has writes or closed segments that are neither flushed nor covered by the flush in
-    /// progress.
+    /// Returns whether the log needs another flush: it has unflushed writes or closed segments that no running flush
+    /// covers.
     pub fn is_dirty(&self) -> bool {
         self.flushes.is_dirty() || self.log().is_flush_due()
     }
@@ -91,7 +91,8 @@ impl<M: Machine> Replica<M> {
         HardState { flushed: self.flushed_index(), ..self.hard_states.last() }
     }
 
-    /// Returns the index of the last entry that is as durable as the flush mode requires.
+    /// Returns the index of the last entry that counts as persisted for Raft. The flush mode decides whether an entry
+    /// must be flushed to count.
     pub fn persisted(&self) -> RaftIndex {
         self.raft.persisted()
     }

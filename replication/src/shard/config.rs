@@ -41,7 +41,7 @@ pub struct ShardsConfig {
     pub parked_reads_max: usize,
     /// Maximum number of reads that wait for the disk, in all shards together.
     pub disk_reads_max: usize,
-    /// Number of bytes applied to a log after which a checkpoint is due.
+    /// Number of bytes of log entries that a replica applies before its next checkpoint is due.
     pub checkpoint_bytes: u64,
     /// Number of entries that a replica applies before its next checkpoint is due.
     pub checkpoint_entries: u64,
@@ -76,8 +76,8 @@ pub struct ShardsConfig {
     /// Initial feature level, which determines the storage formats of new replicas. `Shards::set_feature_level` changes
     /// it.
     pub feature_level: u32,
-    /// Id that the operating system gives to the machine's current boot; empty if there is none. A changed id reveals a
-    /// reboot, which may have lost unflushed data unless the broker stopped cleanly.
+    /// Boot id of the operating system, which changes with every reboot; empty if there is none. A reboot may have lost
+    /// unflushed data, unless the broker had stopped cleanly.
     pub boot_id: String,
 }
 

@@ -1,4 +1,4 @@
-//! Runs those reads of log data that need disk I/O on a thread pool.
+//! Runs log reads on a thread pool if they need disk I/O.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -86,7 +86,7 @@ impl<M: Machine> Shard<M> {
         }
     }
 
-    /// Releases the replicas that wait for a hard-state flush that will never succeed.
+    /// Makes the given replicas stop waiting for a hard-state flush, because that flush will never succeed.
     fn cancel_waiters(&mut self, waited: &[Waiter]) {
         for (key, _) in waited {
             self.slots[key.index as usize].jobs -= 1;

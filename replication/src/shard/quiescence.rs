@@ -47,9 +47,9 @@ use crate::transport::GroupMessage;
 /// Number of idle ticks after which a Raft group stops sending its own heartbeats and shares one combined heartbeat
 /// with other idle groups. Without this delay, groups with occasional writes would switch back and forth all the time.
 const JOIN_AFTER_TICKS: u64 = 10;
-/// Maximum number of idle Raft groups that one message can add to, or remove from, the combined heartbeat that two
-/// shards exchange for such groups. Further additions wait for the next message. If more groups must be removed, the
-/// shards stop combining heartbeats.
+/// Maximum number of Raft groups that one combined heartbeat can list as added or removed. Two shards exchange such a
+/// heartbeat in place of the heartbeats of many idle groups. Further additions wait for the next heartbeat. If more
+/// groups must be removed, all groups go back to sending their own heartbeats.
 const ROWS_MAX: usize = 2_048;
 /// Maximum number of remote shards to which a shard sends combined heartbeats for idle Raft groups. The same limit
 /// applies to receiving them. Beyond the limit, idle groups keep sending their own heartbeats.
@@ -147,7 +147,7 @@ impl<M: Machine> Shard<M> {
         }
     }
 
-    /// Marks the Raft group of a replica as quiesced if the replica has nothing to do.
+    /// Marks the Raft group of the shard's replica number `index` as quiesced (idle), if the replica has nothing to do.
     pub(super) fn rest(&mut self, index: u32) {
         let slot = &self.slots[index as usize];
         let State::Running(replica) = &slot.state else { return };
@@ -311,8 +311,9 @@ impl<M: Machine> Shard<M> {
         self.sessions.told.insert(lane, told);
     }
 
-    /// Picks one of the idle Raft groups that share a combined heartbeat to the remote shard `lane`. The heartbeat is
-    /// addressed to that group's partition, because messages are routed by partition rather than by shard.
+    /// Picks the Raft group under whose partition a combined heartbeat is sent to the remote shard `lane`. The
+    /// heartbeat covers many idle groups, but must name one of their partitions, because messages are routed by
+    /// partition.
     fn carrier(&self, lane: Lane, told: &mut HeartbeatSender) -> Option<HeartbeatEntry> {
         if told.groups == 0 {
             return None;
@@ -351,10 +352,11 @@ impl<M: Machine> Shard<M> {
         }
     }
 
-    /// Finds this shard's replica of the idle Raft group `row`. Returns the replica's index in the shard, and the index
-    /// of its peer on the remote shard `lane` in the replica's peer list.
+    /// Looks up the local replica of the idle Raft group that the argument `row` identifies. The argument `lane` is the
+    /// remote shard that runs one of the replica's peers. Returns the replica's index in this shard, and that peer's
+    /// index in the replica's peer list.
     ///
-    /// Returns `None` unless the combined heartbeat that the two shards exchange for idle groups covers this group. The
+    /// Returns `None` unless the group is among those for which the two shards exchange one combined heartbeat. The
     /// local replica must be the leader if `leads` is true, and a follower otherwise.
     fn find(&self, row: &HeartbeatEntry, lane: Lane, leads: bool) -> Option<(u32, usize)> {
         let index = *self.by_partition.get(&row.tp)?;
@@ -476,9 +478,9 @@ impl<M: Machine> Shard<M> {
 
     // ---- both ------------------------------------------------------------------------------------------------------
 
-    /// Makes idle Raft groups send their own heartbeats again, instead of sharing one heartbeat between this shard and
-    /// the remote shard `lane`. Affects the groups whose leader runs on this shard if `leads` is true, and those whose
-    /// leader runs on `lane` if it is false. The groups' timers resume from the last shared heartbeat.
+    /// Stops the combined heartbeat that this shard and the remote shard `lane` exchange for their idle Raft groups.
+    /// Each group then sends its own heartbeats again, and its timers resume from the last combined heartbeat. Affects
+    /// the groups led by this shard if `leads` is true, and the groups led by the remote shard otherwise.
     fn end(&mut self, lane: Lane, leads: bool) {
         let is_in = |quiet: &QuiescedState| quiet.rest.leads == leads && quiet.lanes.contains(&Some(lane));
         for index in 0..self.quiet.len() as u32 {

@@ -36,7 +36,7 @@ const WAITING_MAX: usize = 64;
 const PAUSE_MIN: Duration = Duration::from_millis(200);
 /// Maximum pause between two attempts of a repair. It is short because a follower may need the damaged data.
 const PAUSE_MAX: Duration = Duration::from_secs(5);
-/// Delay before a repair is retried if it needs a new checkpoint first.
+/// Retry delay for the repair of a damaged segment that can be replaced only after a new checkpoint is written.
 const CHECKPOINT_PAUSE: Duration = Duration::from_secs(1);
 /// Number of consecutive failed attempts to repair a log after which the shard gives up and marks the replica as lost.
 /// The limit applies to a replica that cannot run because its log is damaged. The attempts take about three minutes.
@@ -44,7 +44,8 @@ const MENDING_FAILURES_MAX: u32 = 38;
 /// Retry delay of a repair after another replica did not have the requested data.
 const REFUSED_PAUSE: Duration = Duration::from_secs(1);
 /// How long the repair of a compacted segment keeps retrying while the other replicas refuse to send the data. They may
-/// accept once their own compaction has advanced, so this time is longer than the interval between compaction checks.
+/// send it once they have compacted their own logs further, so this time is longer than the interval between compaction
+/// checks.
 const UNEQUAL_WAITED_MAX: Duration = Duration::from_secs(20);
 
 impl<M: Machine> Shard<M> {

@@ -57,8 +57,8 @@ impl<M: Machine> Shard<M> {
         self.scrubbing.at = Some(self.now + NEXT_REPLICAS_AFTER);
     }
 
-    /// Makes this replica the next one whose segments are checked for damage, as its log may have more damage than was
-    /// found.
+    /// Makes the background scan for damaged data continue with the replica at `index`. A log in which damage was found
+    /// may have more of it.
     pub(super) fn scrub_at_once(&mut self, index: u32) {
         if self.scrubbing.at.is_some() {
             self.scrubbing.slot = index;

@@ -42,8 +42,8 @@ pub struct Ledger {
     pub leads: Vec<Term>,
     /// Whether the batches of a producer must arrive in the order of their sequence numbers.
     pub demands_order: bool,
-    /// The last applied change of the log start. Only changes that also state the offset after the last deleted record
-    /// are stored here.
+    /// The last applied log entry that advanced the log start. Entries that do not include the offset after the last
+    /// deleted record are ignored.
     pub let_go: Option<LogStart>,
 }
 
@@ -174,8 +174,8 @@ impl Machine for Ledger {
 pub struct Counter {
     total: i64,
     applied: RaftIndex,
-    /// Amount by which the counter will grow once all appended log entries are committed. The field `appended` has the
-    /// Raft index of the last of these entries.
+    /// Amount by which the counter will grow once the log entries up to the Raft index in the field `appended` are all
+    /// committed.
     in_flight: i64,
     appended: RaftIndex,
 }

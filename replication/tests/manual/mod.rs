@@ -34,7 +34,7 @@ impl Jobs {
         *self.held.lock().unwrap() = kind;
     }
 
-    /// Returns the number of jobs that are held back.
+    /// Returns the number of queued background jobs that the test currently keeps from running.
     #[allow(dead_code)] // Not by every test that shares this file.
     pub(crate) fn held(&self) -> usize {
         let held = *self.held.lock().unwrap();

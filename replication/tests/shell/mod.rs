@@ -127,7 +127,8 @@ pub struct Shell<M: Machine> {
     pub hard_state: Option<HardState>,
     pub sent: Vec<PeerMessage>,
     pub ended: Option<Ended>,
-    /// Entries that were read for followers and not yet passed to the replica.
+    /// Log entries that the test harness has read for sending to followers, but has not yet handed to the replica under
+    /// test.
     pub fetched: Vec<Fetched>,
     pub offered: Option<SnapshotRequest>,
     pub count: Option<CountOrder>,
@@ -303,7 +304,8 @@ pub fn answered<T>(mut answer: Answer<T>) -> Result<T, Error> {
     answer.try_recv().expect("it is answered")
 }
 
-/// Checks that no answer has arrived yet, and returns the receiver.
+/// Asserts that the replica has not answered a request yet. Returns `answer`, the channel on which the answer will
+/// arrive.
 #[track_caller]
 pub fn unanswered<T: std::fmt::Debug>(mut answer: Answer<T>) -> Answer<T> {
     assert!(matches!(answer.try_recv(), Err(oneshot::error::TryRecvError::Empty)), "it must not be answered yet");

@@ -89,8 +89,8 @@ impl PublicKey {
     }
 }
 
-/// Returns the signature algorithm `name` if it is RS256, ES256 or EdDSA, and `None` otherwise. With `none` or HS256,
-/// anybody who knows a public key could make tokens.
+/// Parses the name of a JWT signature algorithm. Returns `None` unless it is RS256, ES256 or EdDSA. The algorithms
+/// `none` and HS256 are refused because they would let anybody who knows a public key forge tokens.
 pub(super) fn accepted_algorithm(name: &str) -> Option<Algorithm> {
     match name {
         "RS256" => Some(Algorithm::RS256),

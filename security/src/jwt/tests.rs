@@ -57,7 +57,8 @@ impl Provider {
         json!({"kty": "OKP", "crv": "Ed25519", "kid": "a", "x": encode(self.0.public_key())})
     }
 
-    /// Returns a token that differs from a valid one by the given fields.
+    /// Returns a signed JWT. Starts from a valid one, and overrides its header fields with `header` and its claims with
+    /// `changes`.
     fn token(&self, header: &Value, changes: &Value) -> String {
         let header = with(json!({"alg": "EdDSA", "kid": "a"}), header);
         token(&header, &with(claims(), changes), |message| self.0.sign(message).as_ref().to_vec())

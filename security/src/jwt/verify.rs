@@ -16,9 +16,9 @@ const CLOCK_SKEW_MS: i64 = 60_000;
 /// Claims that a JWT must have to be accepted: its issuer, its audience, and a claim with the user name.
 #[derive(Debug, Clone)]
 pub struct Expected {
-    /// The exact value of `iss`.
+    /// Value that a token's issuer claim, `iss`, must equal exactly.
     pub issuer: String,
-    /// A value that `aud` must be or contain.
+    /// Value that a token's audience claim, `aud`, must equal or contain.
     pub audience: String,
     /// The name of the claim that contains the user name, such as `sub`.
     pub principal_claim: String,
@@ -27,7 +27,7 @@ pub struct Expected {
 /// The user that a verified JWT identifies, with the user's groups and the token's expiry time.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Identity {
-    /// The user name, without `User:`.
+    /// User name from the token, without the prefix `User:` that principal names have.
     pub user: String,
     /// Group names from the token's `groups` claim. They lack the prefix `Group:` that principal names have.
     pub groups: Vec<String>,

@@ -17,7 +17,7 @@ const MAX_ITERATIONS: u32 = 1_000_000;
 /// Header of the client's first SCRAM message. It declares no channel binding and no authorization id.
 const HEADER: &str = "n,,";
 
-/// A client that waits for the server's challenge.
+/// State of a SCRAM client that has sent its first message and waits for the server's challenge.
 #[derive(Debug)]
 pub struct ClientLogin {
     hash: Hash,
@@ -41,7 +41,8 @@ impl ClientLogin {
         self.prove_cached(challenge, &mut SaltedPassword::default())
     }
 
-    /// Like [`ClientLogin::prove`], but does not hash the password again if `cache` has the result.
+    /// Returns the client's answer to the server's SCRAM challenge, like [`ClientLogin::prove`]. Skips hashing the
+    /// password if `cache` already has the hash.
     pub fn prove_cached(
         self,
         challenge: &[u8],
@@ -73,7 +74,8 @@ impl ClientLogin {
     }
 }
 
-/// The hashed password of the last login. Further logins with the same password and salt take no time to hash it.
+/// Cache of the hashed password from the last SCRAM login. Later logins with the same password and salt reuse the hash
+/// instead of computing it again.
 #[derive(Default)]
 pub struct SaltedPassword {
     /// The hash function, password, salt and iteration count that `salted` was computed from.

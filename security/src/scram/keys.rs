@@ -1,4 +1,4 @@
-//! Derives from a password the keys that a server stores.
+//! Derives SCRAM keys from a password. A server stores these keys instead of the password.
 
 use std::fmt;
 use std::num::NonZeroU32;
@@ -64,7 +64,8 @@ impl Hash {
         hmac::sign(&hmac::Key::new(self.algorithm(), key), data).as_ref().to_vec()
     }
 
-    /// Computes the salted password. This is the slow step. The caller has checked `iterations`.
+    /// Computes SCRAM's salted password with PBKDF2, which is the slow step of deriving keys. The caller must have
+    /// checked that `iterations` is valid.
     pub(super) fn salt_password(self, password: &Secret, salt: &[u8], iterations: u32) -> Zeroizing<Vec<u8>> {
         let algorithm = match self {
             Hash::Sha256 => pbkdf2::PBKDF2_HMAC_SHA256,
@@ -141,7 +142,7 @@ impl Keys {
         Ok(())
     }
 
-    /// Returns whether the keys were derived from `password`. Takes some milliseconds.
+    /// Returns whether these SCRAM keys were derived from `password`. Hashing the password takes some milliseconds.
     pub fn verify_password(&self, password: &Secret) -> bool {
         self.check().is_ok() && {
             let salted = self.hash.salt_password(password, &self.salt, self.iterations);
@@ -149,8 +150,8 @@ impl Keys {
         }
     }
 
-    /// Returns a fast hash of these keys and `password` under `cache_key`. A cache of verified passwords stores it in
-    /// place of the password.
+    /// Returns an HMAC of these SCRAM keys and `password`, keyed with `cache_key`. It is fast to compute. A cache of
+    /// verified passwords stores this HMAC instead of the password.
     pub fn cache_tag(&self, password: &Secret, cache_key: &[u8; 32]) -> [u8; 32] {
         let mut context = hmac::Context::with_key(&hmac::Key::new(hmac::HMAC_SHA256, cache_key));
         for part in [&self.iterations.to_be_bytes()[..], &self.salt, &self.stored_key, password.expose().as_bytes()] {

@@ -6,7 +6,7 @@ use base64::engine::general_purpose::STANDARD;
 use crate::random::random;
 use crate::sasl::SaslError;
 
-/// Returns a new random nonce. Each exchange needs its own.
+/// Returns a new random nonce. Each SCRAM authentication exchange needs its own.
 pub fn nonce() -> String {
     // Letters and digits only, as Kafka's are: some clients parse other characters wrongly.
     random::<16>().iter().map(|byte| format!("{byte:02x}")).collect()
@@ -19,8 +19,8 @@ pub(super) fn check_nonce(nonce: &str) -> Result<(), SaslError> {
     Ok(())
 }
 
-/// Returns the value of the next attribute of a SCRAM message. The attribute must start with `prefix`, such as `n=`.
-/// Otherwise this fails with the error text `missing`.
+/// Returns the value of the next attribute of a SCRAM message. Fails unless that attribute starts with `prefix`, such
+/// as `n=`. The argument `missing` is the error text for that failure.
 pub(super) fn attribute<'a>(
     attributes: &mut impl Iterator<Item = &'a str>,
     prefix: &str,

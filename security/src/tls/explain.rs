@@ -4,7 +4,8 @@ use std::io;
 
 use rustls::{AlertDescription, CertificateError, Error};
 
-/// Explains why a handshake failed. Returns `None` if `error` does not come from TLS, such as a closed connection.
+/// Explains why a TLS handshake failed. Returns `None` if `error` is not a TLS error, for example if the connection was
+/// closed.
 pub fn explain(error: &io::Error) -> Option<String> {
     let error = error.get_ref()?.downcast_ref::<Error>()?;
     Some(match error {

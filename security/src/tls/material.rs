@@ -23,7 +23,8 @@ pub(super) fn provider() -> Arc<CryptoProvider> {
     PROVIDER.clone()
 }
 
-/// Error in loading a certificate, key or CA file. The message is worded to follow "cannot use PATH: ".
+/// Error in loading a certificate, key or CA file. The message does not name the file; callers put "cannot use PATH: "
+/// in front of it.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TlsError {
     /// The file with the certificate that this broker or client presents is unusable.

@@ -1,4 +1,4 @@
-//! Tests certificates from their creation to a handshake in memory.
+//! Tests that create certificates and use them in TLS handshakes that run in memory.
 
 use std::io;
 use std::sync::Arc;

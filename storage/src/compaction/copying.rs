@@ -52,7 +52,8 @@ pub(crate) enum EpochCheck {
     /// Require the first received batch of each new leader epoch to be a Raft no-op.
     ByNoOps,
     /// Check the leader epoch of each received batch against this list of the offsets at which epochs start. Used for
-    /// logs whose Raft no-ops take no offset: such no-ops are not sent, so they cannot show where an epoch starts.
+    /// logs in which a leader's initial Raft no-op occupies no offset. Such no-ops are not copied, so the received
+    /// batches alone do not show where an epoch starts.
     ByStarts(Vec<EpochStart>),
 }
 
@@ -126,11 +127,12 @@ pub struct OffsetRangeTicket {
 }
 
 impl Log {
-    /// Prepares a deferred read of the committed batches in `from..to`. The read returns at least one batch and stops
-    /// at `max_bytes` or at the end of the segment. Both offsets must have been batch boundaries before compaction.
-    /// They may be below the log start.
+    /// Prepares a read of the committed batches in the offset range `from..to`, for the caller to run later. The read
+    /// returns at least one batch, and stops at `max_bytes` or at the end of the segment. Both offsets must be
+    /// boundaries of batches as originally written, before any compaction. They may be below the log start.
     ///
-    /// Fails with [`ReadError::OutOfRange`] if the log's files begin after `from`, or if `to` is not committed here.
+    /// Fails with [`ReadError::OutOfRange`] if the log's files begin after `from`, or if `to` is above this log's high
+    /// watermark.
     pub fn offset_range(&self, from: Offset, to: Offset, max_bytes: usize) -> Result<OffsetRangeTicket, ReadError> {
         let (start, high_watermark) = (self.local_start().0, self.high_watermark);
         if from < start || from >= to || to > high_watermark {
@@ -157,9 +159,10 @@ impl Log {
         self.compaction.cleaning.cleanness()
     }
 
-    /// Returns whether another replica can copy the offsets `from..to` from this log without resurrecting deleted
-    /// records. `held` is that replica's compaction progress outside this range: the offsets below which it has removed
-    /// superseded records and may have removed tombstones.
+    /// Returns whether another replica can safely copy the offsets `from..to` from this compacted log. Copying is
+    /// unsafe if the combined log would contain a deleted record but not its tombstone. `held` is the other replica's
+    /// compaction progress outside this range: the offset below which it has removed superseded records, and the offset
+    /// below which it may have removed tombstones.
     pub fn is_compatible_with(&self, held: Cleanness, from: Offset, to: Offset) -> bool {
         let own = self.cleanness();
         // What was removed here before `from` does not matter: the other replica copied that part as it is here.
@@ -219,8 +222,8 @@ struct Outputs {
     /// Number to put into the file name of the next compacted segment.
     number: u64,
     next: Offset,
-    /// Raft index to put into the file name of the next output segment. The original Raft indexes of compacted batches
-    /// are unknown, so the batches are simply numbered consecutively.
+    /// Raft index to put into the file name of the next segment that is written. Compaction loses the original Raft
+    /// indexes of batches, so the copied batches are numbered consecutively instead.
     next_index: RaftIndex,
     epoch: Option<LeaderEpoch>,
     epochs: EpochCheck,
@@ -231,7 +234,7 @@ struct Outputs {
 }
 
 impl Outputs {
-    /// Returns the range of offsets that are still missing; `None` if all batches were written.
+    /// Returns the offset range that has yet to be copied from the other replica; `None` if all batches were written.
     fn wanted(&self) -> Option<(Offset, Offset)> {
         (self.next < self.end).then_some((self.next, self.end))
     }
@@ -307,7 +310,7 @@ pub(crate) struct Copying {
 
 impl Copying {
     /// Starts receiving another replica's compacted log into `dir`. The range to copy runs from `start` to `end`
-    /// (exclusive). Both are pairs of an offset and the corresponding Raft index.
+    /// (exclusive). Each of these two bounds is given as an offset and the corresponding Raft index.
     pub(crate) fn begin(
         disk: &Arc<dyn Disk>,
         dir: &Path,
@@ -433,10 +436,11 @@ pub struct OffsetCopy {
     headroom_bytes: u64,
     /// Replacement segments that this repair of a damaged log has finished writing.
     written: Vec<CleanedSegment>,
-    /// List of compacted segments and compaction progress, as they will be after the repair.
+    /// The log's list of compacted segments and its compaction progress, as they will be once the damaged segments are
+    /// replaced.
     cleaning: Cleaning,
-    /// Offset at which the log's oldest segment will begin once the damaged segments are replaced. All records below
-    /// this offset are deleted.
+    /// Base offset that the log's oldest segment will have once the damaged segments are replaced. The log will hold no
+    /// records below this offset.
     oldest: Offset,
     /// Compaction progress of the log under repair: the offsets below which superseded records are gone, and below
     /// which tombstones may be gone. Covers both the local segments that are kept and the batches copied so far from
@@ -451,8 +455,8 @@ pub struct OffsetCopy {
 struct CopyExtent {
     /// First offset that the repair copies from another replica.
     start: Offset,
-    /// Offset at which the log's oldest segment will begin once the damaged segments are replaced. All records below
-    /// this offset are deleted by then.
+    /// Base offset that the log's oldest segment will have once the damaged segments are replaced. The log will hold no
+    /// records below this offset.
     oldest: Offset,
     /// Compaction progress of the damaged log before any batches are copied from another replica: the offsets below
     /// which superseded records are gone, and below which tombstones may be gone.
@@ -470,9 +474,10 @@ impl Log {
         self.copy(at..at + 1, CopyExtent { start, oldest, held: self.cleanness(), segments_max: SegmentsMax::ONE })
     }
 
-    /// Starts a repair that copies everything up to the end of the damaged `segment` from another replica, whose log
-    /// begins at offset `start`. All local compacted segments are replaced too, so that no old local data can conflict
-    /// with the copied data. Afterwards the replaced range counts as compacted and is no longer part of the Raft log.
+    /// Starts repairing the damaged `segment` by copying another replica's log, from that log's first offset `start` up
+    /// to the end of the segment. All local compacted segments are replaced too, so that no old local data can conflict
+    /// with the copied data. Afterwards the replaced range counts as compacted: its batches can be read by offset, but
+    /// no longer as Raft entries.
     pub fn copy_all_to(&self, segment: SegmentName, start: Offset) -> Result<OffsetCopy, NoRepair> {
         let at = self.sealed.iter().position(|other| other.name == segment).ok_or(NoRepair::Gone)?;
         let count = (at + 1).max(self.compaction.cleaned_segments);
@@ -529,7 +534,8 @@ impl Log {
         })
     }
 
-    /// Switches the log to the segments written by the repair `copy`. Does nothing if the repair is unfinished.
+    /// Replaces the log's damaged segments with the new segments that a repair has copied from another replica. The
+    /// argument `copy` is that repair. Does nothing if it is unfinished.
     pub fn copied(&mut self, copy: &mut OffsetCopy) {
         if let Some(swap) = copy.swap.take().filter(|_| Arc::ptr_eq(&copy.busy, &self.compaction.busy)) {
             self.swap_in(swap, &copy.cleaning);
@@ -558,7 +564,7 @@ impl OffsetCopy {
     ///   in that case. Ask another replica.
     /// - Fails with [`StorageError::DiskFull`] if there is no disk space. Nothing is written in that case. Try again
     ///   later.
-    /// - After any other failure, drop the copy.
+    /// - After any other failure, the caller must abandon the repair by dropping this `OffsetCopy`.
     pub fn append(&mut self, bytes: Bytes, cleanness: Cleanness) -> Result<(), StorageError> {
         let given = self.outputs.check(bytes)?;
         let bytes: usize = given.iter().map(|given| given.batch.len()).sum();

@@ -58,14 +58,14 @@ pub struct Cleanness {
 }
 
 impl Cleanness {
-    /// Returns the compaction progress of a part of a log that has no records. It counts as compacted up to the offset
-    /// `end`, with no tombstones removed.
+    /// Returns the compaction progress to assume for a log range without records: compacted up to the offset `end`,
+    /// with no tombstones removed.
     pub(super) fn of_nothing(end: Offset) -> Self {
         Self { clean_to: end, dropped_to: Offset::ZERO }
     }
 
-    /// Returns the compaction progress of a log that is assembled from two parts. `self` and `other` are the progress
-    /// of each part, and `end` is the end offset of the part that `other` describes.
+    /// Combines the compaction progress of two log ranges, `self` and `other`, into that of a log assembled from both.
+    /// `end` is the end offset of the second range.
     pub(super) fn and(self, other: Self, end: Offset) -> Self {
         Self { clean_to: self.clean_to.min(other.clean_to), dropped_to: self.dropped_to.max(other.dropped_to.min(end)) }
     }

@@ -155,7 +155,8 @@ impl Writer {
         Ok(())
     }
 
-    /// Completes the segment file. The file must then be read again with [`Written::verify`] and flushed.
+    /// Writes the remaining data of the compacted segment to its file. The caller must then validate the file with
+    /// [`Written::verify`], and flush it.
     pub(crate) fn end(mut self, end_index: RaftIndex) -> Result<Written, StorageError> {
         self.close_gap()?;
         self.write()?;
@@ -250,8 +251,9 @@ pub(crate) fn remove_files(disk: &dyn Disk, dir: &Path, name: SegmentName) -> Re
     Ok(())
 }
 
-/// Clips a batch to the offsets `from..to`. A batch that lies completely within the range is returned unchanged. Any
-/// other batch can be shortened only if it has no records and is not a control batch; otherwise the result is `None`.
+/// Clips a batch to the offsets `from..to`. A batch that lies completely within the range is returned unchanged. A
+/// batch that lies partly within it is shortened if it has no records and is not a control batch. Returns `None` in all
+/// other cases.
 pub(crate) fn within(header: &BatchHeader, batch: &Bytes, from: Offset, to: Offset) -> Option<Bytes> {
     let (first, next) = (header.base_offset.max(from), header.next_offset().min(to));
     if first == header.base_offset && next == header.next_offset() {

@@ -23,8 +23,8 @@ const LARGE_GROUP_BYTES: u64 = 128 << 10;
 /// An entry whose offset and leader epoch are set, ready to be written.
 struct Stamped {
     prefix: [u8; 16],
-    /// Bytes of the whole batch. When it is written to disk, the field `prefix` replaces its first 16 bytes, which sets
-    /// the base offset and leader epoch.
+    /// Bytes of the whole batch, as received. On disk, the first 16 bytes are replaced by the field `prefix`, which
+    /// holds the assigned base offset and leader epoch.
     batch: Bytes,
     header: BatchHeader,
     control: Option<i16>,
@@ -208,9 +208,9 @@ impl Log {
     }
 }
 
-/// Assigns the base offset `offset` and a leader epoch to a log entry. Fails if the entry is invalid, or cannot follow
-/// a previous entry with the term `last_term`. If `must_agree` is true, also fails unless the entry's batch already has
-/// this offset and epoch.
+/// Prepares a log entry for writing: gives its batch the base offset `offset`, and the entry's term as leader epoch.
+/// Fails if the entry is invalid, or cannot follow an entry with the term `last_term`. If `must_agree` is true, the
+/// batch must already have this offset and epoch.
 fn stamp(
     entry: &LogEntry,
     last_term: Term,

@@ -23,8 +23,8 @@ impl Log {
         (&self.checkpoint, self.dir.join(Checkpoint::file_name(self.checkpoint.applied)))
     }
 
-    /// Returns the offset of the first Raft entry in the log; the end offset if there is none. Compacted segments may
-    /// be below this offset.
+    /// Returns the offset of the first Raft entry in the log, or the log's end offset if there is no entry. Compacted
+    /// segments may hold records with lower offsets.
     pub fn first_offset(&self) -> Offset {
         self.first_raft_segment().base_offset
     }
@@ -35,8 +35,9 @@ impl Log {
         (oldest.base_offset, oldest.first_index)
     }
 
-    /// Returns a checkpoint of the state after the entry `applied`. `membership` and `machine` must be the state after
-    /// that entry. Write the checkpoint with [`Self::checkpoint_job`] once `flushed_index` has reached `applied`.
+    /// Builds a checkpoint as of the log entry at index `applied`. `membership` and `machine` are the encoded Raft
+    /// membership and state machine after that entry. Write the checkpoint with [`Self::checkpoint_job`] once the log
+    /// is flushed up to that entry.
     ///
     /// If a segment's index file cannot be read, returns the newest durable checkpoint instead. Writing that checkpoint
     /// again has no effect.

@@ -30,9 +30,9 @@ impl Log {
         self.assert_boundaries();
     }
 
-    /// Returns `(index, end offset)` for the log entry with this Raft index. The end offset is the offset after the
-    /// entry. If the index file of the entry's segment cannot be read, returns the same two values for the last entry
-    /// of an earlier segment instead.
+    /// Returns `index` together with the end offset of the log entry at that Raft index, which is the offset after the
+    /// entry. If the segment's index file cannot be read, falls back to the last entry of an earlier segment, and
+    /// returns that entry's Raft index and end offset.
     fn end_offset_of(&mut self, index: RaftIndex) -> Option<(RaftIndex, Offset)> {
         if index == self.last_index() {
             return Some((index, self.end_offset));

@@ -41,8 +41,8 @@ impl LogConfig {
     }
 }
 
-/// Number of open logs for which one disk reserve of [`LogConfig::headroom_bytes`] is kept free. With the default
-/// reserve of 4 MiB, each log's share is 16 KiB.
+/// Number of open logs that share one reserve of free disk space, whose size is [`LogConfig::headroom_bytes`]. With the
+/// default reserve of 4 MiB, each log's share is 16 KiB.
 const LOGS_PER_HEADROOM: u64 = 256;
 
 /// Guard that keeps a log included in its disk's count of open logs, until the guard is dropped.

@@ -28,7 +28,7 @@ impl FlushJob {
         self.covers
     }
 
-    /// Flushes the files, beginning with the oldest segment, and then the directory.
+    /// Flushes this job's segment files, oldest first, and then the log's directory if it has changed.
     pub fn run(&self) -> FlushDone {
         FlushDone { covers: self.covers, flushed: self.flush() }
     }
@@ -78,7 +78,7 @@ struct Dirty {
     dir: bool,
 }
 
-/// State of the flush that is running on a thread pool.
+/// Whether a background flush of the log is running, and whether the log was truncated since that flush began.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Running {
     No,

@@ -5,8 +5,8 @@ use super::{Log, LogConfig};
 use crate::disk::is_disk_full;
 use crate::error::StorageError;
 
-/// Minimum number of bytes that are pre-filled with zeros ahead of appends. It is small so that a log that hardly grows
-/// stays small.
+/// Minimum number of zero bytes that a log writes to its segment file ahead of future appends. The value is small, so
+/// that a log with few appends uses little disk space.
 pub(super) const ZERO_AHEAD_BYTES_MIN: u64 = 16 << 10;
 /// Maximum number of bytes of disk space that a log preallocates in one step.
 const ALLOCATE_BYTES_MAX: u64 = 8 << 20;

@@ -50,8 +50,9 @@ impl Log {
         self.roll_unless_it_fails(0)
     }
 
-    /// Tries to roll to a new segment with `bytes` preallocated, and returns whether that succeeded. After a failed
-    /// roll the old segment stays active. Returns an error only if the failure left the log unwritable.
+    /// Tries to roll to a new segment, and returns whether that succeeded. `bytes` is the disk space to preallocate for
+    /// the new segment. After a failed roll the old segment stays active. Returns an error only if the failure left the
+    /// log unwritable.
     pub(super) fn roll_unless_it_fails(&mut self, bytes: u64) -> Result<bool, StorageError> {
         let Err(error) = self.roll(bytes) else {
             self.is_roll_overdue = false;

@@ -10,7 +10,7 @@ use super::EntryBody;
 /// Capacity, in entries, that the buffer of uncommitted entries keeps when it is empty.
 const CAPACITY_KEPT: usize = 16;
 
-/// An entry above the commit index, kept in memory.
+/// An uncommitted log entry, buffered in memory.
 #[derive(Debug)]
 pub(crate) struct TailEntry {
     pub(crate) term: Term,
@@ -19,7 +19,7 @@ pub(crate) struct TailEntry {
     pub(crate) body: EntryBody,
 }
 
-/// Entries above the commit index that were appended since the log was opened.
+/// In-memory buffer of the uncommitted log entries that were appended since the log was opened.
 #[derive(Debug)]
 pub(crate) struct Tail {
     /// Raft index of the first buffered entry. If the buffer is empty, the index after the log's last entry.

@@ -146,7 +146,7 @@ pub(crate) struct Run {
     trace: VecDeque<(u64, u64, i64, u64, u64, u64, i64)>,
     /// Number of simulated disk failures that had occurred when the current test operation began.
     faults_before: u64,
-    /// Whether the newest checkpoint was damaged since the log was last open.
+    /// Whether the test has damaged the log's newest checkpoint file since the log was closed or crashed.
     is_damaged: bool,
     pub(crate) counts: Counts,
 }

@@ -42,8 +42,8 @@ thread_local! {
     static FORMAT: Cell<Option<ControlFormat>> = const { Cell::new(None) };
 }
 
-/// Decides whether control batches occupy offsets in the logs that this thread creates from now on. They do for half of
-/// all values of `seed`.
+/// Chooses, from `seed`, whether control batches occupy offsets in the logs that this thread creates from now on. Half
+/// of all seeds choose that they do.
 #[allow(dead_code)] // Not by every test that shares this file.
 pub(crate) fn choose_format(seed: u64) {
     FORMAT.set(Some(if seed & 2 == 0 { ControlFormat::WithOffset } else { ControlFormat::WithoutOffset }));

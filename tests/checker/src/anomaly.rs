@@ -104,7 +104,7 @@ pub struct Anomaly {
     pub kind: Kind,
     /// Topic of the anomaly. Empty if it does not concern a topic.
     pub topic: String,
-    /// Partition of the anomaly. -1 if it does not concern a partition.
+    /// Partition in which the anomaly was found; -1 if the anomaly does not concern a partition.
     pub partition: PartitionId,
     /// Offset of the anomaly, if it concerns one.
     pub offset: Option<Offset>,
@@ -140,7 +140,7 @@ pub struct Verdict {
     pub longest_gap: Duration,
     /// Anomalies that were found, ordered by kind. There are at most [`Verdict::KEPT_MAX`] of each kind.
     pub anomalies: Vec<Anomaly>,
-    /// Number of anomalies of each kind, including those that are not in `anomalies`.
+    /// Total number of anomalies of each kind, including those beyond the limit on detailed reports.
     pub counts: BTreeMap<Kind, u64>,
 }
 

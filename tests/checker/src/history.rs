@@ -48,7 +48,7 @@ impl fmt::Display for ValueId {
     }
 }
 
-/// Delivery guarantees of a sender, such as idempotence.
+/// Delivery guarantees that the checker expects for a producer's records, such as idempotence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SenderKind {
     /// Whether the cluster must store each value once, and all values in the order in which they were sent.
@@ -113,7 +113,7 @@ pub(crate) struct Send {
     floor: i64,
     /// When the send was acknowledged, in milliseconds since the run began.
     pub(crate) acknowledged_after_ms: u32,
-    /// Offset in the acknowledgement. -1 if the send was not acknowledged.
+    /// Offset at which the cluster acknowledged storing the sent value. -1 if the send was not acknowledged.
     acknowledged_at: i64,
     /// First offset at which a reader received the value. -1 if no reader has received it.
     seen_at: i64,
@@ -133,7 +133,7 @@ impl Send {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Gap {
     pub(crate) from: i64,
-    /// Exclusive end of the range: the offset at which the reader continued.
+    /// Exclusive end of the offset range that a consumer skipped: the offset at which the consumer continued.
     pub(crate) to: i64,
     pub(crate) reader: ReaderId,
 }
@@ -145,8 +145,8 @@ pub(crate) struct Log {
     pub(crate) partition: PartitionId,
     pub(crate) values: OffsetMap,
     pub(crate) gaps: Vec<Gap>,
-    /// Offset ranges that consumers have read through. A consumer's current range is added only when the consumer seeks
-    /// or is reassigned.
+    /// Offset ranges that consumers have read through. The range that a consumer is still reading is added only when
+    /// that consumer seeks or is reassigned.
     pub(crate) covered: Ranges,
     /// Offset ranges that `ReadCommitted` consumers have read through. The range that a consumer is still reading is
     /// missing here until that consumer seeks or is reassigned.
@@ -220,7 +220,7 @@ impl History {
         Self::default()
     }
 
-    /// Returns the id of a partition in this history. Adds the partition if it is new.
+    /// Returns the id under which this test history tracks a topic partition. Adds the partition if it is new.
     pub fn log(&mut self, topic: &str, partition: PartitionId) -> LogId {
         let next = LogId(index(self.logs.len()));
         let id = *self.log_by_name.entry((topic.to_owned(), partition)).or_insert(next);
@@ -467,7 +467,8 @@ impl History {
         }
     }
 
-    /// Records that all records below `log_start` were deleted as intended.
+    /// Records that the partition's records below the offset `log_start` were deleted on purpose, and so may be
+    /// missing.
     pub fn trimmed(&mut self, log: LogId, log_start: Offset) {
         let log = &mut self.logs[log.0 as usize];
         log.trimmed = log.trimmed.max(log_start.get());
@@ -514,7 +515,8 @@ impl History {
         }
     }
 
-    /// Records that a reader has read the whole log, after all faults had ended and all sends had an outcome.
+    /// Records that a consumer has read the whole partition. Call this only for a read that took place after all
+    /// injected faults had ended and all sends had an outcome.
     pub fn fully_read(&mut self, log: LogId) {
         self.logs[log.0 as usize].fully_read = true;
     }

@@ -35,8 +35,8 @@ impl History {
         }
     }
 
-    /// Returns two lists with the offset ranges that consumers have read through in each partition. The first list
-    /// covers all consumers, the second only `ReadCommitted` consumers.
+    /// Returns, for each partition, the offset ranges that consumers have read through. The first list merges the
+    /// ranges of all consumers, the second only those of `ReadCommitted` consumers.
     fn covered(&self) -> (Vec<Ranges>, Vec<Ranges>) {
         let mut covered: Vec<Ranges> = self.logs.iter().map(|log| log.covered.clone()).collect();
         let mut committed: Vec<Ranges> = self.logs.iter().map(|log| log.covered_committed.clone()).collect();
@@ -139,7 +139,8 @@ impl<'a> Judge<'a> {
         self.log(log).fully_read || self.covered[log.0 as usize].contains(offset)
     }
 
-    /// Checks that the values of each idempotent sender are stored in the order in which they were sent.
+    /// Checks that the records of each idempotent producer are stored in each partition in the order in which they were
+    /// sent.
     fn order(&mut self) {
         let mut last: HashMap<(SenderId, LogId), (i64, ValueId)> = HashMap::new();
         for (number, send) in self.history.sends.iter().enumerate() {

@@ -12,7 +12,7 @@ pub struct GroupId(pub(crate) u32);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct ObserverId(pub(crate) u32);
 
-/// An offset of a partition that never decreases.
+/// Kind of partition offset that must never decrease, such as the high watermark.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Mark {
     /// High watermark: the exclusive end of the records that can be read.
@@ -75,7 +75,8 @@ impl Marks {
         *known = to.max(*known);
     }
 
-    /// Forgets the observed values of a monotonic offset, because it was decreased on purpose.
+    /// Forgets the values observed so far for one offset, such as a group's committed offset. Called when that offset,
+    /// which normally never decreases, was lowered on purpose.
     pub(crate) fn forget(&mut self, log: LogId, mark: Mark) {
         self.0.retain(|(of, known, _), _| (*of, *known) != (log, mark));
     }

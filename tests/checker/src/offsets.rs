@@ -6,8 +6,8 @@ use crate::history::ValueId;
 
 /// Number of offsets in one page of an [`OffsetMap`].
 const PAGE: usize = 512;
-/// Marks an offset at which no record value is known. The checker numbers record values from 0 upwards, so no value
-/// ever gets this number.
+/// Sentinel for an offset at which no record is known. Each record's value is identified by a number, counted from 0,
+/// so no real record reaches this one.
 const NONE: u64 = u64::MAX;
 
 /// Maps each offset to the id of the record value at that offset. Memory is allocated in pages of consecutive offsets,

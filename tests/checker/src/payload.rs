@@ -15,7 +15,7 @@ const MAGIC: &str = "flowstone-checker";
 /// header. The padding is derived from that id.
 pub const BYTES_MIN: usize = MAGIC.len() + 1 + 16 + 1 + 16 + 1 + 8 + 1 + 16;
 
-/// Number of padding letters generated from one random number.
+/// Number of letters that one random number yields when a test record's payload is padded to its length.
 const LETTERS: usize = 8;
 
 /// Id of a test run. It is embedded in every payload, so that several runs can share a topic.

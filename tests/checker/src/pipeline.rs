@@ -45,8 +45,8 @@ impl History {
         made
     }
 
-    /// Finds input that a pipeline processed twice or never. Returns tuples of anomaly kind, input log, offset and
-    /// description.
+    /// Finds input records that a consume-transform-produce pipeline processed twice or never. Returns tuples of
+    /// anomaly kind, input log, offset and description.
     pub(crate) fn pipeline_anomalies(&self) -> Vec<(Kind, LogId, i64, String)> {
         let mut found = Vec::new();
         let mut sources: Vec<LogId> = self.derived.iter().map(|it| it.source).collect();

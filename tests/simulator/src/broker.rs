@@ -93,7 +93,7 @@ pub(crate) struct Running {
     pub(crate) round_at: Option<Duration>,
     /// State of each replica on this broker when the simulator last checked the invariants.
     pub(crate) seen: BTreeMap<Listener, Seen>,
-    /// Which replicas the metadata partition has, as far as this broker knows. May be outdated.
+    /// The replicas of the partition that stores the cluster metadata, as far as this broker knows. May be outdated.
     pub(crate) metadata: Group,
     /// Committed metadata that this broker has applied. `None` if it has no metadata replica.
     pub(crate) view: Option<MetadataView>,

@@ -72,10 +72,10 @@ pub(crate) struct Operation {
     pub(crate) client: usize,
     pub(crate) group: usize,
     pub(crate) broker: usize,
-    /// Number of records in the request's batch, if the request is a produce request with `acks=quorum`; `None`
-    /// otherwise. Used to compute the offset after the batch once it is acknowledged.
+    /// Number of records in the batch, if this is a produce request with `acks=quorum`; otherwise `None`. When the
+    /// batch is acknowledged, this number is added to its base offset to get the offset after the batch.
     pub(crate) next_of: Option<u64>,
-    /// First sequence number of the batch.
+    /// Sequence number of the first record in the batch, if this is a produce request.
     pub(crate) sequence: i32,
     pub(crate) asked: Option<Asked>,
 }
@@ -145,7 +145,7 @@ pub(crate) struct Reader {
     believes: usize,
     /// Broker from which the reader reads. `None` if it may use any broker.
     pinned: Option<usize>,
-    /// Offset at which the reader stops. `None` if it reads until the end of the run.
+    /// Offset at which this simulated consumer stops reading. `None` if it reads until the simulation ends.
     until: Option<Offset>,
 }
 

@@ -49,7 +49,7 @@ pub(crate) struct LogMachine(PartitionMachine);
 #[derive(Debug)]
 pub(crate) struct Command(PartitionCommand);
 
-/// Result of a [`Command`].
+/// Result of a command that was submitted to a coordinator or to the controller.
 #[derive(Debug)]
 pub(crate) struct Answer(PartitionReply);
 
@@ -193,7 +193,7 @@ impl From<&ReplicaPlace> for ReplicaLocation {
 /// A partition as described by the metadata.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Partition {
-    /// Target replicas of the partition. The first one is the preferred leader.
+    /// Replicas that the partition should have once any reassignment is complete. The first is the preferred leader.
     pub wanted: Vec<ReplicaPlace>,
     /// Replicas that the reassignment in progress will remove.
     pub leaving: Vec<ReplicaPlace>,

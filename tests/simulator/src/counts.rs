@@ -80,7 +80,7 @@ counts! {
     rotten_reads,
     /// Number of disks that were replaced by empty ones.
     wipes,
-    /// Number of voters that crashed right after they had voted.
+    /// Number of Raft voters that crashed right after casting a vote in an election.
     struck_voters,
     /// Number of attempts to move a replica away from its broker while that broker was cut off from the other brokers.
     moves_behind,

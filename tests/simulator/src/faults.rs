@@ -303,9 +303,9 @@ impl World {
         (!self.plan.relaxed || self.may_damage(broker)) && !self.is_rot_hidden(broker)
     }
 
-    /// Returns whether a bit was flipped on this broker's disk so recently that the damaged entry may lie above the
-    /// flushed index recorded on disk. After a power failure, the broker would mistake such damage for a torn write and
-    /// silently truncate acknowledged entries.
+    /// Returns whether the simulator corrupted this broker's disk so recently that the broker may not have durably
+    /// recorded the corrupted entry as flushed. After a power failure, the broker would mistake such damage for a torn
+    /// write and silently truncate acknowledged entries.
     fn is_rot_hidden(&self, broker: usize) -> bool {
         self.brokers[broker].rotted_at.is_some_and(|at| self.now < at + FLUSHED_IS_NOTED_WITHIN)
     }
@@ -404,9 +404,9 @@ impl World {
         self.schedule(STRIKES_FOR, Event::Undo(Undo::NoStrikes));
     }
 
-    /// Inspects a broker's outgoing Raft messages while the injected fault `CrashVoter` is active. If the messages show
-    /// that the sender has just voted, may schedule a crash of the sender. If they include a vote request, schedules
-    /// their delayed delivery and returns true.
+    /// Inspects a broker's outgoing Raft messages for the injected fault `CrashVoter`, which crashes a broker right
+    /// after it has voted. If the messages show such a vote, may schedule that crash. If the messages include a vote
+    /// request, schedules all of them for delayed delivery and returns true.
     pub(crate) fn is_struck(&mut self, from: usize, to: usize, messages: &[GroupMessage]) -> bool {
         let mut comes_late = false;
         for message in messages {
@@ -514,9 +514,9 @@ impl World {
         self.kill(restarted, Crash::Process, Duration::from_millis(30));
     }
 
-    /// Performs the last step of the injected fault `MoveBehind`. The earlier steps have disconnected one broker, moved
-    /// its replica away, and restarted a second broker. Once the restarted broker has opened its replica, this function
-    /// lets the two brokers reach each other but no other broker. Both have a replica from before the move.
+    /// Performs the last step of the injected fault `MoveBehind`. The earlier steps have disconnected broker A, moved
+    /// A's replica elsewhere, and restarted broker B. Once B has opened its replica, this function connects A and B to
+    /// each other and isolates them from all other brokers. Both have a replica from before the move.
     pub(crate) fn on_move_behind(&mut self) {
         let Some(Behind { group, deaf, restarted, until }) = self.behind else { return };
         if self.is_healing {

@@ -96,7 +96,7 @@ impl World {
             },
             Ask::Expire => handle.command(Command::expire_offsets(), asked),
             Ask::Init { .. } | Ask::Add { .. } | Ask::End { .. } | Ask::Abort { .. } => {
-                unreachable!("{ask:?} is nothing for a coordinator of groups")
+                unreachable!("{ask:?} is not a request for a group coordinator")
             }
         }
     }

@@ -99,8 +99,8 @@ pub(crate) struct Group {
     pub(crate) recovered: Option<(ReplicaId, ReplicaId)>,
     /// Number that increases with each change of the partition's replicas. 0 if the partition does not exist yet.
     pub(crate) version: u64,
-    /// Highest value that the partition's log start offset may have, given all requests to delete records and all
-    /// retention so far.
+    /// Upper bound on the partition's log start offset: the furthest that delete requests and retention could have
+    /// advanced it so far.
     pub(crate) trimmed_to: i64,
     /// Time at which an injected fault destroyed the data on a majority of the partition's replicas. An operator may
     /// then have to recover the partition. `None` if no recovery is pending.
@@ -414,8 +414,8 @@ impl World {
         self.note("plan", &[broker as u64, group as u64], || format!("broker {broker}, group {group}: {step:?}"));
     }
 
-    /// Allows the leader of the metadata partition to remove the old replicas, which is the second phase of a
-    /// reassignment. Does nothing if the partition's replica assignment no longer has the version `version`.
+    /// Allows the leader of the metadata partition to remove the replicas that a reassignment replaces. Does nothing
+    /// unless `version` is still the version of the partition's replica assignment.
     pub(crate) fn on_may_remove(&mut self, version: u64) {
         let group = self.metadata();
         let it = &mut self.groups[group];

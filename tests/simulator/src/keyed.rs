@@ -18,15 +18,15 @@ use super::world::World;
 
 /// How long a tombstone is kept after the first compaction pass over it.
 pub(crate) const TOMBSTONES_KEPT: Duration = Duration::from_secs(4);
-/// A scan of the compacted topic must not miss any tombstone if it finishes within this time. The time is shorter than
-/// the retention of tombstones ([`TOMBSTONES_KEPT`]), to allow for inaccurate broker clocks.
+/// A scan of the compacted topic that finishes within this time must see every tombstone. The time is shorter than the
+/// retention of tombstones ([`TOMBSTONES_KEPT`]), to allow for inaccurate broker clocks.
 const TOLD_WITHIN: Duration = Duration::from_secs(3);
 /// Number of keys that the two writers of the compacted topic share and keep overwriting. Each writer also has keys of
 /// its own, which are written only a few times.
 const KEYS: u64 = 5;
 const WRITERS: i64 = 2;
 
-/// A record: its key, and its value. The value is a unique number, or `None` for a deletion.
+/// Key and value of a record. The value is a unique number, or `None` for a tombstone.
 type Written = (u64, Option<u64>);
 
 /// All acknowledged records of the compacted topic, and all records that were read from it.
@@ -62,9 +62,9 @@ pub(crate) struct KeyedReader {
     position: Offset,
     began: Duration,
     found: BTreeMap<u64, (i64, Option<u64>)>,
-    /// Broker that served the first read of the current topic scan, and the number of snapshot transfers and log
-    /// repairs at that time. A later change of either means that the scan may mix data from several replicas. Such a
-    /// scan may miss a tombstone, because replicas are compacted independently.
+    /// Broker that served the first read of the current topic scan, and the count of snapshot transfers and log repairs
+    /// at that time. If the broker or the count changes later, the scan may mix data from several replicas. Such a scan
+    /// may miss a tombstone, because replicas are compacted independently.
     first: Option<(usize, u64)>,
     is_mixed: bool,
     /// Broker from which the scan must read. Set only for the final scans at the end of a simulator run; `None` in all
@@ -333,7 +333,7 @@ impl World {
             };
             if !is_well {
                 wrong = Some(format!(
-                    "keyed: the last word about key {key} is {number:?} at offset {offset}, and who read all up to {} found {found:?}",
+                    "keyed: the last record of key {key} is {number:?} at offset {offset}, but a full scan up to {} found {found:?}",
                     it.position
                 ));
             }

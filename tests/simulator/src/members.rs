@@ -87,7 +87,7 @@ enum Wait {
 #[derive(Debug)]
 struct Work {
     group: usize,
-    /// Offset that the member will commit: the one after the last record that it read.
+    /// Offset that the consumer group member will commit: the offset after the last record that the member read.
     to: Offset,
     step: Step,
     /// Whether this is a deliberately invalid offset commit, for a partition that another member owns.
@@ -107,8 +107,8 @@ struct Made {
     request: Request,
     is_written: bool,
     may_be_committed: bool,
-    /// Token that the history checker issued when the member first tried to commit its transaction. From that attempt
-    /// on, the group's committed offset may change at any time.
+    /// Token with which the anomaly checker identifies the member's first attempt to commit its transaction. From that
+    /// attempt on, the group's committed offset may change at any time.
     asked: Option<Asked>,
 }
 
@@ -127,12 +127,13 @@ pub(crate) struct Ownership {
     pub(crate) group: Option<GroupId>,
     /// For each partition: the group member to which it was last assigned, and the time of that assignment.
     owners: BTreeMap<usize, (usize, ToldAt)>,
-    /// Whether the members use transactions. They must then process every offset exactly once.
+    /// Whether the consumer group's members commit their offsets in transactions. If so, they must process every record
+    /// exactly once.
     pub(crate) in_transactions: bool,
     /// High watermark of each partition, sampled once after all faults have ended. The group must read up to it.
     ends: BTreeMap<usize, Offset>,
-    /// Whether the consumer group has read each partition up to the end offset sampled after the last fault (`ends`),
-    /// and every partition has an owner. The members may then finish.
+    /// Whether every partition has an owner in the consumer group, and has been read up to the end offset that it had
+    /// after the last injected fault. The simulated members may then finish.
     has_caught_up: bool,
 }
 

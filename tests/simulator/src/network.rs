@@ -11,7 +11,7 @@ use super::random::Random;
 pub(crate) enum Node {
     /// The broker with this index.
     Broker(usize),
-    /// All clients together.
+    /// All simulated clients, which the network treats as a single node.
     Clients,
 }
 
@@ -71,7 +71,8 @@ impl Network {
         *self.cut.entry((from, to)).or_default() += 1;
     }
 
-    /// Removes one cut of the connection from one node to another.
+    /// Undoes one call of `cut`, which blocks messages from the node `from` to the node `to`. The connection works
+    /// again once every such call is undone.
     pub(crate) fn mend(&mut self, from: Node, to: Node) {
         if let Some(cuts) = self.cut.get_mut(&(from, to)) {
             *cuts -= 1;

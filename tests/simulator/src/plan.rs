@@ -57,11 +57,11 @@ pub enum Fault {
     Transfer,
     /// Moves the log start of a partition.
     Trim,
-    /// Crashes a voter right after it has voted. To provoke the vote, the fault restarts a leader. It also delays and
-    /// duplicates the vote requests.
+    /// Crashes a Raft voter right after it has voted. To provoke an election, the simulator restarts a leader. The
+    /// simulator also delays and duplicates the vote requests.
     CrashVoter,
-    /// Disconnects a broker, reassigns one of its replicas to another broker, and restarts a second broker. Then lets
-    /// the disconnected and the restarted broker reach each other, but no other broker.
+    /// Disconnects broker A, reassigns one of its replicas to another broker, and restarts broker B. Then lets A and B
+    /// reach each other, but no other broker.
     MoveBehind,
     /// Destroys the data of a majority of the replicas of a partition.
     LoseMajority,

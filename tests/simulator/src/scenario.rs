@@ -23,7 +23,7 @@ impl World {
         let until = self.now + SOON;
         let found = self.run_until(until, |world| world.leader_of(group).is_some());
         assert!(found, "no leader within {SOON:?}: {}{}", self.describe(group), self.broken().unwrap_or_default());
-        self.leader_of(group).expect("there was one a line ago")
+        self.leader_of(group).expect("a leader was just found")
     }
 
     /// Waits until a broker other than `than` leads a partition. Returns the leader's broker.
@@ -34,7 +34,7 @@ impl World {
         let until = self.now + SOON;
         let found = self.run_until(until, |world| world.leader_of(group).is_some_and(|leader| leader != than));
         assert!(found, "no other leader within {SOON:?}: {}", self.describe(group));
-        self.leader_of(group).expect("there was one a line ago")
+        self.leader_of(group).expect("a leader was just found")
     }
 
     /// Waits until producers have received acknowledgements for `batches` more batches.
@@ -65,9 +65,8 @@ impl World {
         self.copies = Some(Vec::new());
     }
 
-    /// Redelivers stale Raft messages: those recorded since `copy_appends_and_votes` was called that belong to the
-    /// partition with index `group` and have an outdated term. Returns how many appends and how many vote requests were
-    /// redelivered.
+    /// Redelivers the recorded Raft messages of partition `group` that have an outdated term. The recording starts with
+    /// a call of `copy_appends_and_votes`. Returns how many appends and how many vote requests were redelivered.
     pub fn send_copies(&mut self, group: usize) -> (usize, usize) {
         let (tp, term) = (self.groups[group].tp, self.leadership(group).1);
         let mut copies = self.copies.take().unwrap_or_default();

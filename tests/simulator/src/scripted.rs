@@ -1,6 +1,7 @@
-//! Lets scenario tests run transactions and offset commits step by step. These transactions write to the simulated
-//! cluster's only compacted test topic. That topic is used because it is exempt from the check at the end of a run that
-//! looks for anomalies in what clients have seen.
+//! Lets scenario tests run transactions and offset commits step by step.
+//!
+//! The transactions write to the simulated cluster's only compacted test topic. At the end of a run, the simulator
+//! checks what clients have seen for anomalies; this topic is used because that check skips it.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;

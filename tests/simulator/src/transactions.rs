@@ -166,8 +166,8 @@ impl World {
         }
     }
 
-    /// Handles a transactional batch that arrived at a broker. Before the first write, the broker adds the partition to
-    /// the transaction.
+    /// Handles a transactional batch that arrived at a broker. Before the transaction's first write to a partition, the
+    /// broker adds that partition to the transaction.
     pub(crate) fn on_transact(
         &mut self,
         broker: usize,
@@ -275,8 +275,9 @@ impl World {
         self.schedule(after, Event::ErrandBegins { broker, life, number });
     }
 
-    /// Sends a broker's pending call for a transaction, identified by `number`, to the leader of the target partition.
-    /// Occasionally sends the call to a random replica instead, to simulate outdated metadata.
+    /// Sends a broker's pending call to add a partition to a transaction or to write a transaction marker. `number`
+    /// identifies the call. It normally goes to the leader of its target partition, but occasionally to a random
+    /// replica, to simulate outdated metadata.
     pub(crate) fn on_errand_begins(&mut self, broker: usize, life: u64, number: u64) {
         if self.brokers[broker].life != life || self.is_held(broker, || Event::ErrandBegins { broker, life, number }) {
             return;
@@ -544,15 +545,15 @@ impl World {
         if let Err(error) = result
             && error.code == ErrorCode::InvalidTransactionState
         {
-            self.fail(&format!("{tp}: a transaction is ended otherwise than it was decided: {error}"));
+            self.fail(&format!("{tp}: a marker contradicts the decision of its transaction: {error}"));
         }
         if is_over {
             self.end_turn(broker, turn);
         }
     }
 
-    /// Ends an attempt to write markers, after all partitions have answered. If all markers were written, the
-    /// coordinator records this. Otherwise it tries again later.
+    /// Ends an attempt to write a transaction's commit or abort markers, after all partitions have answered. If all
+    /// markers were written, the transaction coordinator records this. Otherwise the coordinator tries again later.
     fn end_turn(&mut self, broker: usize, number: u64) {
         let it = &mut self.brokers[broker];
         it.clock.set(self.now);
@@ -589,8 +590,8 @@ impl World {
         self.coordinates_after(broker, Duration::from_millis(1));
     }
 
-    /// Returns the simulator's index of the partition that `request` targets. Returns `None` unless the request can
-    /// still take effect after its client has stopped waiting for it.
+    /// Returns the index, in the simulator's list of partitions, of the partition that `request` targets. Does so only
+    /// for transactional requests that may arrive after their client has stopped waiting; returns `None` for others.
     pub(crate) fn group_of_request(&self, request: &Request) -> Option<usize> {
         match request {
             Request::Transact { group, .. } => Some(*group),

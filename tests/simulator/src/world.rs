@@ -665,7 +665,8 @@ impl World {
         }
     }
 
-    /// Adds the metrics of a broker's shards to [`Counts`]. Called before the broker ends.
+    /// Adds the metrics of a broker's shards to the simulator run's totals ([`Counts`]). Called before the broker's
+    /// process ends.
     pub(crate) fn count(&mut self, broker: usize) {
         let Some(running) = &self.brokers[broker].running else { return };
         for shard in running.shards.shards().metrics() {

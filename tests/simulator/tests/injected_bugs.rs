@@ -9,9 +9,9 @@ use flowstone_checker::Kind;
 use flowstone_simulator::{Fault, Plan, World, hear_panics, take_panic};
 use flowstone_storage::injected_bugs::{Bug, inject};
 
-/// Table with one row per injected bug: the bug, a substring of the error that the bug must cause, and the maximum
-/// number of seeds to try. Each maximum is about ten times the number of seeds needed now, because any change to the
-/// simulator changes which seed finds a bug. See `docs/testing.md`.
+/// One row per injected bug: the bug, a substring of the error that the bug must cause, and the maximum number of seeds
+/// to try. Each maximum is about ten times the number of seeds that it currently takes to find the bug. The margin is
+/// needed because any change to the simulator changes which seed finds a bug. See `docs/testing.md`.
 const FOUND_WITHIN: [(Bug, &str, u64); 44] = [
     (Bug::CutWithoutMark, "", 8_000),
     (Bug::AckBeforeFlush, "committed on a quorum", 20),

@@ -193,8 +193,9 @@ impl Drop for Folder {
     }
 }
 
-/// Receives `chunks` blocks over loopback TCP and appends them round-robin to `files` files. Returns the time from the
-/// first received byte until the last append, including any flush, has finished.
+/// Receives `chunks` blocks of data over loopback TCP, and appends them round-robin to new files in `folder`. `files`
+/// is the number of files. Returns the time from the first received byte until the last append, including any flush,
+/// has finished.
 fn ingest(folder: &Path, chunks: u64, files: u64, flush: bool) -> Result<Duration, Failure> {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
     let address = listener.local_addr()?;

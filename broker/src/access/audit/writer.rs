@@ -23,7 +23,7 @@ use crate::coordinator_topics::create_internal;
 use crate::node::{Node, shutting_down};
 use crate::routing::local_replica;
 
-/// Size in bytes at which a batch of events ends.
+/// Size in bytes at which a batch of audit events is full and takes no further events.
 const BATCH_BYTES: usize = 128 << 10;
 /// Timeout of one attempt to write a batch of audit events.
 const ATTEMPT_MAX: Duration = Duration::from_secs(15);
@@ -31,7 +31,7 @@ const ATTEMPT_MAX: Duration = Duration::from_secs(15);
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// Interval between warnings while audit events cannot be written. Shorter outages, such as elections, are normal.
 const WARN_EVERY: Duration = Duration::from_secs(60);
-/// Interval between checks for repeated audit events whose count is due to be reported.
+/// Repeats of an audit event are reported as a count. This is the interval between checks for counts that are due.
 const TICK: Duration = Duration::from_secs(1);
 
 /// Writes this broker's audit events, including the counts of repeated events, to the topic `__audit` until the task is

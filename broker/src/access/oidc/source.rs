@@ -58,7 +58,7 @@ impl Source {
         Ok((Self::Https { url, ca: config.ca.clone() }, KeySet::default()))
     }
 
-    /// Reads or downloads the current keys. Gives up after `timeout`.
+    /// Reads the identity provider's current public keys from a file, or downloads them. Gives up after `timeout`.
     pub(super) async fn load(&self, timeout: Duration) -> Result<KeySet, String> {
         let load = async {
             match self {

@@ -67,7 +67,8 @@ fn invalid_configuration_is_refused_with_the_key() {
     }
 }
 
-/// Downloads keys from a server on loopback that sends `response`, and has a certificate for `host`.
+/// Starts a loopback HTTPS server that has a certificate for `host` and answers with `response`. Then downloads OIDC
+/// signing keys from that server.
 async fn download(host: &str, response: String, timeout: Duration) -> Result<KeySet, String> {
     let authority = Authority::create("Test CA", Validity::days(1)).unwrap();
     let issued = authority.broker(&[host], Validity::days(1)).unwrap();

@@ -48,7 +48,7 @@ async fn answered<T>(node: &Node, answer: oneshot::Receiver<Result<T, Refusal>>)
 /// zero defaults to the session timeout.
 ///
 /// # Errors
-/// The reason for which the member cannot join, or has to send its request again.
+/// Fails if the member cannot join, or has to send its request again.
 pub(crate) async fn join(
     node: &Arc<Node>,
     caller: &Caller,
@@ -94,7 +94,7 @@ pub(crate) async fn sync(
 /// Handles a member's `Heartbeat`, which restarts its session timeout.
 ///
 /// # Errors
-/// The reason for which the member has to join again.
+/// Fails if the member has to rejoin the group. The error gives the reason.
 pub(crate) fn heartbeat(node: &Arc<Node>, caller: &Caller, group: &str, sender: Sender<'_>) -> Result<(), Refusal> {
     let (group, led) = led(node, caller, group)?;
     let Sender { member, instance, generation } = sender;

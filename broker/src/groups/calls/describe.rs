@@ -26,7 +26,7 @@ pub(crate) enum GroupActivity {
     Empty,
     /// A rebalance has begun: members of a classic group are joining, or the coordinator is computing a new assignment.
     Preparing,
-    /// Members are giving up partitions or waiting for new ones.
+    /// A rebalance is being completed: members are giving up partitions or waiting for new ones.
     Completing,
     /// Every member owns the partitions that it was assigned.
     Stable,
@@ -130,7 +130,7 @@ pub(crate) fn list(node: &Node, caller: &Caller) -> BTreeMap<Arc<str>, ListedGro
     groups
 }
 
-/// Returns a group with its members and committed offsets, and its state.
+/// Returns a consumer group with its members and committed offsets, and the group's state, such as `Stable`.
 ///
 /// # Errors
 /// `UNKNOWN_GROUP` if there is no group `name`; `NOT_COORDINATOR` if another broker coordinates it.

@@ -66,8 +66,8 @@ pub(crate) struct Assignment {
     pub(crate) pending: Vec<NamedPartitions>,
     /// Offset in `__consumer_offsets` of the latest change to this member.
     pub(crate) changed_at: Offset,
-    /// Whether the assignment is complete. Partitions of a new or deleted topic are omitted while this broker does not
-    /// know the topic's name, which clients need.
+    /// Whether the assignment lists all of the member's partitions. Clients need topic names, so partitions are omitted
+    /// while this broker does not know their topic's name. That happens for new and deleted topics.
     pub(crate) is_whole: bool,
 }
 
@@ -181,9 +181,8 @@ impl Membership {
         epoch.ok_or_else(|| self.no_member())
     }
 
-    /// Returns the member's current assignment, or `None` if the caller already has it. `seen` identifies the
-    /// assignment that the caller has: it is that assignment's `changed_at`, the log offset of the member's latest
-    /// change.
+    /// Returns the group member's current assignment, or `None` if it has not changed since the log offset `seen`. The
+    /// caller takes `seen` from the field `changed_at` of the assignment that it already has.
     ///
     /// # Errors
     /// Fails if the member is no longer in the group. The error says why.
@@ -255,8 +254,8 @@ impl Membership {
         .boxed()
     }
 
-    /// Removes the member from its group. If `keep_place` is set, a static member keeps its partitions until it
-    /// returns.
+    /// Removes the member from its consumer group. If `keep_place` is set, the partitions of a static member stay
+    /// reserved for it until it rejoins.
     pub(crate) async fn leave(&self, node: &Node, keep_place: bool) -> Result<(), Error> {
         let (group, member) = (Arc::clone(&self.group), Arc::clone(&self.id));
         let command = GroupCommand::Leave { group, member, keep_place };

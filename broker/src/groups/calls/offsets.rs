@@ -39,8 +39,9 @@ pub(super) struct Checked {
     pub(super) refused: Refused,
 }
 
-/// Checks that the partitions of `offsets` exist and the caller may read them. If this broker does not know one of the
-/// partitions, it first reads the newest metadata.
+/// Splits the `offsets` of a request into valid and refused ones. An offset is valid if its partition exists and the
+/// caller may read that partition. If this broker does not know one of the partitions, it first reads the newest
+/// metadata.
 pub(super) async fn checked(node: &Node, caller: &Caller, offsets: Vec<(TopicPartition, NewOffset)>) -> Checked {
     let is_known = |tp: &TopicPartition| {
         node.table.with(|table| table.topic(tp.topic).is_some_and(|topic| topic.partition(tp.partition).is_some()))
@@ -117,9 +118,10 @@ pub(crate) async fn commit(node: &Arc<Node>, caller: &Caller, wanted: OffsetComm
     finished(node, reply, count, refused)
 }
 
-/// Commits offsets for a Kafka client, and returns the partitions whose offsets were refused. The committing group
-/// member is taken from `sender`, not from the request `wanted`. A non-member may commit if the group is empty. It may
-/// also commit inside a transaction, because older producers cannot send their consumer's member id.
+/// Commits offsets for a Kafka client, and returns the partitions whose offsets were refused. The argument `sender`
+/// identifies the committing group member; the member named in the request is ignored. A client outside the group may
+/// commit if the group is empty. Such a client may also commit inside a transaction, because older producers cannot
+/// send their consumer's member id.
 ///
 /// # Errors
 /// Fails, without committing any offset, if the request as a whole is refused because of its group, member or
@@ -185,7 +187,7 @@ async fn prepared(
 }
 
 /// Handles the group coordinator's reply to a commit of `count` offsets, and updates the metrics. Returns all
-/// partitions whose offsets were rejected: those already in `refused`, plus those that the coordinator rejected.
+/// partitions whose offsets were refused: by an earlier check (the argument `refused`) or by the coordinator.
 fn finished(node: &Node, reply: GroupReply, count: usize, mut refused: Refused) -> Result<Refused, Error> {
     let GroupReply::Offsets(not_taken) = reply else { return Err(odd_answer()) };
     node.metrics.group_commits.inc_by((count - not_taken.len()) as u64);
@@ -211,8 +213,8 @@ pub(crate) struct OffsetFetch {
 pub(crate) enum IfPending {
     /// Returns the last committed offset, ignoring any offset that an open transaction is committing.
     Ignore,
-    /// Returns an error at once if an open transaction is committing the requested offset. Used for Kafka clients,
-    /// because a waiting request would delay the heartbeats on the same connection.
+    /// The offset fetch returns an error at once if an open transaction is committing the requested offset. Used for
+    /// Kafka clients, because a waiting request would delay the heartbeats on the same connection.
     Refuse,
     /// Waits briefly if an open transaction is committing the requested offset. Returns an error if the transaction is
     /// still open after the wait.

@@ -1,5 +1,5 @@
-//! Calls of members that use Kafka's `ConsumerGroupHeartbeat` instead of a stream. Each heartbeat reports the
-//! partitions that the member owns, and returns its assignment.
+//! Handles consumer group members that poll with Kafka's `ConsumerGroupHeartbeat` instead of using a gRPC stream. Each
+//! request reports the partitions that the member owns, and the response contains the member's assignment.
 
 use std::sync::Arc;
 use std::time::Duration;

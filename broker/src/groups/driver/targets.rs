@@ -38,8 +38,9 @@ impl Driver {
         }
     }
 
-    /// Computes a group's target assignment. Returns the command to store it (`None` if unchanged) and the member
-    /// count. The whole result is `None` if the group is empty or the computation failed.
+    /// Computes which partitions each member of a consumer group should own. Returns a pair: the command that stores
+    /// this assignment (`None` if it is unchanged), and the number of members. Returns no pair if the group is empty or
+    /// the computation failed.
     async fn plan(&mut self, name: &Arc<str>) -> Option<(Option<Install>, usize)> {
         let wanting = self.led.view.with(|table| table.group(name).map(|group| AssignmentInput::of(name, group)))?;
         let members = wanting.member_count();

@@ -65,7 +65,7 @@ pub(super) fn begin(
     ReceiverStream::new(stream)
 }
 
-/// State of one member's session.
+/// State of the session (gRPC stream) of one consumer group member.
 struct Session<'a> {
     node: &'a Arc<Node>,
     caller: &'a Caller,
@@ -73,13 +73,13 @@ struct Session<'a> {
     answers: &'a Answers,
     /// Last assignment that was sent to the member; `None` before the first one.
     told: Option<pb::Assignment>,
-    /// Version of the member's state from which its last complete assignment was built and sent. The version is the
-    /// offset of the member's record in `__consumer_offsets`.
+    /// Offset in `__consumer_offsets` of the record with this member's state, as of the last complete assignment that
+    /// was sent to the member. The offset serves as the version of that state.
     seen: Option<Offset>,
     commits: FuturesUnordered<BoxFuture<'a, pb::Committed>>,
 }
 
-/// Reason for the end of a session.
+/// Reason why the session of a consumer group member ends.
 enum End {
     /// The client closed the stream, or the member left the group.
     Gone,

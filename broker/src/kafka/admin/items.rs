@@ -47,7 +47,8 @@ impl<K: Clone + Eq + Hash, T> Items<K, T> {
         Self(items)
     }
 
-    /// Collects items without checking their number or uniqueness. For lists that the broker built itself.
+    /// Collects the items (such as topics) of an admin request without checking their number or uniqueness. Used for
+    /// lists that the broker built itself.
     pub(super) fn listed(items: impl Iterator<Item = (K, T)>) -> Self {
         Self(items.map(|(key, item)| (key, Ok(item))).collect())
     }

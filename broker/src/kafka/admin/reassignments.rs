@@ -85,8 +85,9 @@ pub(super) async fn list(
     ListPartitionReassignmentsResponse { error_code, error_message, topics, ..Default::default() }
 }
 
-/// Converts the replica move `moving` to a topic name and an entry of a `ListPartitionReassignments` response. Returns
-/// `None` if the client asked only for other partitions (`wanted`), or if the move neither adds nor removes a broker.
+/// Converts a replica move to a topic name and an entry of a `ListPartitionReassignments` response. `wanted` holds the
+/// partitions that the client asked for, if it named any. Returns `None` if the move concerns another partition, or
+/// neither adds nor removes a broker.
 fn show(
     call: &Call,
     wanted: Option<&HashSet<TopicPartition>>,

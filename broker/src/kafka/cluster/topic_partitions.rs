@@ -1,4 +1,4 @@
-//! `DescribeTopicPartitions`: the partitions of topics with their replicas in sync, page by page.
+//! `DescribeTopicPartitions`: lists the partitions of topics, with their in-sync replicas, in a paginated response.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::ops::Range;
@@ -70,7 +70,8 @@ pub(super) async fn describe_topic_partitions(
     DescribeTopicPartitionsResponse { topics: topics.collect(), next_cursor, ..Default::default() }
 }
 
-/// Selects at most `limit` partitions of `topics`, from the cursor on. Also returns the cursor for the next page.
+/// Selects one page of a `DescribeTopicPartitions` response: at most `limit` partitions of `topics`, starting at the
+/// request's `cursor`. Also returns the cursor for the next page.
 fn page(
     topics: Vec<(ByteString, Result<Arc<Topic>, ErrorCode>)>,
     cursor: Option<&TopicPartitionsCursor>,

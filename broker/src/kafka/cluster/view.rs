@@ -22,7 +22,7 @@ pub(super) struct ClientView<'a> {
     endpoints: BTreeMap<BrokerId, Endpoint>,
 }
 
-/// A partition, as responses describe it.
+/// Leader and replicas of a partition, as they are reported to a Kafka client.
 pub(super) struct PartitionState {
     pub(super) error_code: ErrorCode,
     pub(super) partition: i32,
@@ -30,9 +30,9 @@ pub(super) struct PartitionState {
     pub(super) leader: i32,
     pub(super) leader_epoch: i32,
     pub(super) replicas: Vec<i32>,
-    /// Brokers in `replicas` that are alive.
+    /// Ids of the live brokers that hold a replica of the partition.
     pub(super) alive: Vec<i32>,
-    /// Brokers in `replicas` that are dead.
+    /// Ids of the dead brokers that hold a replica of the partition.
     pub(super) dead: Vec<i32>,
 }
 
@@ -78,7 +78,7 @@ impl<'a> ClientView<'a> {
         self.cluster.topics(&self.call.caller, true).filter(|topic| !is_hidden(topic))
     }
 
-    /// Returns a topic that the client has named.
+    /// Returns the metadata of a topic that a Kafka request identifies by name or by id.
     ///
     /// # Errors
     /// Kafka's code for a topic that does not exist or that the client may not see, or for a malformed name.

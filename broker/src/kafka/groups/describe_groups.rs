@@ -1,5 +1,5 @@
-//! `DescribeGroups`: returns the members of groups. A group whose partitions the broker assigns is shown like a classic
-//! consumer group, so that older tools can show it too.
+//! `DescribeGroups`: returns the members of consumer groups. Groups with broker-side partition assignment are presented
+//! as if they used Kafka's classic protocol, so that older tools can show them too.
 
 use bytes::Bytes;
 use bytestring::ByteString;

@@ -43,7 +43,7 @@ pub(super) fn client_host(host: &str) -> ByteString {
     format!("/{host}").into()
 }
 
-/// Returns `None` for an empty text.
+/// Converts a string to a nullable field of a Kafka response. An empty string becomes `None`.
 pub(super) fn optional(text: &str) -> Option<ByteString> {
     (!text.is_empty()).then(|| text.into())
 }

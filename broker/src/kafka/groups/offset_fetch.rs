@@ -19,11 +19,11 @@ use crate::kafka::call::Call;
 use crate::kafka::topic_names::TopicName;
 use crate::named_partitions::by_topic;
 
-/// First version whose response has an error code for the whole group.
+/// First `OffsetFetch` version whose response has an error code for the whole group.
 const GROUP_ERROR: i16 = 2;
-/// First version whose requests can name several groups.
+/// First `OffsetFetch` version whose requests can name several groups.
 const SEVERAL: i16 = 8;
-/// First version that names topics by id.
+/// First `OffsetFetch` version that names topics by id.
 const BY_ID: i16 = 10;
 
 type Offsets = BTreeMap<TopicPartition, OffsetFetchResponsePartitions>;

@@ -25,7 +25,7 @@ use crate::names::repeated;
 const JOINS: i32 = 0;
 const LEAVES: i32 = -1;
 const LEAVES_FOR_A_WHILE: i32 = -2;
-/// Session timeout of members that use this API. They cannot choose one.
+/// Session timeout of group members that use `ConsumerGroupHeartbeat`. That API does not let a member choose one.
 const SESSION_TIMEOUT: Duration = Duration::from_secs(45);
 
 pub(super) async fn consumer_group_heartbeat(

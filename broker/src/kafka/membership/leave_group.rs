@@ -8,7 +8,7 @@ use super::refusals::code;
 use crate::groups::calls::classic::leave;
 use crate::kafka::call::Call;
 
-/// First version whose requests can name several members.
+/// First `LeaveGroup` version whose requests can name several members.
 const SEVERAL: i16 = 3;
 
 pub(super) async fn leave_group(call: &Call, request: LeaveGroupRequest) -> LeaveGroupResponse {

@@ -38,7 +38,8 @@ struct Lookup<'a> {
     topic: &'a ByteString,
     partition: i32,
     current_leader_epoch: i32,
-    /// The offset to look up. `Ok(None)` if the client asked for a tiered storage offset, which Flowstone never has.
+    /// Query that says which offset to look up. `Ok(None)` if the client asked for an offset in tiered storage, which
+    /// Flowstone does not have.
     query: Result<Option<OffsetQuery>, ErrorCode>,
 }
 

@@ -38,7 +38,7 @@ use crate::records::write::{Write, Writer};
 /// Lower bound on the timeout of a `Produce` request, that is, on how long the broker waits for a majority to have the
 /// batches. A shorter timeout from a client is raised to this value.
 const TIMEOUT_MIN: Duration = Duration::from_millis(100);
-/// First version in which batches may be compressed with zstd.
+/// First version of Kafka's `Produce` API in which batches may be compressed with zstd.
 const ZSTD_SINCE: i16 = 7;
 
 /// State for handling the `Produce` requests of one Kafka connection: a `Writer`, which passes batches to their
@@ -52,7 +52,7 @@ pub(in crate::kafka) struct Producing {
     /// space in a shard. `None` if no batch is at that stage.
     preparing: Option<Arc<Reserved>>,
     /// Retriable errors recently returned on this connection, by partition. All unanswered `Produce` requests of the
-    /// connection share this state, and complete in order.
+    /// connection share this state. These requests complete in order.
     refusals: Arc<Mutex<Refusals>>,
 }
 
@@ -291,7 +291,7 @@ fn written(
     Written { response: ProduceResponse { responses, node_endpoints, throttle_time_ms: 0 }, error: first }
 }
 
-/// Returns the addresses of the leaders that the responses name (KIP-951).
+/// Returns the addresses of the brokers that a `Produce` response names as current partition leaders (KIP-951).
 fn leader_endpoints(call: &Call, responses: &[TopicProduceResponse]) -> Vec<NodeEndpoint> {
     let partitions = responses.iter().flat_map(|topic| &topic.partition_responses);
     let leaders: BTreeSet<_> = partitions.map(|it| it.current_leader.leader_id).filter(|id| *id >= 0).collect();

@@ -19,8 +19,8 @@ pub(super) fn partition_of(topic: &Result<TopicId, Error>, partition: i32) -> Re
     Ok(TopicPartition { topic: topic.clone()?, partition: PartitionId::new(partition) })
 }
 
-/// Returns whether a request has more `partitions` than `limit`. If so, logs a warning that names the configuration
-/// `key` to raise, because the response cannot carry an error message.
+/// Returns whether the number of partitions in a request exceeds `limit`. If so, logs a warning, because the response
+/// cannot carry an error message. The warning names `key`, the setting that raises the limit.
 pub(super) fn exceeds(call: &Call, partitions: usize, limit: usize, key: &str) -> bool {
     if partitions > limit {
         let (api, client) = (call.api, crate::names::repeated(&call.client_id));

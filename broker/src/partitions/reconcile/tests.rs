@@ -205,7 +205,7 @@ async fn aborted_opening_leaves_no_open_replica() {
     let (shards, first) = (Arc::clone(&world.shards), spec(start.clone()));
     let opening = world.reconciler.openings.spawn(async move {
         reached.send(()).expect("waited for");
-        goes_on.recv().expect("let go on");
+        goes_on.recv().expect("the signal to continue");
         let (sender, opened) = oneshot::channel();
         shards.open(first, PartitionMachine::records(), Reply::from(sender));
         drop(opened.await);

@@ -212,7 +212,7 @@ async fn broker_with_wrong_identity_is_refused() {
         liar.send(&first, vec![append(1, &[10]), heartbeat(1)]);
         liar.until(|told| is_unreachable(told, 1)).await;
         assert!(first.network.figures().refused > 0);
-        assert!(first.told.try_recv().is_err(), "nothing of it is believed");
+        assert!(first.told.try_recv().is_err(), "its messages are ignored");
     }
 }
 

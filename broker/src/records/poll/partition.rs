@@ -28,7 +28,7 @@ pub(crate) struct PollFrom {
     pub(crate) last_epoch: Option<LeaderEpoch>,
 }
 
-/// Result of a poll for one partition.
+/// One partition's part of a fetch response: its offsets, such as the high watermark, and what the fetch found.
 #[derive(Debug)]
 pub(crate) struct Polled {
     pub(crate) log_start: Offset,

@@ -11,8 +11,8 @@ use crate::error::{ErrorCode, Result};
 use crate::offsets::{OffsetInfo, Position, query_offsets};
 
 impl Admin {
-    /// Returns the entries of `positions` that lie beyond the group's committed offsets. Ignores positions in deleted
-    /// topics.
+    /// Returns the entries of `positions` (offsets in partitions) that the consumer group's committed offsets have not
+    /// reached yet. Ignores entries of deleted topics.
     pub(crate) async fn not_committed(&self, group: &str, mut positions: Vec<Position>) -> Result<Vec<Position>> {
         loop {
             let error = match self.not_committed_of_known(group, positions.clone()).await {

@@ -23,7 +23,7 @@ pub struct ClassicRules {
     pub members_max: usize,
 }
 
-/// Rebalance phase of a classic group.
+/// Rebalance phase of a consumer group that uses Kafka's classic protocol (`JoinGroup` and `SyncGroup`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Phase {
     /// The members have their assignments, or the group is empty.
@@ -63,8 +63,8 @@ struct FirstRound {
 enum JoiningMember {
     /// A new member.
     New(Arc<str>),
-    /// A new member that is sent this member id in a `MEMBER_ID_REQUIRED` response, and must repeat `JoinGroup` with
-    /// it.
+    /// A new member that must first learn its member id. The coordinator sends it the enclosed id in a
+    /// `MEMBER_ID_REQUIRED` response, and the member must repeat `JoinGroup` with that id.
     Promised(Arc<str>),
     /// A member that is in the group.
     Known(Arc<str>),
@@ -81,7 +81,8 @@ pub struct ClassicGroup<J, S> {
     generation: i32,
     next_generation: i32,
     protocol_type: String,
-    /// Protocol of the current generation; empty without members.
+    /// Name of the assignment protocol, such as `range`, chosen for the current generation; empty if the group has no
+    /// members.
     protocol: String,
     leader: Option<Arc<str>>,
     members: Members<J, S>,
@@ -162,8 +163,9 @@ impl<J, S> ClassicGroup<J, S> {
             && matches!(self.state, RoundState::Stable)
     }
 
-    /// Handles a `JoinGroup` request. `waiting` is the caller's handle for the request. The handle comes back, paired
-    /// with the response, in the `Effects` that this call or a later one returns.
+    /// Handles a `JoinGroup` request, whose response may have to wait for the rebalance. `waiting` is a value by which
+    /// the caller identifies the request. This call or a later one returns that value with the response, in its
+    /// `Effects`.
     pub fn join(&mut self, request: JoinRequest, waiting: J, now: Instant) -> Effects<J, S> {
         match self.place(&request) {
             Err(refusal) => self.effects.joins.push((waiting, Err(refusal))),
@@ -178,8 +180,9 @@ impl<J, S> ClassicGroup<J, S> {
         self.take_effects()
     }
 
-    /// Handles a `SyncGroup` request. `waiting` is the caller's handle for the request. The handle comes back, paired
-    /// with the response, in the `Effects` that this call or a later one returns.
+    /// Handles a `SyncGroup` request, whose response may have to wait for the assignments. `waiting` is a value by
+    /// which the caller identifies the request. This call or a later one returns that value with the response, in its
+    /// `Effects`.
     pub fn sync(&mut self, request: SyncRequest, waiting: S, now: Instant) -> Effects<J, S> {
         if let Err(refusal) = self.check_sync(&request) {
             self.effects.syncs.push((waiting, Err(refusal)));
@@ -489,8 +492,8 @@ impl<J, S> ClassicGroup<J, S> {
         self.complete_if_joined(now);
     }
 
-    /// Replaces the static member with the old member id `before` by its restarted instance, which has the member id
-    /// `id`. A stable group does not rebalance unless its protocol changes.
+    /// Handles the `JoinGroup` of a restarted static member: replaces its old member id, `before`, with the new one,
+    /// `id`. A stable group does not rebalance for this, unless the group's assignment protocol changes.
     fn succeed(&mut self, before: &Arc<str>, id: &Arc<str>, request: JoinRequest, waiting: J, now: Instant) {
         let can_skip_assignment = request.can_skip_assignment;
         let was_leader = self.leader.as_ref() == Some(before);

@@ -27,8 +27,8 @@ pub(super) struct Member<J, S> {
     pub(super) sync: Option<S>,
     /// Whether the member has joined the current generation and not asked for its assignment yet.
     pub(super) must_sync: bool,
-    /// When the session timeout was last restarted. The session cannot expire while a `JoinGroup` or `SyncGroup` is
-    /// pending.
+    /// Time from which the member's session timeout is counted. The session cannot expire while the member has a
+    /// pending `JoinGroup` or `SyncGroup` request.
     pub(super) heard: Instant,
     protocols: Vec<Protocol>,
     /// The member's pending `JoinGroup` request.
@@ -52,9 +52,9 @@ impl<J, S> Member<J, S> {
         }
     }
 
-    /// Returns the member's metadata for `protocol`. If the member does not support that protocol, returns the metadata
-    /// for the one that it prefers. This can happen during a rebalance, because a new member need not support the
-    /// group's previous protocol.
+    /// Returns the metadata that the member sent in `JoinGroup` for the assignment protocol `protocol`. If the member
+    /// does not support that protocol, returns the metadata for the member's preferred protocol. This can happen during
+    /// a rebalance, because a new member need not support the group's previous protocol.
     pub(super) fn metadata(&self, protocol: &str) -> Bytes {
         let found = self.protocols.iter().find(|known| known.name == protocol);
         found.or(self.protocols.first()).map(|known| known.metadata.clone()).unwrap_or_default()
@@ -174,8 +174,8 @@ impl<J, S> Members<J, S> {
         self.all.insert(Arc::clone(id), member);
     }
 
-    /// Removes a member, and returns it with its pending `JoinGroup`. The caller must answer that request and any
-    /// pending `SyncGroup`.
+    /// Removes a member from the group. Returns the member, and its pending `JoinGroup` request if it has one. The
+    /// caller must answer that request, and any pending `SyncGroup` request of the member.
     pub(super) fn remove(&mut self, id: &str) -> Option<(Member<J, S>, Option<J>)> {
         let mut member = self.all.remove(id)?;
         self.protocol_bytes -= protocol_bytes(&member.protocols);

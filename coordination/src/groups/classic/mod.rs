@@ -74,7 +74,7 @@ pub struct Joined {
     pub member: Arc<str>,
     /// All members of the group if this response goes to the leader; otherwise empty.
     pub members: Vec<JoinedMember>,
-    /// Whether the leader must not assign anything, because the group keeps its assignments.
+    /// Whether the group leader must skip computing an assignment, because the members keep their current partitions.
     pub skip_assignment: bool,
 }
 
@@ -94,8 +94,8 @@ pub struct SyncRequest {
     /// Instance id of a static member; empty for a dynamic one.
     pub instance: String,
     pub generation: i32,
-    /// Protocol type that the member uses, such as `consumer`. This field and the name of the protocol are `None` if
-    /// the client does not send them.
+    /// Protocol type in the `SyncGroup` request, such as `consumer`; `None` if the client did not send it. The
+    /// request's protocol name is optional in the same way.
     pub protocol_type: Option<String>,
     pub protocol: Option<String>,
     /// Each member's id and assignment, as computed by the group leader. Only the leader's request contains them.
@@ -110,7 +110,7 @@ pub struct Synced {
     pub assignment: Bytes,
 }
 
-/// The member in whose name a request is sent.
+/// The group member that a request claims to come from: its member id, instance id and generation.
 #[derive(Clone, Copy, Debug)]
 pub struct Sender<'a> {
     /// Member id; empty if the client is not a member.
@@ -132,7 +132,7 @@ impl Sender<'_> {
 /// Reason for which a request of a member is refused.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Refusal {
-    /// The member is not in the group, or no longer.
+    /// The member id is not in the group: the member never joined, or has been removed.
     UnknownMember,
     /// Another member has joined with the same instance id.
     FencedInstance,

@@ -27,12 +27,13 @@ pub(super) struct Draft<'a> {
     group: Group,
     /// Changed members by id; `None` for removed ones.
     members: BTreeMap<Arc<str>, Option<Member>>,
-    /// Partitions whose owner has changed in this draft of the group, each with the new owner's member id, or `None` if
-    /// it has no owner now. The field `targets` does the same for the members that should own the partitions.
+    /// Ownership changes in this working copy of the consumer group. Maps each affected partition to the member id of
+    /// its new owner, or to `None` if it has no owner now. The field `targets` likewise holds the changes to the target
+    /// assignment.
     holders: HashMap<TopicPartition, Option<Arc<str>>>,
     targets: HashMap<TopicPartition, Option<Arc<str>>>,
-    /// Partitions that may have no owner after the edits in this draft of the group. The method `give` assigns each
-    /// unowned one to the member that should own it.
+    /// Partitions that may have lost their owner through edits to this working copy of the consumer group. The method
+    /// `give` assigns each unowned one to the member whose target assignment contains it.
     loose: Vec<TopicPartition>,
     count: usize,
     /// Total size in bytes of all members' strings, such as client ids and topic names.
@@ -80,16 +81,16 @@ impl<'a> Draft<'a> {
         self.group.epoch = self.group.epoch.max(epoch);
     }
 
-    /// Raises the group epoch to at least the highest epoch of any static member, so that a fenced static member that
-    /// rejoins never reuses an old epoch. Taking over an instance id raises the member epoch, but not necessarily the
-    /// group epoch.
+    /// Raises the group epoch to at least the highest member epoch of any static member, so that a fenced static member
+    /// that rejoins never reuses an old epoch. A member epoch can exceed the group epoch, because it is raised when a
+    /// new member takes over the instance id.
     pub(super) fn grow_past_displaced(&mut self) {
         let members = self.base.into_iter().flat_map(|base| base.members.values());
         let highest = members.filter(|member| !member.instance.is_empty()).map(|member| member.epoch).max();
         self.grow_past(highest.unwrap_or_default());
     }
 
-    /// Checks the total size of the members' metadata.
+    /// Checks the total size of the group members' metadata, such as client ids and subscribed topic names.
     ///
     /// # Errors
     /// `GROUP_FULL` if the members' metadata has grown and exceeds the limit.

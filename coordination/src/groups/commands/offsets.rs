@@ -16,7 +16,8 @@ use crate::coordinator::PIECE_BYTES;
 use crate::transactions::state::Owner;
 use flowstone_storage::injected_bugs::{Bug, is_injected};
 
-/// How long the end of a producer's transaction is remembered: far longer than any transaction may be open.
+/// How long the group coordinator remembers that a producer's transaction has ended. This is far longer than any
+/// transaction may be open.
 const ENDED_KEPT: Duration = Duration::from_secs(86_400);
 /// How long a consumer group that has neither members nor offsets is kept, in case its members are only restarting.
 const EMPTY_KEPT: Duration = Duration::from_secs(600);

@@ -175,7 +175,8 @@ impl GroupTable {
         Ok(())
     }
 
-    /// Returns the whole state as records: each group before its members and offsets.
+    /// Converts the state of all consumer groups into records of the coordinator's log. The record of each group comes
+    /// before the records of its members and offsets.
     fn to_records(&self) -> Vec<GroupLogRecord> {
         let mut records = Vec::new();
         let mut names: Vec<&Arc<str>> = self.groups.keys().collect();

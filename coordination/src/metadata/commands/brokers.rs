@@ -39,8 +39,9 @@ pub(super) fn found(
     (records.collect(), MetadataReply::Done)
 }
 
-/// Returns the feature level to which the cluster can be raised: the newest that every broker knows. Returns `None` if
-/// that level is no higher than the current one, or if an initial voter has not registered yet.
+/// Returns the feature level (version of the storage formats) to which the cluster can be raised: the newest that every
+/// broker supports. Returns `None` if that level is no higher than the current one, or if one of the metadata log's
+/// initial voters has not registered yet.
 pub fn feature_level_due(table: &MetadataTable) -> Option<i32> {
     let bootstrap_record = table.bootstrap_record()?;
     let has_come =

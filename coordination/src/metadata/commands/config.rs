@@ -64,7 +64,8 @@ fn check_heirs(table: &MetadataTable, defaults: &TopicOverrides) -> Result<(), E
     Ok(())
 }
 
-/// Checks the settings of a topic that inherits `defaults` and has this number of replicas.
+/// Validates a topic's configuration, which consists of its own settings (`overrides`) on top of `defaults`. `replicas`
+/// is the topic's replication factor.
 pub(super) fn check_config(
     table: &MetadataTable,
     defaults: &TopicOverrides,
@@ -91,8 +92,8 @@ pub(super) fn canonical(
     Ok(set)
 }
 
-/// Returns `settings` after setting the values in `set` and removing the keys in `unset`. `check_key` refuses keys in
-/// `unset` that do not exist.
+/// Returns a copy of `settings` with the entries of `set` added and the keys in `unset` removed. The closure
+/// `check_key` is called for each key to remove, and rejects unknown keys.
 pub(super) fn changed(
     settings: &TopicOverrides,
     set: &TopicOverrides,

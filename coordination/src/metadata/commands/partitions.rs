@@ -19,7 +19,7 @@ use super::{
 /// 40 KiB.
 const LEADERS_PER_RECORD_MAX: usize = 1_000;
 
-/// Returns the records that assign a new id to `broker`'s replica of the metadata log.
+/// Returns the metadata records that change the id of `broker`'s replica of the metadata log to `metadata_replica`.
 fn with_metadata_replica(broker: &BrokerEntry, metadata_replica: ReplicaId) -> Vec<Kind> {
     let mut records = vec![show_broker(&BrokerEntry { metadata_replica, ..broker.clone() })];
     if broker.fenced {

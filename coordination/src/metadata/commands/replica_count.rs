@@ -47,8 +47,8 @@ fn staying(table: &MetadataTable) -> u32 {
     table.brokers().filter(|broker| !broker.draining).count() as u32
 }
 
-/// Returns the highest replication factor at which a majority of the replicas fits on the available brokers. `able` is
-/// the number of those brokers.
+/// Returns the highest replication factor for which `able` available brokers are enough to run a majority of a
+/// partition's replicas.
 fn most_begun_by(able: u32) -> u32 {
     able * 2 - 1
 }

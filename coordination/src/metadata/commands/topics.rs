@@ -93,7 +93,7 @@ pub(super) fn create(
     Ok((records, MetadataReply::Topic(Arc::new(topic))))
 }
 
-/// Creates the internal topic of a coordinator if it does not exist.
+/// Creates the internal topic `wanted`, in which group or transaction coordinators store their state, unless it exists.
 pub(super) fn ensure(
     table: &MetadataTable,
     wanted: InternalTopic,

@@ -1,4 +1,4 @@
-//! The metadata state machine: commands produce records, and applying the records updates the table.
+//! State machine of the cluster metadata: commands produce log records, and applying them updates the metadata.
 
 use std::sync::Arc;
 

@@ -65,7 +65,7 @@ impl Checkpoints {
         self.has_failed
     }
 
-    /// Requests a checkpoint again if the last one failed.
+    /// Requests a new checkpoint if writing the previous one failed.
     pub(crate) fn retry(&mut self) {
         self.is_wanted |= std::mem::take(&mut self.has_failed);
     }
@@ -78,17 +78,18 @@ impl Checkpoints {
             && (self.is_wanted || self.entries >= entries_max || self.bytes >= bytes_max)
     }
 
-    /// Begins a checkpoint of the given replica state.
+    /// Starts a checkpoint with the content `state`. The checkpoint is written later, once the log is flushed.
     pub(crate) fn begin(&mut self, state: CheckpointState) {
         *self = Self { progress: Progress::Taken(state), ..Self::default() };
     }
 
-    /// Returns whether a captured checkpoint cannot be written yet because it waits for a flush of the log.
+    /// Returns whether a checkpoint has been started, but must wait for a flush of the log before it can be written.
     pub(crate) fn wait_for_flush(&self) -> bool {
         matches!(self.progress, Progress::Taken(_))
     }
 
-    /// Returns the content of the checkpoint to write, once all its entries are flushed.
+    /// Returns the content of the pending checkpoint, and marks the checkpoint as being written. Returns `None` if none
+    /// is pending, or if the log entries that it covers are not all flushed yet.
     pub(crate) fn take_flushed(&mut self, flushed: WriteNumber) -> Option<CheckpointState> {
         match &self.progress {
             Progress::Taken(state) if state.write <= flushed => {}

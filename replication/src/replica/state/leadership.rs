@@ -22,7 +22,8 @@ pub(crate) enum Leadership {
         /// Offset that the leader will give to the next batch that it accepts. When the batch is written, this offset
         /// is checked against the one that the log assigns.
         next_offset: Offset,
-        /// Whether retention has proposed a new log start that is not applied yet. Only one is proposed at a time.
+        /// Whether the leader has proposed a Raft entry that advances the log start offset for retention, and has not
+        /// applied it yet. Only one such entry is proposed at a time.
         is_log_start_proposed: bool,
     },
 }
@@ -71,7 +72,8 @@ impl Leadership {
         matches!(self, Self::Serving { is_log_start_proposed: false, .. })
     }
 
-    /// Sets whether a new log start is proposed and not applied yet.
+    /// Records whether this leader has proposed a Raft entry that advances the log start offset, and has not applied it
+    /// yet.
     pub(crate) fn set_log_start_proposed(&mut self, is_proposed: bool) {
         if let Self::Serving { is_log_start_proposed, .. } = self {
             *is_log_start_proposed = is_proposed;

@@ -60,7 +60,8 @@ impl LinearizableReads {
         self.to_ask.push(waiting);
     }
 
-    /// Returns the sequence number of the next ReadIndex round, if one must start now.
+    /// Starts a Raft ReadIndex round for the queued responses, and returns the round's sequence number. Returns `None`
+    /// if no response is queued, or if a round is already in progress.
     pub(crate) fn next_request(&mut self) -> Option<u64> {
         if !self.asked.is_empty() || self.to_ask.is_empty() {
             return None;

@@ -8,8 +8,9 @@
 
 use crate::request::FlushMode;
 
-/// Number of ticks after which a running flush counts as slow; roughly the duration of an election. The leader then
-/// hands over to a replica with a faster disk. If there is none, it checks again after the same interval.
+/// Number of timer ticks after which a running log flush counts as slow; roughly the duration of an election. A leader
+/// with a slow flush transfers leadership to a replica with a faster disk. If there is no such replica, the leader
+/// checks again after the same interval.
 pub(crate) const SLOW_FLUSH_TICKS: u32 = 15;
 /// Maximum number of unflushed bytes that a follower accepts during a slow flush. Roughly matches the leader's limit on
 /// unacknowledged bytes.
@@ -40,7 +41,7 @@ struct FlushInFlight {
     covers: WriteNumber,
     /// Bytes of batches that the flush writes to the disk.
     bytes: u64,
-    /// Tick from which the flush counts as slow.
+    /// Time, in timer ticks, from which this log flush counts as slow if it is still running.
     slow_at: u64,
 }
 

@@ -13,8 +13,9 @@ pub(crate) struct Members {
     /// Membership of the Raft group, including changes that are committed but not applied yet. `None` once the replica
     /// has applied all changes that were in the log at startup.
     ahead: Option<Ahead>,
-    /// Whether the last applied membership entry changed nothing. Such a no-op entry in the log proves, even after a
-    /// restart, that the membership change before it is committed: see [`Members::open`].
+    /// Whether the last membership change is known to be committed, even after a restart. This is the case if the last
+    /// applied membership entry was a no-op, because a leader proposes such an entry only after applying the previous
+    /// change. See [`Members::open`].
     is_change_known: bool,
 }
 
@@ -27,7 +28,7 @@ struct Ahead {
 }
 
 impl Members {
-    /// Starts from the membership stored in the last checkpoint, without any later changes.
+    /// Creates the state from the Raft membership stored in the last checkpoint, without any later changes.
     pub(crate) fn of_checkpoint(applied: Membership) -> Self {
         Self { applied, ahead: None, is_change_known: false }
     }

@@ -8,7 +8,8 @@ use crate::effects::{CountOrder, Counted};
 #[derive(Debug)]
 pub(crate) struct ReadableRecords {
     records: u64,
-    /// Sequence number of the latest recount. Results of earlier recounts are ignored.
+    /// Number of times that a recount of the log's records was started. It identifies the latest recount, so that late
+    /// results of earlier ones can be ignored.
     counts: u64,
 }
 
@@ -38,7 +39,8 @@ impl ReadableRecords {
         self.records += records;
     }
 
-    /// Recounts the log's records. Returns a background job if the exact count needs the disk.
+    /// Recounts the log's records. If an exact count needs disk reads, stores an estimate and returns a background job
+    /// that computes the exact count.
     pub(crate) fn recount(&mut self, log: &mut Log) -> Option<CountOrder> {
         self.counts += 1;
         match count(log) {

@@ -26,11 +26,11 @@ pub(crate) struct Compacting {
     /// Whether the shard's current search for logs to compact found a log that can be compacted as soon as its replica
     /// has written a checkpoint.
     pub(crate) awaits_checkpoint: bool,
-    /// Compaction pass in progress, and the replica whose log the pass compacts. The field `at` has the time at which
-    /// the pass resumes.
+    /// Compaction pass in progress, and the replica whose log it compacts. The pass resumes at the time in the field
+    /// `at`.
     pub(crate) pass: Option<(SlotKey, Box<Compaction>)>,
-    /// Size in bytes of sealed segments: first the part that is not compacted yet, then the total. Both are summed over
-    /// the logs that the shard's current search for logs to compact has visited.
+    /// Uncompacted bytes and total bytes in sealed segments. The shard searches its logs for compaction work, and both
+    /// numbers are sums over the logs that the current search has visited.
     pub(crate) dirty: (u64, u64),
 }
 

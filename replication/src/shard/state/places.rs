@@ -8,8 +8,7 @@ use flowstone_protocol::{BrokerId, ReplicaId};
 /// members.
 const LEARNED_MAX: usize = 16;
 
-/// Maps each replica of a Raft group to its broker. `told` comes from the cluster metadata, `learned` from incoming
-/// messages.
+/// Maps each replica of a Raft group to its broker, using both the cluster metadata and incoming messages.
 #[derive(Debug, Clone)]
 pub(crate) struct Places {
     pub(crate) told: Arc<[(ReplicaId, BrokerId)]>,
@@ -53,8 +52,8 @@ impl Places {
         there
     }
 
-    /// Returns the replicas of the Raft group from which log data can be copied, each with its broker. Excludes the
-    /// replica with the id `but`. Replicas on the broker given as `first` come first; the others keep their order.
+    /// Returns the replicas of the Raft group from which log data can be copied, each with its broker. The argument
+    /// `but` names a replica to leave out. The argument `first` names a broker whose replicas are moved to the front.
     pub(crate) fn sources(&self, but: ReplicaId, first: Option<BrokerId>) -> Vec<(BrokerId, ReplicaId)> {
         let mut sources = Vec::new();
         for &(replica, _) in self.told.iter().chain(&self.learned) {

@@ -26,13 +26,13 @@ pub(crate) struct QuiescedState {
     /// Whether this cached copy of a replica's Raft state is up to date. Any event for the replica clears the flag, so
     /// that the copy is refreshed.
     pub(crate) is_certain: bool,
-    /// Tick at which the Raft group's state last changed.
+    /// Clock tick since which the idle Raft group's state has been unchanged.
     pub(crate) since: u64,
     /// Tick of the leader's last ordinary Raft heartbeat. The combined heartbeats that shards exchange for idle groups
     /// do not count.
     pub(crate) heard_at: Option<u64>,
-    /// Bit set of the followers that responded to an ordinary Raft heartbeat. The combined heartbeats that shards
-    /// exchange for idle groups do not count.
+    /// Bit set of the followers that have responded to this Raft group's own heartbeat. Responses to a combined
+    /// heartbeat, which covers many idle groups at once, do not count.
     pub(crate) answered: u8,
     /// For each peer of this replica: the remote shard that runs the peer. Set only while this Raft group is covered by
     /// the combined heartbeat that the two shards exchange for all their idle groups. A leader's peers are its
@@ -41,14 +41,14 @@ pub(crate) struct QuiescedState {
 }
 
 impl QuiescedState {
-    /// Returns the ids of this replica's peers in its Raft group, each with its position in the list of peers. The
-    /// array `lanes` is indexed by the same positions.
+    /// Returns the ids of this replica's peers in its Raft group, each with its index in the peer list. The same index
+    /// selects the peer's remote shard in the field `lanes`.
     pub(crate) fn others(&self) -> impl Iterator<Item = (usize, ReplicaId)> {
         self.rest.others.into_iter().enumerate().take_while(|(_, other)| other.get() != 0)
     }
 
-    /// Returns whether this Raft group needs no heartbeats of its own. That is so if, for each peer, the group is
-    /// covered by the combined heartbeat that two shards exchange for all their idle groups.
+    /// Returns whether this idle Raft group needs no heartbeats of its own. A shard sends one combined heartbeat per
+    /// remote shard for many idle groups. The result is true if such heartbeats cover all of this replica's peers.
     pub(crate) fn has_group_heartbeats(&self) -> bool {
         self.is_certain && self.others().all(|(at, _)| self.lanes[at].is_some())
     }
@@ -60,7 +60,8 @@ impl QuiescedState {
     }
 }
 
-/// A shard's sessions with remote shards. Each session exchanges one heartbeat for many idle Raft groups.
+/// State of the combined heartbeats that one shard (a thread that runs replicas) exchanges with shards of other
+/// brokers. Each combined heartbeat replaces the heartbeats of many idle Raft groups.
 #[derive(Debug)]
 pub(crate) struct HeartbeatSessions {
     /// Number of the local shard (a thread that runs replicas) within this broker, counted from 1.
@@ -77,8 +78,9 @@ pub(crate) struct HeartbeatSessions {
 }
 
 impl HeartbeatSessions {
-    /// Creates a shard's state for heartbeat sessions, in which two shards exchange one heartbeat for many idle Raft
-    /// groups. Session ids are derived from the number `start`, which must increase with every broker restart.
+    /// Creates a shard's empty state for combined heartbeats, each of which covers many idle Raft groups. A series of
+    /// such heartbeats between two shards is a session. The argument `start` seeds the session ids, and must increase
+    /// with every broker restart.
     pub(crate) fn new(shard: usize, start: u64) -> Self {
         let own = u32::try_from(shard + 1).unwrap_or(u32::MAX);
         Self { own, next_session: start << 20, told: BTreeMap::new(), heard: BTreeMap::new() }
@@ -92,8 +94,9 @@ impl HeartbeatSessions {
 }
 
 impl HeartbeatSessions {
-    /// Removes the Raft group `row` from the set of idle groups that share one heartbeat between this shard and the
-    /// remote shard `lane`. `leads` is true if the local replica is the group's leader.
+    /// Removes an idle Raft group from the combined heartbeat that this shard and a remote shard exchange for many such
+    /// groups. The argument `row` identifies the group, and `lane` the remote shard. `leads` is true if the local
+    /// replica is the group's leader.
     pub(crate) fn left(&mut self, lane: Lane, leads: bool, row: HeartbeatEntry) {
         if leads {
             if let Some(told) = self.told.get_mut(&lane) {
@@ -115,22 +118,22 @@ pub(crate) struct HeartbeatSender {
     pub(crate) session: u64,
     /// Sequence number of the last combined heartbeat (one message for many idle Raft groups) sent to the remote shard.
     pub(crate) number: u64,
-    /// Sequence number of the last combined heartbeat (one message for many idle Raft groups) that the remote shard
-    /// answered. The field `answered_at` is the tick at which it answered.
+    /// Sequence number of the last combined heartbeat (one message for many idle Raft groups) that the remote shard has
+    /// answered. The tick of that answer is in the field `answered_at`.
     pub(crate) answered: u64,
     pub(crate) answered_at: u64,
     pub(crate) groups: usize,
     /// Checksum of the set of idle Raft groups that share one heartbeat to the remote shard. It is computed from each
     /// group's partition, leader, follower and term.
     pub(crate) sum: u64,
-    /// Idle Raft groups that wait to join the combined heartbeat, one message that this shard sends to a remote shard
-    /// for many idle groups. They join with the next such message if they are still idle. Each element holds the
-    /// leader's index in this shard's replica table, and the follower's id.
+    /// Idle Raft groups to add to the next combined heartbeat (one message for many idle groups) to the remote shard. A
+    /// group is added only if it is still idle then. Each element holds the index of the group's leader among this
+    /// shard's replicas, and the follower's replica id.
     pub(crate) joins: Vec<(u32, ReplicaId)>,
     pub(crate) leaves: Vec<HeartbeatEntry>,
-    /// Index of the local replica in whose name the last combined heartbeat (one message for many idle Raft groups) was
-    /// sent. Messages between brokers are routed by partition, so even a combined heartbeat must name one partition.
-    /// The next heartbeat tries this replica first.
+    /// Index of the local replica whose partition was named in the last combined heartbeat (one message for many idle
+    /// Raft groups). Such a heartbeat must name one partition, because messages between brokers are routed by
+    /// partition. The next heartbeat uses the same partition if possible.
     pub(crate) carrier: u32,
 }
 
@@ -142,17 +145,17 @@ pub(crate) struct Heard {
     pub(crate) number: u64,
     pub(crate) heard_at: u64,
     pub(crate) groups: usize,
-    /// Checksum that this shard expects in the remote shard's next heartbeat. That heartbeat covers a set of idle Raft
-    /// groups, and the checksum identifies the set. It still includes the groups in the field `left`, which this shard
-    /// has removed from the set but the sender has not.
+    /// Checksum of the set of idle Raft groups that the remote shard's next combined heartbeat is expected to cover.
+    /// Groups that this shard has removed (the field `left`) are still included, because the remote shard has not
+    /// removed them yet.
     pub(crate) sum: u64,
-    /// Raft groups that this shard has removed from the set of idle groups that share a heartbeat. They stay in this
-    /// list until the heartbeat's sender confirms the removal.
+    /// Raft groups that this shard has removed from the combined heartbeat (one message for many idle groups) that it
+    /// receives from the remote shard. They stay in this list until the remote shard confirms the removal.
     pub(crate) left: Vec<HeartbeatEntry>,
 }
 
-/// Hashes a Raft group's partition, leader, follower and term. The hash is the group's contribution to the checksum
-/// with which two shards compare the sets of idle groups that share a heartbeat. Every broker must compute the same
+/// Hashes a Raft group's partition, leader, follower and term. Two shards that exchange one heartbeat for many idle
+/// groups each add up these hashes, to check that they agree on the set of groups. Every broker must compute the same
 /// hash.
 pub(crate) fn sum_of(row: &HeartbeatEntry) -> u64 {
     let topic = row.tp.topic.get();

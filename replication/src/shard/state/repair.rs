@@ -30,7 +30,7 @@ impl Repairs {
 pub(crate) struct Repairing {
     pub(crate) rotten: DamagedRange,
     pub(crate) way: Way,
-    /// Writer of the data that replaces the damaged range. `None` while a background job owns it.
+    /// State for writing intact data over the damaged part of the log. `None` while a background job owns this state.
     pub(crate) work: Option<Work>,
     pub(crate) waiting: VecDeque<DamagedRange>,
     pub(crate) step: Step,

@@ -17,7 +17,8 @@ use crate::request::{ReplicaSpec, ReplicaStatus};
 use crate::state_machine::Machine;
 use crate::status_cell::StatusCell;
 
-/// Entry of a shard's replica table. It is reused for another replica after this one is closed.
+/// Entry of a shard thread's replica table, with the state of one replica. After that replica is closed, the entry is
+/// reused for another.
 #[derive(Debug)]
 pub(crate) struct ReplicaSlot<M: Machine> {
     pub(crate) life: u32,
@@ -27,8 +28,8 @@ pub(crate) struct ReplicaSlot<M: Machine> {
     /// Events queued for the next call of `Replica::step`.
     pub(crate) events: Vec<Event<M>>,
     pub(crate) touched: bool,
-    /// Whether the replica is queued for a delayed flush, which happens only if it acknowledges data before flushing
-    /// it. Likewise, `awaits_disk_space` says whether the replica is queued for a check of free disk space.
+    /// Whether the replica is queued for a delayed log flush. Only replicas that acknowledge data before flushing it
+    /// are queued. The next field says whether the replica is queued for a check of free disk space.
     pub(crate) awaits_flush: bool,
     pub(crate) awaits_disk_space: bool,
     /// Number of the replica's jobs in progress, such as flushes, checkpoints and openings. Flushes of its hard states

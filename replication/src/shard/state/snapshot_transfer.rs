@@ -17,15 +17,14 @@ pub(crate) struct Pull {
     /// Time since which the source replicas have been refusing the snapshot transfer's requests. A source refuses a
     /// request for entries that it lacks or does not know to be committed.
     pub(crate) refused_since: Option<std::time::Instant>,
-    /// Selects which of the candidate replicas the snapshot is copied from, as a position in their list. The selection
-    /// changes only after a failure, because other replicas may lack the data that goes with the selected replica's
-    /// checkpoint.
+    /// Index, in the list of possible source replicas, of the one from which the snapshot is copied. It changes only
+    /// after a failure, because the other replicas may lack the log data that belongs to this source's checkpoint.
     pub(crate) turn: usize,
     /// Whether the snapshot transfer's last request was sent to the leader.
     pub(crate) asks_leader: bool,
     /// Broker and replica to which the snapshot transfer's last request was sent.
     pub(crate) asked: Option<(BrokerId, ReplicaId)>,
-    /// Number of replicas that the snapshot transfer could copy from when it sent its last request.
+    /// Number of possible source replicas at the time when the snapshot transfer sent its last request.
     pub(crate) sources: usize,
     /// Number of source replicas in a row that have refused the snapshot transfer's request, because they had already
     /// deleted the requested data.
@@ -83,7 +82,8 @@ pub(crate) enum Goal {
         /// Whether the transfer should first compare the local log's uncommitted entries with the leader's entries.
         /// Entries that match need not be copied.
         compare: bool,
-        /// Index and term of the last local entry that was verified to match the committed log.
+        /// Index and term of the last entry in this replica's log that was found to match the Raft group's committed
+        /// log.
         compared: Option<(RaftIndex, Term)>,
     },
     Install {

@@ -132,7 +132,7 @@ fn killed_and_damaged(damage: impl FnOnce(&Path)) {
     all_is_well(&cluster, workload);
 }
 
-/// Filters out the segments of the metadata log (topic id 1), leaving those of the test topic.
+/// Returns the paths in `segments` that belong to the test topic, by dropping those of the metadata log (topic id 1).
 fn of_partitions(mut segments: Vec<PathBuf>) -> Vec<PathBuf> {
     segments.retain(|segment| !segment.to_string_lossy().contains("/00000000-0000-0000-0000-000000000001/"));
     assert_eq!(segments.len(), 3, "{segments:?}");

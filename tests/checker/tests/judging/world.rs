@@ -1,5 +1,5 @@
-//! A random model of a correct cluster. It does everything that the guarantees of a log allow, and records in a history
-//! what clients would observe.
+//! A randomized model of a correct cluster, for testing the history checker. The model shows every behavior that a
+//! commit log's guarantees allow, and records what clients would observe as a history of events.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -73,7 +73,8 @@ enum Fate {
     Aborted,
 }
 
-/// What the model knows about a value that was sent.
+/// State of one record value that a modelled producer has sent: its producer, its transaction, and whether the producer
+/// still waits for the outcome.
 #[derive(Clone, Copy, Debug)]
 struct Sent {
     sender: usize,
@@ -183,7 +184,8 @@ impl World {
         self.did("send");
     }
 
-    /// Appends a value to the leader's log. The values of an idempotent sender are appended in order.
+    /// Takes a record value that a random modelled producer has sent, and appends it to the leader's log. The values of
+    /// an idempotent producer are appended in the order in which they were sent.
     fn append(&mut self, log: usize) {
         let sender = self.below(self.senders.len());
         let kind = self.senders[sender].kind;
@@ -208,8 +210,8 @@ impl World {
         }
     }
 
-    /// Drops a value that was sent but is not stored yet. The client either learns that the send failed, or never
-    /// learns the outcome.
+    /// Simulates the loss of a record that a producer has sent but that is not stored yet. The producer either learns
+    /// that the send failed, or never learns the outcome.
     fn drop_one(&mut self, log: usize) {
         let sender = self.below(self.senders.len());
         let Some(value) = self.senders[sender].waiting[log].pop_front() else { return };
@@ -287,7 +289,8 @@ impl World {
         self.did("ack");
     }
 
-    /// Makes a client stop waiting for the outcome of a random send. The value may still be stored.
+    /// Picks a random record whose producer still waits for an acknowledgement, and records the outcome as unknown. The
+    /// record may still be stored.
     fn give_up(&mut self) {
         let open: Vec<usize> = (0..self.values.len()).filter(|number| !self.values[*number].ended).collect();
         if open.is_empty() {

@@ -203,8 +203,8 @@ fn run_many(arguments: &Arguments) -> std::process::ExitCode {
     if found == 0 && !is_vacuous { std::process::ExitCode::SUCCESS } else { std::process::ExitCode::FAILURE }
 }
 
-/// With at least this many seeds, the simulator requires every kind of simulated event to occur at least once. If one
-/// kind never occurs, the run is reported as vacuous.
+/// Minimum number of seeds from which the simulator checks its own coverage. Every kind of simulated event must then
+/// occur at least once, or the simulator prints `VACUOUS` and the kinds that never occurred.
 const VACUOUS_FROM: u64 = 200;
 
 /// Results of all runs so far.

@@ -68,7 +68,7 @@ impl LogMachine {
         let rules = MachineRules { transactions: Arc::new(rules), ..MachineRules::default() };
         match PartitionMachine::behind(InternalTopic::Transactions.name(), &rules) {
             (machine, MachineView::Transactions(view)) => (Self(machine), TransactionsView(view)),
-            (machine, _) => unreachable!("{machine:?} is not behind the transactions' topic"),
+            (machine, _) => unreachable!("{machine:?} is not a transaction coordinator"),
         }
     }
 
@@ -79,7 +79,7 @@ impl LogMachine {
         let rules = MachineRules { groups: Arc::new(rules), ..MachineRules::default() };
         match PartitionMachine::behind(InternalTopic::Groups.name(), &rules) {
             (machine, MachineView::Groups(view)) => (Self(machine), GroupsView(view)),
-            (machine, _) => unreachable!("{machine:?} is not behind the groups' topic"),
+            (machine, _) => unreachable!("{machine:?} is not a group coordinator"),
         }
     }
 }
@@ -299,7 +299,7 @@ impl Command {
 pub(crate) struct EndTurn(Turn);
 
 impl EndTurn {
-    /// Returns the partitions that have not confirmed their marker yet.
+    /// Returns the partitions that have not yet confirmed writing the transaction's commit or abort marker.
     pub(crate) fn left(&self) -> &BTreeSet<TopicPartition> {
         &self.0.left
     }
@@ -357,7 +357,7 @@ impl TransactionUpkeep {
         turns.into_iter().map(EndTurn).collect()
     }
 
-    /// Returns the next retry that is due, if any, for a transaction whose markers could not all be written.
+    /// Returns the next due retry, if any, of writing a transaction's commit or abort markers to its partitions.
     pub(crate) fn begin_due(&mut self, now: Instant) -> Option<EndTurn> {
         self.0.begin_due(now).map(EndTurn)
     }
@@ -372,7 +372,7 @@ impl TransactionUpkeep {
         self.0.ended(&turn.0.ending);
     }
 
-    /// Schedules another attempt to write the missing markers, after a pause.
+    /// Schedules another attempt, after a pause, to write the commit or abort markers that a transaction still lacks.
     pub(crate) fn again(&mut self, turn: EndTurn, now: Instant) {
         self.0.again(turn.0, now);
     }

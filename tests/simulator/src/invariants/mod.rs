@@ -103,7 +103,7 @@ pub(crate) trait Invariant: Debug {
         Ok(())
     }
 
-    /// Checks an observation of a replica's state machine, for example that it has applied a committed entry.
+    /// Checks an event that a replica's state machine has reported, for example that it has applied a committed entry.
     fn heard(&mut self, _who: Listener, _what: &Heard) -> Held {
         Ok(())
     }

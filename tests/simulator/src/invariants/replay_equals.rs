@@ -1,6 +1,6 @@
 //! Invariant: the state of a replica's state machine depends only on the log. So the state always equals the result of
-//! replaying the log from its first entry, on every replica and after every restart. On a leader, the comparison
-//! includes entries that are not committed yet.
+//! replaying the log from its first entry, on every replica and after every restart. A leader's state is also checked
+//! against a replay that includes its uncommitted entries.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +21,7 @@ use super::{Cut, Held, Invariant, Sight};
 #[derive(Debug)]
 struct Replay {
     machine: LogMachine,
-    /// All committed entries from the first one on. They are used to start a new replay.
+    /// All committed entries of the partition's log, kept so that the log can be replayed again from its start.
     entries: Vec<CommittedEntry>,
     /// Checkpoints of the replayed state, keyed by the Raft index at which they were taken.
     states: BTreeMap<u64, Bytes>,
@@ -48,7 +48,8 @@ impl Replay {
         }
     }
 
-    /// Returns the state after the entry with this index. Returns `None` if that state is not known.
+    /// Returns a checkpoint of the reference state machine after the log entry at `index`, or `None` if that state is
+    /// not known.
     fn state(&mut self, index: u64) -> Option<&Bytes> {
         if index == self.last() && !self.has_gap {
             let machine = &self.machine;

@@ -475,12 +475,13 @@ impl Writer {
         Ok(writer)
     }
 
-    /// Waits for the next acknowledgement.
+    /// Waits until the cluster acknowledges another record from this writer thread.
     fn goes_on(&self) -> Result<(), Failure> {
         self.next_after(Instant::now()).map(drop)
     }
 
-    /// Returns the time from `at` to the next acknowledgement.
+    /// Waits until the cluster acknowledges one of this writer's records after the time `at`. Returns how long after
+    /// `at` that happened.
     fn next_after(&self, at: Instant) -> Result<Duration, Failure> {
         loop {
             let last = self.began + Duration::from_micros(self.last_ack.load(Ordering::Acquire));

@@ -28,8 +28,8 @@ const COMMIT_INTERVAL: Duration = Duration::from_millis(100);
 /// Buffer size of each producer. It is small because a commit must first drain the buffer. With a large buffer,
 /// transactions would last far longer than the intended [`COMMIT_INTERVAL`].
 const BUFFER_BYTES: usize = 8 << 20;
-/// Maximum number of unacknowledged batches per partition. All producers in the comparison get this same value, because
-/// their defaults differ: 5 with idempotence and 1 without.
+/// Maximum number of unacknowledged batches per partition. The benchmark sets this for every producer to make them
+/// comparable, because the default is 5 with idempotence and 1 without.
 const IN_FLIGHT: usize = 5;
 /// Megabytes (10^6 bytes) of transactional data used to compare the read speed of the two isolation levels.
 const READ_MEGABYTES: u64 = 500;
@@ -48,7 +48,7 @@ const MEMBERS: usize = 100;
 const GROUP_PARTITIONS: i32 = 1_000;
 /// Number of group members that use the same connection.
 const MEMBERS_PER_CLIENT: usize = 10;
-/// Time limit for each wait.
+/// Timeout for anything that the benchmark waits for, such as a rebalance.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Measures the throughput of producing and reading with each delivery guarantee. Returns the lines to print.
@@ -170,8 +170,8 @@ fn builder(client: &Client, delivery: Delivery) -> ProducerBuilder {
     builder.idempotent(delivery != Delivery::Plain)
 }
 
-/// Produces records until the time or record limit `until` is reached. Returns the counts, and the time from the first
-/// send to the last acknowledgement or commit.
+/// Produces records until the limit `until`, a duration or a number of records, is reached. Returns the numbers of
+/// records and transactions, and the time from the first send to the last acknowledgement or commit.
 async fn produce(client: &Client, topic: &str, delivery: Delivery, until: Until) -> Result<Produced, Failure> {
     // Number of records after which the producer checks the time.
     const RECORDS_PER_LOOK: usize = 64;
@@ -476,7 +476,8 @@ impl Owners {
         });
     }
 
-    /// Waits until the partition assignment satisfies `is_so`, and returns that instant.
+    /// Waits until the consumer group's partition assignment satisfies the predicate `is_so`. Returns the time at which
+    /// it did.
     async fn wait(&self, is_so: impl Fn(&Owned) -> bool) -> Result<Instant, Failure> {
         let waiting = async {
             loop {
@@ -491,7 +492,8 @@ impl Owners {
     }
 }
 
-/// A member of the consumer group. It reads its partitions and reports them to [`Owners`].
+/// A member of the benchmark's consumer group. It reads its assigned partitions, and records in [`Owners`] which
+/// partitions it owns.
 struct Member {
     number: usize,
     leave: oneshot::Sender<()>,
@@ -527,7 +529,7 @@ impl Member {
     /// Makes the member leave the consumer group. Its partitions have no owner from this moment on.
     fn leave(self, owners: &Owners) -> Result<(), Failure> {
         owners.change(|owned| owned.by.retain(|_, owner| *owner != self.number));
-        self.leave.send(()).map_err(|()| "a member left by itself".into())
+        self.leave.send(()).map_err(|()| "a member left unexpectedly".into())
     }
 }
 

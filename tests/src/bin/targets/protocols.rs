@@ -16,16 +16,16 @@ const TOPIC: &str = "load";
 const PARTITIONS: usize = 8;
 /// Number of records per batch. Each record's value is 1000 bytes.
 const BATCH_RECORDS: usize = 1000;
-/// Maximum number of unacknowledged batches.
+/// Maximum number of batches that a benchmark client has sent and the broker has not acknowledged yet.
 const IN_FLIGHT: usize = 32;
-/// Number of bytes that a reader asks for at a time.
+/// Number of bytes that a benchmark client asks for in one fetch.
 const READ_BYTES: usize = 8 << 20;
 
 /// A benchmark client that writes and reads [`TOPIC`] over either gRPC or Kafka's protocol.
 trait Client {
-    /// Writes a batch `count` times, to the partitions in turn.
+    /// Writes `batch` `count` times, distributing the copies round-robin over the partitions.
     async fn write(&mut self, batch: &Bytes, count: usize) -> Result<(), Failure>;
-    /// Reads all partitions from their start, until `count` copies of the batch have arrived.
+    /// Reads all partitions from their start, until it has received the benchmark's `batch` `count` times.
     async fn read(&mut self, batch: &Bytes, count: usize) -> Result<(), Failure>;
 }
 

@@ -38,7 +38,7 @@ pub(crate) struct Programs {
 
 impl Programs {
     pub(crate) fn beside_this_one() -> Result<Self, Failure> {
-        let folder = std::env::current_exe()?.parent().ok_or("this program lies in no folder")?.to_owned();
+        let folder = std::env::current_exe()?.parent().ok_or("the executable has no folder")?.to_owned();
         for name in ["flowstone", "bare"] {
             if !folder.join(name).is_file() {
                 return Err(format!(

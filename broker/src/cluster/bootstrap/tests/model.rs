@@ -67,7 +67,8 @@ struct Question {
 /// Counts how often the simulation reached each rare scenario. The test fails if one of them never occurred.
 #[derive(Debug, Default)]
 struct Coverage {
-    /// Number of times that the bootstrapping broker was killed while it had the only copy of the bootstrap record.
+    /// Number of times that the broker which created the cluster was killed while no other broker had the bootstrap
+    /// record (the cluster's id and initial voters).
     killed_with_only_record: u32,
     /// Number of times that the only copy of the bootstrap record was lost and the cluster was bootstrapped again.
     bootstrapped_again: u32,

@@ -10,7 +10,8 @@ use crate::kafka::admin::refusal::Refusal;
 
 /// Kafka's code for "match any value" in a numeric field of an ACL filter, such as the operation.
 const ANY: i8 = 1;
-/// Pattern type of a filter that selects all ACLs which apply to a name, also by wildcard or prefix.
+/// Kafka's code for the pattern type `MATCH`. A filter of this type selects all ACLs that apply to a resource name,
+/// including wildcard and prefix ACLs.
 const MATCH: i8 = 2;
 const LITERAL: i8 = 3;
 const PREFIXED: i8 = 4;
@@ -27,7 +28,7 @@ const RESOURCE_TYPES: RangeInclusive<i8> = ANY..=7;
 /// Range of the ACL operation codes in Kafka's protocol. Flowstone does not support the last three.
 const OPERATIONS: RangeInclusive<i8> = ANY..=15;
 
-/// An ACL with the fields and numbers of Kafka's protocol.
+/// An ACL as Kafka's protocol represents it, with numeric codes for fields such as the operation.
 pub(super) type Binding = AclCreation;
 
 /// Converts a stored ACL to Kafka's form.

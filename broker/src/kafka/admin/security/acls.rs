@@ -1,4 +1,4 @@
-//! `DescribeAcls`, `CreateAcls` and `DeleteAcls`.
+//! Handles Kafka's requests `DescribeAcls`, `CreateAcls` and `DeleteAcls`.
 
 use std::collections::BTreeMap;
 
@@ -47,7 +47,7 @@ async fn selected(call: &Call, request: DescribeAclsRequest) -> Result<Vec<Bindi
     Ok(stored.iter().map(to_binding).filter(|acl| filter.selects(acl)).collect())
 }
 
-/// Adds the valid ACLs of the request in one change.
+/// Handles `CreateAcls`: adds all valid ACLs of the request in a single metadata change.
 pub(in crate::kafka::admin) async fn create(call: &Call, request: CreateAclsRequest) -> CreateAclsResponse {
     let items = Items::new(request.creations.into_iter().enumerate());
     let items = items.provided(permitted(call, Operation::Alter, Resource::Cluster));

@@ -98,7 +98,7 @@ fn selects(filter: &QuotaFilter, entity: &QuotaEntity) -> bool {
             || (address(&filter.r#match).is_some() && is_same_address()))
 }
 
-/// Converts a stored name, such as `User:billing`, to Kafka's form.
+/// Converts the name under which a quota is stored, such as `User:billing`, to a Kafka quota entity (type and name).
 fn to_entity(stored: &str) -> Option<QuotaEntity> {
     let (kind, name) = TYPES.iter().find_map(|(kind, prefix)| Some((*kind, stored.strip_prefix(prefix)?)))?;
     Some(QuotaEntity { entity_type: kind.into(), entity_name: (name != DEFAULT).then(|| name.into()) })
@@ -171,7 +171,8 @@ fn stored_name(entity: &Entity) -> Result<String, Refusal> {
     Ok(format!("{}{}", prefix_of(kind)?, name.as_deref().unwrap_or(DEFAULT)))
 }
 
-/// Converts the value of a quota, which Kafka's protocol sends as a floating-point number.
+/// Converts a quota value from Kafka's floating-point number to an integer. Fails unless the value is a whole number of
+/// at least 1.
 fn limit(key: &str, value: f64) -> Result<u64, Refusal> {
     // The fraction of an infinite value is NaN.
     if value >= 1.0 && value.fract() == 0.0 {

@@ -37,7 +37,7 @@ pub(super) fn set(name: ByteString, value: Option<ByteString>) -> Edit {
     Edit { name, config_operation: SET, value }
 }
 
-/// Looks up the topic setting `name`. Fails if it is unknown.
+/// Returns whether Flowstone stores or ignores the Kafka topic setting `name`. Fails if the setting is unknown.
 pub(super) fn in_topic(name: &str) -> Result<Meaning, Refusal> {
     match ignored_keys::of_topics(name) {
         Some(key) => Ok(Meaning::Ignored(key)),
@@ -45,15 +45,15 @@ pub(super) fn in_topic(name: &str) -> Result<Meaning, Refusal> {
     }
 }
 
-/// Returns the settings to store for a new topic.
+/// Converts the configs in a Kafka `CreateTopics` request to the settings to store for the new topic.
 pub(in crate::kafka::admin) fn of_new_topic(configs: Vec<CreatableTopicConfig>) -> Result<TopicOverrides, Refusal> {
     let edits: Vec<Edit> = configs.into_iter().map(|config| set(config.name, config.value)).collect();
     Ok(translate(&edits, in_topic, &[])?.set)
 }
 
 /// Translates Kafka's config operations into keys to set and unset. The closure `meaning` looks up whether Flowstone
-/// stores or ignores a setting. `APPEND` and `SUBTRACT` modify a setting's existing value. That value comes from the
-/// first map in `current` that has the setting, or else from the setting's default.
+/// stores or ignores a setting. For `APPEND` and `SUBTRACT`, the existing value is looked up in the maps of the
+/// argument `current`, in order. If no map has the setting, its default is used.
 pub(super) fn translate(
     edits: &[Edit],
     meaning: impl Fn(&str) -> Result<Meaning, Refusal>,

@@ -63,7 +63,8 @@ fn settings(call: &Call, resource: &DescribeConfigsResource) -> Result<Vec<Entry
     })
 }
 
-/// Removes the settings and details that the client has not asked for, and sorts the rest.
+/// Filters `entries` to the settings that a `DescribeConfigs` request asks for, and sorts them. Drops their synonyms
+/// and documentation unless the request asks for those too.
 fn as_asked(
     mut entries: Vec<Entry>,
     request: &DescribeConfigsRequest,

@@ -41,7 +41,7 @@ impl ValueType {
     }
 }
 
-/// Source of a value, with its number in Kafka's protocol.
+/// Where a setting's value comes from. Each variant's number is its config source code in Kafka's protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Source {
     Topic = 1,

@@ -100,8 +100,8 @@ impl IgnoredKey {
         Ok(())
     }
 
-    /// Returns the setting's `DescribeConfigs` entry, or `None` if the setting is hidden. The entry is read-only, so
-    /// that admin consoles do not offer to change it.
+    /// Returns the `DescribeConfigs` entry of this ignored Kafka setting, or `None` if the setting is not shown to
+    /// clients. The entry is read-only, so that admin consoles do not offer to change it.
     fn describe(&self) -> Option<Entry> {
         let sources = [(Source::Default, self.name, Some(self.shown?))];
         Some(Entry { read_only: true, ..entry(self.name, self.value_type, self.doc, &sources) })

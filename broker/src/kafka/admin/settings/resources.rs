@@ -16,7 +16,7 @@ const LOGGER: i8 = 8;
 const CLIENT_METRICS: i8 = 16;
 const GROUP: i8 = 32;
 
-/// Owner of the settings that a request describes or changes.
+/// Kind of resource, such as a topic or a broker, whose settings a Kafka request describes or changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Owner {
     Topic,

@@ -13,9 +13,9 @@ use std::hash::{BuildHasher, Hash};
 
 use flowstone_protocol::{Error, ErrorCode};
 
-/// Maximum number of batches that are given the retriable error of an earlier batch instead of a sequence error. An
-/// idempotent producer has at most five batches of a partition in flight, so a sequence gap after these four is a real
-/// one.
+/// After a batch fails with a retriable error, at most this many following batches get that same error instead of a
+/// sequence error. An idempotent producer has at most five batches of a partition in flight, so any later sequence gap
+/// is a real one.
 const FOLLOWING_MAX: u8 = 4;
 /// Maximum number of partitions for which one connection remembers the last retriable produce error.
 const PARTITIONS_MAX: usize = 4096;
