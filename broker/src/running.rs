@@ -106,7 +106,8 @@ impl RunningBroker {
         if !drained {
             tracing::warn!(
                 ?deadline,
-                "some clients' calls have not ended in time and are cut off; producers send again what was not acknowledged"
+                "some clients' calls have not ended in time and are cut off; producers resend the batches that were \
+                 not acknowledged"
             );
             self.life.cut.send_replace(true);
             serving.retain(|server| !server.is_finished());

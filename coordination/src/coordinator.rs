@@ -189,7 +189,8 @@ impl<S: StateMachine> Coordinator<S> {
     pub fn admit(&self, _batch: &BatchHeader) -> Admission {
         Admission::Refuse(Error::new(
             ErrorCode::InternalTopic,
-            "this topic is the cluster's own and is never written by clients; topics of yours do not begin with `__`",
+            "this topic is the cluster's own and is never written by clients; use a topic whose name does not begin \
+             with `__`",
         ))
     }
 
@@ -244,7 +245,7 @@ impl<S: StateMachine> Coordinator<S> {
             return Commanded { batch: None, reply: Err(error.clone()) };
         }
         let Some(live) = &self.live else {
-            let reply = Err(Error::new(ErrorCode::LeaderNotReady, "this coordinator does not lead yet; try again"));
+            let reply = Err(Error::new(ErrorCode::LeaderNotReady, "this coordinator is not the leader yet; try again"));
             return Commanded { batch: None, reply };
         };
         let (records, reply) = live.decide(command, now);

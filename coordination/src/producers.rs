@@ -224,8 +224,8 @@ impl Producers {
             return refuse(
                 ErrorCode::InvalidTransactionState,
                 format!(
-                    "producer {id} sent a batch with{is} a transaction, and has written {was} so far; use another producer \
-                     for that"
+                    "producer {id} sent a batch with{is} a transaction, but has written {was} so far; use another \
+                     producer for this batch"
                 ),
             );
         }
@@ -323,8 +323,8 @@ impl Producers {
             return refuse(
                 ErrorCode::Overloaded,
                 format!(
-                    "{ABORTED_MAX} transactions were aborted in this partition and are remembered until the log start passes \
-                     them; trim the partition, or give its topic a retention"
+                    "{ABORTED_MAX} transactions were aborted in this partition and are remembered until the log start \
+                     passes them; trim the partition, or set a retention limit on its topic"
                 ),
             );
         }
@@ -371,7 +371,8 @@ impl Producers {
             Some(ended) => refuse(
                 ErrorCode::InvalidTransactionState,
                 format!(
-                    "the transaction of producer {id} was {} here, and is now to be {}: this is a defect of the coordinator",
+                    "the transaction of producer {id} was {} here, and is now to be {}: this is a bug in the \
+                     coordinator",
                     if ended.commit { "committed" } else { "aborted" },
                     if marker.commit { "committed" } else { "aborted" },
                 ),

@@ -70,8 +70,8 @@ impl Client {
         match (operation, resource) {
             // The metadata log contains the registrations of all brokers and the keys of all users.
             (Read, Resource::Topic(METADATA_TOPIC)) if !self.is_admin(rules) => {
-                let message = "the cluster's metadata is read by brokers alone, and by administrators; `flowstone topic \
-                               list`, `flowstone topic describe` and `flowstone cluster info` show what is in it";
+                let message = "the cluster's metadata may be read by brokers alone, and by administrators; `flowstone \
+                    topic list`, `flowstone topic describe` and `flowstone cluster info` show what is in it";
                 Err(Error::new(ErrorCode::InternalTopic, message).with_topic(METADATA_TOPIC))
             }
             (Write | Create | Delete | Alter | AlterConfigs, Resource::Topic(name)) if TopicName::is_reserved(name) => {

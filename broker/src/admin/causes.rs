@@ -57,31 +57,31 @@ impl Cause {
             Self::Down(broker) => (
                 format!("broker {broker} is down"),
                 format!(
-                    "start it; where it is gone for good, give its replicas to another one: flowstone broker-admin replace \
-                     {broker} NEW"
+                    "start it; if it is gone for good, give its replicas to another one: flowstone broker-admin \
+                     replace {broker} NEW"
                 ),
             ),
             Self::DiskFull(broker) => (
                 format!("the disk of broker {broker} is full"),
-                "free some space there, lower retention.ms or retention.bytes, or delete topics: its partitions take no \
-                 writes"
+                "free some space there, lower retention.ms or retention.bytes, or delete topics; until then, its \
+                 partitions refuse writes"
                     .to_owned(),
             ),
             Self::Unanswering(broker) => (
                 format!("broker {broker} does not answer broker {controller}, the controller"),
-                "see whether it runs, and look at the network between the two".to_owned(),
+                "check that it is running, and check the network between the two brokers".to_owned(),
             ),
             Self::Failed(broker) => (
                 format!("replicas have failed: {detail}"),
                 format!("see the log of broker {broker}, and `flowstone cluster health -o wide` for each partition"),
             ),
             Self::NoLeader => (
-                "the brokers of some partitions run, and none of them leads".to_owned(),
-                "wait some seconds for an election; if it stays so, see the logs of these brokers".to_owned(),
+                "some partitions have no leader, although their brokers are running".to_owned(),
+                "wait a few seconds for an election; if no leader is elected, see the logs of these brokers".to_owned(),
             ),
             Self::Decommissioned(broker) => (
                 format!("broker {broker} is not part of the cluster any more"),
-                "give its partitions other brokers: flowstone partition move".to_owned(),
+                "move its partitions to other brokers: flowstone partition move".to_owned(),
             ),
             Self::Emptied(broker) => waiting(
                 format!("broker {broker} came back with another data directory"),
@@ -90,9 +90,13 @@ impl Cause {
             Self::Behind(broker) => {
                 waiting(format!("replicas of broker {broker} are behind"), "they catch up by themselves")
             }
-            Self::Leaving(broker) => {
-                waiting(format!("replaced replicas of broker {broker} still vote"), "they are removed within seconds")
-            }
+            Self::Leaving(broker) => waiting(
+                format!(
+                    "replaced replicas of broker {broker} still count as \
+                    voters"
+                ),
+                "they are removed within seconds",
+            ),
         }
     }
 }
@@ -160,7 +164,7 @@ mod tests {
         let expected = [
             ("broker 3 is down", 3, 58),
             ("the disk of broker 2 is full", 2, 0),
-            ("the brokers of some partitions run, and none of them leads", -1, 1),
+            ("some partitions have no leader, although their brokers are running", -1, 1),
             ("replicas of broker 2 are behind", 2, 1),
         ];
         assert_eq!(told, expected);

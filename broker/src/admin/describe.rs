@@ -55,7 +55,8 @@ pub(crate) fn described(node: &Node, topic: &Topic, reports: &Reports) -> pb::To
             description.error = report.error.clone().or_else(|| {
                 (!confirmed(report)).then(|| {
                     stale(format!(
-                        "broker {leader} leads it and hears no majority of its replicas: another may lead by now"
+                        "broker {leader} leads the partition, but no majority of its replicas responds: another broker \
+                         may be the leader by now"
                     ))
                 })
             });
@@ -94,10 +95,14 @@ fn partition_here(node: &Node, tp: TopicPartition, entry: &PartitionEntry) -> pb
             if description.error.is_none() && entry.replicas().len() > 1 {
                 // The leader's broker is down and was not asked, or it did not answer.
                 let why = match led.by.filter(|leader| *leader != node.id) {
-                    Some(leader) => format!("broker {leader}, which led it last, does not answer"),
-                    None => "nobody is known to lead it".to_owned(),
+                    Some(leader) => format!("broker {leader}, the last known leader, does not answer"),
+                    None => "the partition has no known leader".to_owned(),
                 };
-                description.error = Some(stale(format!("{why}: the figures are what broker {} has", node.id)));
+                description.error = Some(stale(format!(
+                    "{why}: the figures are from the replica on broker \
+                    {}",
+                    node.id
+                )));
             }
         }
         Err(error) => description.error = Some(error.to_detail()),

@@ -118,20 +118,28 @@ fn broker_health(
     if is_silent {
         // The broker's heartbeats still arrive. Its partitions may be healthy, although they are counted as partitions
         // without a leader.
-        detail.push(format!("does not answer broker {}, the controller: see what is between the two", node.id));
+        detail.push(format!("does not answer broker {}, the controller: check the network between the two", node.id));
     }
     if let Some(by) = node.control.state.detour(broker.id, now) {
-        detail.push(format!("is heard of by way of broker {by} alone: see what is between it and broker {}", node.id));
+        detail.push(format!(
+            "its heartbeats arrive by way of broker {by} alone: check the network between it and \
+            broker {}",
+            node.id
+        ));
     }
     if is_disk_full(node, broker, now) {
-        detail.push("its disk is full: it hands leadership to other brokers where it can; free some space".to_owned());
+        detail.push("its disk is full: leadership moves to other brokers where possible; free some space".to_owned());
     }
     if disk.is_slow && !broker.fenced {
-        detail.push("its disk is slow: others lead in its place where they can".to_owned());
+        detail.push("its disk is slow: leadership moves to other brokers where possible".to_owned());
     }
     let load = table.load(broker.id);
     if broker.fenced && load.replicas == 0 && load.leaving == 0 {
-        detail.push(format!("holds nothing: `flowstone broker-admin decommission {}` forgets it", broker.id));
+        detail.push(format!(
+            "holds no replicas: `flowstone broker-admin decommission {}` removes it from the \
+            cluster",
+            broker.id
+        ));
     }
     pb::BrokerHealth {
         broker_id: broker.id.get(),
@@ -186,7 +194,7 @@ fn partition_health(
             (Some(_), None) => {
                 let is_silent = reports.silent.contains(&broker);
                 let cause = if is_silent { Cause::Unanswering(broker) } else { Cause::Behind(broker) };
-                (cause, format!("broker {broker} says nothing of it"))
+                (cause, format!("broker {broker} does not report its replica"))
             }
             (Some(_), Some(row)) => match &row.error {
                 Some(error) => {

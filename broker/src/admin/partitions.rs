@@ -374,7 +374,7 @@ fn better_than<'a>(
     let best = all.filter(|(broker, ..)| *broker != on).max_by_key(|(_, _, row)| (row.term, row.end_offset));
     match (survivor.role.as_str(), best) {
         ("learner" | "pulling", Some((broker, _, row))) if row.end_offset > survivor.end_offset => {
-            Some(format!("broker {broker} has more, up to offset {}; name that one", row.end_offset))
+            Some(format!("broker {broker} has more records, up to offset {}; recover from that broker", row.end_offset))
         }
         ("pulling", _) => {
             Some("its replica is still being copied; start a broker that had a complete replica".to_owned())
@@ -423,7 +423,7 @@ impl Runs<calls::RecoverPartition> for Node {
         if let Some(better) = better_than(row, from, reports.replicas().filter(|(_, of, _)| *of == tp)) {
             return Err(in_partition(Error::new(
                 ErrorCode::InvalidRequest,
-                format!("broker {from} has not got all of the partition yet: {better}"),
+                format!("broker {from} does not have a complete replica yet: {better}"),
             )));
         }
         let mut known_lost = self.control.state.known_lost(tp);
@@ -442,7 +442,7 @@ impl Runs<calls::RecoverPartition> for Node {
             survivor: survivor.replica,
             survives_as: None,
             known_lost,
-            reason: format!("an operator asked to go on with what broker {from} has"),
+            reason: format!("an operator asked to recover from the replica on broker {from}"),
             seed: rand::random(),
             validate_only: request.validate_only,
         };
@@ -451,17 +451,21 @@ impl Runs<calls::RecoverPartition> for Node {
         let given_up: Vec<String> =
             given_up.iter().filter(|place| place.broker != from).map(|place| place.broker.to_string()).collect();
         let (end_offset, last_epoch, kept) = match is_quarantined && row.end_offset == 0 {
-            true => (-1, -1, format!("what the files of broker {from} hold is kept")),
+            true => (-1, -1, format!("the data in the files of broker {from} is kept")),
             false => (
                 row.end_offset,
                 i32::try_from(row.term).unwrap_or(i32::MAX),
-                format!("what broker {from} has is kept, up to offset {} (exclusive)", row.end_offset),
+                format!("the log on broker {from} is kept up to offset {} (exclusive)", row.end_offset),
             ),
         };
         let lost = match given_up.is_empty() {
             true => String::new(),
             false => {
-                format!("; what only brokers {} had is lost, and their replicas start empty", given_up.join(", "))
+                format!(
+                    "; records that only brokers {} had are lost, and their replicas start \
+                    empty",
+                    given_up.join(", ")
+                )
             }
         };
         Ok(pb::RecoverPartitionResponse { end_offset, last_epoch, detail: format!("{kept}{lost}") })

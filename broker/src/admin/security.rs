@@ -153,7 +153,7 @@ pub(crate) async fn test_access(
     request.principals.iter().try_for_each(|principal| check_principal(principal))?;
     let host = match request.host.as_str() {
         "" | "*" => None,
-        host => Some(host.parse().map_err(|_| invalid(format!("host `{}` is no IP address", repeated(host))))?),
+        host => Some(host.parse().map_err(|_| invalid(format!("host `{}` is not an IP address", repeated(host))))?),
     };
     let rules = node.access.rules();
     let decision = rules.authorize(&request.principals, host, operation, resource);

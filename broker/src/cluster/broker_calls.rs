@@ -152,7 +152,8 @@ macro_rules! forwarded {
                 $($wire => Box::pin(run::<$name, N>(here, caller, message)).await,)*
                 other => Err(Error::new(
                     ErrorCode::Unsupported,
-                    format!("broker {me} does not know the call `{other}`; run one version of Flowstone on all brokers"),
+                    format!("broker {me} does not support the call `{other}`; run one version of Flowstone on all \
+                        brokers"),
                 )),
             }
         }

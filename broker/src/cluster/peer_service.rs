@@ -209,7 +209,7 @@ impl PeerCalls for PeerService {
                 return Err(Error::new(
                     ErrorCode::Unsupported,
                     format!(
-                        "broker {} does not know this instruction; run the same version on all brokers",
+                        "broker {} does not support this instruction; run the same version on all brokers",
                         self.joined.me.broker
                     ),
                 ));

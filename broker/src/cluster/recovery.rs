@@ -105,14 +105,12 @@ async fn run(control: &ControllerClient, validate_only: bool) -> Result<pb::Reco
             opened.await.map_err(|_| {
                 Error::new(
                     ErrorCode::StorageFailed,
-                    "the metadata cannot be opened under its new id; look at the broker's log",
+                    "the metadata cannot be opened under its new id; see the broker's log",
                 )
             })?;
             let metadata = control.metadata();
             let led = tokio::time::timeout(RECOVERY_MAX, metadata.ready()).await;
-            led.map_err(|_| {
-                Error::new(ErrorCode::TimedOut, "the metadata has no leader yet; look at the broker's log")
-            })??;
+            led.map_err(|_| Error::new(ErrorCode::TimedOut, "the metadata has no leader yet; see the broker's log"))??;
         }
     }
     if !validate_only {
@@ -122,8 +120,8 @@ async fn run(control: &ControllerClient, validate_only: bool) -> Result<pb::Reco
         end_offset: status.end_offset.get(),
         last_epoch: status.leader_epoch().get(),
         detail: format!(
-            "the metadata of broker {} is kept up to offset {} (exclusive); changes that only other brokers had \
-             are lost, and their replicas of it are replaced",
+            "the metadata of broker {} is kept up to offset {} (exclusive); changes that only other brokers had are \
+             lost, and their metadata replicas are replaced",
             control.me, status.end_offset
         ),
     })
@@ -235,7 +233,7 @@ async fn commit_recovery_locked(control: &ControllerClient) -> Result<(), Error>
         survivor,
         survives_as: Some(own),
         known_lost,
-        reason: format!("an operator asked to go on with what broker {} has of the metadata", control.me),
+        reason: format!("an operator asked to recover the metadata from the replica on broker {}", control.me),
         seed: rand::random(),
         validate_only: false,
     };

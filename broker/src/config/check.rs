@@ -107,7 +107,8 @@ impl Config {
         let unknown = |told: &&KafkaAddress| self.kafka.listen.iter().all(|listener| listener.name != told.name);
         if let Some(told) = self.kafka.advertise.iter().find(unknown) {
             return conflict(format!(
-                "advertise.kafka names a listener `{}` that listen.kafka lacks; write `{}=host:port` there, or remove it",
+                "advertise.kafka names a listener `{}` that is not in listen.kafka; write `{}=host:port` there, or \
+                 remove it",
                 told.name, told.name
             ));
         }

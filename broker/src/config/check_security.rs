@@ -25,8 +25,9 @@ impl Config {
             )
         };
         Err(ConfigError::Conflict(format!(
-            "listen.{name} = `{address}` is off loopback, and {lack}: anyone on the network could read and change its \
-             traffic; {remedy}, listen on 127.0.0.1 or [::1], or set security.insecure = true if the network is trusted"
+            "listen.{name} = `{address}` is not a loopback address, and {lack}: anyone on the network could read and \
+             change its traffic; {remedy}, listen on 127.0.0.1 or [::1], or set security.insecure = true if the \
+             network is trusted"
         )))
     }
 

@@ -60,8 +60,8 @@ fn parse(text: &str, check: impl Fn(&str) -> Result<(), String>) -> Result<Vec<K
         }
         if ["SSL", "SASL_SSL", "SASL_PLAINTEXT"].iter().any(|secure| name.eq_ignore_ascii_case(secure)) {
             return Err(format!(
-                "`{name}` asks for TLS or a login, which are not set by listener; write host:port, and turn TLS on in \
-                 the section [tls]"
+                "`{name}` asks for TLS or a login, which cannot be set per listener; write host:port, and turn TLS on \
+                 in the section [tls]"
             ));
         }
         let name = if name.eq_ignore_ascii_case("PLAINTEXT") { KafkaAddress::DEFAULT_NAME } else { name };

@@ -185,8 +185,8 @@ pub const KEYS: &[Key] = &[
         security.insecure,
         parsed,
         shown,
-        "Lets listeners off loopback accept plain connections, and follow the cluster's `security.access`. Without \
-         it, they require TLS and always enforce permissions."
+        "Lets listeners on non-loopback addresses accept plain connections, and follow the cluster's \
+         `security.access`. Without it, they require TLS and always enforce permissions."
     ),
     key!(
         "tls.certificate",
@@ -204,8 +204,8 @@ pub const KEYS: &[Key] = &[
         tls.ca,
         optional_path,
         shown_path,
-        "PEM file with the CAs that sign the certificates of brokers; two while a CA is replaced. Only a single \
-         broker can do without."
+        "PEM file with the CAs that sign the certificates of brokers; two while a CA is replaced. Optional only for a \
+         single broker."
     ),
     key!(
         "tls.clients",

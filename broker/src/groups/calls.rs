@@ -73,7 +73,7 @@ pub(crate) fn well_named(group: &str) -> Result<Arc<str>, Error> {
     let why = match group {
         "" => "a group's name is empty; name the group",
         name if name.len() > GROUP_BYTES_MAX => "a group's name is longer than 249 bytes; choose a shorter one",
-        name if name.chars().any(char::is_control) => "a group's name holds a control character; choose another one",
+        name if name.chars().any(char::is_control) => "a group's name contains a control character; choose another one",
         name => return Ok(name.into()),
     };
     Err(Error::new(ErrorCode::InvalidGroup, why))

@@ -170,7 +170,7 @@ impl Driver {
         self.node.groups.led.write().insert(self.led.partition.tp, Arc::clone(&self.led));
         // The metadata must be up to date first: with old metadata, existing topics could look deleted.
         while let Err(error) = self.node.control.caught_up().await {
-            tracing::debug!(%error, "a group coordinator waits for the metadata");
+            tracing::debug!(%error, "a group coordinator is waiting for the metadata");
             // Classic groups need no metadata, so their rebalances continue.
             self.led.pass_classic_time(&self.node, Instant::now());
             tokio::time::sleep(AGAIN).await;

@@ -62,7 +62,7 @@ impl Exchange {
         let request = match next {
             Ok(Ok(Some(request))) => request,
             Ok(_) => {
-                let message = "the login was broken off, or one of its messages is malformed or above 64 KiB";
+                let message = "the login was interrupted, or one of its messages is malformed or above 64 KiB";
                 return Err(Error::new(ErrorCode::Unauthenticated, message));
             }
             Err(_) => {

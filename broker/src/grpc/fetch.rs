@@ -272,7 +272,8 @@ impl FetchSession {
             let error = Error::new(
                 ErrorCode::InvalidRequest,
                 format!(
-                    "fetch_id {reader} reads this partition on the same stream; set that one, or open a second stream"
+                    "fetch_id {reader} already reads this partition on the same stream; use that fetch_id, or open a \
+                     second stream"
                 ),
             );
             return Err(self.node.explain(error, &partition));
@@ -284,8 +285,8 @@ impl FetchSession {
                 let error = Error::new(
                     ErrorCode::InvalidRequest,
                     format!(
-                        "isolation level {} is not known: read_uncommitted is 1, read_committed 2; upgrade the broker if \
-                         there are more by now",
+                        "isolation level {} is not known: read_uncommitted is 1, read_committed 2; upgrade the broker \
+                         to use a newer level",
                         wanted.isolation
                     ),
                 );

@@ -134,7 +134,8 @@ fn parse_transaction(transaction: pb::TransactionRef) -> Result<OpenTransaction,
             })
         }
         _ => {
-            let what = "a transaction needs its transactional id, and the producer id and epoch that InitProducer gave";
+            let what = "a transaction needs its transactional id, and the producer id and epoch that InitProducer \
+                returned";
             Err(Error::new(ErrorCode::InvalidRequest, what))
         }
     }

@@ -225,7 +225,7 @@ impl Connection {
                 Outcome::Failed(why) => return Err(Closed::LoginFailed(why)),
             };
             let received = match timeout(node.config.limits.handshake_timeout, frames.next(Accept::Login)).await {
-                Ok(received) => received?.ok_or("the client closed the connection in the middle of it"),
+                Ok(received) => received?.ok_or("the client closed the connection before the login was complete"),
                 Err(_) => Err("the client's next message did not arrive within `limits.handshake_timeout`"),
             };
             let received = received.map_err(|why| Closed::LoginFailed(why.to_owned()))?;
@@ -349,7 +349,7 @@ impl Connection {
                 written = timeout(silence_max, write_part(write, &mut response)) => {
                     is_sent = written.map_err(|_| Closed::NotRead(key))??;
                 }
-                () = &mut too_late => return Err(Closed::NotRead("a second of the broker's shutdown")),
+                () = &mut too_late => return Err(Closed::NotRead("one second after the broker began to shut down")),
                 // A batch that is not driven would block the queue for its shard's buffer space.
                 () = poll_fn(|cx| {
                     self.producing.drive(cx);

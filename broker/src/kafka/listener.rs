@@ -23,8 +23,7 @@ use crate::node::Node;
 
 /// Requires a new connection to send at least 14 bytes within `limits.handshake_timeout`. That is the size of a length
 /// prefix plus the shortest request header.
-const HANDSHAKE: Handshake =
-    Handshake { bytes: 14, missing: "no request of Kafka's protocol within limits.handshake_timeout" };
+const HANDSHAKE: Handshake = Handshake { bytes: 14, missing: "no Kafka request within limits.handshake_timeout" };
 
 /// Minimum time between two warnings about closed connections. The limit is needed because a refused client keeps
 /// reconnecting.

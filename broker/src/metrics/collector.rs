@@ -140,7 +140,7 @@ impl Collector for BrokerCollector {
                 metadata_offset.get(),
             ),
             ("replicas", "Replicas of this broker", None, replicas.len() as i64),
-            ("replicas_leading", "Replicas that lead and serve", None, totals.leading),
+            ("replicas_leading", "Replicas that are leaders and serve requests", None, totals.leading),
             ("partitions_leaderless", "Partitions on this broker that have no leader", None, totals.leaderless()),
             (
                 "partitions_under_replicated",

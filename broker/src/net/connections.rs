@@ -518,7 +518,7 @@ impl GuardedSocket {
                 "no call within limits.idle_timeout"
             };
             self.place.connections.metrics.timed_out.inc();
-            tracing::debug!(peer = %self.calls.peer(), what, "a connection is closed");
+            tracing::debug!(peer = %self.calls.peer(), what, "a connection was closed");
             return Err(io::Error::new(io::ErrorKind::TimedOut, what));
         }
         Ok(())

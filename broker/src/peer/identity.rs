@@ -62,8 +62,8 @@ impl PeerIdentity {
             return Err(Error::new(
                 ErrorCode::Unsupported,
                 format!(
-                    "broker {} speaks version {} of the peer protocol, and the other side version {PROTOCOL_VERSION}; run \
-                     versions of Flowstone on both that share one",
+                    "broker {} speaks version {} of the peer protocol, and the other side version {PROTOCOL_VERSION}; \
+                     run releases of Flowstone that use the same protocol version",
                     caller.broker_id, caller.protocol_version
                 ),
             ));

@@ -162,7 +162,8 @@ impl AllowedHosts {
             (false, _) => "clients have to connect to the client listener (listen.client)",
         };
         Err(denied(format!(
-            "{} is not a broker's: expected one with server and client usage for one of the hosts [{}]; {remedy}",
+            "{} is not a broker certificate: expected one with server and client usage for one of the hosts [{}]; \
+             {remedy}",
             describe(certificate),
             expected.join(", ")
         )))

@@ -149,7 +149,7 @@ pub(super) fn warn_of_open_listeners(config: &Config, listeners: &Listeners) {
          `security.access` is `enforce`; remove it once they are"
     } else {
         "these listeners have no TLS and no login by default: anyone who reaches them may read, write and delete \
-         everything; set up `[tls]` and remove `security.insecure`, or keep them to a network that you trust"
+         everything; set up `[tls]` and remove `security.insecure`, or restrict them to a network that you trust"
     };
     tracing::warn!(listener = open.join(", "), address = addresses.join(", "), "{text}");
 }

@@ -149,8 +149,8 @@ impl Joining {
                 return Err(StartError::DataDir {
                     path: self.config.node.data_dir.clone(),
                     reason: format!(
-                        "it belongs to cluster {}, and its metadata to another ({bootstrapped:?}): files of two directories \
-                         were mixed; restore one of them whole",
+                        "it belongs to cluster {}, and its metadata to another ({bootstrapped:?}): files of two \
+                         directories were mixed; restore one of them completely",
                         identity.bootstrap_record.cluster
                     ),
                 });
@@ -181,7 +181,7 @@ impl Joining {
         }
         let (machine, table) = PartitionMachine::metadata(MetadataTable::new(rules).supporting(self.me.feature_level));
         let Some(replica_id) = identity.metadata_replica else {
-            return Err(StartError::System("no replica of the metadata was given to this broker".to_owned()));
+            return Err(StartError::System("no replica of the metadata was assigned to this broker".to_owned()));
         };
         let initial_voters = &identity.bootstrap_record.voters;
         let start = if identity.is_initial_voter() {

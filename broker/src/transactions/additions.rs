@@ -41,7 +41,7 @@ impl WaitingAdditions {
         let mut queues = self.queues.lock();
         let queue = queues.entry(broker).or_default();
         if queue.waiting.len() >= WAITING_MAX {
-            let what = "too many transactions begin at once; try again in a moment";
+            let what = "too many transactions are beginning at the same time; try again in a moment";
             return Err(Error::new(ErrorCode::Overloaded, what));
         }
         let (sender, receiver) = oneshot::channel();

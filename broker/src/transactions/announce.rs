@@ -44,7 +44,7 @@ pub(crate) async fn partitions(
 ) -> Result<(), NotAdded> {
     check(caller, transaction).map_err(NotAdded::Request)?;
     if named.len() > PARTITIONS_MAX {
-        let what = format!("a transaction has at most {PARTITIONS_MAX} partitions; make smaller ones");
+        let what = format!("a transaction has at most {PARTITIONS_MAX} partitions; use smaller transactions");
         return Err(NotAdded::Request(Error::new(ErrorCode::InvalidRequest, what)));
     }
     let look = || named.iter().map(|&(topic, partition)| writable(node, caller, topic, partition)).collect::<Vec<_>>();

@@ -140,7 +140,7 @@ pub const TOPIC_KEYS: &[TopicKey] = &[
     TopicKey {
         name: "message.timestamp.after.max.ms",
         default: "3600000",
-        doc: "How far a record's timestamp may lie ahead of the broker's clock.",
+        doc: "How far a record's timestamp may be ahead of the broker's clock.",
         canonical: milliseconds,
     },
     TopicKey {
@@ -171,13 +171,13 @@ pub const TOPIC_KEYS: &[TopicKey] = &[
     TopicKey {
         name: "retention.bytes",
         default: "-1",
-        doc: "Bytes kept per partition; -1 without limit.",
+        doc: "Bytes kept per partition; -1 means no limit.",
         canonical: bytes_or_unlimited,
     },
     TopicKey {
         name: "retention.ms",
         default: "604800000",
-        doc: "How long records are kept; -1 for ever.",
+        doc: "How long records are kept; -1 means no limit.",
         canonical: milliseconds_or_unlimited,
     },
     TopicKey {

@@ -189,8 +189,8 @@ fn settle(
         survives_as: None,
         known_lost: told.keys().copied().collect(),
         reason: format!(
-            "{lost_voters} of {} voters lost what was in memory alone (flowstone.flush = relaxed); the best log goes on, up \
-             to index {} of term {}",
+            "{lost_voters} of {} voters lost what was in memory alone (flowstone.flush = relaxed); the partition goes \
+             on with the most up-to-date log, up to index {} of term {}",
             voters.len(),
             best.index,
             best.term

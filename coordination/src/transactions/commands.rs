@@ -185,8 +185,8 @@ fn init(table: &TransactionTable, id: &str, timeout: Duration, fresh: ProducerId
             return Err(Error::new(
                 ErrorCode::Overloaded,
                 format!(
-                    "this coordinator knows {} transactional ids, its limit (transaction.ids_per_partition); reuse \
-                     ids, or wait until unused ones expire (transaction.id_expiration)",
+                    "this coordinator has {} transactional ids, its limit (transaction.ids_per_partition); reuse ids, \
+                     or wait until unused ones expire (transaction.id_expiration)",
                     table.len()
                 ),
             ));
@@ -460,7 +460,10 @@ fn grows(known: &Transaction, addition: &Addition) -> Result<bool, Error> {
     if is_full {
         return Err(Error::new(
             ErrorCode::InvalidRequest,
-            format!("a transaction has at most {PARTITIONS_MAX} partitions and {GROUPS_MAX} groups; make smaller ones"),
+            format!(
+                "a transaction has at most {PARTITIONS_MAX} partitions and {GROUPS_MAX} groups; use smaller \
+                transactions"
+            ),
         ));
     }
     // An explicit addition is always written, for the reason given at `end_keeping_epoch`.

@@ -66,7 +66,8 @@ async fn write_events(node: &Node, audit: &Audit) {
                 if now >= *warn_at.get_or_insert(now + WARN_EVERY) {
                     tracing::warn!(
                         %error,
-                        "cannot write audit events to `__audit`; they are in this log, and up to 10000 wait for the topic"
+                        "cannot write audit events to `__audit`; they are in this log, and up to 10000 are queued for \
+                         the topic"
                     );
                     warn_at = None;
                 }

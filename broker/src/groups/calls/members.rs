@@ -316,7 +316,7 @@ fn checked_join(node: &Node, caller: &Caller, join: Join) -> Result<Join, Error>
     for (what, name) in names {
         if name.len() > NAME_BYTES_MAX || name.chars().any(char::is_control) {
             return invalid(format!(
-                "the {what} is longer than {NAME_BYTES_MAX} bytes or holds a control character; choose another one"
+                "the {what} is longer than {NAME_BYTES_MAX} bytes or contains a control character; choose another one"
             ));
         }
     }

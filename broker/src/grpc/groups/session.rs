@@ -255,7 +255,7 @@ impl Session<'_> {
                 Err(End::Over(Error::new(ErrorCode::InvalidRequest, what)))
             }
             None => {
-                let what = "this broker does not know the request; check which release it is";
+                let what = "this broker does not support the request; check which release the broker runs";
                 Err(End::Over(Error::new(ErrorCode::Unsupported, what)))
             }
         }

@@ -49,6 +49,10 @@ fn found(call: &Call, key_type: i8, key: &str) -> Result<Endpoint, (Code, ByteSt
         _ => refused(Code::COORDINATOR_NOT_AVAILABLE, "no coordinator is elected yet; try again"),
     })?;
     endpoint(call, broker).ok_or_else(|| {
-        refused(Code::COORDINATOR_NOT_AVAILABLE, "the coordinator lacks this listener; check its `listen.kafka`")
+        refused(
+            Code::COORDINATOR_NOT_AVAILABLE,
+            "the coordinator does not have this listener; check its \
+            `listen.kafka`",
+        )
     })
 }

@@ -91,7 +91,7 @@ async fn handled(
                 ..ConsumerGroupHeartbeatResponse::default()
             });
         }
-        ..0 => return invalid("there is no such member epoch"),
+        ..0 => return invalid("the member epoch is not valid"),
         _ => heartbeat(&call.node, &call.caller, parse_heartbeat(request, member)).await,
     };
     let MemberResponse { member_epoch, heartbeat_interval, partitions } = told.map_err(refused)?;
@@ -123,7 +123,7 @@ fn parse_join(call: &Call, request: ConsumerGroupHeartbeatRequest, member: Arc<s
         Some("uniform") => Assignor::Sticky.name(),
         Some("range") => Assignor::Range.name(),
         Some(_) => {
-            let what = "the broker has the assignors `uniform` and `range`";
+            let what = "the broker supports only the assignors `uniform` and `range`";
             return Err((Code::UNSUPPORTED_ASSIGNOR, what.to_owned()));
         }
     };

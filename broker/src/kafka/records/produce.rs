@@ -300,7 +300,7 @@ fn leader_endpoints(call: &Call, responses: &[TopicProduceResponse]) -> Vec<Node
 }
 
 fn not_in_time() -> Error {
-    let message = "no majority has confirmed the batch within the request's timeout; it may be written nevertheless";
+    let message = "no majority has confirmed the batch within the request's timeout; it may still be written";
     Error::new(Problem::TimedOut, message)
 }
 

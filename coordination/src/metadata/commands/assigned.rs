@@ -44,7 +44,7 @@ fn place(
             return Err(format!("broker {broker} is named twice for one partition; name it once"));
         }
         if known.draining {
-            return Err(format!("broker {broker} is draining and takes no replicas; name another one"));
+            return Err(format!("broker {broker} is draining and accepts no new replicas; name another one"));
         }
         alive += u32::from(!known.fenced);
         places.push(ReplicaLocation { broker, directory: known.directory, replica: draws.replica() });

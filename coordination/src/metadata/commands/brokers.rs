@@ -97,8 +97,8 @@ pub(super) fn register(table: &MetadataTable, registration: Registration) -> Res
     }
     if let Some(other) = table.brokers().find(|other| other.id != id && other.directory == directory) {
         return Err(invalid(format!(
-            "this data directory (id {directory}) is broker {}'s; start this broker with node.id = {}, or with an empty \
-             node.data_dir",
+            "this data directory (id {directory}) belongs to broker {}; start this broker with node.id = {}, or with \
+             an empty node.data_dir",
             other.id, other.id
         )));
     }
@@ -242,7 +242,7 @@ pub(super) fn replace(table: &MetadataTable, replace: &ReplaceBroker) -> Result<
             true => ("down", "start it"),
             false => ("draining", "stop draining it"),
         };
-        return refuse(format!("broker {new} is {why} and takes no replicas; {remedy}, or name another one"));
+        return refuse(format!("broker {new} is {why} and accepts no new replicas; {remedy}, or name another one"));
     }
 
     let (mut placement, mut draws) = (Placement::of(table), SeededRandom::from_seed(seed));

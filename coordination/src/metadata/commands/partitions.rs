@@ -78,7 +78,7 @@ pub(super) fn move_to(table: &MetadataTable, wanted: &MovePartition) -> Result<D
     }
     for (order, broker) in wanted.brokers.iter().enumerate() {
         if wanted.brokers[..order].contains(broker) {
-            return refuse(format!("broker {broker} is named twice, and holds at most one replica; name it once"));
+            return refuse(format!("broker {broker} is named twice, but can hold at most one replica; name it once"));
         }
         let known = table.broker(*broker).ok_or_else(|| in_partition(unknown_broker(table, *broker)))?;
         let has_it = entry.replicas().iter().any(|place| place.broker == *broker);
@@ -87,7 +87,10 @@ pub(super) fn move_to(table: &MetadataTable, wanted: &MovePartition) -> Result<D
                 true => ("down", "start it"),
                 false => ("draining", "stop draining it"),
             };
-            return refuse(format!("broker {broker} is {why} and takes no replicas; {remedy}, or name another one"));
+            return refuse(format!(
+                "broker {broker} is {why} and accepts no new replicas; {remedy}, or name another \
+                one"
+            ));
         }
     }
     if entry.is_changing() {

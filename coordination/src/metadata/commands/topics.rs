@@ -166,8 +166,8 @@ fn show_created(topic: &Topic) -> Kind {
 /// release that would mistake the topic for an internal one.
 fn underscore_name(name: &str) -> Error {
     let message = format!(
-        "`{name}`: names that begin with `__` can be used once all brokers run a release that knows feature level {}; see \
-         flowstone cluster describe",
+        "`{name}`: names that begin with `__` can be used once all brokers run a release that supports feature level \
+         {}; see flowstone cluster describe",
         feature_level::UNDERSCORE_NAMES
     );
     Error::new(ErrorCode::InternalTopic, message).with_topic(name)
@@ -286,8 +286,8 @@ fn check_partitions(table: &MetadataTable, total: i32, before: u32) -> Result<u3
     };
     if total < before {
         return refuse(format!(
-            "the topic has {before} partitions, and {total} would be fewer: partitions are only ever added, as their \
-             records would be lost; ask for more, or create another topic"
+            "the topic has {before} partitions, and {total} would be fewer: partitions are only ever added, because \
+             removing one would lose its records; ask for more, or create another topic"
         ));
     }
     let in_all = table.partition_count() + (total - before) as usize;

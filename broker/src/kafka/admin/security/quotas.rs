@@ -82,7 +82,7 @@ fn check_filters(filters: &[QuotaFilter]) -> Result<(), Refusal> {
         }
         if !matches!((*match_type, r#match), (THIS_NAME, Some(_)) | (THE_DEFAULT | ANY_NAME, None)) {
             return Err(Refusal::invalid_request(
-                "a filter needs match type 0 and a name, or match type 1 or 2 and none",
+                "a filter needs match type 0 and a name, or match type 1 or 2 and no name",
             ));
         }
     }
