@@ -21,7 +21,7 @@ Examples:
   flowstone acl test billing write --topic orders
   flowstone acl list
 
-What no ACL allows is denied, and an ACL that denies wins over all that allow.";
+An operation is denied unless an ACL allows it. A deny ACL overrides all allow ACLs.";
 
 const ALLOW_EXAMPLES: &str = "\
 Examples:
@@ -67,7 +67,7 @@ pub(crate) enum AclCommand {
     /// Deny operations, whatever other ACLs allow
     #[command(after_help = DENY_EXAMPLES)]
     Deny(Selection),
-    /// Delete ACLs, named as `acl allow` or `acl deny` created them
+    /// Delete ACLs; takes the arguments of the `acl allow` or `acl deny` that created them
     #[command(after_help = DELETE_EXAMPLES)]
     Delete(DeleteArgs),
     /// List the ACLs
@@ -85,7 +85,7 @@ pub(crate) enum AclCommand {
 pub(crate) struct DeleteArgs {
     #[command(flatten)]
     selection: Selection,
-    /// Delete ACLs that deny; without it, ACLs that allow
+    /// Delete deny ACLs instead of allow ACLs
     #[arg(long)]
     deny: bool,
     /// Delete all ACLs of the principal

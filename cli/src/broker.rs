@@ -21,7 +21,7 @@ pub(crate) const SHUTDOWN_DEADLINE: Duration = Duration::from_secs(9);
 /// Run a broker in the foreground, as a service manager starts it; SIGTERM or Ctrl-C stops it gracefully
 #[derive(Args, Debug)]
 #[command(after_help = "\
-A file that is enough for one broker, broker.toml:
+A minimal configuration for one broker, broker.toml:
   [node]
   id = 1
   data_dir = \"/var/lib/flowstone\"

@@ -29,14 +29,14 @@ Examples:
   flowstone broker-admin drain 3 --yes        # waits until broker 3 is empty; Ctrl-C ends the wait, not the moves
   flowstone broker-admin drain 3 --undo       # broker 3 accepts replicas again")]
     Drain(DrainArgs),
-    /// Remove a broker from the cluster for good; it must be drained, or dead and without replicas
+    /// Permanently remove a broker from the cluster; it must be drained, or dead and without replicas
     #[command(
         after_help = "Example:\n  flowstone broker-admin drain 3 --yes && flowstone broker-admin decommission 3 --yes"
     )]
     Decommission(DecommissionArgs),
     /// Give all replicas of a dead broker to another one, which copies them from the remaining brokers
     #[command(after_help = "\
-Example: broker 3 has died for good, and broker 4 has joined.
+Example: broker 3 has failed permanently, and broker 4 has joined.
   flowstone broker-admin replace 3 4 --yes
   flowstone broker-admin decommission 3 --yes
   flowstone cluster health --wait 1h          # until broker 4 has copied everything")]
@@ -145,9 +145,9 @@ async fn decommission(admin: &Admin, args: &DecommissionArgs, format: Format) ->
         say(format_args!("broker {id} at {} would be removed", broker.address));
         return output::print_done(format, &List(vec![broker]));
     }
-    confirm(&format!("Remove broker {id} at {} from the cluster, for good?", broker.address), args.yes)?;
+    confirm(&format!("Remove broker {id} at {} from the cluster permanently?", broker.address), args.yes)?;
     admin.decommission_broker(id).await?;
-    say(format_args!("broker {id} was removed from the cluster; its process can be stopped for good"));
+    say(format_args!("broker {id} was removed from the cluster; you can now stop its process"));
     output::print_done(format, &List(vec![broker]))
 }
 

@@ -147,7 +147,7 @@ pub(crate) fn run(command: CertCommand, common: &Common) -> Outcome {
             let issued = new_authority(validity)?;
             if let Some(dir) = &folder.dir {
                 std::fs::create_dir_all(dir)
-                    .map_err(|error| Failure::failed(format!("cannot make {}: {error}", dir.display())))?;
+                    .map_err(|error| Failure::failed(format!("cannot create {}: {error}", dir.display())))?;
             }
             (folder.pair("ca"), issued, validity)
         }

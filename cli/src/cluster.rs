@@ -42,7 +42,7 @@ pub(crate) enum ConfigCommand {
     /// List every key with its value, and whether it is set or the default
     #[command(after_help = "Example:\n  flowstone cluster config list -o json")]
     List,
-    /// Change settings; all brokers follow at once, without a restart
+    /// Change settings; all brokers apply them at once, without a restart
     #[command(after_help = "\
 Examples:
   flowstone cluster config set topic.retention.ms=3d    # for all topics that do not set it themselves

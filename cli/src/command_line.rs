@@ -100,7 +100,9 @@ impl Command {
             _ => return Ok(()),
         };
         match common.typed.flags().first() {
-            Some((flag, _)) => Err(Failure::usage(format!("--{flag} is for commands that ask a cluster; {instead}"))),
+            Some((flag, _)) => {
+                Err(Failure::usage(format!("--{flag} is for commands that connect to a cluster; {instead}")))
+            }
             None => Ok(()),
         }
     }

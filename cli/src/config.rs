@@ -17,7 +17,7 @@ Examples:
   flowstone config explain                                  every key with its default
   flowstone config explain broker.toml --set log.level=debug
 
-`flowstone cluster config` shows and changes what holds for a whole cluster.";
+`flowstone cluster config` shows and changes the cluster-wide settings.";
 
 /// Check the configuration file of a broker, without starting one
 #[derive(Debug, Subcommand)]
@@ -37,7 +37,7 @@ pub(crate) struct Source {
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
 
-    /// The same, without a flag
+    /// The configuration file, as a positional argument
     #[arg(value_name = "FILE", conflicts_with = "config")]
     file: Option<PathBuf>,
 

@@ -32,8 +32,8 @@ const PATIENCE: Duration = Duration::from_secs(1);
 
 const EXAMPLES: &str = "\
 Examples:
-  flowstone consume orders                     Everything, and what comes later, until Ctrl-C
-  flowstone consume orders -e                  Everything that is there now
+  flowstone consume orders                     All existing and new records, until Ctrl-C
+  flowstone consume orders -e                  All existing records, then stop
   flowstone consume orders --from -10 -e       The last 10 records of each partition
   flowstone consume orders --from @-1h -e      The last hour
   flowstone consume 'orders.*' bills           All topics that begin with orders, and bills
@@ -58,8 +58,8 @@ pub(crate) struct ConsumeArgs {
     group: Option<String>,
 
     /// Where to begin: start, end, an offset, -N (the last N records of each partition) or @TIME (2026-01-31T12:00:00Z,
-    /// milliseconds since 1970, or @-1h for an hour ago). With -g, only for partitions of which the group has committed
-    /// nothing
+    /// milliseconds since 1970, or @-1h for an hour ago). With -g, only for partitions for which the group has no
+    /// committed offset
     #[arg(long, value_name = "POSITION", default_value = "start", allow_hyphen_values = true)]
     from: From,
 
@@ -138,7 +138,7 @@ impl Form {
 
 pub(crate) async fn run(args: ConsumeArgs, common: &Common) -> Outcome {
     let form = match (args.format.clone(), common.output) {
-        (Some(_), Format::Json) => return Err(Failure::usage("-f and -o json exclude each other")),
+        (Some(_), Format::Json) => return Err(Failure::usage("-f and -o json cannot be used together")),
         (Some(template), Format::Table) => Form::Template(template),
         (None, Format::Table) => Form::Value,
         (None, Format::Json) => Form::Json,

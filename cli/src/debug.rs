@@ -17,7 +17,7 @@ const SEGMENT_EXAMPLES: &str = "\
 Example:
   flowstone debug segment /var/lib/flowstone/topics/ID/0/FILE.log
 
-Exit code 1 where the file is damaged: the batches before the damage are shown.";
+The exit code is 1 if the file is damaged: the batches before the damage are shown.";
 
 /// Collect what a bug report needs, or look into a data file
 #[derive(Debug, Subcommand)]

@@ -30,7 +30,7 @@ const PORT_VARIABLE: &str = "FLOWSTONE_DEV_PORT";
 const EXAMPLES: &str = "\
 Examples:
   flowstone dev                          One broker, whose data are removed at the end
-  flowstone dev --data-dir ./data        The same, and its data stay
+  flowstone dev --data-dir ./data        One broker, whose data are kept
   flowstone dev -n 3                     A cluster of three
   flowstone dev --secure                 With TLS, a login and permissions, and a profile to connect
   flowstone dev --listen 0.0.0.0         Reachable from outside of a container, as with docker run -p 7070:7070";
@@ -155,10 +155,9 @@ pub(crate) async fn run(args: DevArgs, common: &Common) -> Outcome {
     let data_dir = match &args.data_dir {
         Some(data_dir) => data_dir.clone(),
         None => {
-            temporary = tempfile::Builder::new()
-                .prefix("flowstone-dev-")
-                .tempdir()
-                .map_err(|error| Failure::failed(format!("cannot make a temporary folder: {error}; use --data-dir")))?;
+            temporary = tempfile::Builder::new().prefix("flowstone-dev-").tempdir().map_err(|error| {
+                Failure::failed(format!("cannot create a temporary folder: {error}; use --data-dir"))
+            })?;
             temporary.path().to_owned()
         }
     };

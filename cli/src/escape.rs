@@ -20,7 +20,7 @@ pub(crate) fn escape(rest: &[u8]) -> Result<(u8, usize), String> {
             }
         }
         Some(_) => Err(format!(
-            "unknown escape \\{}; known are \\n \\t \\r \\0 \\\\ \\xNN",
+            "unknown escape \\{}; valid escapes are \\n \\t \\r \\0 \\\\ \\xNN",
             String::from_utf8_lossy(rest).chars().next().unwrap_or('?')
         )),
         None => Err("it ends with a lone backslash; write \\\\ for a backslash".to_owned()),

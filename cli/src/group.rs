@@ -25,25 +25,25 @@ const ENDS_MAX: Duration = Duration::from_secs(2);
 
 const SEEK_EXAMPLES: &str = "\
 Examples:
-  flowstone group seek billing --to start --dry-run      Show what reading everything again would mean
+  flowstone group seek billing --to start --dry-run      Preview a reset to the earliest offsets
   flowstone group seek billing --to @-1h                 Read the last hour again
-  flowstone group seek billing --to end --topic orders   Skip what is unread in orders
+  flowstone group seek billing --to end --topic orders   Skip the unread records of orders
   flowstone group seek billing --to 42 --topic orders -p 0
-                                                         Go on at offset 42 of one partition";
+                                                         Continue at offset 42 of one partition";
 
 const EXAMPLES: &str = "\
 Examples:
-  flowstone group list                             Which groups there are
-  flowstone group lag billing                      How far behind one is
-  flowstone group seek billing --to start          Have it read everything again";
+  flowstone group list                             List all groups
+  flowstone group lag billing                      Show the lag of the group billing
+  flowstone group seek billing --to start          Reset the group to the earliest offsets";
 
 /// Manage consumer groups: members, positions, lag
 #[derive(Debug, Subcommand)]
 #[command(after_help = EXAMPLES)]
 pub(crate) enum GroupCommand {
-    /// List all groups, or some
+    /// List all groups, or those that match a name or pattern
     List(ListArgs),
-    /// Show groups: their members, the partitions that each member reads, and what is committed
+    /// Show groups: their members, the partitions that each member reads, and the committed offsets
     Describe(DescribeArgs),
     /// Show how many records a group has still to read, by partition
     Lag(LagArgs),
@@ -67,7 +67,7 @@ pub(crate) struct ListArgs {
 #[derive(Args, Debug)]
 #[command(after_help = "\
 Examples:
-  flowstone group describe billing                 Members, what each reads, and what is committed
+  flowstone group describe billing                 Members, their partitions, and committed offsets
   flowstone group describe billing -o wide         With hosts, racks and the coordinator")]
 pub(crate) struct DescribeArgs {
     /// Names of the groups
@@ -79,7 +79,7 @@ pub(crate) struct DescribeArgs {
 #[command(after_help = "\
 Examples:
   flowstone group lag billing                      Records that are still to be read, by partition
-  flowstone group lag billing --watch              Again whenever it changes, until Ctrl-C")]
+  flowstone group lag billing --watch              Print the lag whenever it changes, until Ctrl-C")]
 pub(crate) struct LagArgs {
     /// Name of the group
     group: String,
@@ -98,7 +98,7 @@ pub(crate) struct SeekArgs {
     #[arg(long, value_name = "POSITION", allow_hyphen_values = true)]
     to: From,
     /// Only in this topic, or in those that a regular expression such as 'orders.*' matches; may be given several
-    /// times. The group need not have read it. Without it: everything that the group has committed
+    /// times. The group need not have read it. Without it: all partitions with a committed offset
     #[arg(long = "topic", value_name = "TOPIC")]
     topics: Vec<String>,
     /// Only in this partition of each topic; may be given several times
@@ -115,13 +115,13 @@ pub(crate) struct SeekArgs {
 #[derive(Args, Debug)]
 #[command(after_help = "\
 Examples:
-  flowstone group delete billing --dry-run         Say what would be deleted
-  flowstone group delete billing reports --yes     Delete two groups without a question")]
+  flowstone group delete billing --dry-run         Show what would be deleted
+  flowstone group delete billing reports --yes     Delete two groups without confirmation")]
 pub(crate) struct DeleteArgs {
     /// Names of the groups
     #[arg(required = true, value_name = "GROUP")]
     groups: Vec<String>,
-    /// Delete nothing, and say what would be deleted
+    /// Delete nothing, and show what would be deleted
     #[arg(long)]
     dry_run: bool,
     /// Do not ask for confirmation. Without a terminal nothing is asked
@@ -454,7 +454,7 @@ async fn describe(admin: &Admin, group: &str, common: &Common) -> Outcome<Descri
         }
     }
     if silent > 0 {
-        say(format_args!("the ends of {silent} partitions are not known; `flowstone cluster health` shows why"));
+        say(format_args!("the end offsets of {silent} partitions are not known; `flowstone cluster health` shows why"));
     }
     remark_unread(&unread_topics(&described));
     if described.offsets.is_empty() {
@@ -563,8 +563,8 @@ async fn seek(admin: &Admin, args: &SeekArgs, topics: &[String], format: Format)
         admin.reset_offsets(&args.group, &positions, false).await?;
     }
     output::print(format, &List(new_positions))?;
-    let verb = if args.dry_run { "would go" } else { "goes" };
-    say(format_args!("group {} {verb} on as listed", args.group));
+    let verb = if args.dry_run { "would resume" } else { "resumes" };
+    say(format_args!("group {} {verb} at the listed offsets", args.group));
     Ok(())
 }
 
@@ -576,10 +576,10 @@ async fn delete(admin: &Admin, args: &DeleteArgs, format: Format) -> Outcome {
         if !group.members.is_empty() {
             return Err(Failure::failed(format!("group {name} has {} members; stop them first", group.members.len())));
         }
-        whats.push(format!("group {name} with what it committed for {} partitions", group.offsets.len()));
+        whats.push(format!("group {name} with its committed offsets for {} partitions", group.offsets.len()));
     }
     if !args.dry_run {
-        confirm(&format!("Delete {}, for good?", whats.join(", ")), args.yes)?;
+        confirm(&format!("Delete {} permanently?", whats.join(", ")), args.yes)?;
     }
     let mut done = Vec::new();
     for (name, what) in args.groups.iter().zip(whats) {

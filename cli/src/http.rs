@@ -59,7 +59,8 @@ async fn exchange(
     if answer.len() as u64 > bytes_max {
         return Err(io::Error::other(format!("the answer is longer than {bytes_max} bytes")));
     }
-    parse(&String::from_utf8_lossy(&answer)).ok_or_else(|| io::Error::other("what listens there does not speak HTTP"))
+    parse(&String::from_utf8_lossy(&answer))
+        .ok_or_else(|| io::Error::other("the server at that address does not speak HTTP"))
 }
 
 fn parse(answer: &str) -> Option<Answer> {

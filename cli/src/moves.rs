@@ -80,8 +80,8 @@ pub(crate) async fn wait(admin: &Admin, wanted: Awaited<'_>) -> Outcome {
     tokio::select! {
         waited = until_done(admin, wanted) => waited,
         _ = tokio::signal::ctrl_c() => Err(Failure::failed(
-            "stopped waiting; the moves go on: `flowstone partition list --moving` shows them, and `flowstone cluster \
-             health` shows replicas that are not voters yet",
+            "stopped waiting; the moves continue: `flowstone partition list --moving` shows them, and `flowstone \
+             cluster health` shows replicas that are not voters yet",
         )),
     }
 }
@@ -167,7 +167,7 @@ async fn behind(admin: &Admin, moves: &[PlannedMove]) -> Outcome<usize> {
                     behind += usize::from(!planned.to.iter().all(counts));
                 }
                 Some(known) => elsewhere.push(format!(
-                    "{name} is on brokers {} and not on {to}: its move was cancelled, or another one came after it",
+                    "{name} is on brokers {} and not on {to}: its move was cancelled, or a later move replaced it",
                     output::numbers(&known.replicas)
                 )),
                 None => elsewhere.push(format!("{name} is on no broker: its topic was deleted")),

@@ -17,7 +17,7 @@ pub(crate) fn parse(argument: &str) -> Outcome<Option<Regex>> {
 fn compile(pattern: &str) -> Result<Regex, String> {
     if let Some(meant) = from_shell_pattern(pattern) {
         return Err(format!(
-            "`{pattern}` is read as a regular expression, where * repeats what stands before it; write '{meant}'"
+            "`{pattern}` is read as a regular expression, where * repeats the preceding item; write '{meant}'"
         ));
     }
     RegexBuilder::new(&format!("^(?:{pattern})$")).build().map_err(|error| {

@@ -29,18 +29,18 @@ pub(crate) enum PartitionCommand {
 Examples:
   flowstone partition list                  # all topics
   flowstone partition list orders 'eu-.*'
-  flowstone partition list --moving         # which replicas are being added or removed, and how far that is")]
+  flowstone partition list --moving         # which replicas are being added or removed, and the progress")]
     List(ListArgs),
     /// Move a partition to other brokers, or give it more or fewer replicas
     #[command(after_help = "\
 Examples:
-  flowstone partition move orders 0 --to 4,2,3              # broker 4 is to lead it
+  flowstone partition move orders 0 --to 4,2,3              # broker 4 is the preferred leader
   flowstone partition move orders 0 --to 1,2,3 --dry-run    # only show what would be copied")]
     Move(MoveArgs),
     /// Cancel a move: the partition stays on the brokers that had it
     #[command(after_help = "Example:\n  flowstone partition cancel-move orders 0")]
     CancelMove(PlaceArgs),
-    /// Make another broker the leader of a partition; it needs a replica
+    /// Make another broker the leader of a partition; that broker must have a replica of it
     #[command(after_help = "\
 Examples:
   flowstone partition transfer-leader orders 0 --to 2
@@ -48,15 +48,15 @@ Examples:
     TransferLeader(TransferArgs),
     /// Spread replicas and leaders evenly over the brokers
     #[command(after_help = "\
-It adds no replicas: `flowstone partition move` does.
+Rebalancing adds no replicas; use `flowstone partition move` for that.
 
 Examples:
   flowstone partition rebalance --dry-run    # what would move
-  flowstone partition rebalance --yes        # begins up to 100 moves; repeat it until the line above plans none")]
+  flowstone partition rebalance --yes        # begins up to 100 moves; repeat until --dry-run shows none")]
     Rebalance(RebalanceArgs),
-    /// Continue with one broker's copy of a partition whose other copies are gone for good; records may be lost
+    /// Continue with one broker's copy of a partition whose other copies are permanently lost; records may be lost
     #[command(after_help = "\
-Only for a partition that has lost most of its replicas. What the named broker does not have is lost.
+Only for a partition that has lost most of its replicas. Records that the named broker lacks are lost.
 
 Examples:
   flowstone partition recover orders 0 --from 2 --dry-run    # what broker 2 has; compare the other remaining brokers
@@ -81,7 +81,7 @@ pub(crate) struct ListArgs {
 pub(crate) struct PlaceArgs {
     /// Name of the topic
     topic: String,
-    /// Number of the partition, from 0 on
+    /// Number of the partition, starting at 0
     #[arg(value_parser = clap::value_parser!(i32).range(0..))]
     partition: i32,
 }
@@ -300,7 +300,7 @@ async fn move_partition(admin: &Admin, args: &MoveArgs, format: Format) -> Outco
     }
     let planned = admin.move_partition(topic, partition, &args.to).await?;
     if args.no_wait {
-        say(format_args!("{topic}/{partition} moves; `flowstone partition list --moving` shows the progress"));
+        say(format_args!("{topic}/{partition} is moving; `flowstone partition list --moving` shows the progress"));
     } else {
         moves::wait(admin, Awaited::Moved(std::slice::from_ref(&planned))).await?;
         say(format_args!("{topic}/{partition} is on brokers {}", output::numbers(&planned.to)));
@@ -382,7 +382,7 @@ async fn recover(admin: &Admin, args: &RecoverArgs, format: Format) -> Outcome {
         Some(end) => format!("offsets below {end} of broker {from}"),
         None => format!("what the files of broker {from} hold"),
     };
-    let question = format!("Continue with {kept}? All other acknowledged records are lost for good.");
+    let question = format!("Continue with {kept}? All other acknowledged records are lost permanently.");
     confirm(&question, args.yes)?;
     let recovered = admin.recover_partition(topic, partition, from).await?;
     say(format_args!("{topic}/{partition} was recovered: {}", recovered.detail));

@@ -46,7 +46,7 @@ const RECORD_BYTES_MAX: usize = 1 << 30;
 const EXAMPLES: &str = "\
 Examples:
   echo 'hello' | flowstone produce greetings       One record
-  flowstone produce orders orders.csv -k ,         A record of each line; what is before the first comma is its key
+  flowstone produce orders orders.csv -k ,         One record per line; the key ends at the first comma
   echo 'order-17:' | flowstone produce orders -k : -Z
                                                    A tombstone: compaction deletes the key order-17
   flowstone consume a -e -o json | flowstone produce b --input json
@@ -86,7 +86,7 @@ pub(crate) struct ProduceArgs {
     #[arg(long, default_value_t, value_parser = compression())]
     compression: Compression,
 
-    /// Store each record once, also if it has to be sent again. On unless --acks is changed
+    /// Store each record once, even if it has to be sent again. On unless --acks is changed
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     idempotent: Option<bool>,
 
@@ -118,7 +118,7 @@ pub(crate) struct ProduceArgs {
 /// The value of `--acks`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub(crate) enum AcksArg {
-    /// At once, without an answer whether it is stored.
+    /// At once, without an acknowledgement from the broker.
     None,
     /// When its partition's leader has stored it.
     Leader,
@@ -382,7 +382,7 @@ async fn produce(
 /// Checks combinations of flags that clap cannot check. Returns whether the producer is idempotent.
 fn check(args: &ProduceArgs, common: &Common) -> Outcome<bool> {
     if args.key_delimiter.is_some() && args.input == InputForm::Json {
-        return Err(Failure::usage("-k splits lines; records of --input json have their keys"));
+        return Err(Failure::usage("-k splits lines; records of --input json already have keys"));
     }
     if args.tombstone && args.input == InputForm::Json {
         return Err(Failure::usage("-Z is for lines; with --input json, write \"value\": null"));

@@ -32,7 +32,7 @@ Examples:
   flowstone profile use prod              all commands use that cluster from now on
   flowstone topic list --profile test     this command uses another one
 
-The first of these counts: --server, --profile, FLOWSTONE_SERVER, FLOWSTONE_PROFILE,
+Order of precedence: --server, --profile, FLOWSTONE_SERVER, FLOWSTONE_PROFILE,
 the profile in use, 127.0.0.1:7070.
 
 The file is flowstone/profiles.toml in $XDG_CONFIG_HOME, or in ~/.config.";

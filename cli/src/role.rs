@@ -30,7 +30,7 @@ pub(crate) enum RoleCommand {
     /// Give a role to users or groups; a role need not be created first
     #[command(after_help = "Examples:\n  flowstone role grant admin ann\n  flowstone role grant viewer Group:support")]
     Grant(Members),
-    /// Take a role from users or groups
+    /// Revoke a role from users or groups
     #[command(after_help = "Example:\n  flowstone role revoke admin ann")]
     Revoke(Members),
     /// List the roles with their members

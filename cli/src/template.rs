@@ -56,7 +56,7 @@ impl std::str::FromStr for Template {
                         Some('h') => Piece::Headers,
                         Some('T') => Piece::Timestamp,
                         Some(other) => {
-                            return Err(format!("unknown %{other}; known are %t %p %o %k %v %h %T %%"));
+                            return Err(format!("unknown %{other}; valid placeholders are %t %p %o %k %v %h %T %%"));
                         }
                         None => return Err("it ends with a lone %; write %% for a per cent sign".to_owned()),
                     }

@@ -143,7 +143,7 @@ const TIPS: &[Tip] = &[
         "reading begins with the oldest record; --from end waits for new ones",
     ),
     Tip("consume", &["--latest", "--new"], "--from end"),
-    Tip("consume", &["--max-messages", "--num", "-c"], "-n COUNT stops after so many records"),
+    Tip("consume", &["--max-messages", "--num", "-c"], "-n COUNT stops after COUNT records"),
     Tip("consume", &["--topic", "-t"], "write the topic's name without a flag, as in `flowstone consume orders`"),
     Tip("consume", &["--offset"], "--from OFFSET"),
     Tip("consume", &["--consumer-group", "-G"], "-g GROUP reads as a member of a group"),
@@ -162,8 +162,12 @@ const TIPS: &[Tip] = &[
         &["describe-producers", "find-hanging"],
         "`flowstone txn list --hanging 15m` lists transactions that are open for longer",
     ),
-    Tip("profile", &["set", "edit", "update", "set-globals"], "`flowstone profile create NAME --replace` changes one"),
-    Tip("profile", &["clear"], "`flowstone profile delete NAME` deletes one"),
+    Tip(
+        "profile",
+        &["set", "edit", "update", "set-globals"],
+        "`flowstone profile create NAME --replace` changes a profile",
+    ),
+    Tip("profile", &["clear"], "`flowstone profile delete NAME` deletes a profile"),
     Tip("profile", &["switch", "select", "use-context"], "`flowstone profile use NAME`"),
     Tip(
         "partition",

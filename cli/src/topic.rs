@@ -169,7 +169,7 @@ pub(crate) struct TrimArgs {
     /// The partition; several as in 0,1,2, or `all`
     #[arg(value_parser = remove::partitions)]
     partition: remove::Partitions,
-    /// The first offset that stays, `end` to remove all records, or @TIME for those that are older
+    /// The first offset that stays, `end` to remove all records, or @TIME to remove records older than TIME
     #[arg(value_parser = remove::trim_to)]
     offset: From,
     /// Do not ask for confirmation; it is only asked on a terminal

@@ -40,7 +40,7 @@ pub(crate) enum TxnCommand {
     List(ListArgs),
     /// Show the transaction of one id: its partitions and groups, and what it waits for
     Describe(IdArgs),
-    /// Abort the open transaction of an id; its producer can write no more to it
+    /// Abort the open transaction of an id; its producer can no longer write to it
     Abort(AbortArgs),
 }
 

@@ -140,8 +140,8 @@ impl TransactionalId {
                 }
                 Err(error) if error.is_retriable() => {
                     let message = format!(
-                        "the coordinator did not answer whether the transaction is committed ({error}); the next \
-                         transaction of this producer finds out first"
+                        "the coordinator did not answer whether the transaction is committed ({error}); this \
+                         producer checks that before its next transaction"
                     );
                     return Err(Error::unreachable(message).caused_by(error));
                 }

@@ -15,10 +15,10 @@ pub(crate) struct Selection {
     /// NAME of a user, Role:NAME or Group:NAME; 'User:*' is everyone who has logged in, ANONYMOUS everyone else
     #[arg(value_parser = principal::parse)]
     pub(super) principal: String,
-    /// Operations; produce and consume stand for all that a producer or a consumer needs
+    /// Operations; produce and consume stand for all operations that a producer or a consumer needs
     #[arg(value_name = "OPERATION", value_parser = ActionParser)]
     operations: Vec<Action>,
-    /// A topic; 'orders-*' is all that begin with orders-, '*' is all. May be given several times
+    /// A topic; 'orders-*' matches the prefix orders-, '*' matches all topics. May be given several times
     #[arg(long = "topic", value_name = "TOPIC", value_parser = topic)]
     topics: Vec<String>,
     /// A consumer group, written like --topic
@@ -106,8 +106,9 @@ impl TypedValueParser for ActionParser {
 
     fn parse_ref(&self, command: &clap::Command, _: Option<&clap::Arg>, value: &OsStr) -> Result<Action, clap::Error> {
         let text = value.to_string_lossy();
-        Action::parse(&text)
-            .map_err(|why| command.clone().error(ErrorKind::InvalidValue, format!("`{text}` is no operation; {why}")))
+        Action::parse(&text).map_err(|why| {
+            command.clone().error(ErrorKind::InvalidValue, format!("`{text}` is not an operation; {why}"))
+        })
     }
 
     fn possible_values(&self) -> Option<Box<dyn Iterator<Item = PossibleValue> + '_>> {
@@ -121,7 +122,7 @@ impl TypedValueParser for ActionParser {
 pub(super) fn topic(text: &str) -> Result<String, String> {
     let name = text.strip_suffix('*').unwrap_or(text);
     if text.is_empty() || !name.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c)) {
-        return Err("write one topic, or the beginning of names and a `*`, as in 'orders-*'".to_owned());
+        return Err("write one topic, or a prefix followed by `*`, as in 'orders-*'".to_owned());
     }
     Ok(text.to_owned())
 }

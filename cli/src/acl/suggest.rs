@@ -81,7 +81,7 @@ pub(super) async fn run(only: Option<&str>, common: &Common) -> Outcome {
         let operations = Vec::from_iter(denials.iter().map(|denial| denial.operation).collect::<BTreeSet<_>>());
         let Some(command) = command(&principal, &operations, &resource) else {
             let (kind, name) = (flag(&resource), resource.name());
-            say(format_args!("left out: {principal:?} on {kind} {name:?}, because no ACL can allow just that"));
+            say(format_args!("left out: {principal:?} on {kind} {name:?}, because no ACL can match only that"));
             continue;
         };
         suggestions.push(Suggestion {

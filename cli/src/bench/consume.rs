@@ -19,7 +19,10 @@ pub(crate) async fn run(args: &BenchArgs, client: &Client, topic: &Topic, common
         let missing = BenchArgs { records: Some(wanted - there), rate: None, in_flight: None, ..args.clone() };
         let written = produce::run(&missing, client, topic, common).await?;
         if written.errors > 0 {
-            return Err(Failure::failed(format!("{} of them failed; the broker's log says why", written.errors)));
+            return Err(Failure::failed(format!(
+                "{} of these records failed; the broker's log says why",
+                written.errors
+            )));
         }
     }
     // Partitions are assigned to the consumers in turn. A consumer without a partition would have nothing to do.

@@ -24,7 +24,7 @@ Exit codes: 0 healthy, 1 not healthy, 4 no broker answers.
 
 Examples:
   flowstone cluster health                # the causes, one line each, with what to do
-  flowstone cluster health -o wide        # every partition that a cause concerns, too
+  flowstone cluster health -o wide        # also lists every affected partition
   flowstone cluster health --wait 10m && flowstone broker-admin drain 3 --yes
   flowstone cluster health -o json | jq -r '.causes[].what'")]
 pub(crate) struct HealthArgs {

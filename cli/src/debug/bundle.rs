@@ -209,7 +209,7 @@ fn of_this_machine(contents: &mut Contents, args: &BundleArgs) {
         }),
     );
     let Some(file) = &args.config else {
-        contents.leave_out("a broker's configuration", "name its file by --config, on the broker's machine");
+        contents.leave_out("a broker's configuration", "pass its file with --config, on the broker's machine");
         return;
     };
     // Ignore variables that are not valid UTF-8: Flowstone uses no such variables.

@@ -153,7 +153,7 @@ pub(super) async fn run(
             let again = if greeting.is_temporary() {
                 ""
             } else {
-                "; the data are kept: start it anew with the same --data-dir"
+                "; the data are kept: restart the cluster with the same --data-dir"
             };
             return Err(Failure::failed(format!("all brokers ended{again}")));
         }
@@ -169,10 +169,11 @@ fn plan(args: &DevArgs, first_port: u16, data_dir: &Path) -> Outcome<Vec<Planned
         )));
     }
     std::fs::create_dir_all(data_dir)
-        .map_err(|error| Failure::failed(format!("cannot make {}: {error}", data_dir.display())))?;
+        .map_err(|error| Failure::failed(format!("cannot create {}: {error}", data_dir.display())))?;
     // The configuration needs an absolute path, so that a broker can be restarted from any directory.
-    let data_dir = std::path::absolute(data_dir)
-        .map_err(|error| Failure::failed(format!("cannot tell where {} is: {error}", data_dir.display())))?;
+    let data_dir = std::path::absolute(data_dir).map_err(|error| {
+        Failure::failed(format!("cannot determine the absolute path of {}: {error}", data_dir.display()))
+    })?;
     // The listeners are kept until all ports are known, so that no port is chosen twice. The brokers bind the ports
     // later.
     let mut held = Vec::new();
@@ -297,7 +298,7 @@ async fn all_ready(processes: &mut Processes) -> Outcome {
         for number in std::mem::take(&mut waiting) {
             let process = &mut processes.0[number];
             if process.ends_now() {
-                let what = format!("{} before it was ready; it says above why", ended(process));
+                let what = format!("{} before it was ready; see its messages above", ended(process));
                 let is_alone = processes.0.iter().all(|process| process.ended.is_some());
                 if is_alone || !processes.0[number].planned.has_data {
                     return Err(Failure::failed(what));
@@ -355,7 +356,7 @@ async fn stop(mut processes: Processes, mut signals: StopSignals) -> Outcome {
         }
         if Instant::now() >= deadline {
             return Err(Failure::failed(
-                "some brokers did not stop in time and were killed; what was acknowledged is kept",
+                "some brokers did not stop in time and were killed; acknowledged records are kept",
             ));
         }
         tokio::select! {

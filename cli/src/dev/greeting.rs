@@ -120,7 +120,7 @@ impl Shown for Ready<'_> {
             brokers => (
                 format!(", {} brokers", brokers.len()),
                 String::from("\n"),
-                "A broker may be killed while these run. Ctrl-C stops them all.",
+                "You can kill a broker while the others keep running. Ctrl-C stops them all.",
             ),
         };
         let mut listening = String::new();

@@ -68,7 +68,7 @@ impl Secure {
     pub(super) fn prepare(data_dir: &Path, hosts: &[String]) -> Outcome<Self> {
         let cannot_make = |error: io::Error| {
             let remedy = if error.kind() == io::ErrorKind::AlreadyExists { "; choose another --data-dir" } else { "" };
-            Failure::failed(format!("cannot make {}: {error}{remedy}", data_dir.join(FOLDER).display()))
+            Failure::failed(format!("cannot create {}: {error}{remedy}", data_dir.join(FOLDER).display()))
         };
         let data_dir = std::path::absolute(data_dir).map_err(cannot_make)?;
         let folder = data_dir.join(FOLDER);
@@ -79,7 +79,7 @@ impl Secure {
             new_file::write(&folder.join(PASSWORD_FILE), &line, new_file::PRIVATE)?;
         }
         let sockets = (data_dir.as_os_str().len() > DATA_DIR_BYTES_MAX).then(TempDir::new).transpose();
-        let sockets = sockets.map_err(|error| Failure::failed(format!("cannot make a temporary folder: {error}")))?;
+        let sockets = sockets.map_err(|error| Failure::failed(format!("cannot create a temporary folder: {error}")))?;
         let secure = Secure { password: password::read("password", &folder.join(PASSWORD_FILE))?, folder, sockets };
         let ca = [secure.ca(), secure.folder.join("ca.key")];
         if !ca[0].exists() {

@@ -90,7 +90,10 @@ fn servers(facts: &Facts, findings: &mut Findings) {
             Ok(told) if Some(told.cluster.as_str()) != facts.cluster() => findings.problem(
                 CHECK,
                 Some(told.id),
-                format!("{address} is a broker of another cluster ({}) than the first that answered", told.cluster),
+                format!(
+                    "{address} is a broker of another cluster ({}) than the first broker that answered",
+                    told.cluster
+                ),
                 &format!("give addresses of one cluster; they came from {}", facts.origin),
             ),
             Ok(_) => {}

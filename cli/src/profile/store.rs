@@ -135,7 +135,10 @@ impl Profiles {
                 let names = self.names();
                 let there = if names.is_empty() { "none".to_owned() } else { names.join(", ") };
                 let path = self.path.display();
-                Err(Failure::new(Exit::NotFound, format!("there is no profile {name} in {path}; there is {there}")))
+                Err(Failure::new(
+                    Exit::NotFound,
+                    format!("there is no profile {name} in {path}; existing profiles: {there}"),
+                ))
             }
             Err(problem) => Err(Failure::usage(format!("{}: {problem}", self.path.display()))),
         }

@@ -102,12 +102,12 @@ pub(super) async fn delete(client: &Client, args: &DeleteArgs, format: Format) -
     }
     match &deleted[..] {
         [] => {}
-        [topic] => confirm(&format!("Delete {}, for good?", topic.describe()), args.yes)?,
+        [topic] => confirm(&format!("Delete {} permanently?", topic.describe()), args.yes)?,
         topics => {
             if !args.yes {
                 topics.iter().for_each(|topic| say(format_args!("{}", topic.describe())));
             }
-            confirm(&format!("Delete these {} topics, for good?", topics.len()), args.yes)?;
+            confirm(&format!("Delete these {} topics permanently?", topics.len()), args.yes)?;
         }
     }
     for topic in &deleted {
@@ -192,7 +192,9 @@ pub(super) async fn trim(client: &Client, args: &TrimArgs, format: Format) -> Ou
         // some would be trimmed before another one is refused.
         if to > end && (args.dry_run || partitions.len() > 1) {
             let place = format!("{}/{}", found.topic, found.partition);
-            return Err(Failure::failed(format!("{place}: offset {to} is beyond the end; valid are {start} to {end}")));
+            return Err(Failure::failed(format!(
+                "{place}: offset {to} is beyond the end; valid offsets are {start} to {end}"
+            )));
         }
         let (topic, partition) = (found.topic, found.partition);
         trimmed.push(Trimmed { topic, partition, from: start, to: to.max(start), dry_run: args.dry_run });
@@ -204,12 +206,12 @@ pub(super) async fn trim(client: &Client, args: &TrimArgs, format: Format) -> Ou
         return output::print_done(format, &List(trimmed));
     }
     let question = match &trimmed[..] {
-        [one] => format!("Remove the records of {} below offset {}, for good?", one.name(), one.to),
+        [one] => format!("Remove the records of {} below offset {} permanently?", one.name(), one.to),
         more => {
             if !args.yes {
                 more.iter().for_each(|one| say(format_args!("{} below offset {}", one.name(), one.to)));
             }
-            format!("Remove these records of {} partitions, for good?", more.len())
+            format!("Remove these records of {} partitions permanently?", more.len())
         }
     };
     confirm(&question, args.yes)?;

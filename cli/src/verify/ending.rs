@@ -41,7 +41,7 @@ pub(super) async fn heal_and_read_all(bench: &Arc<Workbench>, heal: Duration) ->
     for log in &bench.logs {
         match healed(bench, log, deadline).await {
             Ok(end) => ends.push((*log, end)),
-            Err(reason) => stuck(bench, log, &format!("takes no record {heal:?} after the workload's end: {reason}")),
+            Err(reason) => stuck(bench, log, &format!("accepts no writes {heal:?} after the workload ended: {reason}")),
         }
     }
     bench.progress.show(|| "reading everything".to_owned());
@@ -101,14 +101,14 @@ async fn read_all(bench: &Arc<Workbench>, patience: Duration, ends: &[(Log, i64)
     loop {
         let position = |log: &Log| reading.consumer.position(&bench.topic, log.partition).unwrap_or_default();
         let Some((log, end)) = ends.iter().find(|(log, end)| position(log) <= *end) else { break };
-        let at = format!("partition {} is read up to offset {} of {end}", log.partition, position(log));
+        let at = format!("partition {} was read up to offset {} of {end}", log.partition, position(log));
         match tokio::time::timeout_at(deadline.into(), reading.next()).await {
             Ok(Ok(_)) => deadline = Instant::now() + patience,
             Ok(Err(error)) => {
                 last_error = format!(": {error}");
                 tokio::time::sleep(PAUSE).await;
             }
-            Err(_) => return Err(format!("{at}, and nothing came for {patience:?}{last_error}")),
+            Err(_) => return Err(format!("{at}, and no record arrived for {patience:?}{last_error}")),
         }
     }
     for (log, _) in ends {

@@ -160,7 +160,11 @@ impl Group {
             };
             if Instant::now() > deadline {
                 let (log, why) = behind;
-                stuck(&self.bench, &log, &format!("is not read by its group {heal:?} after the end: {why}"));
+                stuck(
+                    &self.bench,
+                    &log,
+                    &format!("is not fully read by its group {heal:?} after the workload ended: {why}"),
+                );
                 return known;
             }
             tokio::time::sleep(PAUSE).await;
@@ -187,7 +191,8 @@ impl Group {
                 let first = history.values(log.id, Offset::new(from), Offset::new(to)).next();
                 if let Some((offset, value)) = first {
                     let detail = format!(
-                        "the group has committed {end}, and no member of it was given value {value}; nobody read {from} to {to}"
+                        "the group has committed {end}, but no member received value {value}; no member read \
+                         {from} to {to}"
                     );
                     history.report(Kind::Skip, log.id, Some(offset), detail);
                 }

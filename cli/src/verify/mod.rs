@@ -33,7 +33,7 @@ const SHOW_EVERY: Duration = Duration::from_millis(200);
 
 const EXAMPLES: &str = "\
 Examples:
-  flowstone verify --for 10m                          Write and read for ten minutes, then judge
+  flowstone verify --for 10m                          Write and read for ten minutes, then check the results
   flowstone verify --workload transaction --rate 500  The same with a consumer group and transactions";
 
 /// Check a running cluster: write and read for a while, and report lost, repeated or reordered records
@@ -75,7 +75,8 @@ pub(crate) struct VerifyArgs {
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=100))]
     producers: u16,
 
-    /// Shell command that runs in place of each producer, and reads too: to check another client, such as one for Kafka
+    /// Shell command that runs in place of each producer, and also reads; use it to check another client, such as a
+    /// Kafka client
     #[arg(long, value_name = "COMMAND")]
     with: Option<String>,
 
@@ -83,7 +84,7 @@ pub(crate) struct VerifyArgs {
     #[arg(long, value_name = "BYTES", default_value_t = 128, value_parser = clap::value_parser!(u32).range(..=1 << 20))]
     size: u32,
 
-    /// Records per second, over all producers; 0 for as many as possible. Each takes some 60 bytes of memory here
+    /// Records per second, over all producers; 0 for as many as possible. Each record uses about 60 bytes of memory
     #[arg(long, value_name = "RECORDS/S", default_value_t = 5_000)]
     rate: u32,
 
@@ -98,9 +99,9 @@ enum Workload {
     /// Write and read records
     #[default]
     Log,
-    /// As log, and read in a consumer group whose members join, leave and crash
+    /// Like `log`, and also read in a consumer group whose members join, leave and crash
     Group,
-    /// As group, and the members write what they read to a second topic, exactly once
+    /// Like `group`, and the members also write what they read to a second topic, exactly once
     Transaction,
 }
 
@@ -253,7 +254,7 @@ async fn work(args: &VerifyArgs, bench: &Arc<Workbench>, beside: &mut Beside, si
     tokio::select! {
         () = show_acknowledged(bench) => {}
         () = tokio::time::sleep(args.duration) => {}
-        () = signals.next() => say(format_args!("interrupted; waiting for the cluster to heal, then judging what there is")),
+        () = signals.next() => say(format_args!("interrupted; waiting for the cluster to heal before the check")),
         failure = first_failure(&mut producers, &mut readers) => return Err(failure),
     }
     let _ = stop_sender.send(true);
@@ -268,7 +269,7 @@ async fn work(args: &VerifyArgs, bench: &Arc<Workbench>, beside: &mut Beside, si
     tokio::select! {
         () = ended => {}
         () = signals.next() => {
-            say(format_args!("interrupted again; judging at once, without a last reading"));
+            say(format_args!("interrupted again; checking the results now, without a final read"));
             bench.history().sending_ended(bench.elapsed());
         }
     }

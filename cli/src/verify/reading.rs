@@ -130,7 +130,9 @@ pub(super) fn observe(bench: &Workbench, value: Option<&[u8]>) -> Observed {
         Err(NotAValue::Foreign) if bench.shared_topic => Observed::Other,
         Err(NotAValue::Foreign) => Observed::Phantom(match value {
             None => "a record without a value".to_owned(),
-            Some(bytes) => format!("a record of nobody: `{}`", bytes[..bytes.len().min(60)].escape_ascii()),
+            Some(bytes) => {
+                format!("a record that this run did not write: `{}`", bytes[..bytes.len().min(60)].escape_ascii())
+            }
         }),
         Err(NotAValue::Damaged(what)) => Observed::Phantom(what),
     }

@@ -135,7 +135,7 @@ impl Pipe {
             if let Some(before) = came_out.insert(*place, *value)
                 && let Some(log) = self.group.bench.log(place.0)
             {
-                let detail = format!("it was written on twice, as value {before} and as value {value}");
+                let detail = format!("it was copied to the output twice, as value {before} and as value {value}");
                 history.report(Kind::Duplicate, log.id, Some(Offset::new(place.1)), detail);
             }
         }
@@ -143,7 +143,7 @@ impl Pipe {
             let went_in: Vec<_> = history.values(log.id, Offset::new(log.base), Offset::new(*end)).collect();
             for (offset, value) in went_in {
                 if !came_out.contains_key(&(log.partition, offset.get())) {
-                    let detail = format!("value {value} went in and was never written on");
+                    let detail = format!("value {value} is in the input but was never copied to the output");
                     history.report(Kind::LostWrite, log.id, Some(offset), detail);
                 }
             }
@@ -291,7 +291,7 @@ impl Worker<'_> {
         if committed.is_ok()
             && let Some(log) = self.pipe.out.logs.first()
         {
-            let detail = format!("a producer that was cut off committed transaction {}", id.number());
+            let detail = format!("a fenced producer committed transaction {}", id.number());
             history.report(Kind::ZombieAccepted, log.id, None, detail);
         }
         drop(history);

@@ -113,7 +113,7 @@ impl Session {
                 Err(error) => return self.shared.ended(Some(error)),
             };
             let group = self.shared.state().membership.group().to_owned();
-            tracing::debug!(key = group, %error, "the group's session broke");
+            tracing::debug!(key = group, %error, "the group's session failed");
             waiting.failed(WaitFor::GroupCoordinator { group }, &error);
             tokio::select! {
                 () = tokio::time::sleep(backoff.failed()) => {}
@@ -459,7 +459,7 @@ async fn find_starts(
             Ok(topic) if is_it(&topic) => topic,
             // Either this client's metadata or the coordinator's is old. The retry uses newer metadata.
             Ok(topic) => {
-                let message = "the topic was deleted and created again; the group assigns its partitions anew";
+                let message = "the topic was deleted and created again; the group reassigns its partitions";
                 failure = Some(Error::new(ErrorCode::UnknownTopic, message).at(&topic.name, part.1));
                 continue;
             }

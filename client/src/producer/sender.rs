@@ -180,7 +180,7 @@ impl ProducerCore {
         }
         let timestamp = record.timestamp.unwrap_or_else(|| unix_millis(SystemTime::now()));
         if timestamp < 0 {
-            let message = format!("a record's timestamp must not be before 1970, {timestamp} ms is");
+            let message = format!("a record's timestamp must not be before 1970, but it is {timestamp} ms");
             return Attempt::Refused(Error::new(ErrorCode::InvalidTimestamp, message).at_topic(record.topic));
         }
         let topics = self.topics.read().unwrap_or_else(PoisonError::into_inner);

@@ -62,8 +62,8 @@ impl Identity {
         match pair.keys_match() {
             Ok(()) => Ok(Identity(Arc::new(pair))),
             Err(rustls::Error::InconsistentKeys(InconsistentKeys::KeyMismatch)) => Err(TlsError::Key(
-                "the private key does not match the certificate; use the key that was created with it, and put the \
-                 own certificate before those of CAs"
+                "the private key does not match the certificate; use the key that was created with it, and put its \
+                 certificate before those of CAs"
                     .into(),
             )),
             Err(error) => Err(TlsError::Certificate(explain_own(&error))),
