@@ -126,8 +126,8 @@ impl ClusterView {
         !self.dead.contains(&broker)
     }
 
-    /// Returns the partition's leader and leader epoch. The leader is `None` if the controller considers the leader's
-    /// broker dead, unless this broker's replica still receives messages from the leader.
+    /// Returns the partition's leader and leader epoch. The leader is `None` if it is unknown or dead. A leader counts
+    /// as dead if the controller considers it dead and this broker's replica receives no messages from it.
     fn leader(&self, node: &Node, tp: TopicPartition, entry: &PartitionEntry) -> (Option<BrokerId>, LeaderEpoch) {
         let led = node.led(tp, entry.leader());
         (led.alive(|leader| !self.is_alive(leader)), led.epoch)

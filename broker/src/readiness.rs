@@ -33,7 +33,7 @@ impl Readiness {
         reasons.push((concern, reason.into()));
     }
 
-    /// Removes the reason that [`Readiness::hold`] has set for `concern`.
+    /// Records that `concern` no longer keeps the broker from being ready. Undoes [`Readiness::hold`].
     pub(crate) fn release(&self, concern: &'static str) {
         self.reasons.write().retain(|(held, _)| *held != concern);
     }
@@ -44,9 +44,11 @@ impl Readiness {
         self.reasons.read().iter().map(|(concern, reason)| format!("{concern}: {reason}")).collect()
     }
 
-    /// Returns descriptions of unhealthy replicas in two lists. The first list has replicas that are being recovered,
-    /// and failed replicas that the broker cannot work without; any entry in it makes the broker unready. The second
-    /// list has the other failed replicas.
+    /// Returns two lists that describe this broker's unhealthy replicas:
+    ///
+    /// - Replicas that make the broker unready. They are being recovered, or they have failed and the broker cannot
+    ///   work without them.
+    /// - All other failed replicas.
     pub(crate) fn unhealthy(&self) -> (Vec<String>, Vec<String>) {
         let (mut recovering, mut lost) = (Vec::new(), Vec::new());
         for (tp, slot) in self.replicas.all() {

@@ -23,15 +23,17 @@ pub(crate) struct Led {
 }
 
 impl Led {
-    /// Creates the value from `told`, the partition's leader according to the cluster metadata.
+    /// Creates this broker's view of a partition's leader from the cluster metadata alone. `told` is the leader that
+    /// the metadata names, if any.
     fn told(told: Option<Leader>) -> Self {
         let epoch = told.map_or(LeaderEpoch::NONE, |leader| leader.epoch);
         Self { by: told.map(|leader| leader.broker), epoch, is_heard: false }
     }
 
-    /// Returns the partition's leader according to this broker's replica or to the cluster metadata, whichever is
-    /// newer. Usually the replica is newer. `me` is this broker's id. `role`, `epoch` and `leader` are the replica's
-    /// view, and `told` is the leader according to the metadata.
+    /// Returns the partition's leader from the newer of two sources: this broker's replica or the cluster metadata. The
+    /// replica is usually newer.
+    ///
+    /// `me` is this broker's id. `role`, `epoch` and `leader` come from the replica. `told` comes from the metadata.
     fn seen(me: BrokerId, role: Role, epoch: LeaderEpoch, leader: Option<BrokerId>, told: Self) -> Self {
         match role {
             Role::Leader => Self { by: Some(me), epoch, is_heard: true },
@@ -45,16 +47,16 @@ impl Led {
         }
     }
 
-    /// Returns the partition's leader, or `None` if it is unknown or dead. A leader counts as dead if `is_dead` returns
-    /// true for its broker and this broker no longer receives messages from that leader.
+    /// Returns the partition's leader, or `None` if the leader is unknown or dead. The leader counts as dead only if
+    /// `is_dead` returns true for it and the local broker no longer receives its messages.
     pub(crate) fn alive(self, is_dead: impl Fn(BrokerId) -> bool) -> Option<BrokerId> {
         self.by.filter(|leader| self.is_heard || !is_dead(*leader))
     }
 }
 
 impl Node {
-    /// Returns the leader of the partition `tp` according to this broker's replica of it. If there is no such replica
-    /// or its information is older, returns `told`, the leader according to the cluster metadata.
+    /// Returns the leader of the partition `tp`. `told` is the leader according to the cluster metadata. If this broker
+    /// has a replica of the partition, that replica's view takes precedence unless it is older than `told`.
     pub(crate) fn led(&self, tp: TopicPartition, told: Option<Leader>) -> Led {
         let told = Led::told(told);
         let Some(LocalReplica::Open(partition)) = self.replicas.get(tp) else { return told };

@@ -31,7 +31,7 @@ pub(crate) enum Service {
 }
 
 impl Service {
-    /// Returns the listener's name in the section `[listen]`.
+    /// Returns the name of this service's listener in the `[listen]` section of the configuration.
     pub(crate) fn listener(self) -> &'static str {
         match self {
             Self::Grpc => "client",
@@ -55,7 +55,7 @@ pub(crate) struct Certificates {
     days_left: Gauge<f64, AtomicU64>,
 }
 
-/// TLS settings built from the certificate, key and CA files as they were at one time.
+/// TLS settings built from one version of the certificate, key and CA files.
 #[derive(Debug)]
 struct Loaded {
     files: TlsFiles,

@@ -60,7 +60,8 @@ pub(crate) struct Common {
     #[command(flatten)]
     pub(crate) typed: Credentials,
 
-    /// TLS and login of the command's clients, from flags, variables and profile.
+    /// TLS settings and credentials with which the command connects to brokers. They come from flags, environment
+    /// variables and the profile.
     #[arg(skip)]
     pub(crate) login: Prepared,
 

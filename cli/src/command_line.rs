@@ -91,7 +91,8 @@ impl Command {
         )
     }
 
-    /// Refuses flags for TLS and login where they have no effect. Otherwise `dev --tls` would seem to protect a broker.
+    /// Rejects TLS and login flags on commands that would ignore them. For example, a user could wrongly believe that
+    /// `flowstone dev --tls` starts a broker with TLS.
     pub(crate) fn check_login_flags(&self, common: &Common) -> Outcome {
         let instead = match self {
             Command::Dev(_) => "`flowstone dev --secure` sets up TLS and a login",
@@ -116,7 +117,8 @@ pub(crate) fn model() -> clap::Command {
 /// Parses the command line.
 ///
 /// # Errors
-/// An error that prints the help, the version, or the mistake. A common mistake comes with a tip.
+/// The arguments are invalid, or they ask for the help or the version. The error holds the text to print. For common
+/// mistakes, that text includes a tip.
 pub(crate) fn parse(arguments: &[OsString]) -> Result<Cli, clap::Error> {
     let mut model = model();
     let matches =

@@ -91,7 +91,7 @@ pub(crate) struct ConsumeArgs {
     format: Option<Template>,
 }
 
-/// The value of `--isolation`.
+/// Isolation level chosen with `--isolation`: whether records of open and aborted transactions are read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 #[value(rename_all = "snake_case")]
 enum IsolationArg {
@@ -233,8 +233,9 @@ async fn build(client: &Client, args: &ConsumeArgs, topics: &Topics) -> Outcome<
 /// Checks that `offset`, given with `--from`, is in range for the given partitions. Returns the high watermark of each
 /// partition that ends before `offset`.
 ///
-/// The outer `Result` is an error if the offset lookup fails. The inner one is an error if `offset` is beyond the end
-/// of every partition, or below the log start of any partition. Reading would then hang or end at once.
+/// The outer `Result` is an error if the offset lookup fails. The inner `Result` is an error if `offset` is beyond the
+/// end of every partition, or below the log start of any partition. A read from such an offset would hang or end at
+/// once.
 async fn shorter_than(client: &Client, offset: i64, places: &[(String, i32)]) -> Outcome<Outcome<Vec<Position>>> {
     let queries: Vec<_> = places.iter().map(|(topic, number)| (topic.as_str(), *number, OffsetSpec::Start)).collect();
     let found = client.admin().list_offsets(&queries).await?;
@@ -252,8 +253,8 @@ async fn shorter_than(client: &Client, offset: i64, places: &[(String, i32)]) ->
 
 /// Prints records until the limit set by `-n`, `-e` or `--until` is reached.
 ///
-/// If the offsets at which to stop are known, the records before them exist, so the command fails when none arrives
-/// within `--timeout`. Without such offsets it keeps waiting, because the topic may simply be idle.
+/// If the offsets at which to stop are known, the command fails when no record arrives within `--timeout`, because the
+/// remaining records already exist. Otherwise the command keeps waiting, because the topic may simply be idle.
 async fn print_all(mut reader: Reader, mut ends: Ends, printing: &mut Printing, common: &Common) -> Outcome {
     let mut waiting_since = None;
     let mut is_wait_reported = false;

@@ -39,7 +39,7 @@ pub(crate) struct Credentials {
     #[arg(long, global = true, value_name = "FILE", conflicts_with = "user", help_heading = HEADING)]
     pub(crate) token_file: Option<PathBuf>,
 
-    /// Value of `FLOWSTONE_PASSWORD`.
+    /// Login password, from the environment variable `FLOWSTONE_PASSWORD`.
     #[arg(skip)]
     pub(crate) password: Option<Secret>,
 }
@@ -73,11 +73,11 @@ impl Credentials {
         })
     }
 
-    /// Fills in what `self` does not set from `weaker`, a source of lower precedence.
+    /// Fills in missing credentials from `weaker`, a source of lower precedence.
     ///
-    /// The user, certificate and token are taken from `weaker` only if `self` has none of the three. A password or
-    /// private key is not taken if `weaker` names another user or certificate. So one user's password is never sent for
-    /// another user.
+    /// Takes the user, certificate and token only if `self` has none of the three. Does not take the password if
+    /// `weaker` names a different user, so a password is never sent for the wrong user. Does not take the private key
+    /// if `weaker` names a different certificate.
     pub(crate) fn or(mut self, weaker: Credentials) -> Credentials {
         if self.ca.is_none() && !self.tls {
             (self.ca, self.tls) = (weaker.ca, weaker.tls);

@@ -27,10 +27,10 @@ pub(crate) fn escape(rest: &[u8]) -> Result<(u8, usize), String> {
     }
 }
 
-/// Replaces the escapes in a text and returns its bytes.
+/// Converts `text` to bytes. Replaces each backslash escape with the byte that it stands for.
 ///
 /// # Errors
-/// A text that describes the mistake in an escape, for a usage error.
+/// An escape is invalid. The error is a message for the user that describes the mistake.
 pub(crate) fn unescape(text: &str) -> Result<Vec<u8>, String> {
     let bytes = text.as_bytes();
     let mut out = Vec::with_capacity(bytes.len());

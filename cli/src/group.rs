@@ -368,8 +368,8 @@ fn unread_topics(described: &GroupDescription) -> BTreeSet<String> {
     topics.filter(|topic| !described.subscribes_to(topic)).cloned().collect()
 }
 
-/// Prints a note that no group member subscribes to `topics` any more. The command hides the lag of such topics, which
-/// would keep growing although no consumer is behind.
+/// Prints a note that no member of the consumer group subscribes to `topics` any more. The output omits the lag of
+/// these topics: that lag keeps growing, but does not indicate a slow consumer.
 fn remark_unread(topics: &BTreeSet<String>) {
     if !topics.is_empty() {
         let topics = topics.iter().map(String::as_str).collect::<Vec<_>>().join(", ");

@@ -13,9 +13,11 @@ pub(crate) struct Answer {
     pub(crate) body: String,
 }
 
-/// Sends a GET request for `path` to a broker's admin listener at `address`. `broker` is the address of the same
-/// broker's client listener. The TLS certificate is verified against the host in `broker`. Without TLS, the credentials
-/// in `login` are sent only if both addresses are loopback addresses.
+/// Sends a GET request for `path` to a broker's admin listener at `address`.
+///
+/// The argument `broker` is that broker's address for clients. With TLS, the certificate must match the host in
+/// `broker`. Without TLS, the credentials in `login` are sent only if both `address` and `broker` are loopback
+/// addresses.
 ///
 /// # Errors
 /// Fails if the connection fails, no valid HTTP answer arrives within `timeout`, or the answer is longer than

@@ -8,12 +8,12 @@ const CHUNK_BYTES: usize = 256 << 10;
 /// Whether `\r\n` is recognized as a line ending, in addition to `\n`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LineEnds {
-    /// Recognizes only `\n`. Every byte before it is part of the line.
+    /// Only `\n` ends a line. A `\r` before the `\n` is part of the line.
     Newline,
     /// Both `\n` and `\r\n` end a line.
     Any,
-    /// `\n` ends a line, and so does `\r\n` if the first line ends that way. Only the first line decides, so that the
-    /// choice does not depend on how much input has arrived.
+    /// `\n` always ends a line. `\r\n` also ends a line if the input's first line ends with `\r\n`. Later lines are not
+    /// considered, so the result does not depend on how much input has arrived.
     LikeFirst,
 }
 
@@ -24,8 +24,8 @@ pub(crate) struct Chunk {
     bytes: Vec<u8>,
     /// Whether `\r\n` counts as a line ending, so that the `\r` is stripped from the line.
     carriage_returns: bool,
-    /// Whether the line-ending style was guessed from the first line. If so, a `\r` stripped from a later line may have
-    /// been data.
+    /// Whether the line ending (`\n` or `\r\n`) was guessed from the input's first line. A wrong guess can strip a `\r`
+    /// that belongs to the data of a later line.
     like_first: bool,
 }
 
@@ -45,8 +45,8 @@ impl Chunk {
         )
     }
 
-    /// Returns how many lines of this chunk lose a trailing `\r` because the line-ending style was guessed to be `\r\n`
-    /// from the input's first line. Returns 0 if the style was not guessed.
+    /// Counts the lines of this chunk that lose a trailing `\r` because of a guess. The reader may guess from the
+    /// input's first line that all lines end in `\r\n`. Returns 0 if the reader made no such guess.
     pub(crate) fn removed_like_first(&self) -> u64 {
         if !(self.carriage_returns && self.like_first) {
             return 0;

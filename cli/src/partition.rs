@@ -347,7 +347,8 @@ async fn tell_single_copies(admin: &Admin) {
     ));
 }
 
-/// Returns the ids of the brokers, and the topics with a single replica. Returns no topics if there is only one broker.
+/// Returns the ids of all brokers, and the names of topics with replication factor 1. The list of topics is empty if
+/// the cluster has only one broker.
 async fn single_copies(admin: &Admin) -> flowstone_client::Result<(Vec<i32>, Vec<String>)> {
     let brokers: Vec<i32> = admin.describe_cluster().await?.brokers.iter().map(|broker| broker.id).collect();
     if brokers.len() < 2 {

@@ -115,7 +115,7 @@ pub(crate) struct ProduceArgs {
     file: Option<PathBuf>,
 }
 
-/// The value of `--acks`.
+/// Acknowledgement level that `--acks` selects: when a record counts as written.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub(crate) enum AcksArg {
     /// At once, without an acknowledgement from the broker.
@@ -265,8 +265,8 @@ async fn message_bytes_max(client: &Client, topic: &str) -> Option<usize> {
     described.configs.iter().find(|config| config.key == "max.message.bytes")?.value.parse().ok()
 }
 
-/// Raises the producer's size limits so that the broker, not the producer, rejects oversized records. A record larger
-/// than the topic's limit, `message_bytes_max`, may still fit once compressed.
+/// Raises the producer's size limits, so that the broker decides whether a record is too large. `message_bytes_max` is
+/// the topic's size limit. A record above that limit may still fit after compression.
 fn with_size_limits(producer: ProducerBuilder, message_bytes_max: usize) -> ProducerBuilder {
     // The buffer has space for two of the largest records, so that one can be sent while the next is read.
     let buffer_bytes = BUFFER_BYTES.max(message_bytes_max.saturating_mul(2)).min(u32::MAX as usize);

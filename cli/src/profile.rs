@@ -1,4 +1,5 @@
-//! `flowstone profile`: stores the addresses of clusters and the logins under names, so that users need not type them.
+//! `flowstone profile`: manages named profiles. A profile stores a cluster's addresses and login settings, so that
+//! users need not type them.
 
 mod choice;
 mod of_dev;

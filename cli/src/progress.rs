@@ -42,8 +42,8 @@ impl Progress {
 }
 
 impl Progress {
-    /// Erases the progress line for good. A background job leaves the screen alone, so as not to erase the shell's
-    /// prompt.
+    /// Erases the progress line permanently. If the process runs in the background of a shell, the screen stays
+    /// unchanged, so that the shell's prompt is not erased.
     pub(crate) fn clear(&self) {
         if let Some(bar) = &self.bar {
             *drawn() = None;

@@ -39,8 +39,7 @@ pub(crate) struct Text<R> {
     input: R,
     /// Decoder for UTF-16 input; `None` for other input.
     decoder: Option<Box<Decoder>>,
-    /// Buffer of bytes that were read ahead or decoded. The field `at` is the index of the first byte that has not been
-    /// returned yet.
+    /// Buffer of bytes that were read ahead or decoded. The bytes from index `self.at` on have not been returned yet.
     ready: Vec<u8>,
     at: usize,
     /// Why no more text can be decoded: end of input, or invalid UTF-16. `None` until then.

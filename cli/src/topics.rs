@@ -9,8 +9,8 @@ use regex::Regex;
 #[derive(Clone, Debug)]
 pub(crate) struct Topics {
     names: Vec<String>,
-    /// Topic patterns, each as typed and compiled. As in a consumer group's subscription, a pattern must match the
-    /// whole name.
+    /// Topic patterns, each as a pair of the text that the user typed and the compiled regular expression. A pattern
+    /// must match the whole topic name, as in a consumer group's subscription.
     patterns: Vec<(String, Regex)>,
 }
 

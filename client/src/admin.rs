@@ -192,7 +192,7 @@ pub struct PartitionRecovery {
     pub survivor: i32,
     /// Ids of the brokers whose replicas were abandoned in the forced recovery.
     pub given_up: Vec<i32>,
-    /// The operator's reason, and who requested the recovery.
+    /// Text that says who requested the forced recovery, and what reason they gave.
     pub reason: String,
 }
 
@@ -341,9 +341,10 @@ impl Admin {
         }
     }
 
-    /// Returns the topic if an earlier attempt to create it succeeded but the response was lost. This is assumed if a
-    /// topic exists that matches `request` and did not exist before the first attempt. `before` is the id of the topic
-    /// that had this name before the first attempt, if any.
+    /// Returns the topic if an earlier attempt created it but the response was lost. An existing topic counts as
+    /// created by that attempt if it matches `request` and its id differs from `before`.
+    ///
+    /// `before` is the id of the topic that had this name before the first attempt, if there was one.
     async fn created_before(
         &self,
         request: &pb::CreateTopicRequest,

@@ -98,7 +98,7 @@ error_codes! {
     /// The caller is not allowed to do this.
     PermissionDenied = 4,
     /// A broker refused the client's password, token or certificate, or the client refused the broker's certificate.
-    /// The client logs in again by itself when a login expires, so such an [`Error`](crate::Error) is usually fatal.
+    /// This [`Error`](crate::Error) is usually fatal, since the client renews expired logins automatically.
     Unauthenticated = 5,
     /// There is no topic with this name.
     UnknownTopic = 10,

@@ -45,8 +45,8 @@ const WINDOW_BYTES: u32 = 64 << 20;
 /// limit before this can happen.
 const CONNECTION_WINDOW_BYTES: u32 = 4 * WINDOW_BYTES;
 
-/// Upper limit for a consumer's `prefetch_bytes`. It stays below the HTTP/2 stream window, which would otherwise cap
-/// the prefetch.
+/// Upper limit for a consumer's `prefetch_bytes`. The limit is half of the HTTP/2 stream window, so that HTTP/2 flow
+/// control does not restrict prefetching.
 pub(crate) const CREDIT_BYTES_MAX: usize = WINDOW_BYTES as usize / 2;
 
 /// Largest payload of one HTTP/2 frame sent to this client. With the default of 16 KiB, 1 MiB of records needs 64
@@ -92,8 +92,8 @@ impl ConnectionSettings {
             .keep_alive_while_idle(true))
     }
 
-    /// Returns the connector that opens connections to `address`, and the way in which calls on them authenticate. The
-    /// connector is `None` for plain TCP.
+    /// Returns the connector and the authentication method for the broker at `address`. The connector opens
+    /// connections, and is `None` for plain TCP.
     ///
     /// # Errors
     /// Fails if [`Access::check_private`] rejects `address`.
@@ -168,7 +168,8 @@ impl ControlConnections {
         Self { settings, channels: Mutex::default(), troubles: Mutex::default() }
     }
 
-    /// Records that the broker responded, which restores its normal place in the order in which brokers are tried.
+    /// Records that the broker at `address` responded. This clears the broker's last failure, so the client no longer
+    /// tries other brokers first.
     pub(crate) fn answered(&self, address: &ServerAddress) {
         crate::locked(&self.troubles).remove(address);
     }

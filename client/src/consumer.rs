@@ -506,7 +506,8 @@ impl Consumer {
         Poll::Pending
     }
 
-    /// Adds each partition that is not being fetched to the fetch stream of its broker, and connects streams as needed.
+    /// Starts fetching the partitions that are not being fetched yet. Adds each partition to the fetch stream of the
+    /// broker that will serve it, and connects streams as needed.
     fn place(&mut self, context: &mut Context<'_>) {
         let snapshot = self.settings.cluster.snapshot();
         let now = Instant::now();

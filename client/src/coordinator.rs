@@ -83,8 +83,8 @@ impl Coordinator {
         self.call_once(attempt, &mut false).await
     }
 
-    /// Sends a request that is not idempotent to the coordinator, with retries. Sets `retried` if an earlier attempt
-    /// may have been carried out.
+    /// Sends a non-idempotent request to the coordinator, and retries failed attempts. Sets `retried` to true if a
+    /// failed attempt may have taken effect anyway.
     pub(crate) async fn call_once<T, F: Future<Output = std::result::Result<tonic::Response<T>, tonic::Status>>>(
         &self,
         attempt: impl Fn(CoordinatorConnection) -> F,
@@ -126,8 +126,8 @@ impl Coordinator {
         }
     }
 
-    /// Converts a coordinator's retriable error into the reason for the delay that the client reports to the
-    /// application. An example of such a reason is "the previous transaction has not ended".
+    /// Returns what the client is waiting for after a coordinator's retriable error, such as the end of the previous
+    /// transaction. The client reports this to the application as the reason for the delay.
     fn awaited(&self, error: &Error) -> WaitFor {
         let key = self.key.clone();
         match (self.kind, error.code()) {

@@ -22,7 +22,7 @@ struct Inner {
     source: Option<Arc<dyn std::error::Error + Send + Sync>>,
 }
 
-/// What an error says about whether the client can reach and use a broker.
+/// Classifies an error by whether the client can reach and use the broker.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Reach {
     /// The error says nothing about whether the broker can be reached.
@@ -39,8 +39,9 @@ enum Reach {
 pub type Result<T> = std::result::Result<T, Error>;
 
 impl Error {
-    /// Creates an error that the client itself has detected. An `UNAUTHENTICATED` error created here is
-    /// [final](Self::is_final), that is, not retried. The client logs in again only if a broker sends that code.
+    /// Creates an error that the client itself has detected. If `code` is `UNAUTHENTICATED`, the error is
+    /// [final](Self::is_final) and is not retried. Only an `UNAUTHENTICATED` error from a broker makes the client log
+    /// in again.
     pub(crate) fn new(code: ErrorCode, message: impl Into<String>) -> Self {
         let error = Self::from(flowstone_protocol::Error::new(code.to_protocol(), message));
         if code == ErrorCode::Unauthenticated { error.into_final() } else { error }
@@ -263,7 +264,7 @@ impl Error {
         self.0.reach == Reach::Barred || self.code() == ErrorCode::PermissionDenied && self.is_of_broker()
     }
 
-    /// Returns whether the failed call is retriable, and may have been carried out nevertheless.
+    /// Returns whether this error is retriable and the broker may have carried out the call despite the error.
     pub(crate) fn may_have_taken_effect(&self) -> bool {
         self.is_retriable() && self.code() != ErrorCode::Unauthenticated
     }

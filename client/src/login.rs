@@ -24,8 +24,8 @@ const JWT_READ_AFTER: Duration = Duration::from_secs(10);
 /// How long the client waits before it retries a password that a broker has refused. The wait matters because brokers
 /// delay the logins of a user with many failed attempts.
 const REFUSAL_KEPT: Duration = Duration::from_secs(1);
-/// How long a call waits for a new login attempt with a password that the broker has refused before. After this time,
-/// the call fails with the earlier error.
+/// Maximum time that a call waits while the client retries a password that the broker has refused. After this time, the
+/// call fails with the error from the earlier login attempt.
 const RETRY_WAIT_MAX: Duration = Duration::from_secs(2);
 /// Timeout of one login attempt. It is longer than the longest delay that a broker imposes after failed logins.
 const LOGIN_MAX: Duration = Duration::from_secs(30);
@@ -47,10 +47,10 @@ impl Login {
         Self { user: Some(user.into()), secret: password, hash: Hash::Sha256 }
     }
 
-    /// Sends a JWT of the cluster's OIDC provider with each call.
+    /// Creates a login that sends a JWT with each call. The JWT must come from the cluster's OIDC provider.
     ///
-    /// JWTs expire, so give a [`Secret::file`] that another program keeps up to date. The client reads it again after
-    /// ten seconds, and whenever a broker refuses the JWT.
+    /// JWTs expire, so pass a [`Secret::file`] that another program keeps up to date. The client reads the file again
+    /// after ten seconds, and whenever a broker refuses the JWT.
     pub fn token(jwt: Secret) -> Self {
         Self { user: None, secret: jwt, hash: Hash::Sha256 }
     }
@@ -70,8 +70,8 @@ pub(crate) struct Credentials {
     secret: Secret,
     /// The user who logs in with a password; `None` if the client logs in with a JWT.
     user: Option<Arc<ScramUser>>,
-    /// The state of the login at each broker. It is separate for each, because a broker's restart invalidates the
-    /// tokens that it has issued. Locked only briefly.
+    /// Login state for each broker. The states are separate because a broker that restarts invalidates the tokens that
+    /// it has issued. The lock is held only briefly.
     brokers: Mutex<HashMap<ServerAddress, Arc<BrokerLogin>>>,
 }
 
@@ -145,7 +145,8 @@ impl Credentials {
         }
     }
 
-    /// Drops a token that the broker at `address` has refused, unless another call has replaced it already.
+    /// Discards the cached login token for the broker at `address`, after that broker has refused the token. Does
+    /// nothing if another call has already stored a new token.
     pub(crate) fn forget(&self, address: &ServerAddress, refused: &HeaderValue) {
         let broker = self.broker(address);
         let mut last = locked(&broker.last);
@@ -173,8 +174,8 @@ impl BrokerLogin {
         token
     }
 
-    /// Returns the error of the last login if the broker refused the password `current`, and the refusal is more recent
-    /// than the duration `within`.
+    /// Returns the error with which the broker refused the last login. Returns `None` unless that login used the
+    /// password `current` and was refused less than `within` ago.
     fn refusal(&self, current: &SecretText, within: Duration) -> Option<Error> {
         match &*locked(&self.last) {
             LastLogin::Refused { password, error, at } if password.expose() == current.expose() => {

@@ -1,11 +1,11 @@
 //! The client's view of the cluster: brokers, topics, leaders and replicas. A pure state machine without I/O.
 //!
-//! Updates can arrive out of order, because they come from several brokers: the one that streams metadata to this
-//! client, its predecessor, and any that were queried directly. Two numbers order the updates:
+//! Updates can arrive out of order, because they come from several brokers. One broker streams metadata to this client,
+//! another may have done so earlier, and the client also queries brokers directly. Two numbers order the updates:
 //!
-//! - The metadata offset orders everything except partition leaders.
-//! - The leader epoch orders the leaders of one partition. Brokers learn of an election from each other sooner than
-//!   from the metadata log.
+//! - The offset in the metadata log orders everything except partition leaders.
+//! - The leader epoch orders the leaders of one partition. Leaders need their own order, because brokers tell each
+//!   other of an election before the metadata log reports it.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -101,9 +101,9 @@ pub(crate) struct Snapshot {
     topics: HashMap<Arc<str>, Arc<TopicInfo>>,
     metadata_offset: i64,
     metadata_recovery: i64,
-    /// Topics for which a direct request has returned newer metadata than the metadata stream has delivered so far.
-    /// Maps each topic name to the metadata log offset of that response. Streamed updates below that offset may still
-    /// lack the topic.
+    /// Topics whose cached metadata is ahead of the metadata stream, because it came from a separate request. Maps each
+    /// topic name to the metadata log offset in the response. Updates from the stream may lack the topic until they
+    /// reach that offset.
     ahead: HashMap<Arc<str>, i64>,
 }
 
@@ -145,7 +145,8 @@ impl Snapshot {
 
     /// Applies an update from a broker's metadata stream. If `whole` is true, the update replaces all known topics.
     ///
-    /// An update that is older than this snapshot is ignored, except for partition leaders with a higher epoch.
+    /// If the update is older than the metadata in `self`, only its partition leaders with a higher leader epoch are
+    /// applied.
     pub(crate) fn apply(&mut self, update: &pb::MetadataResponse, deleted: &[Bytes], whole: bool) {
         let same_cluster = self.cluster_id == update.cluster_id;
         if same_cluster && reach(update) < (self.metadata_recovery, self.metadata_offset) {
@@ -230,7 +231,7 @@ impl Snapshot {
         news
     }
 
-    /// Adds a newly created topic to the client's cached metadata. Some brokers may not know the topic yet.
+    /// Adds a newly created topic to the client's cached metadata, without waiting until all brokers know the topic.
     pub(crate) fn know_created(&mut self, topic: &pb::TopicDescription) {
         let partitions = topic.partitions.iter().map(|partition| pb::PartitionMetadata {
             partition: partition.partition,
@@ -254,8 +255,8 @@ impl Snapshot {
         self.topics.insert(info.name.clone(), Arc::new(info));
     }
 
-    /// Takes from an outdated metadata response only the partition leaders whose epoch is higher than the known one.
-    /// Returns whether there were any.
+    /// Updates the cached partition leaders from an otherwise outdated metadata response. Accepts a leader only if its
+    /// epoch is higher than the cached epoch. Returns whether any leader was updated.
     fn apply_leaders(&mut self, answer: &pb::MetadataResponse) -> bool {
         let mut heeded = false;
         for topic in answer.topics.iter().filter(|topic| topic.error.is_none()) {
@@ -298,8 +299,9 @@ impl Snapshot {
     }
 }
 
-/// Returns a key that sorts metadata responses from oldest to newest. It consists of the number of the metadata log's
-/// last forced recovery (which may discard records), and then the offset in that log.
+/// Returns a key that sorts metadata responses from oldest to newest. The first part is the number of the metadata
+/// log's last forced recovery. The second part is the offset in that log. The offset alone is not enough, because a
+/// forced recovery may discard records.
 fn reach(told: &pb::MetadataResponse) -> (i64, i64) {
     (told.metadata_recovery, told.metadata_offset)
 }

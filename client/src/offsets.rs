@@ -133,8 +133,8 @@ pub(crate) async fn query_offsets(
     look_up(cluster, queries, pb::ListOffsetsRequest { linearizable, ..Default::default() }).await
 }
 
-/// Sends `queries` to the partitions' leaders, with retries. `call` is the template for the other fields of each
-/// request.
+/// Looks up the offsets for `queries` at the partitions' leaders, with retries. Each `ListOffsets` request is a copy of
+/// `call` with the queries filled in.
 async fn look_up(
     cluster: &Arc<Cluster>,
     queries: &[(&str, i32, pb::offset_query::At)],

@@ -26,7 +26,7 @@ use batcher::BatchSettings;
 pub(crate) use batcher::Identity;
 use sender::{Attempt, ProducerCore, SenderSettings};
 
-/// When a sent record counts as acknowledged.
+/// Condition under which a sent record counts as acknowledged.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Acks {
     /// A record counts as acknowledged when it is sent. The broker sends no answer, so errors and the offset are
@@ -294,7 +294,7 @@ pub struct Producer {
     handle: Arc<Handle>,
 }
 
-/// Value that all clones of a [`Producer`] share. When the last clone drops it, the producer closes.
+/// State that all clones of a [`Producer`] share. The producer closes when its last clone is dropped.
 struct Handle {
     core: Arc<ProducerCore>,
 }

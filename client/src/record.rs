@@ -1,4 +1,4 @@
-//! Records to send, and where an acknowledged record is stored.
+//! Types for a record to send, and for the location of an acknowledged record.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};

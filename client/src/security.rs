@@ -142,8 +142,8 @@ impl fmt::Display for AccessMode {
     }
 }
 
-/// Returns the error for a value in a broker's response that this client version does not recognize. The call fails
-/// instead of skipping the value, because that would hide an access rule that is in force.
+/// Returns the error for a value in a broker's response that this client version does not recognize. Skipping the value
+/// would hide an access rule that is in force, so the call fails instead.
 fn unknown(what: fmt::Arguments<'_>) -> Error {
     Error::new(ErrorCode::Unsupported, format!("the broker sent {what}, which this client does not know; upgrade it"))
 }

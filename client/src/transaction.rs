@@ -210,9 +210,9 @@ impl<E: Into<Box<dyn std::error::Error + Send + Sync>>> From<E> for BodyError {
 pub struct TransactionalProducer {
     producer: Producer,
     id: TransactionalId,
-    /// Producer id and epoch of the open transaction, or of the next one. The coordinator uses these values to detect a
-    /// fenced producer. So they are kept, even after an unanswered commit or abort, until the coordinator assigns new
-    /// ones.
+    /// Producer id and epoch of the open transaction, or of the next transaction if none is open. The coordinator
+    /// checks them to detect a fenced producer. They change only when the coordinator assigns new values. An unanswered
+    /// commit or abort does not reset them.
     identity: Identity,
     /// Whether a transaction has begun and is not known to have ended.
     open: bool,
@@ -365,8 +365,9 @@ pub struct Transaction<'a> {
     consumed: Mutex<Consumed>,
 }
 
-/// For each consumed partition: the offset to commit, and a serial number. The serial number identifies the period in
-/// which the consumer group member owned the partition and read the records.
+/// Offsets that a transaction will commit, by consumed partition. Each offset comes with a serial number that
+/// identifies one assignment of the partition to the group member. The number shows whether the member has lost the
+/// partition since it read the records.
 type Offsets = BTreeMap<Part, (i64, u64)>;
 
 /// Consumer offsets to commit with a transaction, keyed by group name and member id.
@@ -392,7 +393,8 @@ enum Unfinished {
     /// The transaction was aborted and may be repeated. `owned` is true if the consumer group member still owns all
     /// partitions whose records the transaction consumed.
     Aborted { error: Error, owned: bool },
-    /// Another attempt would not help, or it is unknown whether the transaction is committed.
+    /// The transaction failed and must not be retried. Either a retry would not help, or the transaction may already be
+    /// committed.
     Fatal(Error),
 }
 
@@ -408,8 +410,8 @@ fn aborted_by(error: Error) -> Error {
 }
 
 impl Transaction<'_> {
-    /// Sends a record as part of the transaction, as [`Producer::send`] does. The [`Ack`] returns where the record is
-    /// stored. Readers of committed records get it only after the transaction is committed.
+    /// Sends a record as part of the transaction, as [`Producer::send`] does. The [`Ack`] tells where the record is
+    /// stored. `read_committed` consumers receive the record only after the transaction is committed.
     ///
     /// # Errors
     /// As [`Producer::send`]; an abortable error if another record of the transaction has failed.
@@ -443,8 +445,8 @@ impl Transaction<'_> {
         *serial = member.serial().min(*serial);
     }
 
-    /// Returns whether every batch that this transaction consumed is from a partition that is still assigned to the
-    /// consumer group member that read the batch.
+    /// Returns whether the consumer group members that read this transaction's input still own the partitions from
+    /// which they read it.
     fn is_owned(&self) -> bool {
         locked(&self.consumed).is_owned()
     }

@@ -24,7 +24,8 @@ const REPEAT_EVERY: Duration = Duration::from_secs(60);
 /// Maximum number of recent "waiting for" messages that are remembered in order to suppress duplicates. While this many
 /// are remembered, no new message is reported.
 const REPORTS_MAX: usize = 256;
-/// Maximum gap between two quota throttling pauses for their lengths to be summed and reported as one wait.
+/// Maximum gap between two throttling pauses that still count as one wait. The reported length of that wait is the sum
+/// of its pauses.
 const PAUSES_ADDED_WITHIN: Duration = Duration::from_secs(5);
 
 /// Notice that the client has been blocked for at least one second, and on what. Its [`Display`](fmt::Display) form is
@@ -116,9 +117,8 @@ pub enum WaitFor {
     Quota {
         /// `HOST:PORT` of the broker.
         address: String,
-        /// The byte-rate quota of the throttled client: on produced bytes for a producer, on consumed bytes for a
-        /// consumer. The actual cause may be the quota on requests instead, because brokers do not report which quota
-        /// was exceeded.
+        /// Quota that is assumed to be exceeded: produced bytes for a producer, consumed bytes for a consumer. Brokers
+        /// do not report which quota was exceeded, so the real cause may be the request quota.
         kind: QuotaKind,
     },
 }
@@ -194,8 +194,8 @@ pub(crate) struct Waits {
 #[derive(Debug, Default)]
 struct Noted {
     entries: HashMap<u64, Entry>,
-    /// Throttling by brokers, for each broker and kind of quota: the total duration of the pauses, and when the broker
-    /// last reported a pause.
+    /// Pauses that brokers imposed to throttle this client, by broker and kind of quota. Each value holds the total
+    /// duration of the pauses, and the time at which the broker last reported a pause.
     pauses: HashMap<WaitFor, (Duration, Instant)>,
     next_id: u64,
     /// Whether the background task that reports long waits to the application is running.
@@ -209,8 +209,9 @@ struct Entry {
     since: Instant,
     what: WaitFor,
     cause: Option<Error>,
-    /// Time since which the application has been busy with other records instead of being blocked by this wait; `None`
-    /// while it is blocked. Once the application has been busy for a second, the wait is no longer reported to it.
+    /// Time at which the application stopped being blocked by this wait and began to process other records. `None`
+    /// while the application is blocked. One second after this time, the client stops reporting the wait to the
+    /// application.
     set_aside: Option<Instant>,
 }
 
@@ -226,8 +227,8 @@ impl Waits {
         self.on_wait.is_some() || tracing::enabled!(tracing::Level::INFO)
     }
 
-    /// Returns a handle for a wait whose timing starts now. The wait is reported only after [`Waiting::note`] has
-    /// recorded what the client waits for.
+    /// Returns a handle with which an operation reports what it is blocked on. The wait is timed from now. Nothing is
+    /// reported until [`Waiting::note`] has recorded the reason for the wait.
     pub(crate) fn begin(self: &Arc<Self>) -> Waiting {
         Waiting { waits: self.clone(), id: None, since: Some(Instant::now()) }
     }
@@ -277,7 +278,7 @@ impl Waits {
 }
 
 impl Noted {
-    /// Returns the waits that must be reported now, the longest first.
+    /// Returns the client's long waits that are due to be reported, longest first.
     fn due(&mut self, now: Instant) -> Vec<Wait> {
         let lasted = |since: Instant| now.saturating_duration_since(since);
         self.said.retain(|_, at| lasted(*at) < REPEAT_EVERY);
@@ -307,15 +308,15 @@ impl Noted {
     }
 }
 
-/// Handle through which an operation reports what it is blocked on. The wait ends on drop or with [`over`](Self::over).
+/// Handle through which a blocked client operation reports what it is waiting for. To report the end of the wait, drop
+/// the handle or call [`over`](Self::over).
 #[derive(Debug)]
 pub(crate) struct Waiting {
     waits: Arc<Waits>,
     /// Key of this operation in the client's table of blocked operations (`Waits`); `None` until the operation has
     /// recorded what it is waiting for.
     id: Option<u64>,
-    /// Time at which the operation began to wait, if the handle was created with `Waits::begin`. If `None`, the wait is
-    /// timed from the moment at which the operation first records what it is waiting for.
+    /// Start time of the wait, as set by `Waits::begin`. If `None`, the wait starts with the first call of `note`.
     since: Option<Instant>,
 }
 
@@ -337,8 +338,9 @@ impl Waiting {
         self.waits.start_watching(&mut noted);
     }
 
-    /// Records that the operation failed with `error` and is waiting to retry. The application is told that the client
-    /// waits for a partition leader if `error` reports a missing leader. Otherwise it is told the reason in `what`.
+    /// Records that the operation failed with `error` and is waiting to retry. `what` is the reason for the wait, as
+    /// reported to the application. If `error` says that a partition has no leader, the missing leader is reported
+    /// instead.
     pub(crate) fn failed(&mut self, what: WaitFor, error: &Error) {
         self.note(missing(error).unwrap_or(what), Some(error.clone()));
     }
@@ -355,8 +357,8 @@ impl Waiting {
         }
     }
 
-    /// Tells whether the application has records to process, and so is not blocked by this wait. While `is_set_aside`
-    /// is true, reports of the wait to the application are suspended.
+    /// Stops reporting this wait to the application if `is_set_aside` is true, and resumes if it is false. Pass true
+    /// while the application has records to process, because the wait does not block the application then.
     pub(crate) fn set_aside(&self, is_set_aside: bool) {
         let Some(id) = self.id else { return };
         if let Some(entry) = locked(&self.waits.noted).entries.get_mut(&id) {

@@ -42,8 +42,8 @@ pub(crate) struct Outgoing {
 }
 
 impl Outgoing {
-    /// Encodes the protobuf message `fields`, and attaches `payload` as its last field, numbered `tag`, without
-    /// copying. That field must be empty in `fields`.
+    /// Builds a gRPC message from the protobuf message `fields` and from `payload`, without copying the payload. The
+    /// payload becomes the last field, with field number `tag`. That field must be empty in `fields`.
     pub(crate) fn with_payload(fields: &impl Message, tag: u32, payload: Bytes) -> Self {
         let mut head = BytesMut::with_capacity(PREFIX_BYTES + fields.encoded_len() + 16 + inline(&payload));
         head.put_bytes(0, PREFIX_BYTES);
@@ -89,8 +89,8 @@ fn inline(payload: &Bytes) -> usize {
 struct RequestBody<S> {
     /// The messages to send. The stream is fused, because it is polled again after its end.
     messages: Fuse<S>,
-    /// Large record payload to send as the next HTTP/2 frame. The bytes that precede it in its gRPC message have
-    /// already been sent.
+    /// Large record payload to send as the next HTTP/2 frame. The payload is the rest of a gRPC message whose first
+    /// part has already been sent.
     payload: Option<Bytes>,
 }
 

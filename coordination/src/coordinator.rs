@@ -44,7 +44,7 @@ pub trait LoggedRecord: Sized {
     /// Encodes the record as a key and a value.
     fn to_log(&self) -> (Option<Bytes>, Option<Bytes>);
 
-    /// Decodes a record.
+    /// Decodes a record of a coordinator's log from its key and value.
     ///
     /// # Errors
     /// If the record is malformed.
@@ -86,9 +86,9 @@ pub trait StateMachine: Clone + Debug + Send + Sync + 'static {
     /// Returns the offset of the last applied record, -1 if there is none.
     fn applied(&self) -> Offset;
 
-    /// Returns the sequence number of the log's last forced recovery; 0 if there was none. Such a recovery continues
-    /// from one replica after the majority was lost, and may discard records. A state with a higher number is newer,
-    /// even if it has applied fewer records.
+    /// Returns the sequence number of the log's last forced recovery; 0 if there was none. A forced recovery restores
+    /// the log from one replica after the majority was lost. It may discard records. Of two coordinator states, the one
+    /// with the higher recovery number is newer, even if it has applied fewer records.
     fn recovery(&self) -> i64 {
         0
     }
@@ -111,7 +111,8 @@ pub struct Published<S> {
     state: Arc<RwLock<S>>,
     /// Offset after the last committed record that was applied to the coordinator's state.
     version: Arc<watch::Sender<Offset>>,
-    /// Error of a committed record that could not be applied. After that, the state is no longer updated.
+    /// Error that occurred while applying a committed record, if any. Once this error is set, the coordinator's state
+    /// is no longer updated.
     broken: Arc<watch::Sender<Option<Error>>>,
 }
 
@@ -130,7 +131,8 @@ impl<S> Published<S> {
         }
     }
 
-    /// Calls `read` with the state while the lock is held, so `read` must be short.
+    /// Calls `read` with the coordinator's state and returns the result. The state is locked during the call, so `read`
+    /// must return quickly.
     pub fn with<R>(&self, read: impl FnOnce(&S) -> R) -> R {
         read(&self.state.read())
     }
@@ -163,9 +165,9 @@ pub struct Coordinator<S: StateMachine> {
     /// The leader's copy of the state, which also reflects appended entries that are not committed yet. `None` on other
     /// replicas.
     live: Option<S>,
-    /// Committed state that is being rebuilt from the log after the replica was reopened. Readers keep seeing the
-    /// previous state until this one has caught up with it, or includes a newer forced recovery (which may discard
-    /// records). So the state that readers see goes backwards only after such a recovery.
+    /// Committed state that is being rebuilt from the log after the replica was reopened. Readers see the old state
+    /// until the rebuilt state has caught up, or until the rebuilt state includes a newer forced recovery. A forced
+    /// recovery may discard records. It is the only case in which readers can see the state go backwards.
     replayed: Option<S>,
     /// Error of a committed record that could not be applied. Every later command fails with it.
     broken: Option<Error>,
@@ -178,9 +180,11 @@ impl<S: StateMachine> Coordinator<S> {
         (Self { committed: committed.clone(), live: None, replayed: None, broken: None }, committed)
     }
 
-    /// Creates a coordinator that publishes its committed state through the existing handle `view`. Readers of `view`
-    /// keep seeing the previous state, not an older one, while the new coordinator replays the log. Used when a replica
+    /// Creates a coordinator that publishes its committed state through the existing handle `view`. Used when a replica
     /// is replaced without a restart of the process.
+    ///
+    /// While the new coordinator replays the log, `view` keeps the state that was last published. Readers therefore
+    /// never see the state go back in time.
     pub fn behind(view: &Published<S>) -> Self {
         Self { committed: view.clone(), live: None, replayed: None, broken: None }
     }
@@ -318,8 +322,9 @@ fn to_batch<R: LoggedRecord>(records: &[R], now: Timestamp) -> Result<Bytes, Err
     Ok(batch.build())
 }
 
-/// Returns a key that orders states of one log from older to newer. It consists of the sequence number of the last
-/// forced recovery (which may have discarded records), and then the last applied offset.
+/// Returns a sort key that tells which of two states of the same coordinator log is newer. The key's first part is the
+/// sequence number of the last forced recovery, because such a recovery may discard records. The second part is the
+/// last applied offset.
 fn reach<S: StateMachine>(state: &S) -> (i64, Offset) {
     (state.recovery(), state.applied())
 }
@@ -353,8 +358,8 @@ mod tests {
 
     use super::*;
 
-    /// State machine for tests that keeps only the value of the last record. A record that carries an epoch simulates a
-    /// forced recovery of the log, with the epoch as the recovery's sequence number.
+    /// Test state machine that keeps only the value of the last record. Tests simulate a forced recovery of the log
+    /// with a record that carries an epoch. That epoch serves as the recovery's sequence number.
     #[derive(Clone, Debug, Default)]
     struct Last {
         value: i32,

@@ -37,7 +37,7 @@ pub enum PartitionMachine {
 /// Readers' view of the committed state of a replica's state machine.
 #[derive(Clone, Debug)]
 pub enum MachineView {
-    /// Empty view, for a partition of an ordinary (not internal) topic. Its state machine publishes no state.
+    /// A partition of a user topic. Its state machine exposes no state to readers, so this variant holds no data.
     Records,
     Groups(Published<GroupTable>),
     Transactions(Published<TransactionTable>),
@@ -107,9 +107,9 @@ impl PartitionMachine {
 }
 
 impl PartitionMachine {
-    /// Returns a new state machine for the cluster metadata, for use after this broker's replica of the metadata log
-    /// was replaced. `view` is the handle through which the previous state machine was read. The new one publishes its
-    /// state there too, so readers can keep their handle.
+    /// Creates a new state machine for the cluster metadata, after this broker's replica of the metadata log was
+    /// replaced. `view` is the readers' handle to the previous state machine. The new state machine publishes its state
+    /// through the same handle, so readers can keep using it.
     pub fn metadata_again(view: &Published<MetadataTable>) -> Self {
         Self::Metadata(Box::new(Coordinator::behind(view)))
     }

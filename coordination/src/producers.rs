@@ -75,12 +75,12 @@ pub struct Producers {
     expiration: Duration,
 }
 
-/// The latest move of the log start offset, as recorded in a control entry of the log. Holds the new log start offset,
-/// and the offset that follows the last deleted record.
+/// The latest change of the log start offset, as recorded in a control entry. Holds the new log start offset, and the
+/// offset after the last deleted record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct LoggedStart {
     log_start: Offset,
-    /// Offset that follows the last record below the log start offset.
+    /// End of the deleted records: one past the offset of the last record before `log_start`.
     records_end: Offset,
 }
 
@@ -92,8 +92,8 @@ struct Known {
     idle: BTreeMap<RaftIndex, ProducerId>,
     transactions: Transactions,
     forgotten: Forgotten,
-    /// Content of the last control entry that moved the log start. `None` if the log start never moved, or if that
-    /// entry does not say where the deleted records ended.
+    /// Latest log start offset that a control entry has set, and the offset after the last deleted record. `None` if
+    /// the log start never moved, or if the control entry lacks the second offset.
     logged_start: Option<LoggedStart>,
 }
 
@@ -156,8 +156,8 @@ impl Known {
         }
     }
 
-    /// Remembers a move of the log start offset that a control entry in the log announces. Does nothing unless the new
-    /// log start is higher than the remembered one.
+    /// Stores the new log start offset from a control entry of the log. Does nothing unless the new offset is higher
+    /// than the stored offset.
     fn record_log_start(&mut self, LogStart { offset: log_start, records_end }: LogStart) {
         if self.logged_start.is_none_or(|known| log_start > known.log_start) {
             self.logged_start = records_end.map(|records_end| LoggedStart { log_start, records_end });

@@ -62,8 +62,8 @@ macro_rules! tagged {
     ([$($place:tt)+] $($tokens:tt)*) => {};
 }
 
-/// Emits the given code only for a message field that is not a Kafka tagged field. Such a field has an annotation like
-/// `[3+]` rather than `[tag 1, 15+]`.
+/// Expands to the given code for an untagged field of a Kafka message, and to nothing for a tagged field. The field's
+/// annotation shows the kind: `[3+]` is untagged, and `[tag 1, 15+]` is tagged.
 macro_rules! untagged {
     ([tag $($place:tt)+] $($tokens:tt)*) => {};
     ([$($place:tt)+] $($tokens:tt)*) => { $($tokens)* };

@@ -15,7 +15,7 @@ use crate::wire::{DecodeError, DecodeReason, EncodeError, EncodeReason, Field, R
 
 const CORRELATION_ID: &Field =
     &Field { name: "ResponseHeader.correlation_id", versions: Versions::ALL, nullable: Versions::ALL };
-/// Text that takes the place of the field name in the error for encoding or decoding an unsupported response version.
+/// Field name to show in an encoding or decoding error if the response's version is not supported.
 const VERSION: &str = "response version";
 
 /// Returns whether the response header of this API version contains tagged fields after the correlation id.

@@ -24,7 +24,7 @@ pub struct Versions {
 }
 
 impl Versions {
-    /// Every version.
+    /// The range that contains every version of a Kafka message.
     pub const ALL: Self = Self { from: 0, to: i16::MAX };
 
     /// Returns whether the range contains `version`.
@@ -38,7 +38,7 @@ impl Versions {
 pub struct Field {
     /// Names of the structure and the field, as in `FetchPartition.fetch_offset`.
     pub name: &'static str,
-    /// Versions that have the field.
+    /// Versions of the Kafka message in which this field exists.
     pub versions: Versions,
     /// Versions in which the field may be null. Ignored unless the field is an `Option`.
     pub nullable: Versions,

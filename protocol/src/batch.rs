@@ -78,7 +78,8 @@ impl Attributes {
         Compression::from_id(id).ok_or(BatchError::UnknownCompression { id })
     }
 
-    /// Returns who set the batch's timestamps.
+    /// Returns whether the batch's timestamps were set by the producer (`CreateTime`) or by the broker
+    /// (`LogAppendTime`).
     pub const fn timestamp_type(self) -> TimestampType {
         if self.0 & Self::LOG_APPEND_TIME == 0 { TimestampType::CreateTime } else { TimestampType::LogAppendTime }
     }

@@ -46,7 +46,7 @@ pub enum CompressionError {
         /// Error message of the codec.
         reason: String,
     },
-    /// The output would exceed the caller's limit.
+    /// The decompressed data would exceed the size limit that the caller set.
     #[error("decompresses to more than {bytes_max} bytes")]
     TooLarge {
         /// Maximum size that the caller allows, in bytes.

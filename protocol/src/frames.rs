@@ -13,7 +13,8 @@
 use prost::bytes::{BufMut, BytesMut};
 use prost::encoding::{WireType, encode_key, encode_varint};
 
-/// Size in bytes below which `h2` counts an unread DATA frame towards its `too_many_data_frames` limit.
+/// Size in bytes below which the `h2` library counts an HTTP/2 DATA frame as small. If a connection has too many small
+/// unread frames, `h2` closes it with `too_many_data_frames`.
 const CHARGED_BELOW: usize = 256;
 /// Size in bytes to which a smaller HTTP/2 DATA frame is padded if more frames may follow it. The `h2` library closes a
 /// connection that has too many small unread frames.

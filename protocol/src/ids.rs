@@ -213,12 +213,13 @@ impl LeaderEpoch {
     /// Placeholder leader epoch (-1) of a batch that has not been appended to a log yet.
     pub const NONE: Self = Self(-1);
 
-    /// Returns the epoch of a Raft term; `None` above `i32::MAX`, which no log accepts.
+    /// Converts a Raft term into a leader epoch. Returns `None` if the term exceeds `i32::MAX`. No log accepts such a
+    /// term.
     pub const fn from_term(term: Term) -> Option<Self> {
         if term.0 <= i32::MAX as u64 { Some(Self(term.0 as i32)) } else { None }
     }
 
-    /// Returns the Raft term of this epoch; `None` if it is negative.
+    /// Converts this leader epoch to a Raft term. Returns `None` if the epoch is negative.
     pub const fn term(self) -> Option<Term> {
         if self.0 >= 0 { Some(Term(self.0 as u64)) } else { None }
     }

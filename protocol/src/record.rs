@@ -680,7 +680,7 @@ pub struct RecordView<'a> {
 pub struct RecordLayout {
     /// Offset of the record in its partition.
     pub offset: Offset,
-    /// Timestamp of the record, as in [`Record::timestamp`].
+    /// Timestamp set by the producer, or by the leader if the topic uses `LogAppendTime`.
     pub timestamp: Timestamp,
     /// Position and length of the record's key; `None` if it is null.
     pub key: Option<(usize, usize)>,

@@ -1,5 +1,5 @@
-//! Tests that malformed and highly compressed batches do not increase the memory that the process maps. The test is
-//! alone in its process, so that no other test changes this memory.
+//! Tests that malformed and highly compressed batches cannot make the process map more than a limited amount of memory.
+//! The test runs in its own process, so that other tests do not affect the measurement.
 
 use bytes::Bytes;
 use flowstone_protocol::Timestamp;

@@ -53,7 +53,7 @@ pub enum Event<M: Machine> {
     Trim {
         /// Where to move the log start.
         to: TrimTo,
-        /// Channel for the new log start.
+        /// Channel for the result of the trim: the new log start offset, or an error.
         reply: Reply<Result<Offset, Error>>,
     },
     /// Append a transaction's commit or abort marker to this partition.
@@ -84,7 +84,7 @@ pub enum Event<M: Machine> {
         /// Channel on which the Raft group's status is sent.
         reply: Reply<Result<GroupStatus, Error>>,
     },
-    /// Return the high watermark after a majority has confirmed the leadership.
+    /// A request for the high watermark. The leader answers once a majority has confirmed that it is still the leader.
     ReadIndex {
         /// Channel on which the high watermark is sent, once a majority has confirmed the leader.
         reply: Reply<Result<Offset, Error>>,
@@ -110,7 +110,8 @@ pub enum Event<M: Machine> {
     Tick,
     /// Message from another replica of the Raft group.
     Peer(PeerMessage),
-    /// Delete segments that have exceeded their retention, by the leader's clock. Also retries a failed checkpoint.
+    /// Delete the segments whose retention has expired, and retry a failed checkpoint. The leader's clock decides what
+    /// has expired.
     Retain,
     /// The disk seems to have free space again, so the replica should retry writes that were refused because the disk
     /// was full.
@@ -185,7 +186,7 @@ pub struct Effects<M: Machine> {
     /// Term and vote that the caller must append to the hard-state file and flush. The caller must then pass
     /// [`Event::HardStateFlushed`] to the replica.
     pub hard_state: Option<(HardStateNumber, HardState)>,
-    /// Raft hard state to store. It includes the index up to which the log is flushed, and this index has changed. The
+    /// Raft hard state to store because the log's flushed index, which is part of the hard state, has changed. The
     /// caller must append the state to the hard-state file, and flush that file within a second. No other effect waits
     /// for this write.
     pub flushed: Option<HardState>,
@@ -197,8 +198,8 @@ pub struct Effects<M: Machine> {
     pub checkpoint: Option<CheckpointJob>,
     /// Answers to send to callers.
     pub answers: Vec<Answer<M>>,
-    /// Read requests whose record batches must come from the disk. The caller runs each on a thread pool, which also
-    /// sends the response.
+    /// Read requests that need record batches from the disk. The caller must pass each request to a thread pool. The
+    /// pool reads the batches and sends the response.
     pub tickets: Vec<ReadOrder>,
     /// Offset lookups that need the disk or take long. A thread pool runs them and sends the answers.
     pub lookups: Vec<LookupOrder>,
@@ -299,7 +300,7 @@ pub enum Answer<M: Machine> {
     Trim {
         /// Channel on which the new log start offset, or the error, is sent.
         reply: Reply<Result<Offset, Error>>,
-        /// New log start, or the error.
+        /// New log start offset, or the error with which the request failed.
         result: Result<Offset, Error>,
     },
     /// Response to a request to append a transaction's marker.
@@ -327,7 +328,8 @@ pub enum Answer<M: Machine> {
     ReadIndex {
         /// Channel on which the result of the ReadIndex request is sent.
         reply: Reply<Result<Offset, Error>>,
-        /// High watermark after a majority has confirmed the leader, or the error of the ReadIndex request.
+        /// Result of the ReadIndex request: the high watermark, or an error. A majority has confirmed the leader before
+        /// a high watermark is returned.
         result: Result<Offset, Error>,
     },
 }
@@ -506,12 +508,12 @@ pub struct CountOrder {
     /// Sequence number of this record-counting job. If several such jobs are in progress, only the newest job's result
     /// is used.
     pub(crate) number: u64,
-    /// Estimated number of records that is in use until this job has counted them exactly.
+    /// Estimate of the record count. The replica uses the estimate until this job returns the exact count.
     pub(crate) about: u64,
 }
 
 impl CountOrder {
-    /// Counts the records, which blocks on the disk.
+    /// Counts a log's records. Blocks on disk I/O.
     pub fn run(self) -> Counted {
         Counted { number: self.number, about: self.about, records: self.ticket.run() }
     }
@@ -540,8 +542,8 @@ pub struct Pulled {
     pub first: RaftIndex,
     /// Raft index that follows the last entry copied from the other replica.
     pub next: RaftIndex,
-    /// Index and term of a local log entry that is known to equal the committed entry at that index. Entries copied
-    /// from another replica may be appended right after it, even if the local commit index is still lower.
+    /// Index and term of a local log entry that is known to be committed, even if the local commit index is still
+    /// lower. Entries copied from another replica may be appended right after this entry.
     pub compared: Option<(RaftIndex, Term)>,
     /// Contiguous batches as stored by the other replica. They are not verified yet.
     pub bytes: Bytes,

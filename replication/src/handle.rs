@@ -51,8 +51,10 @@ impl<M: Machine> ReplicaHandle<M> {
         self.port.counters.is_disk_slow(now)
     }
 
-    /// Returns the time at which the Raft group became quiesced, as a nonzero tick count of the shard thread. Quiesced
-    /// means idle, with all members alive and holding every entry. Returns `None` if the group is not quiesced now.
+    /// Returns when the Raft group became quiesced, or `None` if it is not quiesced now. The time is a tick count of
+    /// the shard thread, and is never 0.
+    ///
+    /// A group is quiesced if it is idle, all members are alive, and every member has every entry.
     pub fn quiesced_since(&self) -> Option<u64> {
         self.status.quiesced_since()
     }
@@ -129,8 +131,8 @@ impl<M: Machine> ReplicaHandle<M> {
         self.append(Produce { batch, header, number: None, acks, permit, reply });
     }
 
-    /// Appends a client's validated batch. Unlike [`Self::produce`], this also accepts a transaction serial number, by
-    /// which the coordinator distinguishes transactions that share a producer epoch.
+    /// Appends a client's validated batch. Unlike [`Self::produce`], this also accepts a transaction serial number. The
+    /// coordinator uses that number to distinguish transactions with the same producer epoch.
     pub fn append(&self, produce: Produce) {
         self.send(Event::Produce(produce));
     }
@@ -172,8 +174,8 @@ impl<M: Machine> ReplicaHandle<M> {
         self.send(Event::Trim { to, reply });
     }
 
-    /// Sets which broker hosts each of the Raft group's other replicas. If a replica's messages have arrived from a
-    /// different broker than the one given here, the broker that sent them takes precedence.
+    /// Tells this replica which brokers host the other replicas of its Raft group. If messages from one of those
+    /// replicas have arrived from a different broker, that broker overrides the entry in `peers`.
     pub fn set_peers(&self, peers: Arc<[(ReplicaId, BrokerId)]>) {
         // If the shard has stopped, the next start gets them from the metadata.
         drop(self.port.inbox.report(Message::SetPeers { slot: self.slot, peers }));

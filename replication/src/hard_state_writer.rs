@@ -29,8 +29,8 @@ pub(crate) struct HardStateWriter {
     /// progress are in `in_flight` instead.
     waiting: Vec<Waiter>,
     in_flight: Option<Vec<Waiter>>,
-    /// Time since which this hard-state file has had a non-durable update of some log's flushed index (the index up to
-    /// which that log is flushed). `None` if there is no such update.
+    /// Time of the oldest update of a flushed index that is not yet durable in the hard-state file. A flushed index
+    /// records how far a log is flushed. `None` if there is no such update.
     unflushed_since: Option<Instant>,
     /// Error of a failed write or flush. While it is set, nothing is written to the hard-state file.
     failed: Option<String>,
@@ -40,16 +40,17 @@ pub(crate) struct HardStateWriter {
 /// are already durable.
 #[derive(Debug, Default)]
 pub(crate) struct Written {
-    /// Flush of the file, to run on a thread pool.
+    /// Job that flushes the hard-state file, if a flush is needed. The job is to run on a thread pool.
     pub(crate) flush: Option<HardStateFlushJob>,
     /// Replicas whose hard states are already durable, because the hard-state file had nothing left to flush.
     pub(crate) durable: Vec<Waiter>,
 }
 
 impl HardStateWriter {
-    /// Opens the hard-state file with this number; such files store the Raft terms and votes of many replicas. Returns
-    /// the file's writer, and a description of the damage if the file is corrupt. A corrupt file must not be written
-    /// to.
+    /// Opens the hard-state file `number`, and returns its writer. A hard-state file stores the Raft terms and votes of
+    /// many replicas.
+    ///
+    /// If the file is corrupt, also returns a description of the damage. The caller must not write to a corrupt file.
     fn open(disk: &Arc<dyn Disk>, dir: &Path, number: u32) -> Result<(Self, Option<HardStateDamage>), OpenError> {
         let (file, _, rot) = HardStateFile::open(Arc::clone(disk), dir, number)?;
         let writer = Self {
@@ -64,9 +65,8 @@ impl HardStateWriter {
         Ok((writer, rot))
     }
 
-    /// Opens the hard-state file with this number at broker startup. A damaged file is replaced by an empty one.
-    /// Replicas whose hard states were in that file may have lost a Raft vote, so they must be replaced by new
-    /// replicas.
+    /// Opens the hard-state file `number` at broker startup. If the file is damaged, replaces it with an empty one. The
+    /// replicas that used the damaged file may have lost a Raft vote, so new replicas must replace them.
     pub(crate) fn start(data_dir: &DataDir, number: u32) -> Result<Self, StartError> {
         let dir = data_dir.hard_state_dir();
         let rot = match Self::open(data_dir.disk(), &dir, number)? {
@@ -106,14 +106,14 @@ impl HardStateWriter {
         true
     }
 
-    /// Queues a write of the index up to which a replica's log is flushed. No replica waits for this write; it becomes
-    /// durable within a second.
+    /// Queues a write of a replica's hard state, to record how far the replica's log is flushed. No replica waits for
+    /// this write. It becomes durable within a second.
     pub(crate) fn mark(&mut self, replica: ReplicaId, state: HardState, now: Instant) {
         self.to_append.push((replica, state));
         self.unflushed_since.get_or_insert(now);
     }
 
-    /// Drops the state of a removed replica, whose id is never reused.
+    /// Drops the Raft hard state of a removed replica. The id of a removed replica is never reused.
     pub(crate) fn forget(&mut self, replica: ReplicaId) {
         self.to_append.retain(|(other, _)| *other != replica);
         self.file.forget(replica);
@@ -124,9 +124,13 @@ impl HardStateWriter {
         if self.in_flight.is_some() || self.failed.is_some() { None } else { self.unflushed_since }
     }
 
-    /// Appends the queued Raft hard states to the file. Unless a flush is already running, also returns a flush job if
-    /// a replica waits for one, if the file is almost full, or if `sync_flushed_indexes` is set. That argument asks to
-    /// make the stored flushed indexes of the logs durable.
+    /// Appends the queued Raft hard states to the file. Also returns a flush job if no flush is running and one of
+    /// these is true:
+    ///
+    /// - A replica waits for a flush.
+    /// - The file is almost full.
+    /// - `sync_flushed_indexes` is set. The file records how far each log is flushed, and this argument asks to make
+    ///   those indexes durable.
     pub(crate) fn write(&mut self, sync_flushed_indexes: bool) -> Result<Written, StorageError> {
         if self.failed.is_some() {
             return Ok(Written::default());
@@ -154,8 +158,8 @@ impl HardStateWriter {
         }
     }
 
-    /// Handles completion of a flush of the hard-state file. Returns the replicas that waited for the flush, and
-    /// whether their hard states are now durable.
+    /// Handles a finished flush of the hard-state file. Returns the replicas that waited for the flush, and the result
+    /// of the flush. `Ok` means that the hard states of these replicas are durable.
     pub(crate) fn flushed(&mut self, done: HardStateFlushDone) -> (Vec<Waiter>, Result<(), StorageError>) {
         (self.in_flight.take().unwrap_or_default(), self.file.flush_done(done))
     }

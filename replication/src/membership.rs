@@ -76,7 +76,7 @@ impl Membership {
         next
     }
 
-    /// Encodes the members as bytes.
+    /// Serializes the Raft group's lists of voters and learners.
     pub fn encode(&self) -> Bytes {
         let mut bytes = BytesMut::with_capacity(9 + 8 * (self.voters.len() + self.learners.len()));
         bytes.put_u8(VERSION);

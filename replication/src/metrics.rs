@@ -106,8 +106,8 @@ impl Counters {
         *self.slow_until.lock().unwrap_or_else(PoisonError::into_inner) = Some(now + SLOW_FOR);
     }
 
-    /// Publishes the deadline of a flush that is about to block the shard's thread; `None` clears it after the flush.
-    /// Other threads treat the disk as slow once that deadline has passed.
+    /// Sets the time from which other threads treat the disk as slow. The shard's thread sets this deadline before it
+    /// blocks on a flush. After the flush, it passes `None` to clear the deadline.
     pub(crate) fn waits_for_flush(&self, slow_from: Option<Instant>) {
         *self.slow_from.lock().unwrap_or_else(PoisonError::into_inner) = slow_from;
     }

@@ -39,8 +39,8 @@ use crate::state_machine::{Machine, MachineBody, MachineEntry};
 const RUNNING_FILE: &str = "running";
 /// Content of [`RUNNING_FILE`] after a clean stop.
 const STOPPED: &[u8] = b"stopped";
-/// Length in bytes to which the content of [`RUNNING_FILE`] is padded with spaces. A boot id fits into this length, and
-/// the length fits into one disk sector, so a crash never leaves the file half written.
+/// Fixed size of [`RUNNING_FILE`] in bytes; shorter content is padded with spaces. The size is large enough for a boot
+/// id. The file fits into one disk sector, so a crash never leaves it half written.
 const RUNNING_BYTES: usize = 64;
 /// Name of a marker file in a replica's directory, meaning "this replica may have acknowledged unflushed data". The
 /// file holds the host's boot id and is made durable before the first such acknowledgement. It is removed once the
@@ -57,7 +57,7 @@ const RECOVERED_TERMS: u64 = 1 << 20;
 #[derive(Debug)]
 pub(crate) enum Opened<M: Machine> {
     Replica(Box<Replica<M>>),
-    /// The replica has no usable log: it must copy the whole log, or the rest of it, from other replicas.
+    /// The replica has no usable log. It must copy the log from other replicas, or finish a partial copy.
     NeedsSnapshot {
         machine: M,
         install: Option<Box<Install>>,
@@ -374,8 +374,9 @@ impl OpenJob {
         Ok(())
     }
 
-    /// Returns the hard state of the surviving replica whose log this replica takes over, if that state is known. Used
-    /// in the forced recovery of a partition that lost its majority.
+    /// Returns the hard state of the surviving replica in a forced recovery; `None` if that state is unknown. In a
+    /// forced recovery, the partition has lost its majority, and the replica being opened takes over the survivor's
+    /// log.
     fn state_before(&self) -> Option<HardState> {
         self.hard_state_before.filter(|state| !state.is_lost())
     }
@@ -387,8 +388,8 @@ impl OpenJob {
         HardState { term: Term::new(term.get() + RECOVERED_TERMS), vote: None, flushed: log.checkpoint().applied }
     }
 
-    /// Returns whether the replica may have acknowledged unflushed data, and whether that was before the last reboot.
-    /// This is recorded in the marker file `relaxed` in the replica's directory.
+    /// Reads the marker file `relaxed` in the replica's directory. Returns whether the replica may have acknowledged
+    /// unflushed data: never, since the last reboot, or before the last reboot.
     fn relaxed_in(&self) -> Relaxed {
         let path = self.spec.dir.join(RELAXED_FILE);
         let read = || if self.disk.exists(&path)? { read_note(&*self.disk, &path).map(Some) } else { Ok(None) };
@@ -408,14 +409,14 @@ impl OpenJob {
     }
 }
 
-/// Whether a replica may have acknowledged unflushed data (relaxed flush mode), and whether that was before the last
-/// reboot.
+/// Whether a replica may have acknowledged unflushed data (relaxed flush mode): never, since the host last booted, or
+/// before that boot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Relaxed {
-    /// The replica has flushed all data before acknowledging it.
+    /// The replica has acknowledged only data that it had already flushed.
     Never,
-    /// During the host's current boot, the replica may have acknowledged data without flushing it. That data is not
-    /// lost, because it is still in the page cache.
+    /// The replica may have acknowledged unflushed data since the host last booted. That data is not lost, because it
+    /// is still in the page cache.
     Now,
     /// The replica may have acknowledged unflushed data before the host last booted. That data may be lost.
     Before,
@@ -514,8 +515,9 @@ fn read_note(disk: &dyn Disk, path: &Path) -> std::io::Result<Vec<u8>> {
 
 /// Records in [`RUNNING_FILE`] that the broker stopped cleanly, with all data flushed.
 ///
-/// Does nothing if the host crashed earlier and some replica has not been opened and checked for data loss since, for
-/// example because the broker never registered with the controller. The next start must then still detect that crash.
+/// Does nothing if a replica has not been checked for data loss since an earlier crash of the host. The next start must
+/// then still detect that crash. Replicas are checked when they are opened, so they stay unchecked if, for example, the
+/// broker never registered with the controller.
 pub(crate) fn mark_stopped(data_dir: &DataDir, boot_id: &str) {
     let path = data_dir.path().join(RUNNING_FILE);
     match are_all_checked(data_dir, &path, boot_id) {
@@ -541,8 +543,8 @@ pub(crate) fn mark_stopped(data_dir: &DataDir, boot_id: &str) {
     }
 }
 
-/// Returns whether every replica that may have lost unflushed data in a crash of the host has since been checked for
-/// such a loss. The check happens when a replica is opened. Returns true if there was no crash.
+/// Returns whether all replicas that may have lost unflushed data in a host crash have been checked. Each replica is
+/// checked for lost data when it is opened. Returns true if the host did not crash.
 fn are_all_checked(data_dir: &DataDir, running: &Path, boot_id: &str) -> std::io::Result<bool> {
     let disk = &**data_dir.disk();
     if read_note(disk, running)? == boot_id.as_bytes() {

@@ -57,7 +57,8 @@ pub(crate) struct Parked<M: Machine> {
     committed: VecDeque<(RaftIndex, Waiting<M>)>,
     /// Delayed responses, each sent once its log entry is flushed to the leader's own disk.
     persisted: VecDeque<(RaftIndex, Waiting<M>)>,
-    /// Memory reservations of produce requests that were acknowledged before their entries were committed.
+    /// Memory reservations of produce requests that are already acknowledged, but whose log entries are not committed
+    /// yet.
     permits: VecDeque<(RaftIndex, Permit)>,
 }
 
@@ -133,7 +134,8 @@ type WaitingRead = (ReadRequest, Reply<Result<ReadAnswer, Error>>);
 pub(crate) struct ParkedReads {
     reads: Vec<WaitingRead>,
     reads_max: usize,
-    /// Tick since which reads have been waiting on this replica while it has no contact with a leader.
+    /// Tick at which reads began to wait on this replica without the replica hearing from a leader. Reset to `None`
+    /// when the replica hears from a leader.
     unheard_since: Option<u64>,
 }
 
@@ -146,13 +148,14 @@ impl ParkedReads {
         self.reads.is_empty()
     }
 
-    /// Resets the timer that measures how long reads have waited while the replica has no contact with a leader.
+    /// Resets the timer for waiting reads. The timer measures how long they have waited while the replica has no
+    /// contact with a leader.
     pub(crate) fn heard(&mut self) {
         self.unheard_since = None;
     }
 
-    /// Returns the clock tick since which reads have been waiting on this replica while it has no contact with a
-    /// leader. If that wait was not recorded yet, records that it starts at `now`.
+    /// Returns the clock tick at which reads began to wait while this replica had no contact with a leader. If no tick
+    /// is stored yet, stores and returns `now`.
     pub(crate) fn unheard_since(&mut self, now: u64) -> u64 {
         *self.unheard_since.get_or_insert(now)
     }

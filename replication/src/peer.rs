@@ -4,8 +4,8 @@
 //!
 //! - The Raft crate's decoder never sees bytes from another broker.
 //! - Log entries can refer to record batches instead of copying them.
-//! - Proposals cannot be forwarded. Otherwise a follower would forward one, and a new leader would append it without
-//!   deduplication.
+//! - No message can carry a proposal, so a follower cannot forward one. A new leader would append a forwarded proposal
+//!   without checking for duplicates.
 
 use flowstone_protocol::{RaftIndex, ReplicaId, Term, TopicPartition};
 use flowstone_storage::LogEntry;
@@ -114,9 +114,9 @@ pub enum PeerBody {
     HeartbeatResponse {
         /// Commit index of the follower.
         commit: RaftIndex,
-        /// Number of the shard (thread) that runs the follower, counted from 1, if the follower considers the Raft
-        /// group idle. Otherwise 0. The leader uses the number to send one combined heartbeat for all idle groups with
-        /// a follower on that shard.
+        /// Number of the shard (thread) that runs the follower, counted from 1; 0 if the follower does not consider the
+        /// Raft group idle. The leader sends each such shard one heartbeat that covers all idle groups with a follower
+        /// there.
         lane: u32,
     },
     /// A single heartbeat for all idle Raft groups that have their leader in the sending shard and a follower in the
@@ -160,8 +160,8 @@ pub enum PeerBody {
         /// sets this at present: such a follower responds with its higher term instead.
         refused: bool,
     },
-    /// Notice that the sending replica was closed or is being reopened, so it will not respond to messages that it
-    /// received earlier.
+    /// Notice that the sender has closed or is reopening its replica. Earlier messages to that replica will get no
+    /// response.
     Ended,
 }
 
@@ -196,9 +196,10 @@ pub struct GroupHeartbeat {
     /// removals in this message. It is computed from each group's partition, leader, follower and term. The receiver
     /// uses it to verify that it has the same set as the sender.
     pub sum: u64,
-    /// Idle Raft groups to add to the set of groups whose heartbeats are combined into this one message.
+    /// Idle Raft groups that this combined heartbeat covers from now on, in addition to those that it already covered.
     pub joins: Vec<HeartbeatEntry>,
-    /// Raft groups to remove from the set of idle groups whose heartbeats are combined into this one message.
+    /// Raft groups that this combined heartbeat no longer covers. A combined heartbeat replaces the separate heartbeats
+    /// of many idle groups.
     pub leaves: Vec<HeartbeatEntry>,
 }
 
@@ -212,8 +213,9 @@ pub struct GroupHeartbeatAnswer {
     pub number: u64,
     /// Number of the answering shard (a thread that runs replicas), counted from 1.
     pub lane: u32,
-    /// Whether the responding shard recognizes the heartbeat's session id and has the same checksum for the set of Raft
-    /// groups that the heartbeat covers. If false, the heartbeat session between the two shards ends.
+    /// Whether the responding shard knows the heartbeat's session. Both the session id and the checksum must match. The
+    /// checksum identifies the set of Raft groups that the heartbeat covers. If false, the heartbeat session between
+    /// the two shards ends.
     pub is_known: bool,
     /// Raft groups that have a new leader or are no longer idle. The receiver should stop including them in its
     /// combined heartbeat for idle groups.

@@ -21,7 +21,7 @@ use crate::state_machine::Machine;
 use crate::status_cell::StatusCell;
 use crate::transport::{GroupMessage, PullAnswer, PullRequest};
 
-/// State of one shard that its thread shares with all callers.
+/// State that a shard (a thread that runs replicas) shares with the threads that send it messages.
 #[derive(Debug)]
 pub(crate) struct Port<M: Machine> {
     pub(crate) inbox: Inbox<Message<M>>,
@@ -133,8 +133,8 @@ pub(crate) enum Message<M: Machine> {
     },
     Repaired {
         slot: SlotKey,
-        /// Sequence number of the step of a log repair (a request or a background job) whose result this message
-        /// carries. Used to ignore the results of outdated steps.
+        /// Sequence number of the log repair step that produced this result. A step is a request or a background job.
+        /// Results of outdated steps are ignored.
         number: u64,
         outcome: Repaired,
     },
@@ -202,8 +202,8 @@ impl<M: Machine> Message<M> {
     }
 }
 
-/// Result of opening a replica: the key by which messages to the shard (the thread that runs the replica) address it,
-/// and the replica's status, which any thread can read.
+/// Result of opening a replica: its key and its status. The key identifies the replica in messages to its shard (the
+/// thread that runs the replica). Any thread can read the status.
 #[derive(Debug)]
 pub(crate) struct OpenedSlot {
     pub(crate) slot: SlotKey,
@@ -218,9 +218,8 @@ pub(crate) enum RelaxedNote {
     /// A background job is creating or removing the replica's marker file. The existence of that file means that the
     /// replica may have acknowledged unflushed data.
     Changing,
-    /// It is unknown whether the replica's marker file exists, because creating or removing it failed. The file's
-    /// existence means that the replica may have acknowledged unflushed data. It is checked again when the replica is
-    /// reopened.
+    /// Creating or removing the replica's marker file failed, so the file may or may not exist. The file marks a
+    /// replica that may have acknowledged unflushed data. Reopening the replica checks again whether the file exists.
     Unknown,
 }
 
@@ -230,11 +229,11 @@ pub(crate) enum Installed {
     /// The snapshot transfer is still in progress. Carries an error if storage rejected the most recently received
     /// chunk of the snapshot.
     Goes(Box<Install>, Option<StorageError>),
-    /// The snapshot transfer has started. The second field is the log that the receiving replica already had on disk,
-    /// if the transfer may copy entries from that log instead of fetching them from another broker.
+    /// The snapshot transfer has started. The second field holds the receiving replica's existing log, if the transfer
+    /// may reuse that log. Entries that are copied from it need not be fetched from another broker.
     Begun(Box<Install>, Option<Box<KeptLog>>),
-    /// A job of the snapshot transfer copied entries from the log that the receiving replica already had on disk,
-    /// instead of fetching them from another broker.
+    /// A job of the snapshot transfer has copied entries from the receiving replica's existing log on disk. The
+    /// transfer need not fetch these entries from another broker.
     Copied(Box<Copied>),
     /// The snapshot transfer failed. To continue, it must be resumed from the progress that is saved on the disk.
     Broken(StorageError),
@@ -250,25 +249,26 @@ pub(crate) enum Installed {
 #[derive(Debug)]
 pub(crate) struct Copied {
     pub(crate) install: Box<Install>,
-    /// Log that was in the replica's directory before the snapshot transfer, from which the transfer takes entries
-    /// instead of fetching them. `None` once this log has no more usable entries.
+    /// The replica's log from before the snapshot transfer. The transfer copies entries from this log instead of
+    /// fetching them. `None` once this log has no more usable entries.
     pub(crate) kept: Option<Box<KeptLog>>,
     pub(crate) bytes: u64,
-    /// Raft index up to which a snapshot transfer must fetch entries from other replicas, because the replica's
-    /// existing log lacks them. After this index, the transfer may again copy entries from the existing log.
+    /// Raft index at which a gap in the replica's existing log ends. The snapshot transfer must fetch the entries up to
+    /// this index from other replicas. It may copy later entries from the existing log.
     pub(crate) missing: Option<RaftIndex>,
-    /// Disk-full error that stopped a snapshot transfer from copying entries out of the replica's existing log. `None`
-    /// if the disk is not full.
+    /// Disk-full error that interrupted a snapshot transfer while it was reusing entries from the replica's existing
+    /// log. `None` if the disk is not full.
     pub(crate) refused: Option<StorageError>,
 }
 
 /// Result of one job that repairs damaged log data.
 #[derive(Debug)]
 pub(crate) enum Repaired {
-    /// Another broker's response to a request for intact data, with which to replace a damaged part of the local log.
+    /// Another broker's response to a request for intact log data. The repair uses this data to replace a damaged part
+    /// of the local log.
     Answered(Result<PullAnswer, Error>),
-    /// One step in repairing a damaged segment file has ended: writing a chunk of another replica's data into a
-    /// replacement file. Carries an error if the write failed.
+    /// Result of writing one chunk of another replica's data to the file that will replace a damaged segment file.
+    /// Carries an error if the write failed.
     Taken(Work, Option<StorageError>),
     /// The repair of a damaged segment file is over: a repaired file has replaced it, or the replacement failed.
     Ended(RepairDone),

@@ -32,20 +32,21 @@ pub(crate) const HEARTBEAT_TICKS: u64 = 3;
 /// Election timeout in ticks: a follower forgets a leader that is silent for this long. A leader steps down if it has
 /// not heard from a majority within the same time.
 pub(crate) const ELECTION_TICKS: usize = 7;
-/// Ticks added to every election timeout, because replicas' clocks can differ by a tick. Without them, a candidate
-/// could request votes before the other voters consider the old leader dead, and they would reject it.
+/// Extra ticks in every election timeout, to allow for replicas' clocks that differ by a tick. Without this margin, a
+/// candidate could request votes too early. Voters that still consider the old leader alive would reject the request.
 const ELECTION_TICKS_MORE: usize = 1;
 /// Difference in ticks between the election timeouts of successive voters. It is long enough to cast and flush a vote,
 /// so one candidate can win before the next voter times out. This avoids split votes.
 const ELECTION_TICKS_APART: usize = 2;
-/// Upper limit for the Raft crate's election timeout. It is above every timeout that the adapter sets.
+/// Maximum election timeout that the Raft crate is configured to accept, in ticks. Every election timeout that this
+/// module sets is lower.
 const ELECTION_TICKS_MAX: usize = ELECTION_TICKS + ELECTION_TICKS_MORE + (ELECTION_TICKS + 1) * ELECTION_TICKS_APART;
 /// Ticks after which a leader again tells a lagging follower to copy a snapshot.
 const SNAPSHOT_RETRY_TICKS: u64 = 10;
 /// Ticks without a message after which a member no longer counts as active.
 const ACTIVE_TICKS: u64 = 2 * ELECTION_TICKS as u64;
-/// Maximum number of entries by which a member may lag behind the leader and still be in sync. Only acknowledged
-/// entries count as replicated.
+/// Maximum number of entries by which a replica may lag behind the leader and still be in sync. The lag is measured
+/// from the last entry that the replica has acknowledged.
 const IN_SYNC_ENTRIES: u64 = 4_096;
 /// Maximum number of members whose last-contact time a leader tracks. No Raft group has that many members.
 const HEARD_MAX: usize = 64;
@@ -79,8 +80,8 @@ pub(crate) struct RaftAdapter {
     offered_at: u64,
     /// Ids of the voters, in ascending order.
     voters: Vec<u64>,
-    /// Current election timeout, in ticks. It depends on the term, the leader, and whether the leader's process is
-    /// known to have exited. The field `timeout_of` holds these three values as of the last computation.
+    /// Current election timeout, in ticks. It is computed from three inputs: the term, the leader, and whether the
+    /// leader's process is known to have exited. The field `timeout_of` stores the inputs that were last used.
     timeout: usize,
     timeout_of: Option<(u64, u64, bool)>,
     /// Raft term in which the leader's process is known to have exited, if any. While this is the current term, an
@@ -119,13 +120,13 @@ pub(crate) enum Quick {
     Answer(PeerMessage),
 }
 
-/// Result of handling clock ticks on the fast path for idle Raft groups, which avoids a full `Replica::step`.
+/// Result of handling clock ticks for an idle Raft group. Tells the caller whether it must still run a full
+/// `Replica::step`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Ticked {
     /// The clock ticks were handled, and they left no work for `Replica::step`.
     Done,
-    /// The clock ticks left work that the fast path for idle Raft groups cannot do, so the caller must run
-    /// `Replica::step`.
+    /// The clock ticks caused work that needs a full `Replica::step`. The caller must run it.
     Step,
 }
 
@@ -191,8 +192,8 @@ impl RaftAdapter {
         self.node.store().unreadable.take()
     }
 
-    /// Returns and clears the error, if any, that occurred when the leader read an uncommitted entry for a follower and
-    /// found the entry damaged.
+    /// Returns and clears the stored error about a damaged uncommitted entry, if any. The leader finds such damage when
+    /// it reads the entry for a follower.
     pub(crate) fn damaged_tail(&self) -> Option<StorageError> {
         self.node.store().damaged_tail.take()
     }
@@ -222,8 +223,8 @@ impl RaftAdapter {
         (self.node.raft.leader_id != raft::INVALID_ID).then(|| ReplicaId::new(self.node.raft.leader_id))
     }
 
-    /// Returns whether the leader was heard from within the last election timeout. Knowing a leader is not enough,
-    /// because a learner never forgets a silent leader.
+    /// Returns whether this replica has heard from the leader within the last election timeout. A known leader id does
+    /// not prove this: a learner keeps that id even after the leader has gone silent.
     pub(crate) fn hears_leader(&self) -> bool {
         let raft = &self.node.raft;
         raft.leader_id != raft::INVALID_ID && (raft.promotable() || raft.election_elapsed < ELECTION_TICKS)
@@ -389,8 +390,8 @@ impl RaftAdapter {
         })
     }
 
-    /// Fast path for the clock ticks of an idle Raft group, on a leader or follower. Adds heartbeats to `out`. Returns
-    /// `None`, without counting the ticks, if `Replica::step` must handle them.
+    /// Handles the clock ticks of an idle leader or follower without the slower `Replica::step`. Adds any heartbeats
+    /// that are due to `out`. Returns `None` if the ticks need `Replica::step`; they are then not counted.
     pub(crate) fn quick_ticks(&mut self, ticks: u64, out: &mut Vec<PeerMessage>) -> Result<Option<Ticked>, Panicked> {
         let raft = &self.node.raft;
         if ticks == 0 || self.node.has_ready() {
@@ -525,10 +526,11 @@ impl RaftAdapter {
         }
     }
 
-    /// Advances a leader's clock to tick `until` after an idle period. During that period all followers were caught up,
-    /// and the thread that runs the replica exchanged heartbeats without calling the replica. `heard` lists each
-    /// follower with the tick of its last heartbeat response. The oldest of these ticks counts as the leader's last
-    /// contact with a majority.
+    /// Advances a leader's clock to tick `until` after an idle period. While the Raft group was idle, all followers
+    /// were caught up, and the shard thread exchanged heartbeats on the leader's behalf.
+    ///
+    /// `heard` lists each follower with the tick of its last heartbeat response. The oldest of these ticks counts as
+    /// the leader's last contact with a majority.
     pub(crate) fn rested(&mut self, until: u64, heard: &[(ReplicaId, u64)]) {
         self.pass(until.saturating_sub(self.ticks));
         let oldest = heard.iter().map(|&(_, at)| at).min().unwrap_or(self.ticks);
@@ -577,7 +579,8 @@ impl RaftAdapter {
         waiting.map(|(id, _)| offer(id)).collect()
     }
 
-    /// Returns the messages that are due at this tick to tell lagging followers, once more, to copy a snapshot.
+    /// Returns the reminders that are due at this tick. Each reminder tells a lagging follower again to copy a
+    /// snapshot.
     pub(crate) fn offers_due(&mut self) -> Vec<PeerMessage> {
         self.offers()
     }
@@ -679,8 +682,8 @@ impl RaftAdapter {
         self.best_successor_beyond(RaftIndex::new(0))
     }
 
-    /// Chooses a replica to transfer leadership to: the active voter with the longest log, among the other voters that
-    /// have flushed entries above `index`.
+    /// Chooses the replica that should take over leadership. Candidates are the other active voters that have flushed
+    /// entries above `index`. The candidate with the longest log wins.
     pub(crate) fn best_successor_beyond(&self, index: RaftIndex) -> Option<ReplicaId> {
         let members = self.members();
         let fit = members.into_iter().filter(|member| !member.is_learner && member.replica.get() != self.id);
@@ -765,9 +768,11 @@ impl RaftAdapter {
         Ok(membership)
     }
 
-    /// Converts a message of the Raft crate to a [`PeerMessage`]. `None` for messages that are never sent to other
-    /// brokers. Append messages also get the flag `flush_first` (the follower must flush before it answers), for which
-    /// the Raft crate has no field.
+    /// Converts a message of the Raft crate to a [`PeerMessage`]. Returns `None` for messages that are never sent to
+    /// other brokers.
+    ///
+    /// `flush_first` says whether the follower must flush before it answers an append. It is passed separately because
+    /// the Raft crate's message has no such field.
     pub(crate) fn peer_message(message: Message, flush_first: bool) -> Option<PeerMessage> {
         from_raft_message(message, flush_first)
     }
@@ -779,8 +784,8 @@ fn sorted(membership: &Membership) -> Vec<u64> {
     voters
 }
 
-/// Updates the entry of the Raft member `id` in `heard`, a list of (member id, tick of its last message) pairs. The
-/// member's tick is set to `ticks`.
+/// Records in `heard` that the Raft member `id` was last heard from at tick `ticks`. `heard` is a list of (member id,
+/// tick) pairs.
 fn hear(heard: &mut Vec<(u64, u64)>, id: u64, ticks: u64) {
     if let Some((_, at)) = heard.iter_mut().find(|(other, _)| *other == id) {
         *at = ticks;

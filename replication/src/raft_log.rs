@@ -15,8 +15,8 @@ use raft::{GetEntriesContext, RaftState, Storage, StorageError};
 use crate::effects::{FetchContext, FetchOrder};
 use crate::membership::{Membership, MembershipChange};
 
-/// Maximum number of committed entries, without their payload, that are returned to Raft in one call. A longer replay
-/// takes several calls.
+/// Maximum number of committed entries that Raft gets in one call when it requests entries to apply. These entries have
+/// no payload. Raft needs several calls to replay more entries.
 const HEADER_ONLY_ENTRIES_MAX: u64 = 1_024;
 /// Maximum number of concurrent disk reads that load the same log entries, each for a different follower.
 const SAME_READS_MAX: usize = 4;
@@ -277,8 +277,8 @@ pub(crate) fn from_raft(entry: Entry) -> Option<LogEntry> {
     Some(LogEntry { index: RaftIndex::new(entry.index), term: Term::new(entry.term), body })
 }
 
-/// Converts a log entry to an entry of the Raft crate; the inverse of [`from_raft`]. Membership changes are re-encoded
-/// here, so the crate never decodes bytes from another broker.
+/// Converts a log entry to the Raft library's entry type. This is the inverse of `from_raft`. It decodes each
+/// membership change and encodes it again, so that the library never decodes bytes from another broker.
 pub(crate) fn to_raft(entry: LogEntry) -> Entry {
     let mut raft_entry = body_to_raft(entry.body);
     raft_entry.index = entry.index.get();

@@ -212,14 +212,15 @@ impl<M: Machine> Replica<M> {
         fx
     }
 
-    /// Fails if this leader cannot read an uncommitted entry that a follower needs, because the entry is damaged on
-    /// disk. Raft counts that entry as stored on the leader, but the leader could never replicate and commit it.
+    /// Checks that this leader can read the uncommitted entries that its followers need. Fails if such an entry is
+    /// damaged on disk. Raft counts the damaged entry as stored on the leader, but the leader could never replicate or
+    /// commit it.
     fn can_send(&self) -> Result<(), Ended> {
         self.raft.damaged_tail().map_or(Ok(()), |error| Err(Ended::Storage(error)))
     }
 
-    /// Updates any Raft hard-state write in `fx` (the actions that the replica's caller will perform) to the current
-    /// hard state. The last write wins on disk, so writing a stale hard state could undo a vote or a log truncation.
+    /// Makes any pending write in `fx` store the current Raft hard state. `fx` lists the actions that the replica's
+    /// caller will perform. The last write wins on disk, so a stale hard state could undo a vote or a log truncation.
     fn keep_newest_hard_state(&self, fx: &mut Effects<M>) {
         if self.has_ended {
             return;
@@ -395,7 +396,7 @@ impl<M: Machine> Replica<M> {
         Ok(())
     }
 
-    /// Proposes all accepted entries to Raft in one call.
+    /// Proposes to Raft, in one call, all pending entries that the state machine has accepted.
     fn propose_all(&mut self) -> Result<(), Ended> {
         if self.proposals.is_empty() {
             return Ok(());

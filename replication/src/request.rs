@@ -25,7 +25,7 @@ pub enum Acks {
     Quorum,
 }
 
-/// When a log entry counts as persisted.
+/// Condition under which a log entry counts as persisted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum FlushMode {
     /// The entry counts as persisted after `fdatasync`. Acknowledged records survive a power failure.
@@ -47,7 +47,7 @@ pub struct ReplicaSpec {
     pub dir: PathBuf,
     /// Storage settings of the replica's log, such as the segment size.
     pub log: LogConfig,
-    /// When a log entry counts as persisted.
+    /// Flush mode, which decides at what point a log entry counts as persisted.
     pub flush: FlushMode,
     /// Retention limits, by age and by size, beyond which old segments are deleted.
     pub retention: RetentionConfig,
@@ -59,7 +59,7 @@ pub struct ReplicaSpec {
     /// Largest batch that a client may send, in bytes.
     pub max_message_bytes: usize,
     /// Replicas of the Raft group and their brokers, according to the cluster metadata. The list may include this
-    /// replica. Later, the locations are updated from the messages that other replicas send.
+    /// replica. Once running, this replica learns the current broker of each peer from the peer's messages.
     pub peers: Arc<[(ReplicaId, BrokerId)]>,
     /// How to create the replica if it does not exist yet, for example as an initial voter or as a learner.
     pub start: Start,
@@ -165,7 +165,7 @@ pub struct ReadAnswer {
 /// Which offset to look up in a partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OffsetQuery {
-    /// The log start.
+    /// Looks up the log start offset.
     Start,
     /// The end of the committed records, which is the high watermark.
     End,
@@ -179,8 +179,8 @@ pub enum OffsetQuery {
     /// The offset of the nth record from the end of the log, or the log start if the log has fewer records. Control
     /// records and records of aborted transactions are not counted.
     RecordsFromEnd(u64),
-    /// The offset of the nth record from the end as a `read_uncommitted` consumer sees the log, so records of aborted
-    /// transactions are counted.
+    /// The offset of the nth record from the end of the log. Records of aborted transactions are counted, because a
+    /// `read_uncommitted` consumer receives them.
     UncommittedFromEnd(u64),
     /// Counts the records from the given offset to the high watermark, and returns the count with the offset unchanged.
     /// Control records and records of aborted transactions are not counted.
@@ -252,10 +252,10 @@ pub enum Health {
     /// The replica has lost, or may have lost, acknowledged data, so letting it vote again would be unsafe. It must be
     /// replaced by a replica with a new id. Occurs only in Raft groups that have other replicas.
     Lost {
-        /// Which data is missing or unreadable.
+        /// Text that describes the missing or unreadable data.
         message: String,
-        /// Whether the replica can only have lost unflushed data, which was in memory when an earlier broker process
-        /// ended. If so, the log on disk is intact.
+        /// Whether the loss is limited to unflushed data that was in memory when an earlier broker process ended. If
+        /// so, the log on disk is intact.
         lost_memory: bool,
         /// Term of the last entry in the log.
         last_term: Term,
@@ -324,11 +324,11 @@ pub struct GroupStatus {
     pub membership: Membership,
     /// Status of each member, the leader included. Empty if this replica does not lead.
     pub members: Vec<MemberStatus>,
-    /// Whether a majority of the voters knows that the latest Raft membership change is committed. This becomes true
-    /// once a no-op membership entry that follows the change is committed too. A voter that stores this no-op can
-    /// conclude that the change is committed.
+    /// Whether a majority of the voters knows that the latest Raft membership change is committed. A no-op membership
+    /// entry follows the change, and a voter that stores the no-op knows that the change is committed. So this flag
+    /// becomes true once the no-op is committed.
     ///
-    /// The files of a removed replica may be deleted only once this is true. Until then, a voter that restarts may not
+    /// A removed replica's files may be deleted only after this flag is true. Until then, a restarted voter may not
     /// know about the removal, and may still request the removed replica's vote.
     pub change_is_known: bool,
     /// Progress of a snapshot transfer to this replica: entries copied so far, and total entries. `None` if no transfer
@@ -380,7 +380,7 @@ pub struct Reconfigure {
     pub log: LogConfig,
     /// Limits of age and size after which segments are deleted.
     pub retention: RetentionConfig,
-    /// When a log entry counts as persisted.
+    /// Flush mode, which decides whether a log entry must be flushed to disk before it counts as persisted.
     pub flush: FlushMode,
     /// Largest batch that a client may send, in bytes.
     pub max_message_bytes: usize,

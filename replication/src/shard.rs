@@ -65,8 +65,8 @@ use crate::state_machine::Machine;
 use crate::transport::{GroupMessage, PeerTransport};
 use crate::workers::Workers;
 
-/// Lower bound on the number of entries between two checkpoints of a replica. More frequent checkpoints would not be
-/// worth their flushes, even in a shard with many replicas.
+/// Minimum number of log entries between two checkpoints of a replica. Each checkpoint requires disk flushes, so more
+/// frequent checkpoints would cost more than they save. The minimum applies even in a shard with many replicas.
 const REPLAY_ENTRIES_MIN: u64 = 1_000;
 /// Maximum capacity, in messages, that a shard's buffer for inbox messages retains between iterations of the event
 /// loop. If a burst has grown the buffer beyond this, the excess memory is freed.

@@ -281,8 +281,7 @@ impl<M: Machine> ManualShards<M> {
         Ok(Self { shards, cores, finished: None, clean: true })
     }
 
-    /// Returns the ordinary `Shards` interface of these manually driven shards, for opening replicas and delivering
-    /// messages.
+    /// Returns the wrapped `Shards`, which the caller uses to open replicas and deliver messages.
     pub fn shards(&self) -> &Shards<M> {
         &self.shards
     }

@@ -34,8 +34,8 @@ pub trait Machine: Debug + Send + 'static {
     /// it has one: see [`Produce::number`](crate::Produce::number).
     fn admit(&mut self, batch: &BatchHeader, number: Option<TransactionNumber>, now: Timestamp) -> Admission;
 
-    /// Leader only: decides whether a transaction's commit or abort marker may be proposed. If it is appended,
-    /// [`Machine::appended`] follows.
+    /// Decides whether a transaction's commit or abort marker may be proposed. Only the leader calls this. If the
+    /// leader appends the marker, it calls [`Machine::appended`] next.
     fn admit_marker(&mut self, marker: &Marker, now: Timestamp) -> Admission {
         let _ = (marker, now);
         Admission::Refuse(Error::new(ErrorCode::InternalTopic, "transactions cannot write to this log"))
@@ -49,7 +49,8 @@ pub trait Machine: Debug + Send + 'static {
         None
     }
 
-    /// Returns whether it is worth calling [`Machine::expired`] to check for idle producers whose state can be deleted.
+    /// Returns whether the state machine may hold state of idle producers that can be deleted. If not, there is no need
+    /// to call [`Machine::expired`].
     fn may_expire(&self) -> bool {
         false
     }
@@ -60,9 +61,11 @@ pub trait Machine: Debug + Send + 'static {
         high_watermark
     }
 
-    /// Returns the offset after the last data record that was deleted from the start of the log. Only control batches
-    /// lay between that offset and `log_start`, so a reader positioned there has missed no records. Returns `log_start`
-    /// if the offset is unknown. Based on committed entries only.
+    /// Returns the end offset (exclusive) of the data records that were deleted from the start of the log. Returns
+    /// `log_start` if that offset is unknown. Considers only committed entries.
+    ///
+    /// The offsets from the result up to `log_start` held only control batches. A reader at one of those offsets has
+    /// therefore missed no records.
     fn records_end(&self, log_start: Offset) -> Offset {
         log_start
     }
@@ -103,7 +106,8 @@ pub trait Machine: Debug + Send + 'static {
     /// Called when the replica stops being the leader. Must discard the effects of uncommitted entries.
     fn step_down(&mut self);
 
-    /// Returns whether the machine needs the bytes of record batches (coordinators) or only their headers.
+    /// Returns true if the state machine needs whole record batches, as coordinators do. Returns false if it needs only
+    /// the batch headers.
     fn reads_records(&self) -> bool;
 
     /// Returns the committed state as bytes, in a form that [`Machine::restore`] of every later release can read.

@@ -37,8 +37,8 @@ pub trait PeerTransport: Debug + Send + Sync + 'static {
 pub struct PullRequest {
     /// Partition whose checkpoint or log range is requested.
     pub tp: TopicPartition,
-    /// Id of the replica to copy from. The partition alone is ambiguous: after a recovery with data loss, a broker may
-    /// hold a replica with a diverged log.
+    /// Id of the replica to copy from. The partition alone does not identify the right log. After a recovery with data
+    /// loss, a broker may still hold a replica whose log has diverged.
     pub of: ReplicaId,
     /// Checkpoint or log range to fetch.
     pub what: PullWhat,
@@ -72,9 +72,9 @@ pub enum PullWhat {
         to: Offset,
         /// Maximum number of bytes to return. The first batch is returned whole even if it is longer.
         max_bytes: u32,
-        /// Offsets up to which the data that the requesting replica has already copied was compacted. If combining that
-        /// data with the serving replica's data could resurrect deleted records, the request fails with
-        /// `OFFSET_OUT_OF_RANGE`. The snapshot transfer must then start over.
+        /// Compaction progress of the data that the requesting replica has already copied. The request fails with
+        /// `OFFSET_OUT_OF_RANGE` if adding the source replica's data could bring deleted records back. The snapshot
+        /// transfer must then start over.
         held: Cleanness,
     },
 }
@@ -91,15 +91,15 @@ pub enum PullAnswer {
         first_index: RaftIndex,
         /// Offset of the oldest Raft entry that is still in the source replica's log (the entry at `first_index`).
         first_offset: Offset,
-        /// Offset and Raft index at which the source replica's log files begin. Any data between here and the offset in
-        /// the field `first_offset` is compacted, and must be requested by offset instead of by Raft index.
+        /// Offset and Raft index at which the source replica's log files begin. Records from this offset up to
+        /// `first_offset` are compacted. They must be requested by offset, not by Raft index.
         local_start: (Offset, RaftIndex),
     },
     /// Response to a request for a range of Raft indexes: consecutive batches in their on-disk format.
     Batches {
-        /// The copied batches.
+        /// Batches from the requested range of the source replica's log.
         bytes: Bytes,
-        /// Index after the last copied entry.
+        /// Raft index after the last entry in this response.
         next: RaftIndex,
         /// Index of the last entry that the answering replica knows to be committed.
         commit: RaftIndex,
@@ -110,8 +110,8 @@ pub enum PullAnswer {
         bytes: Bytes,
         /// Offset after the last record in this response.
         next: Offset,
-        /// Offsets up to which compaction has removed superseded records and old tombstones from the answering
-        /// replica's log.
+        /// Compaction progress of the source replica's log: the offsets up to which superseded records and old
+        /// tombstones have been removed.
         cleanness: Cleanness,
     },
 }

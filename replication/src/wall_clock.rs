@@ -1,8 +1,10 @@
-//! Decides whether the wall clock may be used to delete data by its age.
+//! Decides whether time-based retention may trust the wall clock.
 //!
-//! A clock that is set ahead by mistake makes all data look old. So nothing is deleted by age for a while after a jump
-//! forward. This gives an operator time to correct the clock. The monotonic clock shows how much time really passed. It
-//! stops while the machine sleeps, so the end of a long sleep is a jump too.
+//! A clock that is set ahead by mistake makes all data look old. Time-based retention therefore pauses for a while
+//! after the wall clock jumps forward. The pause gives an operator time to correct the clock.
+//!
+//! This module detects a jump by comparing the wall clock with the monotonic clock. The monotonic clock stops while the
+//! machine sleeps, so waking from a long sleep also counts as a jump.
 
 use std::time::{Duration, Instant};
 

@@ -8,7 +8,7 @@ use std::time::Instant;
 use flowstone_storage::FlushPool;
 use flowstone_storage::flush::Job;
 
-/// Kind of a background job. Jobs of one kind must not wait for jobs of another kind.
+/// Kind of a background job. A job must never be delayed by jobs of another kind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum JobKind {
     /// Flushes of logs and hard-state files. Acknowledgements that require durability wait for these jobs.

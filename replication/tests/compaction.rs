@@ -104,9 +104,10 @@ impl World {
     }
 
     /// Asserts that a background task obeys its rate limit. `bytes` selects the metric that counts the task's bytes.
-    /// Advances the clock until the metric exceeds the number of bytes allowed per second, and checks along the way
-    /// that enough time has passed. The newest chunk of work is left out of each check, because the pause that follows
-    /// it has not passed yet.
+    ///
+    /// Advances the clock until the task has processed more bytes than the limit allows in one second. After each chunk
+    /// of work, checks that the earlier chunks stayed within the limit. The newest chunk does not count yet, because
+    /// the task pauses after a chunk, not before it.
     fn keeps_to_the_rate(&mut self, bytes: impl Fn(&ShardMetrics) -> u64) {
         let began = self.now;
         let (mut first, mut done) = (None, 0);

@@ -1,6 +1,7 @@
-//! Tests changing a topic's flush mode, which determines whether records are flushed before they are acknowledged. The
-//! replicas receive the change one after another. The leader's mode decides when a record is acknowledged, even on
-//! followers that have not received the change.
+//! Tests changes of a topic's flush mode. The mode determines whether records are flushed before they are acknowledged.
+//!
+//! The replicas receive a change at different times. The leader's mode decides when a record is acknowledged, even if
+//! followers still have the old mode.
 
 mod ledger;
 mod shell;

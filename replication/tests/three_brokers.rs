@@ -45,8 +45,8 @@ struct Network {
     ranges_left: Mutex<Option<u32>>,
     /// Whether followers get only heartbeats and no entries.
     without_appends: AtomicBool,
-    /// Record of all snapshot-transfer requests for log ranges so far: the requesting broker, the broker that was
-    /// asked, and the range.
+    /// All requests so far to copy data from another replica. Each entry holds the requesting broker, the broker that
+    /// was asked, and what was requested.
     pulls: Mutex<Vec<(BrokerId, BrokerId, PullWhat)>>,
 }
 

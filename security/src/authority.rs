@@ -33,7 +33,8 @@ pub struct Validity {
 }
 
 impl Validity {
-    /// Returns a period that ends in `days` days. It began an hour ago, because other machines' clocks may be behind.
+    /// Returns a validity period that starts one hour ago and ends `days` days from now. The early start allows for
+    /// machines whose clocks are behind.
     pub fn days(days: u32) -> Validity {
         let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as i64);
         Validity { from_ms: now_ms - HOUR_MS, until_ms: now_ms + i64::from(days) * 24 * HOUR_MS }

@@ -17,8 +17,9 @@ use crate::disk::Disk;
 use crate::log::Log;
 use crate::segment::Sealed;
 
-/// Limit on how much one call of [`Log::note_time`] adds to the age of records whose timestamps are missing or in the
-/// future. A longer gap between two calls means that the clock was changed or the machine slept.
+/// Maximum time that one call of [`Log::note_time`] counts as elapsed. A longer gap between two calls means that the
+/// clock was changed or the machine slept. The elapsed time is added to the age of records whose timestamps are missing
+/// or in the future.
 const PASSED_MAX: Duration = Duration::from_secs(600);
 
 /// Returns the time between two timestamps; zero if `to` is earlier.
@@ -26,8 +27,10 @@ fn between(from: Timestamp, to: Timestamp) -> Duration {
     Duration::from_millis(u64::try_from(to.get().saturating_sub(from.get())).unwrap_or(0))
 }
 
-/// Returns the age of records at `now`, which is normally the time since `timestamp`. If the timestamp is missing or in
-/// the future, returns `ahead_for` instead, which is how long the log has held these records.
+/// Returns the age of records at the time `now`. Normally, the age is the time since `timestamp`.
+///
+/// `ahead_for` is the time for which the log has held the records. It is used as the age if `timestamp` is missing or
+/// in the future.
 pub(crate) fn age(timestamp: Timestamp, ahead_for: Option<Duration>, now: Timestamp) -> Duration {
     match ahead_for {
         Some(ahead_for) if timestamp > now || timestamp == Timestamp::NONE => ahead_for,
@@ -50,17 +53,19 @@ fn unchanged_for(disk: &dyn Disk, path: &Path, now: Timestamp) -> Duration {
 /// Tracks how long a log has held records with timestamps in the future, so that retention can still expire them.
 #[derive(Debug)]
 pub(crate) struct Ahead {
-    /// When `Log::note_time` last ran. It ages the segments whose timestamps are in the future by the time elapsed
-    /// since then.
+    /// Time of the last call to `Log::note_time`. The next call adds the elapsed time to the age of each segment whose
+    /// timestamps are in the future.
     noted_at: Timestamp,
-    /// Age that retention uses for the active segment while the segment's latest record timestamp is in the future. It
-    /// measures how long the timestamp has been in the future since the last append.
+    /// Age of the active segment for retention, used while the segment's latest record timestamp is in the future. The
+    /// age counts from when the log noticed the future timestamp. Each append resets the age.
     pub(crate) active_for: Option<Duration>,
 }
 
 impl Log {
-    /// Updates the age of segments whose record timestamps are missing or in the future; such segments age by the time
-    /// that passes between calls. Call this regularly, and before any function that uses the age of records.
+    /// Updates the age of segments whose record timestamps are missing or in the future. Each call adds the time since
+    /// the previous call to their age.
+    ///
+    /// Call this regularly, and before any function that uses the age of records.
     pub fn note_time(&mut self, now: Timestamp) {
         // The clock may have been set back.
         self.active.written_at = self.active.written_at.min(now);

@@ -145,7 +145,8 @@ pub(crate) fn blocks_of(slots: usize) -> usize {
     slots.div_ceil(BLOCK_SLOTS)
 }
 
-/// Encodes block `number` of a segment's index from its slots, 1 to [`BLOCK_SLOTS`] of them.
+/// Encodes one block of a segment's index. `number` is the block's number in the index. `slots` holds the block's
+/// entries: at least 1 and at most [`BLOCK_SLOTS`].
 pub(crate) fn encode_block(segment: SegmentName, number: u32, slots: &[Slot]) -> [u8; BLOCK_BYTES] {
     assert!(!slots.is_empty() && slots.len() <= BLOCK_SLOTS, "{} slots in an index block", slots.len());
     let mut block = [0; BLOCK_BYTES];

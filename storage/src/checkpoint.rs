@@ -124,7 +124,7 @@ impl ReplicaIdentity {
 /// Start of a leader epoch in a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EpochStart {
-    /// The leader epoch whose start in the log this struct records.
+    /// Leader epoch that starts at this position in the log.
     pub epoch: LeaderEpoch,
     /// Raft index of the epoch's first entry.
     pub index: RaftIndex,

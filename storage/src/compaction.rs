@@ -59,8 +59,8 @@ use crate::segment_name::SegmentName;
 use crate::slots::{SealedFiles, View, WaitingSlots};
 use crate::walk::{Step, Walker};
 
-/// Maximum number of offsets in a segment. Relative offsets are 32 bits wide, and one batch may use up to `i32::MAX` of
-/// them.
+/// Maximum number of offsets in a segment. Offsets relative to the start of a segment must fit in 32 bits. The limit
+/// leaves room for one more batch, which may span up to `i32::MAX` offsets.
 const SEGMENT_OFFSETS_MAX: i64 = 1 << 31;
 
 /// An aborted transaction and its offset range.
@@ -178,7 +178,8 @@ pub struct Compaction {
     limits: CompactionLimits,
     settled: Settled,
     inputs: Vec<Input>,
-    /// The log's list of compacted segments and its compaction progress, as updated so far by this compaction pass.
+    /// Compaction state of the log: the list of compacted segments, and how far the log is compacted. Includes the
+    /// changes that this compaction pass has made so far.
     cleaning: Cleaning,
     control_format: ControlFormat,
     keys: OffsetMap,
@@ -189,8 +190,8 @@ pub struct Compaction {
     at: usize,
     walker: Option<Walker>,
     output: Option<Output>,
-    /// Producers whose transaction is open at the offset that the compaction pass has reached, and has at least one
-    /// record that survives compaction. The commit markers of these transactions must be kept.
+    /// Producers with an open transaction from which this compaction pass has kept at least one record so far. The pass
+    /// must keep the commit markers of these transactions.
     with_data: HashSet<ProducerId>,
     /// Offset below which this or an earlier compaction pass has removed expired tombstones or transaction markers.
     dropped_to: Offset,
@@ -203,8 +204,8 @@ pub struct Compaction {
 #[derive(Debug)]
 struct Output {
     writer: Writer,
-    /// Index of the first segment that is compacted into this output segment, in the compaction pass's list of input
-    /// segments.
+    /// Index of the first input segment that is compacted into this output segment. It refers to the compaction pass's
+    /// list of input segments.
     from: usize,
     is_changed: bool,
 }
@@ -354,8 +355,8 @@ impl Log {
         self.compaction.cleaning.clean_to
     }
 
-    /// Requests compaction up to `offset`, because another replica cannot copy from this log until then. A compaction
-    /// pass then becomes due even if only a small share of the log is uncompacted.
+    /// Requests compaction up to `offset`. A compaction pass becomes due even if only a small share of the log is
+    /// uncompacted. Used when another replica can copy from this log only after the log is compacted that far.
     pub fn want_clean_to(&mut self, offset: Offset) {
         self.compaction.wanted_to = self.compaction.wanted_to.max(offset);
     }
@@ -386,8 +387,8 @@ impl Log {
             .collect()
     }
 
-    /// Switches the log to any segments that the latest step of `compaction` completed. Compacted segments are not part
-    /// of the Raft log, so the first Raft index advances past them.
+    /// Replaces old segments of the log with the compacted segments that the latest step of `compaction` has finished,
+    /// if any. The log's first Raft index moves past the compacted segments, because they are not part of the Raft log.
     pub fn compacted(&mut self, compaction: &mut Compaction) {
         if let Some(swap) = compaction.swap.take() {
             self.swap_in(swap, &compaction.cleaning);

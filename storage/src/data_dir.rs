@@ -103,8 +103,8 @@ impl Manifest {
 }
 
 impl DataDir {
-    /// Opens a data directory. If there is none, creates it with the random id `new_id` and `hard_state_files`
-    /// hard-state files. The number of hard-state files never changes.
+    /// Opens a data directory, or creates it if it does not exist. A new directory gets the random id `new_id`.
+    /// `hard_state_files` sets its number of files for Raft hard state; this number never changes.
     ///
     /// Fails if another process uses the directory, if the directory cannot be written, or if a newer release created
     /// it.

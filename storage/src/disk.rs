@@ -1,8 +1,8 @@
-//! Access to files: the trait [`Disk`] with the operations that the log needs, and its implementation for the real
-//! disk.
+//! File access for the log. The trait [`Disk`] defines the file operations, and this module implements them for the
+//! real disk.
 //!
-//! Everything in this crate uses an `Arc<dyn Disk>`, so that tests can use [`SimDisk`](crate::sim_disk::SimDisk), which
-//! tears writes, loses them and fails.
+//! All code in this crate uses an `Arc<dyn Disk>`, so that tests can substitute [`SimDisk`](crate::sim_disk::SimDisk).
+//! `SimDisk` simulates torn writes, lost writes and I/O errors.
 
 use std::any::Any;
 use std::fmt::Debug;
@@ -165,7 +165,8 @@ impl RealDisk {
         }
     }
 
-    /// Returns a disk that uses half of the process's limit for open files. The other half is for sockets.
+    /// Creates a `RealDisk` that keeps at most half as many files open as the process's limit allows. The other half of
+    /// the limit is left for sockets.
     pub fn with_process_limit() -> Self {
         let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile).current.unwrap_or(1 << 20);
         Self::new(usize::try_from(limit / 2).unwrap_or(1 << 19).min(1 << 19))
@@ -189,8 +190,8 @@ struct OpenFiles {
     open_files_max: usize,
     /// Number of files that currently have an open descriptor.
     open: AtomicUsize,
-    /// Number of open files at which the least recently used ones are closed. This is the limit `open_files_max`, or
-    /// more if the last attempt could close only a few files.
+    /// Number of open files that triggers closing the least recently used files. It normally equals `open_files_max`.
+    /// It is higher if the last attempt could close only a few files.
     close_files_at: AtomicUsize,
     /// Logical clock for LRU eviction, incremented at each use of a file.
     clock: AtomicU64,

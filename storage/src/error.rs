@@ -119,7 +119,7 @@ impl StorageError {
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum OpenError {
-    /// A file operation failed. Opening again may succeed.
+    /// A file operation failed. Another attempt to open the log may succeed.
     #[error("cannot {action} {}: {source}{}", path.display(), hint(source))]
     Io {
         /// Operation that failed, as a verb.

@@ -9,10 +9,11 @@
 /// Highest feature level that this release supports.
 pub const NEWEST: u32 = 2;
 
-/// Minimum feature level at which a log entry that advances the log start also stores the offset after the last deleted
-/// record ([`LogStart::records_end`](crate::LogStart::records_end)). Without that offset, deleting all records would
-/// put a caught-up consumer's position out of range. So at lower levels, retention does not roll or empty an expired
-/// active segment.
+/// Minimum feature level at which the log stores [`LogStart::records_end`](crate::LogStart::records_end), the offset
+/// after the last deleted record. Each log entry that advances the log start then contains this offset.
+///
+/// At lower levels, deleting all records would put a caught-up consumer's position out of range. To prevent that,
+/// retention at those levels does not roll or empty an expired active segment.
 pub const RECORDS_END: u32 = 2;
 
 /// Minimum feature level for creating user topics whose control batches do not use up an offset

@@ -140,8 +140,13 @@ pub fn pull_range(bytes: &[u8]) {
 }
 
 /// Resumes a snapshot install from arbitrary files, and checks that an incomplete install never creates a replica.
-/// `bytes` is split into, in order: the `u16` length of a progress file, the `u16` length of a checkpoint file, the
-/// progress file, the checkpoint file (for index 9), and a segment.
+/// `bytes` holds these parts, in order:
+///
+/// - the length of the progress file, as a `u16`;
+/// - the length of the checkpoint file, as a `u16`;
+/// - the progress file;
+/// - the checkpoint file, which is stored under Raft index 9;
+/// - a segment file.
 pub fn resume_install(bytes: &[u8]) {
     let sim = SimDisk::new(1);
     let disk: Arc<dyn Disk> = Arc::new(sim.clone());

@@ -49,7 +49,7 @@ const CRC_AT: usize = 28;
 /// Minimum size of a new hard-state file in bytes. Each flush uses up at least one 4 KiB block, so this size lasts for
 /// 64 flushes.
 const FILE_BYTES_MIN: u64 = 256 << 10;
-/// A new hard-state file is preallocated to this multiple of the size of its initial entries.
+/// Preallocation factor for a new hard-state file: its size is the size of its initial entries times this factor.
 const FILE_GROWTH: u64 = 16;
 /// Maximum size of a hard-state file in bytes. A longer file is damaged.
 const FILE_BYTES_MAX: u64 = 256 << 20;
@@ -109,8 +109,8 @@ pub struct HardStateFile {
     /// Number of sectors at the start of the hard-state file that must not be rewritten, because they are flushed or
     /// being flushed.
     closed: u64,
-    /// Hard states written since the last flush began, with one list per sector of the file. These sectors may still be
-    /// rewritten to add more hard states.
+    /// Hard states written since the last flush began, grouped by file sector. These sectors may still be rewritten to
+    /// add more hard states.
     open: Vec<Vec<(ReplicaId, HardState)>>,
     /// Location of each replica's newest unflushed hard state: the sector, and the position within that sector. Both
     /// are indexes into the field `open`, which holds the unflushed sectors.
@@ -118,7 +118,7 @@ pub struct HardStateFile {
     /// Number of sectors of the hard-state file that are known to be flushed. Each new sector records this number.
     durable: u64,
     flush_in_flight: bool,
-    /// Number of sectors that the flush in progress makes durable.
+    /// Total number of sectors of the hard-state file that will be durable once the running flush completes.
     in_flight_to: u64,
     /// Hard states that were appended while a background job is replacing the full hard-state file with a new one. They
     /// are written to the new file once that file is ready. `None` if no replacement is running.
@@ -522,9 +522,10 @@ fn decode_sector(number: u64, sector: &[u8]) -> Option<(u64, Vec<(ReplicaId, Har
 pub(crate) struct Found {
     pub(crate) states: HashMap<ReplicaId, HardState>,
     pub(crate) sectors_max: u64,
-    /// Index of the sector at which the unwritten rest of the hard-state file begins.
+    /// Index of the sector after the last written sector of the hard-state file.
     pub(crate) written: u64,
-    /// Number of sectors of the hard-state file that were known to be flushed when its newest sector was written.
+    /// Number of sectors of the hard-state file that are known to be flushed. The number dates from when the file's
+    /// newest sector was written.
     pub(crate) durable: u64,
     pub(crate) rot: Option<HardStateDamage>,
 }
@@ -580,7 +581,8 @@ pub(crate) fn read_sectors(file_number: u32, bytes: &[u8]) -> Result<Found, Fram
     Ok(found)
 }
 
-/// Replaces the hard-state file at `path` by a new one with these states, and flushes the new file.
+/// Replaces the hard-state file at `path` with a new, flushed file. The new file contains `states`, the Raft hard state
+/// of each replica.
 fn replace_file(
     disk: &Arc<dyn Disk>,
     path: &Path,

@@ -12,8 +12,8 @@ use crate::error::StorageError;
 /// Suffix of the directory that receives a snapshot transfer.
 pub(crate) const INCOMING_SUFFIX: &str = ".incoming";
 
-/// Returns the path of the staging directory for an incoming snapshot. Once complete, it replaces the replica's
-/// directory `dir`.
+/// Returns the path of the staging directory for an incoming snapshot. When the snapshot is complete, the staging
+/// directory replaces the replica's directory `dir`.
 pub(crate) fn incoming_dir(dir: &Path) -> PathBuf {
     let mut name = dir.file_name().unwrap_or_default().to_owned();
     name.push(INCOMING_SUFFIX);

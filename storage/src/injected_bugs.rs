@@ -97,7 +97,7 @@ pub enum Bug {
     /// producer's next transaction in the same epoch.
     RepeatMarkers,
     /// Injected bug: makes a partition accept a delayed batch of a transaction that has already ended. Normally the
-    /// batch is refused, because it carries the sequence number of that earlier transaction.
+    /// partition refuses such a batch, because the batch's transaction number identifies the ended transaction.
     TakeLateBatches,
 }
 

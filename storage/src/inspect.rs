@@ -29,7 +29,7 @@ pub struct InspectedBatch {
 pub enum InspectedEnd {
     /// The last batch is followed by nothing, or only by zeros.
     Clean {
-        /// Byte position after the last batch.
+        /// Byte position in the segment file at which the last batch ends.
         position: u64,
         /// Number of zero bytes after the last batch.
         zeros: u64,

@@ -54,8 +54,8 @@ pub struct Install {
     /// Temporary log that holds the entries received so far. Opening a log requires a checkpoint, so this one is opened
     /// with a synthetic checkpoint that covers the entries already flushed.
     log: Log,
-    /// Progress of the snapshot transfer if the sender's log is compacted; `None` otherwise. A compacted log is
-    /// requested by offset instead of by Raft index, and the field `log` then stays empty.
+    /// Progress of copying a compacted log; `None` if the sender's log is not compacted. The receiver requests a
+    /// compacted log by offset instead of by Raft index. The field `log` stays empty during such a copy.
     copying: Option<Copying>,
 }
 
@@ -121,9 +121,11 @@ impl Install {
         Self::begin_at(disk, dir, identity, checkpoint, (target, first), None, config)
     }
 
-    /// Starts a snapshot install like [`Self::begin`], for a sender whose log is compacted. `start` is the first offset
-    /// to copy and its Raft index. The caller must then append the offsets that [`Self::wanted_offsets`] reports.
-    /// Compacted batches are not Raft entries, so the new Raft log begins after the checkpoint.
+    /// Starts to install a snapshot from a replica whose log is compacted. Otherwise like [`Self::begin`]. `start`
+    /// holds the first offset to copy, and the Raft index of that offset. The caller must then append the batches at
+    /// the offsets that [`Self::wanted_offsets`] returns.
+    ///
+    /// The new Raft log begins after the checkpoint, because compacted batches are not Raft entries.
     pub fn begin_by_offset(
         disk: &Arc<dyn Disk>,
         dir: &Path,
@@ -306,9 +308,9 @@ impl Install {
         self.copying.as_ref()?.wanted()
     }
 
-    /// Returns the offsets up to which the data received so far has been compacted. The sending replica needs them to
-    /// check that the data it sends next cannot resurrect deleted records. Returns `None` if this snapshot install
-    /// copies an uncompacted log.
+    /// Returns the compaction progress of the data received so far. The sending replica uses this progress to check
+    /// that its next batches cannot bring back deleted records. Returns `None` if this snapshot install copies an
+    /// uncompacted log.
     pub fn held_offsets(&self) -> Option<Cleanness> {
         self.copying.as_ref().map(Copying::held)
     }
@@ -417,8 +419,8 @@ fn not_installable(dir: &Path, detail: String) -> StorageError {
     StorageError::NotInstallable { path: dir.to_owned(), detail }
 }
 
-/// Checks that a log whose first entry is `first` can be combined with the checkpoint `target`. The two must be
-/// consistent, and no entries may be missing between the checkpoint and the log.
+/// Checks that a log fits the checkpoint `target`. `first` is the log's first entry. That entry must be consistent with
+/// the checkpoint, and no entries may be missing between the checkpoint and the log.
 fn check_start(target: &Checkpoint, first: EntryStart) -> Result<(), String> {
     let Checkpoint { applied, log_start, end_offset_at_applied, epochs, .. } = target;
     let EntryStart { index, offset } = first;
@@ -439,9 +441,11 @@ fn check_start(target: &Checkpoint, first: EntryStart) -> Result<(), String> {
     }
 }
 
-/// Builds a synthetic checkpoint, so that the partly received log of a snapshot install can be opened. The leader
-/// epochs come from `target`, the checkpoint that is being installed. `first` is the log's first entry, and
-/// `flushed_to` is its first entry that is not flushed yet.
+/// Builds a temporary checkpoint for opening a log that a snapshot install has only partly received.
+///
+/// - `target` is the checkpoint that is being installed. It supplies the leader epochs.
+/// - `first` is the log's first entry.
+/// - `flushed_to` is the log's first unflushed entry.
 fn checkpoint_before(target: &Checkpoint, first: EntryStart, flushed_to: EntryStart) -> Checkpoint {
     let applied = RaftIndex::new(flushed_to.index.get() - 1);
     let epochs: Vec<EpochStart> = target.epochs.iter().copied().filter(|start| start.index <= applied).collect();

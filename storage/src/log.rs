@@ -49,8 +49,8 @@ use crate::incoming;
 use crate::segment::{Active, Sealed};
 use crate::segment_name::SegmentName;
 
-/// Largest capacity, in entries, at which an idle log still frees the unused part of its active segment's in-memory
-/// index. A larger index is not shrunk.
+/// Size limit for shrinking the in-memory index of the active segment, in entries. An idle log frees the unused part of
+/// the index only if the index's capacity is within this limit.
 const SLOTS_SHED_MAX: usize = BLOCK_SLOTS;
 
 /// The log of one replica, in its own directory.
@@ -91,8 +91,8 @@ pub struct Log {
     pub(crate) is_roll_overdue: bool,
     /// Message of the first failed write or flush. Once it is set, the log accepts no writes.
     pub(crate) poison: Option<String>,
-    /// Tracks how long the log has held records with future timestamps, so that they still age; `None` if there are no
-    /// such records. See `age.rs`.
+    /// How long the log has held records whose timestamps are in the future. Retention and compaction use this time as
+    /// the age of those records (see `age.rs`). `None` if there are no such records.
     pub(crate) ahead: Option<Box<Ahead>>,
     pub(crate) _counted: OpenLog,
 }
@@ -273,7 +273,8 @@ impl Log {
         self.sealed.iter().map(|segment| segment.bytes).sum::<u64>() + self.active.end
     }
 
-    /// Returns the total size in bytes of the log's uncompacted segments. Only their batches count as Raft entries.
+    /// Returns the total size in bytes of the segments that hold Raft entries. These are the log's uncompacted
+    /// segments.
     pub fn raft_bytes(&self) -> u64 {
         self.sealed.iter().skip(self.compaction.cleaned_segments).map(|segment| segment.bytes).sum::<u64>()
             + self.active.end

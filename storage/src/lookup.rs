@@ -592,9 +592,10 @@ impl Log {
         }
     }
 
-    /// Calls the closure `ask` with the batch index (one entry per batch) of the segment `which`. If `waits` is false,
-    /// the disk is never read: a lookup in that index fails with `NoSlot::NotCached` if the needed block is neither in
-    /// memory nor in the page cache.
+    /// Calls the closure `ask` with the index of the segment `which`. The index has one entry per batch.
+    ///
+    /// If `waits` is false, lookups in the index never read the disk. They fail with `NoSlot::NotCached` if they need
+    /// an index block that is neither in memory nor in the page cache.
     fn with_slots<T>(
         &mut self,
         which: Which,

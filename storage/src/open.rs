@@ -38,8 +38,9 @@ use crate::walk::{Step, Walker};
 
 /// Chunk size in bytes for rewriting possibly unflushed batches when a log is opened.
 const REWRITE_BYTES: u64 = 1 << 20;
-/// Maximum time by which a segment's first timestamp may be ahead of the clock when the log is opened. A later
-/// timestamp is not used to compute the segment's age. Equals the default limit that topics put on future timestamps.
+/// Maximum time by which a segment's first timestamp may be ahead of the clock when the log is opened. A timestamp that
+/// is further ahead is not used to compute the segment's age. The value equals a topic's default limit on future
+/// timestamps.
 const AHEAD_TOLERATED: Duration = Duration::from_secs(60 * 60);
 
 impl Log {
@@ -289,8 +290,8 @@ impl FoundFiles {
 }
 
 impl FoundFiles {
-    /// Returns the older checkpoint to keep as a fallback in case `newest` gets damaged; `None` if there is none or it
-    /// must not be kept.
+    /// Chooses an older checkpoint to keep as a fallback in case the checkpoint `newest` gets damaged. Returns the
+    /// older checkpoint's Raft index. Returns `None` if no older checkpoint exists, or if it is unfit as a fallback.
     fn spare_checkpoint(
         &self,
         disk: &Arc<dyn Disk>,
@@ -313,8 +314,8 @@ impl FoundFiles {
 }
 
 impl FoundFiles {
-    /// Excludes the compacted segments from the log that is being opened. Used by a snapshot install, which keeps its
-    /// own list of compacted segments.
+    /// Excludes the compacted segments from the log that is being opened. The installation of a snapshot calls this
+    /// method, because it tracks the compacted segments itself.
     pub(crate) fn leave_cleaned(&mut self) {
         self.cleaning = Cleaning::nothing();
     }
@@ -456,7 +457,8 @@ impl WalkedSegment {
             && self.index_blocks == blocks_of(self.index_slots)
     }
 
-    /// Makes this segment the active one. If `garbage` is set, truncates the invalid bytes after its last batch.
+    /// Turns this segment into the log's active segment. `garbage` says whether invalid bytes follow the segment's last
+    /// batch. If so, these bytes are truncated.
     fn into_active(self, disk: &Arc<dyn Disk>, dir: &Path, garbage: bool, now: Timestamp) -> Result<Active, OpenError> {
         let end = self.end();
         let path = self.name.log_path(dir);
@@ -611,8 +613,11 @@ impl LogWalk<'_> {
         Ok(false)
     }
 
-    /// Recovers a sealed segment from its index without reading its batches. Returns `None` unless the checkpoint
-    /// covers the whole segment and the last index block is consistent with the file length and the `next` segment.
+    /// Recovers a sealed segment from its index, without reading its batches. Returns `None` unless both conditions
+    /// hold:
+    ///
+    /// - The checkpoint covers the whole segment.
+    /// - The last index block is consistent with the length of the segment file and with `next`, the following segment.
     fn sealed_by_its_index(&self, name: SegmentName, next: SegmentName) -> Result<Option<WalkedSegment>, OpenError> {
         if next.first_index > self.checkpoint.applied.next() || next.first_index <= name.first_index {
             return Ok(None);

@@ -21,7 +21,8 @@ use crate::slots::{Extent, SealedFiles, Slots, View, WaitingSlots};
 /// Result of [`Log::read`](crate::log::Log::read).
 #[derive(Debug)]
 pub enum Read {
-    /// The read is complete, and returned these whole record batches. There are none if it began at the high watermark.
+    /// The read is complete. Holds the whole record batches that were read. Holds no batches if the read began at the
+    /// high watermark.
     Bytes(ReadBytes),
     /// The bytes are not in the page cache. The variant holds a deferred read, which the caller must run on a thread
     /// pool.
@@ -33,8 +34,8 @@ pub enum Read {
 pub enum Lookup {
     /// The offset lookup is complete. Holds the matching record, or `None` if no record matches.
     Found(Option<FoundRecord>),
-    /// The lookup must read from the disk, perhaps a lot. The variant holds a deferred lookup, which the caller must
-    /// run on the thread pool for reads.
+    /// The lookup is deferred because it must read from the disk, possibly a large amount of data. The caller must run
+    /// the enclosed `LookupTicket` on the thread pool for reads.
     Ticket(LookupTicket),
 }
 
@@ -150,7 +151,7 @@ pub struct ReadTicket(Ticket);
 
 #[derive(Debug)]
 enum Ticket {
-    /// Read bytes whose position in the segment file is already known.
+    /// A read at a known position in the segment file.
     Bytes { source: Source, extent: Extent },
     /// Look up the position of the requested batches in the segment's index, then read them.
     Search { files: Arc<SealedFiles>, view: View, from: Offset, bytes_max: usize, below: Offset },
@@ -219,7 +220,8 @@ impl ReadTicket {
         Self(Ticket::Bytes { source, extent })
     }
 
-    /// Returns an offset that is higher than the base offset of every batch that this deferred log read can return.
+    /// Returns an upper bound for this deferred log read: every batch that the read can return starts below this
+    /// offset.
     pub fn end_offset_max(&self) -> Offset {
         match &self.0 {
             Ticket::Bytes { extent, .. } => extent.next,
@@ -271,8 +273,9 @@ pub(crate) enum Question {
     /// Among the records from offset `from` on, find the one with the highest timestamp (the first, if several tie).
     /// `spans` lists the segment ranges to search, each with an upper bound on its timestamps.
     MaxTimestamp { from: Offset, spans: Vec<(Timestamp, Span)> },
-    /// Find the `n`th record, counting backwards from the offset `to` and going no further than the offset `from`.
-    /// Control records are not counted. `segments` lists the sealed segments to search; the last one contains `to`.
+    /// Find the `n`th record before the offset `to`, counting backwards. The search stops at the offset `from`. Control
+    /// records are not counted. `segments` lists the sealed segments to search. The last of these segments contains
+    /// `to`.
     RecordsFromEnd { n: u64, from: Offset, to: Offset, segments: Vec<(Arc<SealedFiles>, View, u64)> },
 }
 
@@ -364,13 +367,13 @@ pub struct CountTicket {
     pub(crate) from: RecordsBefore,
 }
 
-/// Number of a log's records before an offset, without control records.
+/// Number of records in a log before a given offset. Control records are not counted.
 #[derive(Debug)]
 pub(crate) enum RecordsBefore {
     Known(u64),
-    /// The number of records before `offset` is only partly known, because `offset` lies in a sealed segment whose
-    /// index must first be read. `in_earlier` is the number of records in all earlier segments. The sealed segment's
-    /// own records before `offset` must still be added.
+    /// An incomplete count of the records before `offset`, which lies in a sealed segment. `in_earlier` is the number
+    /// of records in all earlier segments. The sealed segment's own records before `offset` must still be added. That
+    /// requires reading the segment's index.
     Sealed {
         in_earlier: u64,
         files: Arc<SealedFiles>,
@@ -380,7 +383,7 @@ pub(crate) enum RecordsBefore {
 }
 
 impl CountTicket {
-    /// Counts exactly the records between this job's start and end offsets. Blocks on disk I/O.
+    /// Returns the exact number of records in the offset range for which this ticket was created. Blocks on disk I/O.
     pub fn run(self) -> Result<u64, ReadError> {
         Ok(self.until.count()?.saturating_sub(self.from.count()?))
     }

@@ -19,15 +19,14 @@ use crate::segment_name::SegmentName;
 pub struct Answered {
     /// Raft index up to which the replica has flushed its log entries.
     pub flushed: RaftIndex,
-    /// Whether unflushed entries must be present in the log too. True if the replica acknowledged entries before
-    /// flushing them and the operating system has not restarted since. The page cache then still has these entries, and
-    /// a killed process can have torn only its last write.
+    /// Whether the log must also contain the entries that were written but not flushed. True if the replica
+    /// acknowledged unflushed entries and the operating system has not restarted since. In that case the entries are
+    /// still in the page cache. Only the last write of a killed process can be incomplete.
     pub written: bool,
 }
 
 impl From<RaftIndex> for Answered {
-    /// Creates the value for a replica that has acknowledged its log entries up to the Raft index `flushed`, and no
-    /// unflushed entries.
+    /// Creates an `Answered` for a replica that has acknowledged only flushed entries, up to the Raft index `flushed`.
     fn from(flushed: RaftIndex) -> Self {
         Self { flushed, written: false }
     }
@@ -45,7 +44,7 @@ pub struct CheckpointFact {
 /// Which checkpoint to open a log from, or why none is usable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CheckpointDecision {
-    /// Open the log from the checkpoint with this index.
+    /// Open the log from a checkpoint. Holds the Raft index of the last entry that the checkpoint covers.
     Use(RaftIndex),
     /// Keep the replica offline because it has no valid checkpoint.
     QuarantineNone,
@@ -84,7 +83,8 @@ pub fn keeps_spare(older: CheckpointFact, same_members: bool, log_first: Option<
     older.valid && same_members && log_first.is_some_and(|first| first <= older.applied.next())
 }
 
-/// Counts that log recovery uses to decide how many entries of a segment's index file it can trust.
+/// Upper bounds on the number of trustworthy entries in a segment's index file. Log recovery trusts only as many
+/// entries as the smallest bound allows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct IndexFacts {
     /// Number of entries in the segment's index file that precede the file's first invalid block.
@@ -123,10 +123,10 @@ pub struct SegmentFacts {
     pub last_valid: RaftIndex,
     /// Raft index up to which the replica has acknowledged log entries.
     pub durable: RaftIndex,
-    /// Whether the replica acknowledged unflushed entries and the machine has not restarted since. If so, all written
-    /// entries must still exist.
+    /// Whether all written entries must still exist, even unflushed ones. True if the replica acknowledged unflushed
+    /// entries and the machine has not restarted since.
     pub written: bool,
-    /// How reading the segment ended.
+    /// Whether the recovery scan reached the end of the segment's data or stopped at invalid bytes.
     pub end: WalkEnd,
     /// Whether the next segment begins with the index and offset after the last valid entry. `None` if this is the last
     /// segment.
@@ -175,10 +175,11 @@ pub fn first_needed(segments: &[SegmentName], log_start: Offset, applied: RaftIn
     segments.iter().rposition(covers).unwrap_or(0)
 }
 
-/// Decides what to do if a log that is being opened has no segments.
+/// Decides how to open a log that has no segments. `applied` is the last entry that the checkpoint covers. `durable` is
+/// the last entry that was flushed and acknowledged.
 ///
-/// If the checkpoint covers all acknowledged entries (`durable <= applied`), returns `Keep`: the log begins an empty
-/// segment after the checkpoint. Otherwise entries are missing, and the replica is kept offline (`Quarantine`).
+/// Returns `Keep` if `durable <= applied`: the log starts an empty segment after the checkpoint. Otherwise entries are
+/// missing, and the result is `Quarantine`: the replica stays offline.
 pub fn decide_no_segments(applied: RaftIndex, durable: RaftIndex) -> SegmentDecision {
     if durable <= applied { SegmentDecision::Keep } else { SegmentDecision::Quarantine }
 }

@@ -142,8 +142,8 @@ impl RepairDone {
 }
 
 impl Repair {
-    /// Returns the Raft index of the next entry that must be fetched from another replica to repair the segment. Once
-    /// all are fetched, this is the index after [`DamagedRange::last_index`].
+    /// Returns the Raft index of the next entry that the repair needs from another replica. If the repair has all its
+    /// entries, returns the index after `DamagedRange::last_index`.
     pub fn next_index(&self) -> RaftIndex {
         self.next_index
     }
@@ -192,8 +192,9 @@ impl Repair {
         Ok(())
     }
 
-    /// Completes the file that replaces the damaged segment: copies the batches that follow the damage into it, checks
-    /// it, flushes it, and renames it over the damaged file. The replacement is durable on return.
+    /// Completes the new segment file and replaces the damaged file with it. First copies the batches that follow the
+    /// damage into the new file. Then checks and flushes the new file, and renames it over the damaged file. The
+    /// replacement is durable on return.
     pub fn finish(mut self) -> RepairDone {
         let repaired = self.replace();
         RepairDone { segment: self.rotten.segment, repaired }
@@ -282,8 +283,9 @@ impl Repair {
         Ok(Outcome::Replaced { is_whole })
     }
 
-    /// Reads back and validates the repaired segment file, which combines batches from another replica with batches
-    /// from the damaged local file. Fails if one of the former is invalid. Returns whether the latter are valid too.
+    /// Reads back and validates a repaired segment file. The file combines batches from another replica with batches
+    /// from the damaged local file. Fails if a batch from the other replica is invalid. Returns whether the local
+    /// batches are valid too.
     fn check(&self, file: &Arc<dyn DiskFile>) -> Result<bool, StorageError> {
         let path = temporary_path(&self.files.log_path());
         let DamagedRange { segment: name, first_index, position, first_offset, .. } = self.rotten;

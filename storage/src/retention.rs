@@ -27,16 +27,18 @@ pub struct RetentionConfig {
 }
 
 impl Log {
-    /// Returns the log start that retention requires; `None` if that is not above the current log start. Only whole
-    /// sealed segments with committed entries are deleted. The caller proposes the result as a log-start control batch,
-    /// so that no replica's state depends on the replica's own clock.
+    /// Returns the new log start offset that retention requires; `None` if the log start need not advance. Retention
+    /// deletes only whole sealed segments whose entries are committed.
+    ///
+    /// The caller proposes the new log start to the Raft group in a control batch. This way all replicas use the same
+    /// log start, whatever their own clocks say.
     ///
     /// The log start is not moved just to delete control batches. Each move writes another control batch, so the moves
     /// would never end.
     ///
-    /// A segment whose records are all below the log start may still end with control batches. Such a segment is
-    /// deleted for that reason alone only if the cluster's feature level is at least [`RECORDS_END`]. At lower levels,
-    /// deleting the control batches would give [`ReadError::OutOfRange`] to every reader that has read all records.
+    /// A segment may have only control batches left above the log start. Such a segment is deleted merely for having no
+    /// records left only if the cluster's feature level is at least [`RECORDS_END`]. At lower levels, every reader that
+    /// has read all records would get [`ReadError::OutOfRange`] after the deletion.
     ///
     /// [`ReadError::OutOfRange`]: crate::ReadError::OutOfRange
     pub fn retention_target(&mut self, retention: &RetentionConfig, now: Timestamp) -> Option<Offset> {
@@ -67,11 +69,11 @@ impl Log {
         if is_spent && self.end_offset > self.log_start { Some(self.end_offset) } else { target }
     }
 
-    /// Returns whether it is worth running retention: the log has sealed segments, or its active segment may be due to
+    /// Returns whether retention may have work to do: the log has sealed segments, or its active segment may be due to
     /// roll or expire.
     ///
-    /// The result does not depend on the cluster's feature level (the version that enables newer behavior), because an
-    /// idle log learns the current level only when retention runs.
+    /// This check ignores the cluster's feature level (the version that enables newer behavior). An idle log may have
+    /// an outdated level, because it learns the current level only when retention runs.
     pub fn may_retain(&self, retention: &RetentionConfig, now: Timestamp) -> bool {
         let is_due = |born: Timestamp| {
             // If the clock was ahead, closing the segment corrects `born`.
@@ -84,8 +86,8 @@ impl Log {
             || self.is_active_spent()
     }
 
-    /// Returns whether all records in the active segment are past the retention time, and the grace period since the
-    /// last append (`READABLE_FOR_MIN`) is over.
+    /// Returns whether the active segment has expired. All its records must be older than the retention time. Its last
+    /// append must be older than the retention time or `READABLE_FOR_MIN`, whichever is shorter.
     pub(crate) fn is_active_expired(&self, retention: &RetentionConfig, now: Timestamp) -> bool {
         let ahead_for = self.ahead.as_ref().and_then(|ahead| ahead.active_for);
         let record_age = age(self.active.max_timestamp(), ahead_for, now);
@@ -106,9 +108,11 @@ impl Log {
         self.log_start = self.log_start.max(offset.min(self.high_watermark));
     }
 
-    /// Deletes the segments that lie below both the log start and the applied index of the newest durable checkpoint.
-    /// Returns how many were deleted. If the older checkpoint that is kept as a fallback needs these segments, that
-    /// checkpoint is deleted too. After a failure, the next call deletes the rest.
+    /// Deletes old segments and returns how many were deleted. A segment is deleted if it lies below two positions in
+    /// the newest durable checkpoint: the log start offset and the applied index.
+    ///
+    /// An older checkpoint is kept as a fallback. That checkpoint is deleted too if it needs one of these segments. If
+    /// the call fails, the next call deletes the remaining segments.
     pub fn delete_segments_below_checkpoint(&mut self) -> Result<usize, StorageError> {
         let mut removed = 0;
         while let Some(segment) = self.sealed.front() {

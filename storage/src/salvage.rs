@@ -57,9 +57,11 @@ impl KeptLog {
         Ok((!kept.segments.is_empty()).then_some(kept))
     }
 
-    /// Reads intact batches from a damaged log, from Raft index `first` up to `last`. Returns at least one batch, and
-    /// as many as fit in `bytes_max` and are in one segment. Each batch is complete and has a correct CRC. Returns
-    /// `None` if the entry at `first` is missing or unreadable.
+    /// Reads intact batches from a damaged log, from Raft index `first` up to and including `last`. A batch is intact
+    /// if it is complete and has a correct CRC.
+    ///
+    /// Returns as many batches of one segment as fit in `bytes_max`, but at least one. Returns `None` if the entry at
+    /// `first` is missing or unreadable.
     pub fn read(&mut self, first: RaftIndex, last: RaftIndex, bytes_max: usize) -> Option<Bytes> {
         let (name, next) = self.segment_of(first)?;
         if self.open.as_ref().is_none_or(|open| open.name != name) {

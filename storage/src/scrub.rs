@@ -93,8 +93,8 @@ enum From {
 }
 
 impl Log {
-    /// Returns a job that checks about `max_bytes` (at least one batch) of one sealed, committed segment, starting at
-    /// `from`. Returns `None` if no such segment is left.
+    /// Returns a job that checks a part of one sealed, committed segment for corruption. The job starts at `from` and
+    /// checks about `max_bytes`, but at least one batch. Returns `None` if no such segment is left to check.
     pub fn scrub_job(&self, from: ScrubPosition, max_bytes: u64) -> Option<ScrubJob> {
         let at = self.sealed.partition_point(|segment| segment.end_index <= from.0);
         let first = self.sealed.get(at)?.name.first_index;
@@ -122,8 +122,8 @@ impl Log {
         next
     }
 
-    /// Returns whether `offset` is in or after the active segment. Damage there can be repaired after the segment was
-    /// closed ([`Self::seal`]).
+    /// Returns whether `offset` is in or after the active segment. Damage in the active segment can be repaired once
+    /// [`Self::seal`] has closed that segment.
     pub fn is_in_active_segment(&self, offset: Offset) -> bool {
         matches!(self.segment_of_offset(offset), Which::Active)
     }
@@ -253,8 +253,8 @@ impl ScrubJob {
         Ok(Scrubbed { bytes, next: self.position_of(number), rotten: Some(rotten) })
     }
 
-    /// Checks that the segment's batch `number` (counted from 0) is valid and matches `slot`, its index entry. The
-    /// inner error describes the damage.
+    /// Checks that a batch of the segment is valid and matches its index entry `slot`. `number` is the batch's 0-based
+    /// number in the segment. Returns `Ok(Err(description))` if the batch is damaged.
     fn check_batch(
         &self,
         reader: &mut BatchReader,
@@ -318,8 +318,8 @@ impl ScrubJob {
         Ok(Scrubbed { bytes: self.view.end, next, rotten: None })
     }
 
-    /// Returns the log position after this segment's first `number` batches, where the check for damage continues.
-    /// Returns `None` if that is the end of the segment and the next segment cannot be checked yet.
+    /// Returns the log position at which the scan for damage continues after checking this segment's first `number`
+    /// batches. Returns `None` if the segment has no more batches and the next segment cannot be checked yet.
     fn position_of(&self, number: usize) -> Option<ScrubPosition> {
         if number < self.view.batches {
             return Some(ScrubPosition(self.files.name.first_index.plus(number as u64)));

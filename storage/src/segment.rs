@@ -103,9 +103,9 @@ pub(crate) struct Sealed {
     pub(crate) batches: usize,
     pub(crate) records: u64,
     pub(crate) max_timestamp: Timestamp,
-    /// Cached offset after the segment's last non-control record; `None` if there is no such record. It is set when the
-    /// segment is sealed, so that a missing index need not be rebuilt to find it. After a restart it is read from the
-    /// index on first use.
+    /// Cached offset after the segment's last non-control record; `None` if there is no such record. Sealing the
+    /// segment fills this cache, so the log need not rebuild a missing index to find the offset. After a restart, the
+    /// first use reads the offset from the index.
     pub(crate) records_end: OnceLock<Option<Offset>>,
     /// Highest record timestamp in the segment's first batch that has timestamps, see [`first_timestamp`]. Read from
     /// the disk at first use.

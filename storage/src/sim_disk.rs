@@ -109,8 +109,8 @@ struct DiskState {
     /// Directory changes that are not flushed yet, in order. Applying them to the flushed directory state
     /// (`durable_names`) gives the current state (`names`).
     name_changes: Vec<NameChange>,
-    /// Directories that were renamed since their parent was last flushed, as old and new name. A power failure may undo
-    /// each renaming; the content of the directory stays.
+    /// Old and new path of each directory that was renamed since the last flush of its parent directory. A power
+    /// failure may undo any of these renames, but keeps the directory's content.
     dir_renames: Vec<(PathBuf, PathBuf)>,
     files: BTreeMap<u64, File>,
     next_file: u64,
@@ -127,8 +127,8 @@ struct DiskState {
     unreadable: Vec<(u64, Range<u64>)>,
     /// Whether non-blocking reads return no data, as if the page cache were empty.
     cold: bool,
-    /// Range of disk operation numbers (start exclusive, end inclusive) whose writes are not made durable by flushes.
-    /// This simulates writes that race with a flush.
+    /// Range of disk operations whose writes a flush skips, so that they do not become durable. This simulates writes
+    /// that race with a flush. The bounds are operation numbers: the start is exclusive, and the end is inclusive.
     flush_horizon: Option<(u64, u64)>,
     read_only: bool,
     locks: BTreeSet<OsString>,
@@ -232,8 +232,8 @@ impl File {
         image[from + seen.len()..to].fill(0);
     }
 
-    /// Makes the simulated file's writes durable. To simulate writes that race with the flush, skips those whose
-    /// operation sequence number is greater than `horizon` and at most `since`.
+    /// Makes the simulated file's writes durable, except for writes that race with the flush. Disk operations are
+    /// numbered in order. A write counts as racing if its number is greater than `horizon` and at most `since`.
     fn flush(&mut self, horizon: u64, since: u64) {
         let mut image = std::mem::take(&mut self.durable);
         image.resize(self.seen.len(), 0);
@@ -414,13 +414,14 @@ impl SimDisk {
         self.lock().used()
     }
 
-    /// Sets whether a power failure may remove new directories until their parent is flushed.
+    /// Sets whether a power failure may remove a new directory whose parent directory has not been flushed yet.
     pub fn set_loses_dirs(&self, loses_dirs: bool) {
         self.lock().loses_dirs = loses_dirs;
     }
 
-    /// Makes flushes miss the writes made between disk operation number `operation` (see [`SimCounts::operations`]) and
-    /// this call. This simulates writes that race with a flush. `None` makes flushes cover all writes again.
+    /// Simulates writes that race with a flush: later flushes skip these writes. A write is skipped if it happened
+    /// after the disk operation with the number `operation` (see [`SimCounts::operations`]) and before this call.
+    /// Passing `None` makes flushes cover all writes again.
     pub fn set_flush_horizon(&self, operation: Option<u64>) {
         let mut state = self.lock();
         state.flush_horizon = operation.map(|operation| (operation, state.counts.operations));

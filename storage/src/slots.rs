@@ -30,7 +30,7 @@ const INDEX_BLOCKS_KEPT: usize = 16;
 pub(crate) enum NoSlot {
     /// The index block is not in memory: it must be read from the disk, or rebuilt.
     NotCached,
-    /// The index cannot be read.
+    /// Reading the segment's index failed with this error.
     Failed(StorageError),
 }
 
@@ -107,8 +107,8 @@ impl View {
         Ok(from)
     }
 
-    /// Returns the number and index entry of the batch that contains `offset`. Control batches that occupy no offset
-    /// may precede that batch with the same base offset; they are not returned.
+    /// Finds the batch that contains `offset`. Returns its 0-based number within the segment, and its index entry.
+    /// Skips control batches that occupy no offset, although they can have the same base offset as that batch.
     pub(crate) fn batch_of(&self, slots: &mut dyn Slots, offset: Offset) -> Result<(usize, Slot), NoSlot> {
         let after = Self::search(slots, 0, self.batches, |slot| slot.base_offset(self.base_offset) <= offset)?;
         let number = after.saturating_sub(1);
@@ -183,9 +183,10 @@ impl View {
         Ok(Some((u64::from(slot.position), slot.base_offset(self.base_offset))))
     }
 
-    /// Counts the segment's non-control records before `offset`, which must be in the segment. If compaction has
-    /// removed records from the batch at `offset`, the index is not enough and that batch is read from the segment's
-    /// `files`. If `files` is `None` in that case, fails with [`NoSlot::NotCached`].
+    /// Counts the segment's records before `offset`. Control records do not count. `offset` must be in the segment.
+    ///
+    /// The segment's index is usually enough. But if compaction has removed records from the batch at `offset`, the
+    /// function reads that batch from `files`. It then fails with [`NoSlot::NotCached`] if `files` is `None`.
     pub(crate) fn records_before(
         &self,
         slots: &mut dyn Slots,
@@ -214,9 +215,9 @@ impl View {
         Ok(self.has_holes && records < offsets as u64)
     }
 
-    /// Returns the offset of the segment's nth record, where n is the argument `before` and counts from 0. Control
-    /// records do not count. If compaction has removed records from that record's batch, the batch must be read from
-    /// the segment's `files`, as in [`Self::records_before`].
+    /// Returns the offset of the record that has `before` records before it in the segment. Control records do not
+    /// count. If compaction has removed records from the batch that holds the record, the function reads that batch
+    /// from `files`, as [`Self::records_before`] does.
     pub(crate) fn offset_of_record(
         &self,
         slots: &mut dyn Slots,
@@ -360,8 +361,8 @@ struct FilesState {
     /// File position, offset and description of the corruption that made a rebuild of the segment's index fail. Cached
     /// so that later lookups do not scan the segment again.
     rot: Option<(u64, Offset, String)>,
-    /// Whether this sealed segment was deleted, or a truncation has made it the active segment again. If so, a rebuilt
-    /// index must no longer be written to the segment's files.
+    /// Whether the segment is no longer a sealed segment of the log: it was deleted, or a truncation made it the active
+    /// segment again. If so, a rebuilt index must not be written to the segment's files.
     is_retired: bool,
 }
 
@@ -455,8 +456,8 @@ impl SealedFiles {
         Ok(true)
     }
 
-    /// Returns a block of the segment's index without waiting for the disk. Returns `None` unless the block is valid
-    /// and in memory or in the page cache.
+    /// Returns a block of the segment's index without waiting for the disk. Returns `None` if the block is invalid, or
+    /// if it is neither in memory nor in the page cache.
     fn block_now(&self, block: u32) -> Result<Option<Box<[Slot]>>, StorageError> {
         let Some(state) = self.state_now() else { return Ok(None) };
         if let Some(known) = self.known(&state, block)? {
@@ -511,8 +512,8 @@ impl SealedFiles {
         }
     }
 
-    /// Returns an index block from memory, if the segment's index was rebuilt and is still held there. Fails if an
-    /// earlier rebuild found the segment damaged.
+    /// Returns a block of the segment's rebuilt index; `None` if no rebuilt index is in memory. Fails if an earlier
+    /// rebuild found damage in the segment.
     fn known(&self, state: &FilesState, block: u32) -> Result<Option<Box<[Slot]>>, StorageError> {
         if let Some((position, offset, detail)) = &state.rot {
             let (position, offset, detail) = (*position, *offset, detail.clone());

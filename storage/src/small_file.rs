@@ -78,8 +78,8 @@ pub(crate) fn unframe_version(magic: [u8; 8], version: u32, file: &[u8]) -> Resu
     }
 }
 
-/// Returns the total size (header, body and checksum) of the manifest, checkpoint or similar file whose content begins
-/// at the start of `bytes`. The size is computed from the header. Fails if it exceeds `bytes.len()`.
+/// Returns the total size (header, body and checksum) of a manifest, checkpoint or similar file. `bytes` must begin
+/// with the file's header, from which the size is computed. Fails if the size exceeds `bytes.len()`.
 pub(crate) fn framed_bytes(bytes: &[u8]) -> Result<usize, FrameError> {
     let length = bytes.get(12..HEAD_BYTES).ok_or(FrameError::Invalid("too short"))?;
     let body_bytes = u32::from_le_bytes([length[0], length[1], length[2], length[3]]) as usize;

@@ -1,11 +1,11 @@
 //! Counts the records that readers receive. Records of aborted transactions are in the log, but readers skip them.
 //!
-//! A segment's index counts all data records, aborted or not. Of an aborted transaction, only the producer, the first
-//! offset and the marker's offset are known. So this code reads the batch headers between these two offsets, on a
-//! thread pool.
+//! A segment's index counts all data records, aborted or not. The number of records in an aborted transaction is not
+//! stored. Only the transaction's producer, first offset and abort marker offset are known. To count its records, this
+//! code reads the batch headers between these two offsets. The reads run on a thread pool.
 //!
-//! A count reads at most [`WALKED_BATCHES_MAX`] headers. If more would be needed, the count comes from the index alone,
-//! and so includes the records of aborted transactions.
+//! One count reads at most [`WALKED_BATCHES_MAX`] headers. A count that would need more uses only the index, and so
+//! includes the records of aborted transactions.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -76,11 +76,10 @@ pub struct AbortedRecords {
 #[derive(Debug)]
 pub struct VisibleFromEnd {
     n: u64,
-    /// Log start offset, which is the search's result if the log has too few records to count back that far.
+    /// Log start offset. The search returns this offset if it finds fewer than `n` records.
     start: Offset,
     all: AbortedRecords,
-    /// Whether older batches of the active segment were left out, because the search for a record may read only a
-    /// limited number of batches.
+    /// Whether the search skips older batches of the active segment to stay within its limit on batches read.
     is_cut: bool,
     /// Fallback for finding the `n`th record from the end of the log, used if too many batches would have to be read.
     /// It uses only the segment indexes, and so counts records of aborted transactions too.
@@ -148,9 +147,9 @@ impl Log {
         Ok(VisibleFromEnd { n, start: self.log_start(), all, is_cut: cut.is_some(), by_index })
     }
 
-    /// Returns the start offset of a batch such that at least `n` non-control records lie between that offset and
-    /// `end`. Returns the log start if there are fewer records. To avoid disk I/O, a result in a sealed segment is
-    /// rounded down to the start of a segment.
+    /// Returns an offset that lies at least `n` records before `end`, not counting control records. The offset is the
+    /// start of a batch. Returns the log start if fewer than `n` records precede `end`. To avoid disk I/O, an offset in
+    /// a sealed segment is rounded down to the start of a segment.
     pub fn offset_before_records(&self, n: u64, end: Offset) -> Offset {
         let mut records = 0;
         if end > self.active.name.base_offset {
@@ -207,9 +206,11 @@ impl Log {
 }
 
 impl Stretch {
-    /// Locates the last `count_max` batches in this offset range of one segment. Returns `None` if the segment is the
-    /// active one and the range has more batches than that. Skipping them would need the active segment's index, which
-    /// this function cannot access because it runs on a thread pool.
+    /// Locates the last `count_max` batches in this offset range, which lies within one segment.
+    ///
+    /// Returns `None` if the range is in the active segment and has more than `count_max` batches. Skipping the earlier
+    /// batches would need the active segment's index. This function runs on a thread pool, where that index is not
+    /// available.
     fn last_batches(self, count_max: usize) -> Result<Option<Batches>, ReadError> {
         let Self { place, from, to } = self;
         match place {
@@ -285,7 +286,7 @@ fn is_aborted(aborted: &Settled, header: &BatchHeader) -> bool {
 }
 
 impl AbortedRecords {
-    /// Returns whether this job for counting the records of aborted transactions has no batches to read.
+    /// Returns whether there are no batches to search for records of aborted transactions.
     pub fn is_empty(&self) -> bool {
         self.stretches.is_empty()
     }

@@ -40,7 +40,8 @@ pub(crate) struct Walker {
     pub(crate) index: RaftIndex,
     /// Leader epoch of the previous batch; `None` at the beginning of a log whose earlier entries were deleted.
     pub(crate) epoch: Option<LeaderEpoch>,
-    /// Whether the segment is uncompacted, so that each batch is a Raft entry whose index can be checked.
+    /// Whether the segment is uncompacted. In an uncompacted segment, each batch is a Raft entry, and its index can be
+    /// checked.
     is_raft: bool,
     window: Vec<u8>,
     window_at: u64,
@@ -58,7 +59,8 @@ impl Walker {
         Self { file, len, position, offset, index, epoch, is_raft: true, window: Vec::new(), window_at: 0 }
     }
 
-    /// Tells the reader that its segment is compacted, so that the batches have no Raft index to check.
+    /// Configures the reader for a compacted segment. The reader then does not check Raft indexes, because compacted
+    /// batches have none.
     pub(crate) fn of_cleaned(mut self) -> Self {
         self.is_raft = false;
         self
@@ -175,9 +177,11 @@ pub(crate) fn check(
     check_placed(batch, header, offset, Some(index), epoch)
 }
 
-/// Validates a batch like [`check`], but the expected Raft index is optional. Pass `None` for a compacted segment,
-/// where it is unknown. The leader epoch is checked even then, because compaction keeps the Raft no-op that begins each
-/// epoch.
+/// Validates a batch like [`check`], but the expected Raft `index` is optional. Pass `None` for a compacted segment,
+/// whose Raft indexes are unknown.
+///
+/// The leader epoch is always checked. This works for compacted segments too, because compaction keeps the Raft no-op
+/// that begins each epoch.
 pub(crate) fn check_placed(
     batch: &[u8],
     header: &BatchHeader,

@@ -272,7 +272,7 @@ fn wrong_or_damaged_offset_ranges_are_refused() {
     assert_eq!(install.wanted_offsets(), Some((range.next, to)));
 }
 
-/// In a test with two replicas, how far compaction has progressed on the replica that is less compacted.
+/// Compaction progress of the slower replica in a test with two replicas.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Slow {
     Never,
@@ -459,8 +459,8 @@ fn damage_segment(sim: &SimDisk, log: &Log, file: &str) -> DamagedRange {
     }
 }
 
-/// Fetches the data for repairing a damaged log: appends to `copy` every offset range that it still lacks, read from
-/// the intact log `source`.
+/// Supplies the data that `copy`, the repair of a damaged log, still needs. Reads each missing offset range from the
+/// intact log `source`, and appends the range to `copy`.
 fn give(source: &Log, copy: &mut OffsetCopy) -> Result<(), StorageError> {
     while let Some((from, to)) = copy.wanted() {
         assert!(source.is_compatible_with(copy.held(), from, to), "no old data is left");

@@ -356,7 +356,8 @@ struct Seen {
     power_failures: u64,
 }
 
-/// Runs a snapshot install to completion despite random chunk sizes, flushes, corrupt chunks and crashes.
+/// Runs a snapshot install to completion. Uses random chunk sizes, and injects flushes, corrupt chunks and crashes at
+/// random.
 fn install_through_crashes(seed: u64, seen: &mut Seen) {
     let mut random = Random(seed);
     let segment_bytes = 500 + random.below(4_000);

@@ -1,5 +1,5 @@
-//! Tests what opening a log must make durable, and which batches fit into a segment. Random operations reach these
-//! cases only rarely.
+//! Tests two things that the randomized tests rarely reach: what a log must make durable when it is opened, and which
+//! batches fit into a segment.
 
 use std::path::Path;
 use std::sync::Arc;

@@ -106,7 +106,8 @@ fn wrong_range_is_refused_and_nothing_is_written() {
     copy.append_copied(whole, NOW).expect("valid batches are still accepted");
 }
 
-/// Returns a log with a no-op, data batches whose record counts are given by `records`, and a control batch.
+/// Creates a log that contains a no-op entry, then data batches, then a control batch. `records` gives the number of
+/// records in each data batch.
 fn log_of(replica: u64, records: &[usize]) -> (flowstone_storage::SimDisk, Log) {
     let (sim, mut log) = created(replica, 100_000);
     let no_op = EntryBody::Control { ctype: ControlType::NoOp, payload: Bytes::new() };

@@ -10,8 +10,11 @@ use flowstone_storage::sim_disk::Crash;
 use flowstone_storage::{Checkpoint, Log, OpenError, ReplicaIdentity, SimDisk};
 use source::{DIR, Random, append_some, batches, config, filled, identity, open, settle};
 
-/// Creates and closes a log that has two checkpoints on disk. Returns the log's disk, a third checkpoint, and all
-/// stored batches. The third checkpoint is not written yet, covers all entries and lists new Raft members.
+/// Creates a log with two checkpoints on disk, and closes it. Returns:
+///
+/// - the log's disk;
+/// - a third, unwritten checkpoint, which covers all entries and lists new Raft members;
+/// - all stored batches.
 fn survivor(seed: u64) -> (SimDisk, Checkpoint, Vec<Bytes>) {
     let (sim, mut log) = filled(1 + seed, 2_000, seed, 15);
     append_some(&mut log, &mut Random(seed), 5);

@@ -1,4 +1,5 @@
-//! Damage in sealed segments. Scrubbing or a read finds it, and data of another replica repairs it.
+//! Tests that a read or a scrub (integrity check) finds damage in sealed segments, and that data from another replica
+//! repairs the damage.
 
 mod source;
 

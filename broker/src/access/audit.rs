@@ -113,7 +113,7 @@ impl Audit {
         self.report(&Event::Change { client, action, detail }, 1);
     }
 
-    /// Returns the requests that most recently lacked a permission, without duplicates, oldest first.
+    /// Returns the most recent requests that were denied for lack of a permission, oldest first and without duplicates.
     pub(crate) fn denials(&self) -> Vec<pb::Denial> {
         self.recent_denials.lock().to_pb()
     }
@@ -131,8 +131,8 @@ impl Audit {
         }
     }
 
-    /// Writes to the audit log the repeats of logins and denied requests. Repeats of an event are counted for a period
-    /// of time. Each event whose period has ended by `now` is written once, with its count.
+    /// Writes repeated logins and repeated denials to the audit log. The broker counts the repeats of each event over
+    /// an interval. If that interval has ended by `now`, the event is written once, with its count.
     fn report_repeats(&self, now: Instant) {
         for repeats in [&self.logins, &self.failed_logins, &self.denials] {
             let due = repeats.lock().take_due(now);

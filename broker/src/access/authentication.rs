@@ -41,8 +41,8 @@ pub(crate) struct Access {
     oidc: Option<Arc<Oidc>>,
     passwords: Passwords,
     failures: Failures,
-    /// Key from which false SCRAM salts for unknown users are derived. It is used until the cluster has such a key,
-    /// which it gets with its first user.
+    /// Fallback key for deriving fake SCRAM salts for unknown users. The broker uses it until the cluster has its own
+    /// key for this purpose. The cluster gets that key when its first user is created.
     spare_decoy_key: [u8; 32],
 }
 
@@ -56,8 +56,8 @@ pub(super) struct Attempt {
 }
 
 impl Access {
-    /// Creates the authenticator of broker `me`. If `has_tls` is true, permissions are enforced until [`Self::follow`]
-    /// loads the cluster's access rules.
+    /// Creates the authenticator of broker `me`. Until [`Self::follow`] loads the cluster's access rules, `has_tls`
+    /// decides whether permissions are enforced.
     pub(crate) fn new(me: BrokerId, has_tls: bool, oidc: Option<Arc<Oidc>>) -> Arc<Self> {
         let audit = Arc::new(Audit::new(me));
         Arc::new(Self {
@@ -121,7 +121,8 @@ impl Access {
         is_secured && origin.channel != Channel::Local
     }
 
-    /// Counts a new connection against the quotas of its address, until the result is dropped.
+    /// Counts a new connection against the quotas of the client's IP address. The connection counts until the returned
+    /// guard is dropped.
     ///
     /// # Errors
     /// The address has too many connections, or opens them too quickly.
@@ -129,8 +130,8 @@ impl Access {
         self.policy.quotas.admit_address(&self.policy.rules(), address.to_canonical(), Instant::now())
     }
 
-    /// Returns the caller of a request without a password or token: a user of the local socket, the user in the
-    /// client's certificate, or an anonymous client.
+    /// Identifies the caller of a request that has no password or token. The caller is a user of the local socket, the
+    /// user named in the client's certificate, or an anonymous client.
     ///
     /// # Errors
     /// `UNAUTHENTICATED` if the certificate's user is disabled or has an invalid name.

@@ -1,4 +1,4 @@
-//! The sender of a request, and the checks of what it may do.
+//! Represents the client that sent a request, and checks that client's permissions.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -100,12 +100,13 @@ impl Caller {
         }
     }
 
-    /// Returns the remote address of the connection. `None` for brokers and on the local socket.
+    /// Returns the caller's remote address. Returns `None` if the caller is a broker or is connected through the local
+    /// socket.
     pub(crate) fn address(&self) -> Option<SocketAddr> {
         self.as_client()?.origin.address
     }
 
-    /// Returns the caller's user, such as `User:billing`. Empty for a broker.
+    /// Returns the caller's principal, such as `User:billing`. Returns an empty string if the caller is a broker.
     pub(crate) fn principal(&self) -> &str {
         self.as_client().map_or("", |client| client.identity.principal())
     }

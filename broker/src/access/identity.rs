@@ -12,7 +12,7 @@ const LOCAL: &str = "Socket:local";
 /// Maximum length of a user's name in a certificate or a JWT, in bytes.
 const NAME_BYTES_MAX: usize = 1024;
 
-/// The principals of a client, and the proof that it gave for them.
+/// A client's principals (its user and groups), and how the client authenticated.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Identity {
     /// The client's principals: first its user, such as `User:billing`, then the groups of that user. Never empty.

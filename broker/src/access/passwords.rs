@@ -24,7 +24,8 @@ const MAX_CACHED: usize = 16_384;
 const FREE_FAILURES: u32 = 3;
 const FIRST_DELAY: Duration = Duration::from_millis(200);
 const MAX_DELAY: Duration = Duration::from_secs(10);
-/// The count of failed logins for a client address and user is reset after this time without another failure.
+/// Time without a failed login after which the count of failed logins is reset. Each pair of client address and user
+/// has its own count.
 const FORGET_AFTER: Duration = Duration::from_secs(15 * 60);
 /// Maximum number of (client address, user name) pairs for which failed logins are counted.
 const MAX_COUNTED: usize = 16_384;
@@ -58,8 +59,8 @@ impl fmt::Debug for Passwords {
 }
 
 impl Passwords {
-    /// Returns whether `password` matches `keys`, the user's stored SCRAM keys. Only correct passwords are cached, so
-    /// every wrong password takes the same time to check.
+    /// Returns whether `password` matches `keys`, the user's stored SCRAM keys. A correct password is cached to speed
+    /// up later checks. A wrong password is hashed every time, so all failed checks take equally long.
     ///
     /// # Errors
     /// `OVERLOADED` if too many logins are already queued for password hashing.
@@ -111,8 +112,7 @@ struct FailureCount {
 }
 
 impl FailureCount {
-    /// Returns this count of failed logins as of `now`. The count expires to 0 once the time `FORGET_AFTER` has passed
-    /// since the last failure.
+    /// Returns the number of failed logins, or 0 if the last failure is at least `FORGET_AFTER` old at `now`.
     fn at(&self, now: Instant) -> u32 {
         if now.saturating_duration_since(self.last) < FORGET_AFTER { self.count } else { 0 }
     }

@@ -72,8 +72,8 @@ impl Policy {
         }
     }
 
-    /// Stops enforcing permissions unconditionally: from now on, the setting `security.access` decides whether they are
-    /// enforced. Call this once the broker's cluster metadata is up to date.
+    /// Lets the setting `security.access` decide from now on whether permissions are enforced. Until then, the broker
+    /// may enforce them as a precaution. Call this once the broker's cluster metadata is up to date.
     pub(super) fn trust_rules(&self) {
         self.is_cautious.store(false, Ordering::Release);
     }

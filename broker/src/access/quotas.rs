@@ -16,7 +16,8 @@ use parking_lot::Mutex;
 
 /// Longest time for which a quota throttles a client at once. Excess usage that would need a longer delay is ignored.
 const THROTTLE_MAX: Duration = Duration::from_secs(30);
-/// Size of a quota's token bucket, as a time: a full bucket holds what the quota's rate allows in this time.
+/// Burst that a quota allows, as a duration. The quota's token bucket holds at most the quota's rate times this
+/// duration.
 const BURST: Duration = Duration::from_secs(1);
 /// Maximum number of users, and of IP addresses, whose quota usage is remembered while they have no open connection.
 /// Beyond this limit, usage is tracked only while the user or address is connected.
@@ -253,8 +254,8 @@ impl<K: Hash + Eq> Accounts<K> {
         Ok(())
     }
 
-    /// Counts a closed connection of `owner`, a user or an IP address. Its token buckets stay in debt, so that
-    /// reconnecting does not escape a quota.
+    /// Records that a connection of `owner` has closed. The owner is a user or an IP address. Any debt in the owner's
+    /// token buckets remains, so that a client cannot escape a quota by reconnecting.
     fn disconnect(&mut self, owner: &K) {
         let is_crowded = self.accounts.len() > ACCOUNTS_MAX;
         let Some(account) = self.accounts.get_mut(owner) else { return };

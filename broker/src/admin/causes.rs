@@ -109,7 +109,8 @@ pub(super) struct Causes {
 }
 
 impl Causes {
-    /// Records a cause of bad cluster health, without counting any partition as affected by it.
+    /// Records a reason why the cluster is unhealthy. Does not increase the number of partitions that this reason
+    /// affects.
     pub(super) fn holds(&mut self, cause: Cause) {
         self.found.entry(cause).or_default();
     }

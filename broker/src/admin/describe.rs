@@ -138,9 +138,11 @@ fn stale(why: String) -> pb::ErrorDetail {
         .to_detail()
 }
 
-/// Returns the ids of the brokers with an in-sync replica, that is, a voter that has all committed entries. The result
-/// is based on the leader's status `report`. A follower is left out if its own broker reports it as out of service;
-/// `rows` holds these reports from all brokers.
+/// Returns the ids of the brokers that have an in-sync replica of the partition. An in-sync replica is a voter that has
+/// all committed entries, according to the leader's status `report`.
+///
+/// `rows` holds the replica reports of all brokers. A follower is left out if its own broker reports it as out of
+/// service.
 pub(crate) fn in_sync(
     (tp, entry): (TopicPartition, &PartitionEntry),
     leader: BrokerId,

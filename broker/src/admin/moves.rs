@@ -1,4 +1,4 @@
-//! Converts moves of replicas to messages for clients.
+//! Converts replica moves (partition reassignments) to protobuf messages for clients.
 
 use std::collections::HashMap;
 

@@ -140,8 +140,8 @@ pub(crate) async fn list_moves(
     Ok(pb::ListMovesResponse { moves: moves.collect() })
 }
 
-/// Returns whether an increase of the partition's replication factor may still be in progress. The metadata cannot tell
-/// for sure: it shows the increase as complete before the new replicas are voters.
+/// Returns whether an increase of the partition's replication factor may still be in progress. The answer is uncertain,
+/// because the metadata shows an increase as complete before the new replicas become voters.
 fn may_grow(entry: &PartitionEntry) -> bool {
     entry.replicas().iter().any(|place| !entry.is_initial_voter(place.replica))
 }
@@ -363,9 +363,14 @@ pub(crate) async fn recover_partition(
     recovery::handle_request(&node.control, caller, request).await
 }
 
-/// Returns why a partition must not be force-recovered from the replica `survivor`, or `None` if it may be. `on` is the
-/// id of that replica's broker, and `all` lists the partition's replicas. The recovery is refused if `survivor` is
-/// still receiving a snapshot, or if it is a learner and another replica has more data.
+/// Checks whether a partition may be force-recovered from the replica `survivor`. Returns the reason for refusing, or
+/// `None` if the recovery is allowed. `on` is the broker that holds `survivor`, and `all` lists the partition's
+/// replicas.
+///
+/// The recovery is refused in two cases:
+///
+/// - `survivor` is still receiving a snapshot.
+/// - `survivor` is a learner, and another replica has more data.
 fn better_than<'a>(
     survivor: &ReplicaReport,
     on: BrokerId,

@@ -1,4 +1,4 @@
-//! Reports how large the replicas on this broker are, and how far new ones are behind their leaders.
+//! Reports the size of each replica on this broker, and the lag of each new replica behind its leader.
 
 use std::collections::HashSet;
 use std::sync::Arc;

@@ -1,6 +1,7 @@
 //! Reads and changes users, roles, ACLs and quotas, and explains why an operation is allowed or denied.
 //!
-//! A change goes to the audit log before it is submitted. Otherwise a client could hide it by disconnecting.
+//! The broker records each change in the audit log first, and only then submits the change. Otherwise a client could
+//! keep a change out of the audit log by disconnecting.
 
 use std::collections::BTreeMap;
 
@@ -164,7 +165,7 @@ pub(crate) async fn test_access(
     })
 }
 
-/// Collects from all brokers their records of requests that lacked a permission, and merges equal records.
+/// Lists the requests that brokers denied for lack of a permission. Asks all brokers, and merges duplicate entries.
 pub(crate) async fn list_denials(
     node: &Node,
     caller: &Caller,

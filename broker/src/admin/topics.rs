@@ -168,9 +168,10 @@ pub(crate) async fn reached(node: &Node, id: TopicId, partitions: usize) {
     served(node, id, partitions).await;
 }
 
-/// Waits until this broker's metadata shows at least `partitions` partitions of the topic, and each partition has a
-/// leader or has failed to open. The function [`reached`] does the same, but first waits for that metadata to catch up
-/// with the controller.
+/// Waits until a topic has at least `partitions` partitions in this broker's metadata. Also waits until each partition
+/// has a leader or has failed to open.
+///
+/// Unlike [`reached`], this function does not first wait for the metadata to catch up with the controller.
 pub(super) async fn served(node: &Node, id: TopicId, partitions: usize) {
     let (mut replicas, mut changes) = (node.replicas.changes(), node.table.changes());
     let is_served = |tp: TopicPartition, entry: &PartitionEntry| {

@@ -85,7 +85,7 @@ pub(super) async fn serve(
     Ok(())
 }
 
-/// Serves one HTTP request. Closes the connection early if it is evicted for a new one, or after
+/// Serves one HTTP request on a connection. Closes the connection early if a new connection needs its place, or after
 /// [`CONNECTION_AGE_MAX`].
 async fn answer(
     socket: TcpStream,
@@ -128,7 +128,7 @@ async fn answer(
     }
 }
 
-/// All open connections of the listener.
+/// All open connections of the admin HTTP listener.
 #[derive(Debug)]
 struct OpenConnections {
     most: usize,

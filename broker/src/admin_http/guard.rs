@@ -20,8 +20,8 @@ use crate::net::acceptor::Acceptor;
 pub(super) struct Guard {
     access: Arc<Access>,
     tls: Option<Acceptor>,
-    /// Hosts in `listen.admin` and `advertise.admin`. `None` if the listener is not on a loopback address; requests may
-    /// then name any host.
+    /// Hosts that an HTTP request may be addressed to, taken from the settings `listen.admin` and `advertise.admin`.
+    /// `None` if the admin listener is not on a loopback address; any host is then accepted.
     own_hosts: Option<Vec<String>>,
 }
 
@@ -115,8 +115,8 @@ impl Guard {
         origin.channel == Channel::Plain && self.tls.as_ref().is_some_and(Acceptor::requires_tls)
     }
 
-    /// Authenticates an HTTP request by its `Authorization` header. Without that header, returns the user that the
-    /// connection itself identifies.
+    /// Authenticates an HTTP request by its `Authorization` header. If the request has no such header, returns the user
+    /// of the connection on which the request arrived.
     async fn caller(&self, origin: &Origin, headers: &HeaderMap) -> Result<Caller, Error> {
         let Some(value) = headers.get(header::AUTHORIZATION) else { return self.access.caller(origin) };
         let (scheme, credentials) = value.to_str().ok().and_then(|value| value.split_once(' ')).unwrap_or_default();

@@ -46,7 +46,7 @@ pub(crate) struct MetadataMember {
     pub(crate) directory: DirectoryId,
     /// Id of the broker's replica of the metadata log.
     pub(crate) replica: ReplicaId,
-    /// Address of the broker's peer listener when this entry was created.
+    /// Address of the broker's peer listener at the time when this `MetadataMember` was created.
     pub(crate) peer_address: String,
 }
 
@@ -154,7 +154,7 @@ impl SeedResponse {
     }
 }
 
-/// What a broker that looks for its cluster must do next.
+/// Next action of a broker that is searching for its cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Decision {
     /// Bootstrap a new cluster: the caller must create the cluster's bootstrap record with [`Discovery::found`].
@@ -175,7 +175,7 @@ pub(crate) enum Decision {
 struct Seed {
     address: String,
     asked: Option<Instant>,
-    /// Send time of the `Hello` request that produced this seed broker's stored response or failure.
+    /// Time at which this broker sent the `Hello` request whose response or failure is stored in `state`.
     requested_at: Option<Instant>,
     state: SeedState,
 }
@@ -201,7 +201,8 @@ pub(crate) struct Discovery {
 }
 
 impl Discovery {
-    /// Creates the state machine. `seeds` are the addresses in their configured order, without duplicates.
+    /// Creates the state machine with which this broker discovers its cluster. `seeds` holds the addresses of the seed
+    /// brokers, in their configured order and without duplicates.
     pub(crate) fn new(me: ThisBroker, seeds: &[String]) -> Self {
         let seeds = seeds.iter().map(|address| Seed {
             address: address.clone(),
@@ -212,8 +213,8 @@ impl Discovery {
         Self { me, seeds: seeds.collect() }
     }
 
-    /// Returns the index and address of each seed broker to which the next `Hello` request is due. Records `now` as the
-    /// time of these requests.
+    /// Returns the index and address of each seed broker that should get a `Hello` request now. Records `now` as the
+    /// time of the last request to each of these brokers.
     pub(crate) fn ask(&mut self, now: Instant) -> Vec<(usize, String)> {
         let due = |seed: &Seed| seed.asked.is_none_or(|asked| now.saturating_duration_since(asked) >= ASK_EVERY);
         let mut asked = Vec::new();
@@ -239,8 +240,11 @@ impl Discovery {
         }
     }
 
-    /// Records the failure of a `Hello` request that was sent at the time `at` to the seed broker with index `number`.
-    /// The seed's previous response is discarded unless it contained a bootstrap record, which never becomes outdated.
+    /// Records that a `Hello` request to a seed broker failed. `number` is the seed's index, and `at` is the time when
+    /// the request was sent.
+    ///
+    /// Discards the seed's previous response, unless that response contains a bootstrap record. A bootstrap record
+    /// never becomes outdated.
     pub(crate) fn failed(&mut self, number: usize, at: Instant, reason: String) {
         if let Some(seed) = self.seeds.get_mut(number).filter(|seed| seed.is_latest(at)) {
             let is_member =
@@ -425,8 +429,8 @@ impl Discovery {
         Some(format!("a new cluster is formed once all cluster.seeds answer; {}", unmet_conditions.join("; ")))
     }
 
-    /// Creates the bootstrap record of a new cluster. `draw` returns random replica ids. Call this only after
-    /// [`Decision::Bootstrap`].
+    /// Creates the bootstrap record of a new cluster. The closure `draw` generates random replica ids. Call this only
+    /// after the broker has decided to form the cluster ([`Decision::Bootstrap`]).
     pub(crate) fn found(&self, cluster: ClusterId, mut draw: impl FnMut() -> u64) -> BootstrapRecord {
         let mut replica = || loop {
             match draw() {
@@ -489,7 +493,8 @@ pub(super) mod tests {
         numbers.iter().map(|number| address(*number)).collect()
     }
 
-    /// Returns the `Hello` response of broker `number`, whose seed list has the brokers in `seeds`.
+    /// Builds the `Hello` response that the broker with id `number` would send. `seeds` holds the ids of the brokers in
+    /// that broker's seed list.
     fn says(number: i32, seeds: &[i32]) -> SeedResponse {
         let me = me(number);
         SeedResponse {

@@ -25,7 +25,7 @@ pub(crate) enum Again {
     Harmful,
 }
 
-/// A call that a broker can forward to another one.
+/// A request that one broker can forward to another broker.
 pub(crate) trait BrokerCall: Clone + Send + Sync + Sized {
     /// Name that identifies this kind of broker-to-broker call on the wire, sent in [`ForwardRequest::method`].
     const NAME: &'static str;
@@ -35,7 +35,8 @@ pub(crate) trait BrokerCall: Clone + Send + Sync + Sized {
 
     fn to_message(&self) -> ForwardRequest;
 
-    /// Decodes the call from a forwarded message whose `method` equals `NAME`.
+    /// Decodes this call from a message that another broker forwarded. The message's `method` field must equal this
+    /// call's `NAME`.
     ///
     /// # Errors
     /// `INVALID_REQUEST` if the request is malformed.
@@ -77,7 +78,7 @@ pub(crate) struct MetadataPosition {
     pub(crate) end: Offset,
 }
 
-/// Encodes a metadata position as two big-endian numbers: `recovery`, then `end`.
+/// Encodes a position in the metadata log as two big-endian 64-bit numbers: the field `recovery`, then the field `end`.
 impl Response for MetadataPosition {
     fn to_bytes(&self) -> Bytes {
         [self.recovery.to_be_bytes(), self.end.get().to_be_bytes()].concat().into()
@@ -91,9 +92,11 @@ impl Response for MetadataPosition {
     }
 }
 
-/// Declares types that implement `BrokerCall`. Each line has the request, the response, whether the call may be sent
-/// again, and its name on the wire. The field named by `id` is also sent as `ForwardRequest::request_id`, by which the
-/// controller recognizes a repeated request.
+/// Declares types that implement `BrokerCall`. Each line gives a call's request type, its response type, whether it may
+/// be retried, and its name on the wire.
+///
+/// An optional `id = field` names a field of the request to send also as `ForwardRequest::request_id`. The controller
+/// uses that id to recognize a repeated request.
 macro_rules! declare {
     ($(
         $(#[$doc:meta])*
@@ -198,7 +201,7 @@ forwarded! {
     AlterQuotas(pb::AlterQuotasRequest) -> (), Harmless, "AlterQuotas";
     /// Waits until the called broker has applied the newest users, ACLs and quotas.
     ApplyRules(()) -> (), Harmless, "ApplyRules";
-    /// Asks a broker to list the client requests for which it found that the client lacked a permission.
+    /// Asks a broker to list the client requests that failed its permission checks.
     ListDenials(()) -> pb::ListDenialsResponse, Harmless, "ListDenials";
     /// Asks a broker for the keys with which it signs the tokens that clients get when they log in.
     FetchTokenKeys(()) -> TokenKeys, Harmless, "FetchTokenKeys";

@@ -193,13 +193,13 @@ fn metadata_replicas(table: &MetadataTable) -> Vec<MetadataMember> {
         .collect()
 }
 
-/// Returns an error if a registration may come from a second broker on a copied data directory. Both brokers would vote
-/// and acknowledge records under the same ids. So a broker that was killed and restarted at another address must wait
-/// until its earlier session ends.
+/// Refuses a registration that may come from a second broker running on a copy of a data directory. The original and
+/// the copy would vote and acknowledge records under the same ids. A broker that was killed and restarted at another
+/// address looks like a copy, so it must wait until its earlier session ends.
 ///
-/// On success, returns the incarnation of the broker's earlier registration, if any, which the new one may replace. If
-/// another process registers before the command is committed, [`MetadataCommand::RegisterBroker`] does not replace that
-/// registration.
+/// On success, returns the incarnation id of the broker's earlier registration, if any.
+/// [`MetadataCommand::RegisterBroker`] may replace only that registration. It does not replace one that another process
+/// makes before the command is committed.
 async fn check_not_a_copy(
     control: &ControllerClient,
     from: &PeerIdentity,

@@ -17,7 +17,8 @@ pub(crate) struct ClusterSession {
     /// Error that every client call returns while this broker has no session with the controller; `None` while it has
     /// one. Locked only briefly.
     refusal: RwLock<Option<Error>>,
-    /// True when the open streams of clients must end.
+    /// Signal that ends the clients' open streams. True while this broker is stopping or has lost its session with the
+    /// controller.
     ends: watch::Sender<bool>,
 }
 

@@ -32,8 +32,8 @@ const ANSWER_MAX: Duration = Duration::from_secs(2);
 pub(crate) const FORWARD_MAX: Duration = Duration::from_secs(30);
 /// Maximum wait for the local metadata to catch up when a client names something unknown, such as a new topic.
 const LOOK_UP_MAX: Duration = Duration::from_secs(2);
-/// Interval at which a call retries finding the controller. It retries sooner if the status of this broker's replica of
-/// the metadata log changes.
+/// Interval between attempts to find the controller for a call. The next attempt starts early if this broker's metadata
+/// replica changes its status.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 
 /// Request for a forced recovery of the metadata log: this broker's replica is reopened under a new id, as the only
@@ -109,13 +109,13 @@ impl ControllerClient {
         self.metadata.read().0
     }
 
-    /// Replaces this broker's replica of the metadata log.
+    /// Stores `replica` and its `id` as this broker's current replica of the metadata log.
     pub(crate) fn set_metadata(&self, id: ReplicaId, replica: Replica) {
         *self.metadata.write() = (id, replica);
     }
 
-    /// Returns the next broker to ask for the controller's id, in round-robin order. Asking is necessary because the
-    /// local metadata replica receives no updates once it has been removed from its Raft group.
+    /// Returns the next broker to ask for the controller's id, in round-robin order. This broker cannot rely on its own
+    /// metadata replica for that id. A replica stops receiving updates once it is removed from its Raft group.
     fn next_candidate(&self) -> Option<BrokerId> {
         let known = self.book.all();
         if known.is_empty() {
@@ -202,8 +202,9 @@ impl ControllerClient {
         receiver.await.map_err(|_| shutting_down())?
     }
 
-    /// Returns the committed end offset of the metadata log, and the id of the last forced recovery of that log (after
-    /// a loss of its majority). First waits until a majority has confirmed that this broker is still the controller.
+    /// Returns the committed end offset of the metadata log, and the id of the log's last forced recovery. A forced
+    /// recovery restores the log after a majority of its replicas is lost. Before returning, waits until a majority
+    /// confirms that this broker is still the controller.
     ///
     /// # Errors
     /// This broker is not the controller.
@@ -284,9 +285,9 @@ impl ControllerClient {
         self.at_controller(C::AGAIN, run).await
     }
 
-    /// Finds the controller and runs the closure `call` with the controller's broker id. Tries another broker if the
-    /// called one is not the controller or is not ready. The argument `again` says whether to retry after a timeout
-    /// too, although the call may already have been executed.
+    /// Finds the controller and runs the closure `call` with the controller's broker id. If that broker is not the
+    /// controller or is not ready, tries another broker. The argument `again` says whether to retry after a timeout
+    /// too. Such a retry may execute the call twice.
     ///
     /// # Errors
     /// The controller's error, or an error saying that there is no controller.

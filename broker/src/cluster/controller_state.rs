@@ -133,8 +133,9 @@ impl ControllerState {
         }
     }
 
-    /// Returns the broker that relays the heartbeats of `broker` to the controller, if any. Relaying is ignored until
-    /// it has lasted for `DETOUR_MIN`, because a single late heartbeat response can make a broker switch to a relay.
+    /// Returns the broker through which `broker` sends its heartbeats to the controller. Returns `None` if `broker`
+    /// sends them directly, or has used the relay for no longer than `DETOUR_MIN`. Brief relaying is ignored, because
+    /// one late heartbeat response is enough to cause it.
     pub(crate) fn detour(&self, broker: BrokerId, now: Instant) -> Option<BrokerId> {
         let state = self.state.lock();
         let (by, since) = state.detours.get(&broker)?;
@@ -176,8 +177,8 @@ impl ControllerState {
         }
     }
 
-    /// Discards what this broker learned as the controller from brokers' heartbeats. Called while another broker is the
-    /// controller.
+    /// Discards the state that this broker collected from heartbeats while it was the controller. Called while another
+    /// broker is the controller.
     pub(super) fn resign(&self) {
         *self.state.lock() = BrokerReports::default();
     }

@@ -9,8 +9,8 @@ use super::broker_calls::{self as calls, BrokerCall};
 use crate::access::{Caller, Operation, Resource};
 use crate::node::Node;
 
-/// Returns on whose behalf broker `from` has forwarded a request: the client named in the request, or `from` itself if
-/// no client is named.
+/// Returns the original caller of a request that broker `from` has forwarded. The caller is the client named in the
+/// request. If the request names no client, the caller is broker `from`.
 ///
 /// # Errors
 /// The client may not make this call, or its user is disabled.

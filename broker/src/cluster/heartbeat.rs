@@ -47,7 +47,7 @@ const LOG_EVERY: Duration = Duration::from_secs(10);
 const REPORT_AGAIN_AFTER: Duration = Duration::from_secs(5);
 /// Maximum number of brokers that are asked in turn to relay a heartbeat when the controller is unreachable.
 const DETOURS_MAX: usize = 2;
-/// Maximum number of partitions that one heartbeat reports as led by this broker.
+/// Maximum number of partition leaderships that this broker reports to the controller in one heartbeat.
 const ROWS_MAX: usize = 10_000;
 
 /// What this broker has reported to the controller.
@@ -55,12 +55,12 @@ const ROWS_MAX: usize = 10_000;
 struct Reported {
     /// Leader epoch last reported to the controller for each partition, and when it was reported.
     leaders: HashMap<TopicPartition, (LeaderEpoch, Instant)>,
-    /// Id of the latest forced recovery of the metadata log that was known when the controller last accepted a
-    /// heartbeat; 0 if there was no recovery.
+    /// Id of the metadata log's latest forced recovery, as of the last heartbeat that the controller accepted; 0 if
+    /// there was no recovery.
     recovery: i64,
     /// When this broker last checked all its replicas and found nothing to report to the controller.
     checked_at: Option<Instant>,
-    /// When this broker last logged the error that the controller does not know its session.
+    /// Time of the last error log message saying that the controller does not know this broker's session.
     unknown_since: Option<Instant>,
 }
 
@@ -278,8 +278,8 @@ impl Heartbeats {
             .collect()
     }
 
-    /// Returns the partitions that the next heartbeat must report as led by this broker. A leadership is reported when
-    /// its epoch is new, and again after a while if the metadata still does not show it.
+    /// Returns the partitions whose leadership this broker must report in its next heartbeat. The broker reports each
+    /// new leader epoch once. It repeats the report after a while if the metadata still does not show that epoch.
     fn leads(
         &self,
         open: &[Arc<OpenPartition>],
@@ -382,8 +382,9 @@ async fn send_direct_or_relayed(
     Err(why)
 }
 
-/// Builds the heartbeat entry that asks the controller to replace this broker's replica of `partition`. Returns `None`
-/// unless the replica may have lost acknowledged data. Such a replica must not vote again.
+/// Builds a report for the controller if this broker's replica of `partition` may have lost acknowledged data;
+/// otherwise returns `None`. The report is sent in a heartbeat. It asks the controller to replace the replica, which
+/// must not vote again.
 pub(crate) fn lost(partition: &OpenPartition) -> Option<LostReplica> {
     let Health::Lost { message, lost_memory, last_term, last_index } = partition.replica.status().health else {
         return None;
@@ -399,9 +400,11 @@ pub(crate) fn lost(partition: &OpenPartition) -> Option<LostReplica> {
     })
 }
 
-/// Returns a heartbeat entry that reports this broker's replica as empty, so that the controller does not recover the
-/// partition from it. This applies only while the replica is receiving a snapshot and the topic uses the flush policy
-/// `Relaxed`, which can lose data. Otherwise returns `None`.
+/// Returns a heartbeat entry that reports this broker's replica as empty. The report keeps the controller from
+/// recovering the partition from this replica.
+///
+/// Returns `None` unless the replica is receiving a snapshot and its topic uses the flush policy `Relaxed`, which can
+/// lose data.
 fn empty_replica_report(partition: &OpenPartition) -> Option<LostReplica> {
     if partition.replica.status().role != Role::Pulling || partition.config().flush != FlushPolicy::Relaxed {
         return None;

@@ -19,8 +19,9 @@ pub(crate) struct ClusterIdentity {
     /// Id of this broker's replica of the metadata log. An initial voter has one from the start; on other brokers this
     /// is `None` until their first registration.
     pub(crate) metadata_replica: Option<ReplicaId>,
-    /// Previous id of this broker's metadata replica, if a forced recovery has made the replica the only voter under a
-    /// new id. Persisted before the recovery begins, so that a restart can complete the recovery.
+    /// Id that this broker's metadata replica had before a forced recovery, if there was one. The recovery gives the
+    /// replica a new id and makes it the only voter. This field is persisted before the recovery begins, so that a
+    /// restarted broker can complete the recovery.
     pub(crate) recovered_from: Option<ReplicaId>,
     /// Brokers that were registered in the cluster when the identity file was written. A starting broker contacts them
     /// until it can read the cluster metadata. The addresses of the cluster's initial voters are not enough, because
@@ -45,7 +46,7 @@ impl IdentityFile {
         Arc::new(Self { data_dir, state: Mutex::new(cluster_identity) })
     }
 
-    /// Returns the result of `read`, called with the current cluster identity.
+    /// Calls the closure `read` with the current cluster identity, and returns the closure's result.
     pub(crate) fn get<R>(&self, read: impl FnOnce(&ClusterIdentity) -> R) -> R {
         read(&self.state.lock())
     }
@@ -151,8 +152,8 @@ impl ClusterIdentity {
     }
 }
 
-/// Returns the id of the metadata replica in a single-broker cluster. It is derived from the random id of the data
-/// directory, so a start that was interrupted continues with the same replica id.
+/// Returns the id of the metadata replica in a single-broker cluster. The id is derived from the data directory's
+/// random id. So the broker computes the same replica id again if its first start was interrupted.
 fn single_broker_replica(data_dir: &DataDir) -> ReplicaId {
     let id = data_dir.id().get();
     ReplicaId::new(((id >> 64) as u64 ^ id as u64).max(1))

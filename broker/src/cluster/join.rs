@@ -18,7 +18,7 @@ pub(super) const ANSWER_MAX: Duration = Duration::from_secs(2);
 const LOG_AFTER: Duration = Duration::from_secs(2);
 /// Interval at which a starting broker logs again why it is waiting for the seeds, if the reason is unchanged.
 const LOG_EVERY: Duration = Duration::from_secs(60);
-/// Minimum interval between two log messages that give different reasons for waiting for the seed brokers.
+/// Minimum time before a starting broker logs again why it is waiting for the seed brokers, if the reason has changed.
 const LOG_NEWS_EVERY: Duration = Duration::from_secs(5);
 
 /// Finds this broker's cluster through the seed brokers, or bootstraps a new cluster. Returns the cluster's bootstrap

@@ -20,8 +20,8 @@ pub(crate) struct JoinedCluster {
     /// The cluster's bootstrap record (its id, initial voters and feature level), once it is durable on this broker. It
     /// is set only once.
     bootstrap_record: RwLock<Option<BootstrapRecord>>,
-    /// Whether this broker has begun to write its cluster's bootstrap record to disk. From then on, it must not tell
-    /// other brokers that it belongs to no cluster.
+    /// Whether this broker has begun to write its cluster's bootstrap record to disk. Once it has begun, the broker
+    /// must no longer report that it has no cluster.
     is_persisting: AtomicBool,
     /// Client for calls to the controller. `None` unless this broker's replica of the metadata log is open.
     control: RwLock<Option<Arc<ControllerClient>>>,
@@ -79,7 +79,7 @@ impl JoinedCluster {
         }
     }
 
-    /// Returns the client of the controller.
+    /// Returns the client with which this broker calls the controller.
     ///
     /// # Errors
     /// `LEADER_NOT_READY` while the local replica of the metadata is not open.

@@ -157,9 +157,10 @@ async fn check_no_majority(control: &ControllerClient) -> Result<(), Error> {
     }
 }
 
-/// Returns a reason to refuse a forced recovery of the metadata log: the other brokers' responses show that there is a
-/// controller, or that a majority of the voters is running. Returns `None` if they show neither. `own` is this broker's
-/// metadata replica, if it can vote.
+/// Returns the reason to refuse a forced recovery of the metadata log, or `None` if this check finds no reason. The
+/// recovery is refused if a controller exists, or if a majority of the voters is running.
+///
+/// `said` holds the other brokers' responses. `own` is this broker's metadata replica, if that replica can vote.
 fn majority(
     me: BrokerId,
     own: Option<ReplicaId>,
@@ -188,8 +189,8 @@ fn majority(
     })
 }
 
-/// Returns the previous id of this broker's metadata replica while a forced recovery is unfinished: the replica runs
-/// under a new id, but the record of that change is not committed yet. Returns `None` otherwise.
+/// Returns the old id of this broker's metadata replica during a forced recovery, and `None` at other times. A forced
+/// recovery gives the replica a new id. The recovery ends when the metadata record of that change is committed.
 pub(crate) fn unrecorded_survivor(control: &ControllerClient) -> Option<ReplicaId> {
     let own = control.metadata_id();
     control.table.with(|table| {
@@ -204,11 +205,11 @@ pub(crate) fn unrecorded_survivor(control: &ControllerClient) -> Option<ReplicaI
     })
 }
 
-/// Completes a forced recovery of the metadata log, by committing the `PartitionRecovered` record that announces the
-/// recovery. Does nothing unless this broker is the controller and a recovery still lacks that record.
+/// Completes a forced recovery of the metadata log by committing a `PartitionRecovered` record. Does nothing if this
+/// broker is not the controller, or if no recovery is waiting for that record.
 ///
 /// # Errors
-/// This broker no longer leads the metadata, or is stopping.
+/// This broker no longer leads the metadata partition, or is stopping.
 pub(crate) async fn adopt(control: &ControllerClient) -> Result<(), Error> {
     if !control.leads() || unrecorded_survivor(control).is_none() {
         return Ok(());

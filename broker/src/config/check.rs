@@ -120,8 +120,8 @@ impl Config {
         self.limits.request_bytes.saturating_sub(REQUEST_OVERHEAD_BYTES)
     }
 
-    /// Returns whether `cluster.seeds` contains other brokers. `peer_address` is the address at which other brokers
-    /// reach this one. Without other seeds, this broker forms a cluster alone.
+    /// Returns whether `cluster.seeds` lists any broker besides this broker. If not, this broker forms a cluster alone.
+    /// `peer_address` is this broker's address, as other brokers dial it.
     pub(crate) fn has_other_seeds(&self, peer_address: &str) -> bool {
         self.cluster.seeds.iter().any(|seed| *seed != self.listen.peer && seed != peer_address)
     }

@@ -1,4 +1,5 @@
-//! Validates the sections `[tls]` and `[oidc]`, and that listeners which other machines can reach are protected.
+//! Validates the configuration sections `[tls]` and `[oidc]`. Also checks that a listener is protected if other
+//! machines can reach it.
 
 use std::net::IpAddr;
 use std::path::Path;

@@ -74,7 +74,8 @@ pub const NEW_KEYS: &[&str] = &[
     "oidc.ca",
 ];
 
-/// All configuration keys except the topic defaults, such as `topic.retention.ms`.
+/// All configuration keys of the broker, except those that set topic defaults (`topic.retention.ms`, for example, is
+/// not listed).
 pub const KEYS: &[Key] = &[
     key!(
         "node.id",

@@ -37,7 +37,7 @@ pub struct Explained {
     pub key: String,
     /// Value that the broker uses, in the form that the configuration accepts.
     pub value: String,
-    /// Source of the value.
+    /// Configuration source from which the broker took the key's value.
     pub origin: Origin,
 }
 

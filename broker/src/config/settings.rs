@@ -209,7 +209,8 @@ pub struct LimitsConfig {
     pub request_bytes: usize,
     /// Maximum size of a message of any call except `Produce`, in bytes.
     pub admin_request_bytes: usize,
-    /// Maximum total size of all clients' messages that are being received or wait to be handled.
+    /// Maximum total size of incoming messages, in bytes, across all clients. A message counts while the broker
+    /// receives it and while it waits to be handled.
     pub receiving_bytes: usize,
     /// Maximum time that a client may take to send a message. For a large message, the limit applies to each MiB.
     pub message_timeout: Duration,
@@ -229,8 +230,8 @@ pub struct LimitsConfig {
     pub stream_window_bytes: u32,
     /// HTTP/2 flow control window of one connection, in bytes.
     pub connection_window_bytes: u32,
-    /// Maximum number of calls on one connection that the client has cancelled before the broker started them. A
-    /// connection with more is closed.
+    /// Per-connection limit on calls that the client has cancelled before the broker started to handle them. The broker
+    /// closes a connection that exceeds this limit.
     pub pending_reset_streams: usize,
     /// Target size of a `Fetch` response, in bytes. A single larger batch is still sent as a whole.
     pub fetch_response_bytes: usize,

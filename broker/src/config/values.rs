@@ -143,8 +143,8 @@ pub(super) fn advertised(text: &str) -> Result<String, String> {
     Ok(text.to_owned())
 }
 
-/// Parses a list of addresses that are separated by commas. A blank address is an error: it usually comes from an unset
-/// variable, and the broker could form a new cluster by mistake.
+/// Parses a comma-separated list of addresses. Rejects a blank address, which usually comes from an unset variable. If
+/// blank addresses were ignored, the broker could form a new cluster by mistake.
 pub(super) fn addresses(text: &str) -> Result<Vec<String>, String> {
     if text.trim() == EMPTY_LIST {
         return Ok(Vec::new());
@@ -185,8 +185,9 @@ pub(super) fn size(text: &str) -> Result<usize, String> {
     if bytes > u64::from(u32::MAX) { Err("at most 4 GiB".to_owned()) } else { Ok(bytes as usize) }
 }
 
-/// Parses the limit on a batch's decompressed size. The limit may be at most half of [`DECOMPRESSED_BYTES_MAX`],
-/// because compaction may double the size of a batch with tiny records and must still be able to read the result.
+/// Parses the limit on a batch's decompressed size. Rejects a limit above half of [`DECOMPRESSED_BYTES_MAX`].
+///
+/// Compaction may double the size of a batch with tiny records, and the doubled batch must still be readable.
 pub(super) fn decompressed_size(text: &str) -> Result<usize, String> {
     match size(text)? {
         bytes if bytes > DECOMPRESSED_BYTES_MAX / 2 => {

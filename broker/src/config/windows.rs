@@ -15,13 +15,13 @@ use super::settings::Config;
 
 /// Minimum number of per-call flow control windows that must fit into the connection's window.
 const CALLS: u32 = 4;
-/// Minimum HTTP/2 flow control window of a connection, in bytes. Several per-call windows of HTTP/2's default size must
-/// fit into it, because clients use that size until they receive the broker's settings.
+/// Minimum HTTP/2 flow control window of a connection, in bytes. It has room for several calls that each use HTTP/2's
+/// default window. Clients use that default until they receive the broker's settings.
 const CONNECTION_BYTES_MIN: u32 = CALLS * 65_535;
 /// Largest flow control window that HTTP/2 allows, in bytes.
 const BYTES_MAX: u32 = 0x7fff_ffff;
 
-/// Flow control windows that the broker uses, in bytes.
+/// Sizes of the HTTP/2 flow control windows for one gRPC call and for one connection, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Windows {
     pub(crate) call: u32,
@@ -29,9 +29,10 @@ pub(crate) struct Windows {
 }
 
 impl Config {
-    /// Returns the HTTP/2 flow control windows, adjusted so that a call gets at most a quarter of its connection's
-    /// window. If the user set `limits.connection_window_bytes` to limit memory, the call's window shrinks. If that key
-    /// is not set, the connection's window grows instead.
+    /// Returns the HTTP/2 flow control windows for one gRPC call and for one connection.
+    ///
+    /// The call window is at most a quarter of the connection window. If the user set `limits.connection_window_bytes`
+    /// to limit memory, the call window shrinks to fit. Otherwise the connection window grows.
     pub(crate) fn windows(&self) -> Windows {
         let (call, mut connection) = (self.limits.stream_window_bytes, self.limits.connection_window_bytes);
         if !self.is_set("limits.connection_window_bytes") {

@@ -1,8 +1,9 @@
 //! Runs the state machines of the groups that use Kafka's classic protocol, and holds their pending `JoinGroup` and
 //! `SyncGroup` requests.
 //!
-//! All groups in a partition of `__consumer_offsets` share one lock. It is held from handling an event until the
-//! resulting generation is submitted to the log, so generations are stored in order.
+//! All groups in a partition of `__consumer_offsets` share one lock. The broker takes the lock to handle a group's
+//! event. It keeps the lock until it has submitted the resulting generation to the log. Generations are therefore
+//! stored in order.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -101,7 +102,8 @@ impl LedGroups {
         self.classic.with(group, |machine| machine.is_some_and(|machine| machine.has_members())).unwrap_or(false)
     }
 
-    /// Handles a `JoinGroup` request by calling `handle` on the group's state machine, which is created if necessary.
+    /// Handles a `JoinGroup` request: runs the closure `handle` on the group's state machine. Creates the state machine
+    /// if the group has none.
     ///
     /// # Errors
     /// `NoCommonProtocol` if the group already has members that do not use the classic protocol.
@@ -138,8 +140,8 @@ impl LedGroups {
         Ok(result)
     }
 
-    /// Passes an event to the group `name`, which uses Kafka's classic protocol. Calls `handle` on the group's state
-    /// machine, then sends the responses and stores any new generation that `handle` returns.
+    /// Runs the event handler `handle` on the state machine of the group `name`, which uses Kafka's classic protocol.
+    /// Then sends the responses that `handle` returns, and stores the group's new generation, if there is one.
     ///
     /// # Errors
     /// `UnknownMember` if the group has no classic members.

@@ -26,9 +26,9 @@ pub(crate) fn readable_members(node: &Node, group: &Group) -> Members {
     }
 }
 
-/// Returns the ids of the existing topics that a group consumes: those that a member subscribes to, and those of which
-/// a member is assigned a partition. Returns `None` if the group is not a consumer group, or if a member's subscription
-/// is malformed.
+/// Returns the ids of the existing topics that a group consumes. A group consumes a topic if a member subscribes to the
+/// topic or is assigned one of its partitions. Returns `None` if the group is not a consumer group, or if a member's
+/// subscription is malformed.
 pub(super) fn read_topics(node: &Node, group: &Group) -> Option<HashSet<TopicId>> {
     let mut read = HashSet::new();
     let mut add = |name: &str| read.extend(node.table.with(|table| table.topic_named(name).map(|topic| topic.id)));

@@ -36,8 +36,9 @@ use crate::partitions::open::OpenPartition;
 
 /// Interval at which a coordinator checks for members that have stopped sending heartbeats.
 const TICK: Duration = Duration::from_millis(200);
-/// If the periodic check of group members' heartbeats runs late by more than this, the coordinator assumes that its own
-/// process was suspended and missed heartbeats. It then restarts all session timeouts.
+/// Longest tolerated delay of the coordinator's periodic heartbeat check. After a longer delay, the coordinator assumes
+/// that its own process was suspended and missed heartbeats. It then restarts the session timeouts of all group
+/// members.
 const STOOD_STILL: Duration = Duration::from_secs(2);
 /// Interval between removals of expired offsets. If `group.offsets_retention` is shorter, that setting is used as the
 /// interval.
@@ -127,7 +128,7 @@ struct Driver {
     seen: Offset,
     /// Offset in the metadata log up to which changes of topics were handled.
     topics_seen: Offset,
-    /// The access rules as they were last examined. A change of the rules can change which topics a group member's
+    /// Copy of the access rules, kept to detect when they change. New rules can change which topics a group member's
     /// subscription pattern matches.
     rules_seen: Arc<AccessRules>,
 }

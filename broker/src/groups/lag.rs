@@ -39,14 +39,14 @@ const LOOK_EVERY: Duration = Duration::from_secs(5);
 const PLACES_MAX: usize = 100_000;
 /// Maximum number of lag values in `/metrics`. There is one for each group and topic.
 const SERIES_MAX: usize = 10_000;
-/// Maximum number of concurrent requests to local replicas to count a consumer group's unread records.
+/// Maximum number of concurrent requests that ask local replicas how many records a consumer group has not read.
 const COUNTS_AT_ONCE: usize = 32;
 /// Maximum number of (consumer group, partition) pairs whose unread records are counted in one call to another broker.
 const COUNTS_PER_CALL: usize = 500;
 /// Timeout of a request that asks another broker to count a consumer group's unread records.
 const COUNT_MAX: Duration = Duration::from_secs(10);
-/// Timeout of the long poll that asks another broker for new end offsets. The timeout is longer than the time after
-/// which that broker answers even without a change.
+/// Timeout of the long poll that asks another broker for new end offsets. That broker answers before this timeout, even
+/// if no end offset has changed.
 const NEWS_MAX: Duration = Duration::from_secs(330);
 /// Pause before a failed request for end offsets is sent again.
 const AGAIN: Duration = Duration::from_secs(10);
@@ -78,11 +78,11 @@ fn positions(node: &Node, group: &Group) -> BTreeMap<TopicPartition, Offset> {
     targets.chain(committed.map(|(tp, committed)| (*tp, committed.offset))).collect()
 }
 
-/// Returns a sorted list with one `LagEntry` for each partition of each consumer group in `names`. The closure `read`
-/// returns a group's next offset in each partition. If that offset is the same as in the previous list `before`, the
-/// entry keeps its computed lag.
+/// Builds a sorted list with one `LagEntry` per partition for each consumer group in `names`. The closure `read`
+/// returns a group's next offset in each partition. `before` is the previous list. An entry whose offset has not
+/// changed takes its lag from `before`.
 ///
-/// Returns at most `places_max` entries. If the limit falls within one topic of a group, that whole topic is left out.
+/// The list has at most `places_max` entries. It holds either all or none of a group's entries for a topic.
 fn places(
     names: &[Arc<str>],
     read: impl Fn(&str) -> Option<BTreeMap<TopicPartition, Offset>>,
@@ -123,7 +123,7 @@ fn summed<'a>(
     rows.take(SERIES_MAX).collect()
 }
 
-/// Where the records of a partition can be counted: at a replica on this broker, or on another broker.
+/// Location of the replica that is asked to count a partition's records: this broker or another broker.
 enum Replica {
     Here(Arc<OpenPartition>),
     At(BrokerId),
@@ -142,8 +142,8 @@ type Answered = (BrokerId, Vec<TopicPartition>, Result<pb::ListOffsetsResponse, 
 
 struct Follower {
     node: Arc<Node>,
-    /// For each partition of `__consumer_offsets` that this broker leads: the offset up to which it was read, and the
-    /// positions and lags of the consumer groups that it stores.
+    /// Lag data for each partition of `__consumer_offsets` that this broker leads. Each entry holds the offset up to
+    /// which the partition was read, and the positions and lags of the partition's consumer groups.
     led: BTreeMap<TopicPartition, (Offset, Vec<LagEntry>)>,
     /// Last known end offset of each partition that another broker leads.
     ends: HashMap<TopicPartition, Offset>,
@@ -359,8 +359,8 @@ impl Follower {
 
 /// A partition in which a consumer group's lag must be recomputed, with the next offset that the group will read.
 struct Uncounted {
-    /// Position of the `LagEntry` (one consumer group's lag in one partition) to update. Positions count through the
-    /// entries of all `__consumer_offsets` partitions, as if they were one list.
+    /// Index of the `LagEntry` to update. A `LagEntry` holds one consumer group's lag in one partition. The entries of
+    /// all `__consumer_offsets` partitions are numbered as one list.
     at: usize,
     tp: TopicPartition,
     from: Offset,

@@ -45,9 +45,9 @@ impl LedGroups {
         }
     }
 
-    /// Calls the closure `change` with the in-memory state of a group member that uses Kafka's
-    /// `ConsumerGroupHeartbeat`. That state tracks which partitions the coordinator has sent to the member, and which
-    /// ones the member has reported.
+    /// Lets the closure `change` modify a group member's in-memory state for Kafka's `ConsumerGroupHeartbeat` API. This
+    /// state holds the partitions that the coordinator has sent to the member, and the partitions that the member has
+    /// reported.
     pub(super) fn polled<R>(&self, group: &Arc<str>, member: &Arc<str>, change: impl FnOnce(&mut Polled) -> R) -> R {
         match self.members.lock().get_mut(&(Arc::clone(group), Arc::clone(member))) {
             Some(live) => change(&mut live.polled),
@@ -96,9 +96,9 @@ pub(crate) struct GroupCoordinators {
     /// Consumer groups of each `__consumer_offsets` partition that this broker leads. Only the group coordinator's
     /// background task changes the map.
     pub(super) led: Arc<RwLock<HashMap<TopicPartition, Arc<LedGroups>>>>,
-    /// Lag of the groups, as last computed.
+    /// Most recently computed lag of the consumer groups that this broker coordinates.
     pub(super) lag: Arc<ShownLag>,
-    /// This broker's requests to create `__consumer_offsets` and `__transaction_state`.
+    /// State of this broker's requests to create the internal topics `__consumer_offsets` and `__transaction_state`.
     pub(crate) creations: Arc<Creations>,
 }
 

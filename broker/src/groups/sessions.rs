@@ -44,7 +44,7 @@ impl MemberSession {
     }
 }
 
-/// Liveness and open session of a group member.
+/// In-memory state of a consumer group member: whether the member is alive, and its open session, if any.
 #[derive(Debug)]
 pub(super) struct LiveMember {
     pub(super) liveness: MemberLiveness,
@@ -60,14 +60,14 @@ impl LiveMember {
     }
 }
 
-/// Liveness and sessions of the group members in one partition of `__consumer_offsets`, for as long as this broker
-/// leads it.
+/// Liveness and sessions of the consumer group members that belong to one partition of `__consumer_offsets`. This
+/// broker keeps them while it leads that partition.
 #[derive(Debug, Default)]
 pub(super) struct LiveMembers {
     /// Liveness and session of each member. Never locked across an `await`.
     members: Mutex<HashMap<MemberKey, LiveMember>>,
-    /// Whether this broker has stopped coordinating these members, so that no session may start. Accessed only while
-    /// `members` is locked.
+    /// Whether this broker has stopped coordinating these group members. If so, no new session may start. Accessed only
+    /// while `members` is locked.
     is_over: AtomicBool,
 }
 
@@ -92,7 +92,8 @@ impl LiveMembers {
         Ok(session)
     }
 
-    /// Ends all sessions and prevents new ones. Called when this broker stops coordinating these members.
+    /// Ends the sessions of all group members, and prevents new sessions. Called when this broker stops being the
+    /// members' coordinator.
     pub(super) fn close(&self) {
         let members = self.lock();
         self.is_over.store(true, Ordering::Relaxed);

@@ -72,20 +72,20 @@ pub(crate) struct FetchSession {
     /// Partitions that could not be read and whose error has not been sent yet. The key is the fetch id, a number that
     /// the client chose for the partition.
     failed: HashMap<u32, Generation>,
-    /// Queue of the partitions that wait for their next log read, the longest waiting first. Each is given by its fetch
-    /// id, a number that the client chose. An entry is stale if the client has since removed the partition or requested
-    /// it again.
+    /// Partitions that wait for their next log read, in order of arrival. Each entry holds a fetch id, the number that
+    /// the client chose for the partition. An entry becomes stale when the client removes the partition or requests the
+    /// partition again.
     waiting: VecDeque<(u32, Generation)>,
     arrivals: Arc<Arrivals>,
-    /// Responses whose checksums are verified and that wait for flow control credit, oldest first. May include outdated
-    /// responses for partitions that the client has since removed from the stream or requested again.
+    /// Responses that wait for flow control credit, oldest first. Their checksums are already verified. A response may
+    /// be outdated: the client may since have removed its partition from the stream, or requested that partition again.
     ready: VecDeque<Ready>,
     ready_bytes: usize,
     /// Error responses that can be sent immediately, because no earlier response for the partition is queued. May
     /// include outdated errors for partitions that the client has since removed from the stream or requested again.
     errors: VecDeque<Ready>,
-    /// Upper bound on the total bytes that this stream's log reads in progress will return. Reads that wait for new
-    /// records are not counted.
+    /// Maximum total number of bytes that the pending log reads of this fetch stream can return. Reads that wait for
+    /// new records are not counted.
     reading_bytes: usize,
     /// Flow control credit: how many more bytes the client allows the broker to send. It may become negative, because a
     /// response may be larger than the remaining credit.
@@ -455,8 +455,8 @@ impl FetchSession {
         }
     }
 
-    /// Removes and returns the next response that the client's credit allows. Errors need no credit; they only wait for
-    /// earlier responses of the same partition.
+    /// Removes and returns the next response that may be sent. A response needs flow-control credit from the client. An
+    /// error needs no credit, and waits only for earlier responses of the same partition.
     fn next_response(&mut self) -> Option<Fetched> {
         while let Some(Ready { generation, fetched }) = self.errors.pop_front() {
             if self.failed.get(&fetched.fetch_id) == Some(&generation) {

@@ -38,8 +38,8 @@ const BATCHES_FIELD: u32 = 3;
 /// Size up to which a fetch response's batches are copied into the HTTP/2 frame that holds the response's other fields.
 /// For small batches, a frame of their own would cost more than the copy.
 const COPY_BYTES_MAX: usize = 4 << 10;
-/// Initial buffer capacity in bytes for encoding a fetch response's fields other than its record batches. It does not
-/// allow for an error message.
+/// Initial capacity of the buffer into which a fetch response is encoded, in bytes. This size includes neither the
+/// record batches nor an error message.
 const HEAD_BYTES: usize = 96;
 
 /// Answers one `Fetch` call with a response whose body is the stream of batches.

@@ -180,11 +180,13 @@ fn parse_tp(topic_id: &[u8], partition: i32) -> Result<TopicPartition, Error> {
     }
 }
 
-/// Converts a failure to read the next message of a gRPC request stream to an error for the client. Returns `None` if
+/// Converts a failure to read the next message of a gRPC request stream into an error for the client. Returns `None` if
 /// the client has closed the connection.
 ///
-/// Three arguments only appear in the error text. `carries` names the type of the stream's messages. `limit` is the
-/// configuration key for the maximum size of a message, and `bytes_max` the value of this key.
+/// These arguments are used only in the error text:
+/// - `carries`: the name of the stream's message type.
+/// - `limit`: the configuration key that limits the size of a message.
+/// - `bytes_max`: the value of that key.
 fn unreadable(status: &Status, carries: &str, limit: &str, bytes_max: usize) -> Option<Error> {
     match status.code() {
         Code::OutOfRange => Some(Error::new(

@@ -51,8 +51,8 @@ pub(crate) struct ProduceSession {
     writer: Writer<Sender>,
     answers: Arc<Answers>,
     guard: StreamGuard,
-    /// Set when the session reads no more requests. The stream ends with this result after all requests have been
-    /// answered.
+    /// Result with which the stream ends once all requests are answered. `None` while the session still reads new
+    /// requests.
     ending: Option<Result<(), Error>>,
 }
 
@@ -66,7 +66,7 @@ struct Sender {
 /// Queue of responses to send on one `Produce` stream. Both the stream's own task and the shard threads add to it.
 #[derive(Debug, Default)]
 struct Answers {
-    /// Pending responses. Locked only to add one or to take all.
+    /// Responses that wait to be sent. The lock is held only to add one response or to take all responses.
     state: Mutex<AnswersState>,
     session: AtomicWaker,
 }
@@ -103,8 +103,8 @@ impl ProduceSession {
         }
     }
 
-    /// Reads produce requests from the stream and submits their batches for writing. Returns when no more requests have
-    /// arrived, or when no further batch can be submitted for now.
+    /// Reads produce requests from the stream and submits their batches for writing. Returns once the stream has no
+    /// request ready, or once no further batch can be submitted for now.
     fn drive(&mut self, cx: &mut Context<'_>) {
         // The writer checks the permissions of each batch, so changed rules need no handling here.
         if self.ending.is_none()

@@ -63,8 +63,8 @@ const SERVICES: [&str; 8] = [
 #[derive(Debug)]
 pub(crate) struct Gate {
     routes: OnceLock<Routes>,
-    /// Admin service for the time before the broker has joined its cluster. It serves only `RecoverPartition`, without
-    /// which a cluster whose metadata log lost its majority could not start.
+    /// Admin service that runs until the broker has joined its cluster. It serves only `RecoverPartition`. A cluster
+    /// needs that call to start if its metadata log has lost a majority of its replicas.
     early: OnceLock<AdminServer<EarlyAdmin>>,
     session: Arc<ClusterSession>,
     readiness: Readiness,
@@ -219,7 +219,8 @@ async fn tell_health(mut health: HealthReporter, mut drain: watch::Receiver<bool
     }
 }
 
-/// Service for one client connection. Passes each call through the [`Gate`].
+/// Service for one client connection. Passes each call through the [`Gate`], which refuses client calls until the
+/// broker has joined its cluster.
 #[derive(Clone, Debug)]
 struct GatedCalls {
     gate: Arc<Gate>,

@@ -323,9 +323,11 @@ impl Connection {
         Ok(())
     }
 
-    /// Sends a response. The client normally has `limits.idle_timeout` to read it, because a consumer may process
-    /// records for minutes before it reads again. `holds_space` means that the client's next request occupies buffer
-    /// space, for which other clients may be waiting. The client then has only `limits.message_timeout`.
+    /// Sends a response. The client normally has `limits.idle_timeout` to read the response, because a consumer may
+    /// process records for minutes between two reads.
+    ///
+    /// If `holds_space` is true, the client has only `limits.message_timeout`. In that case its next request already
+    /// occupies buffer space, which other clients may be waiting for.
     async fn send(
         &mut self,
         write: &mut (impl AsyncWrite + Unpin),
@@ -388,9 +390,9 @@ async fn write_part(write: &mut (impl AsyncWrite + Unpin), response: &mut impl B
     write.flush().await.map(|()| true)
 }
 
-/// Waits for the result of the oldest request in `open`, and meanwhile advances the connection's `Produce` writes.
-/// Returns `None` early if the queue of batches waiting to be written becomes empty, because the connection may then
-/// start its next request.
+/// Waits for the result of the oldest request in `open`. Meanwhile, it keeps writing the connection's queued `Produce`
+/// batches. Returns `None` early when that queue of batches becomes empty, so that the connection can start its next
+/// request.
 async fn next_handled(producing: &mut Producing, open: &mut VecDeque<Open>) -> Option<Handled> {
     let was_backed_up = producing.is_backed_up();
     poll_fn(|cx| {

@@ -21,7 +21,7 @@ impl From<Option<Frame>> for Answer {
     }
 }
 
-/// What a handled request leads to: an answer, or the end of the connection.
+/// Result of handling a Kafka request: either an answer for the client, or the reason to close the connection.
 pub(super) type Handled = Result<Answer, Closed>;
 
 /// Generates a module's `handle` and `serves` functions from a list of `Api => handler` pairs. A handler is an

@@ -66,8 +66,8 @@ impl Server {
     }
 }
 
-/// Waits until the cluster is ready for Kafka clients. All brokers must run a release that supports them, and this
-/// listener must be registered in the metadata so that clients can discover it.
+/// Waits until the cluster is ready for Kafka clients. All brokers must run a release that supports Kafka clients. This
+/// listener must also be registered in the metadata, so that clients can discover it.
 async fn all_know(server: &Server) {
     let mut changes = server.node.table.changes();
     let level = || server.node.table.with(MetadataTable::feature_level).unsigned_abs();

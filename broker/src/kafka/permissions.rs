@@ -1,8 +1,9 @@
-//! Permission checks that Kafka's protocol needs in addition to those of the broker's core.
+//! Additional permission checks for requests in Kafka's protocol.
 //!
-//! The core checks every operation, but that is not enough here for two reasons:
-//! - Kafka has one error code for each kind of resource, and one request can name several kinds.
-//! - Requests name topics, but the core takes ids. A denied name must get the same error whether it has an id or not.
+//! The broker's protocol-independent code already checks every operation. For two reasons, Kafka requests need more:
+//! - Kafka has a separate authorization error code for each kind of resource, and one request can name several kinds.
+//! - Kafka requests identify topics by name, but the protocol-independent code takes topic ids. A client without
+//!   permission must get the same error whether or not the named topic exists.
 
 use flowstone_coordination::metadata::commands::{unknown_topic, unknown_topic_id};
 use flowstone_coordination::metadata::table::METADATA_TOPIC_ID;
@@ -34,9 +35,11 @@ impl Call {
         }
     }
 
-    /// Checks a permission like [`Self::check`], for a request that the broker's protocol-independent code will check
-    /// again. A missing permission is written to the audit log here only if the request is refused. If permissions are
-    /// not enforced, only the later check logs it, so it is not counted twice.
+    /// Checks a permission like [`Self::check`], but writes to the audit log only if it refuses the request. Use this
+    /// if the broker's protocol-independent code checks the same permission again later.
+    ///
+    /// If permissions are not enforced, only that later check logs a missing permission. This avoids a duplicate audit
+    /// event.
     pub(super) fn check_early(&self, operation: Operation, resource: Resource<'_>) -> Result<(), Error> {
         if self.caller.may(operation, resource) { Ok(()) } else { self.check(operation, resource) }
     }
@@ -72,7 +75,8 @@ impl Call {
     }
 
     /// Converts the error of a topic or partition to a Kafka error code. Unlike [`Self::code`], always maps a missing
-    /// permission to `TOPIC_AUTHORIZATION_FAILED`. Needed for requests that also name a group or a transactional id.
+    /// permission to `TOPIC_AUTHORIZATION_FAILED`. Use this function if the request also names a group or a
+    /// transactional id, so that the error code blames the topic.
     pub(super) fn topic_code(&self, error: &Error) -> Code {
         if error.code == ErrorCode::PermissionDenied { Code::TOPIC_AUTHORIZATION_FAILED } else { self.code(error) }
     }

@@ -36,7 +36,7 @@ pub(super) struct Sasl {
 
 /// Result of handling one client message of a SASL login: the reply to send, and the state of the login afterwards.
 pub(super) struct Turn {
-    /// Reply to the client's SASL message. It is sent before the connection acts on the login's new state in `outcome`.
+    /// Reply to the client's SASL message. The broker sends the reply first, and then acts on the field `outcome`.
     pub(super) reply: Reply,
     pub(super) outcome: Outcome,
 }

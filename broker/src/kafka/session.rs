@@ -1,4 +1,4 @@
-//! Who the client of a connection is, and whether it may send requests.
+//! Tracks the identity of the client on a Kafka connection, and whether that client may send requests.
 
 use std::sync::Arc;
 
@@ -13,12 +13,13 @@ use crate::net::connections::ConnectionCalls;
 
 /// The login of one connection.
 pub(super) struct Session {
-    /// The user of the last SASL login. Before that, the user of the client's certificate, or the anonymous one.
+    /// The connection's current user, as set by the last SASL login. Before the first SASL login, this is the user of
+    /// the client's certificate, or the anonymous user.
     caller: Caller,
     calls: ConnectionCalls,
     has_sasl_login: bool,
-    /// Future that completes when the client's login is no longer valid. `None` until a SASL login, or until the first
-    /// request that needs permissions.
+    /// Future that completes when the client's login is no longer valid. `None` until the client logs in with SASL or
+    /// sends a request that needs permissions.
     revoked: Option<BoxFuture<'static, Error>>,
     /// Why this connection's login is no longer valid, for example because it expired. Once this is set, the connection
     /// starts no more requests.
@@ -40,7 +41,8 @@ impl Session {
         &self.caller
     }
 
-    /// Returns the user of the last SASL login. A new login must have the same user.
+    /// Returns the user of this connection's last SASL login, if any. The client may re-authenticate only as the same
+    /// user.
     pub(super) fn sasl_user(&self) -> Option<String> {
         self.has_sasl_login.then(|| self.caller.principal().to_owned())
     }

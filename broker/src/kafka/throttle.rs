@@ -19,7 +19,8 @@ impl Throttle {
         Self::lasting(caller.throttle(usage, amount))
     }
 
-    /// Returns a pause that begins now, from a response's `throttle_time_ms`.
+    /// Creates a client's quota pause that begins now and lasts `ms` milliseconds. `ms` is the `throttle_time_ms` of a
+    /// response.
     pub(super) fn from_ms(ms: i32) -> Self {
         Self::lasting(Duration::from_millis(u64::try_from(ms).unwrap_or_default()))
     }

@@ -13,8 +13,8 @@ pub(crate) struct Admission {
     pub(crate) access: Arc<Access>,
     /// Acceptor for TLS connections; `None` if the broker has no certificate.
     tls: Option<Acceptor>,
-    /// Value of the setting `security.insecure`: whether listeners that other machines can reach may accept connections
-    /// without TLS and leave permissions unchecked.
+    /// Whether the broker may skip TLS and permission checks even on listeners that other machines can reach (the
+    /// setting `security.insecure`).
     is_insecure: bool,
 }
 
@@ -39,8 +39,8 @@ impl Admission {
         self.tls.as_ref().map(|acceptor| acceptor.for_service(service))
     }
 
-    /// Returns whether a listener must enforce permissions even if the setting `security.access` turns enforcement off.
-    /// It must if other machines can reach it (`is_off_loopback`), unless `security.insecure` is set.
+    /// Returns whether a listener must enforce permissions regardless of the setting `security.access`. This is the
+    /// case if other machines can reach the listener (`is_off_loopback`) and `security.insecure` is not set.
     pub(crate) fn is_exposed(&self, is_off_loopback: bool) -> bool {
         is_off_loopback && !self.is_insecure
     }

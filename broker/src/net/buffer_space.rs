@@ -40,8 +40,8 @@ impl BufferSpace {
         Self { permits: Arc::new(Semaphore::new(bytes_max as usize)), bytes_max, free_bytes_max: FREE_BYTES_MAX }
     }
 
-    /// Creates a memory budget of `bytes_max` bytes for incoming messages, without the usual exemption that lets small
-    /// messages skip the reservation.
+    /// Creates a memory budget of `bytes_max` bytes for incoming messages. Every message counts against this budget. A
+    /// normal budget does not count small messages.
     #[cfg(test)]
     pub(super) fn counting_all(bytes_max: usize) -> Self {
         Self { free_bytes_max: 0, ..Self::new(bytes_max) }
@@ -61,15 +61,16 @@ impl BufferSpace {
         Some(Reserved { permit: Some(permit) })
     }
 
-    /// Reserves space for a message of `bytes` bytes, and waits until there is enough.
+    /// Waits until enough buffer space is free for a message of size `bytes`, and then reserves that space.
     pub(crate) fn reserve(&self, bytes: u32) -> impl Future<Output = Reserved> + Send + use<> {
         let (permits, bytes) = (Arc::clone(&self.permits), self.counted(bytes));
         // This cannot fail, because the semaphore is never closed.
         async move { Reserved { permit: permits.acquire_many_owned(bytes).await.ok() } }
     }
 
-    /// Returns how much space to reserve for a message: its size, capped at the total buffer space. An oversized
-    /// message is thus rejected for its length instead of waiting forever.
+    /// Returns how many bytes to reserve for a message: the message's size, but at most the total buffer space. Without
+    /// this cap, an oversized message would wait forever for space. With the cap, it gets its reservation and is then
+    /// rejected as too long.
     fn counted(&self, bytes: u32) -> u32 {
         bytes.min(self.bytes_max)
     }

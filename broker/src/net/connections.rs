@@ -41,8 +41,8 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// Minimum interval between two log messages about refused connections.
 const LOG_EVERY_MS: u64 = 1_000;
 
-/// Maximum number of users against whose quotas one connection is counted. Only a proxy sends the calls of several
-/// users on one connection.
+/// Maximum number of users for which one connection counts towards a quota. A connection has several users only if it
+/// comes from a proxy.
 const USERS_PER_CONNECTION_MAX: usize = 64;
 
 /// Placeholder address (`0.0.0.0:0`) for clients on the Unix socket, which have no IP address.
@@ -53,7 +53,8 @@ const NO_ADDRESS: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::UN
 pub(crate) struct ConnectionMetrics {
     /// Number of open connections.
     pub(crate) open: Gauge,
-    /// Number of connections that were refused, or closed for newer ones, because of a limit.
+    /// Number of connections rejected because of a limit. Includes open connections that were closed to make room for
+    /// newer ones.
     pub(crate) refused: Counter,
     /// Number of connections closed by the handshake timeout or the idle timeout.
     pub(crate) timed_out: Counter,
@@ -86,14 +87,14 @@ pub(crate) struct Connections {
     admission: Option<Admission>,
     /// The listener's open connections. Locked only briefly; no `await` while the lock is held.
     slots: Mutex<Slots>,
-    /// When a refused connection was last logged, in milliseconds after the instant in the field `since`. Used to
-    /// rate-limit these log messages.
+    /// Time of the last log message about a refused connection, in milliseconds after `self.since`. Used to rate-limit
+    /// these messages.
     refusal_logged_ms: AtomicU64,
     since: Instant,
 }
 
 impl Connections {
-    /// Creates the connection counter for the gRPC listener of clients.
+    /// Creates the counter of client connections for the gRPC listener.
     pub(crate) fn for_clients(config: &Config, metrics: &Metrics, admission: &Admission) -> Arc<Self> {
         let connections = Self::new(config.limits.clone(), metrics.into());
         Arc::new(Self { tls: admission.acceptor(Service::Grpc), admission: Some(admission.clone()), ..connections })
@@ -190,15 +191,16 @@ impl Connections {
 struct ConnectionPermit {
     connections: Arc<Connections>,
     slot: Slot,
-    /// Completes when this connection must be closed so that the listener can accept a newer one. `None` after that.
+    /// Signal to close this connection, so that the listener can accept a newer connection. `None` once the signal has
+    /// arrived.
     evicted: Option<oneshot::Receiver<()>>,
     /// Counts the connection against the quotas of its address.
     _quota: Option<ConnectionQuota>,
 }
 
 impl ConnectionPermit {
-    /// Returns an error if the connection must be closed to make way for a newer one. Otherwise arranges for the task
-    /// to be woken when that happens.
+    /// Returns an error if this connection has been evicted to make room for a newer connection. Otherwise registers
+    /// the current task to be woken on eviction.
     fn check(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
         if self.evicted.as_mut().is_some_and(|evicted| Pin::new(evicted).poll(cx).is_pending()) {
             return Ok(());
@@ -215,8 +217,8 @@ impl Drop for ConnectionPermit {
     }
 }
 
-/// Number of bytes that a new connection must send within the time `limits.handshake_timeout`, and the error text if it
-/// does not.
+/// The handshake that a listener expects from a new connection: its size in bytes, and the error text for a timeout.
+/// The handshake must arrive within `limits.handshake_timeout`.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Handshake {
     pub(crate) bytes: usize,
@@ -303,8 +305,8 @@ struct CallsState {
     slot: Slot,
     /// Information about the connection's origin, as known when it was accepted, before any TLS handshake.
     accepted: Origin,
-    /// Whether the remote end uses TLS, and its certificate. If the listener has TLS, this is set before the first byte
-    /// is read from the connection.
+    /// TLS details of the connection: whether the client uses TLS, and the client's certificate. On a TLS listener,
+    /// this field is set before the first byte is read from the connection.
     remote: OnceLock<Remote>,
     is_authenticated: AtomicBool,
     /// Users that have sent requests on this connection, each with a guard that counts the connection against that
@@ -344,8 +346,8 @@ impl ConnectionCalls {
         self.tls()?.certificate.as_ref()
     }
 
-    /// Returns the error with which to refuse every request if this connection is unencrypted but its listener requires
-    /// TLS. Returns `None` otherwise.
+    /// Returns an error if the listener requires TLS but this connection is unencrypted. Every request on the
+    /// connection is then refused with that error. Returns `None` otherwise.
     pub(crate) fn refusal(&self) -> Option<Error> {
         let is_refused = self.state.connections.requires_tls() && !self.is_tls();
         is_refused.then(|| Error::new(ErrorCode::Unsupported, "this listener requires TLS; add --ca"))

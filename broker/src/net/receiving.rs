@@ -90,10 +90,11 @@ impl Receiving {
     }
 }
 
-/// Buffer space that the messages of one call hold, oldest message first.
+/// Buffer space reserved for the received messages of one gRPC call, oldest message first.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct CallReservations {
-    /// One reservation per message, oldest first. Never locked across an `await`.
+    /// Buffer space that is reserved for each message of the call, oldest message first. The mutex is never held across
+    /// an `await`.
     messages: Arc<Mutex<VecDeque<Reserved>>>,
 }
 
@@ -108,14 +109,16 @@ impl CallReservations {
     }
 }
 
-/// Request body whose messages reserve buffer space before they are passed on.
+/// Body of a gRPC request that limits memory use. It reserves buffer space for each message before it passes the
+/// message to the decoder.
 struct MeteredBody {
     inner: Body,
     receiving: Receiving,
     held: CallReservations,
     /// Whether this is a client-streaming call, in which no timeout applies between messages.
     is_stream: bool,
-    /// Whether this call needs no login, and so reserves no buffer space.
+    /// Whether clients may make this gRPC call without logging in. The broker reserves no buffer space for the messages
+    /// of such a call.
     is_public: bool,
     /// Received bytes that have not been passed on yet. They begin with a message that waits for buffer space.
     pending: Bytes,
@@ -303,8 +306,8 @@ mod tests {
         frame.map(|frame| frame.into_data().expect("bytes"))
     }
 
-    /// Applies the memory and time limits of `receiving` to `body`, as if it were the request of a client-streaming
-    /// call.
+    /// Applies the memory and time limits of `receiving` to `body`. Treats `body` as the request of a client-streaming
+    /// gRPC call.
     fn meter(receiving: &Receiving, body: Body) -> (Body, CallReservations) {
         receiving.meter(STREAMS[0], body)
     }

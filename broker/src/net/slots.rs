@@ -10,7 +10,7 @@ use std::net::IpAddr;
 
 use tokio::sync::oneshot;
 
-/// A limit that keeps a new connection out.
+/// The limit that causes a new connection to be refused: the limit on all connections, or the limit per IP address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Limit {
     Total,
@@ -54,7 +54,7 @@ impl FromAddress {
 #[derive(Debug)]
 pub(super) struct Admitted {
     pub(super) slot: Slot,
-    /// Completes when the connection must make way for a newer one.
+    /// Signal that this connection must close to make room for a newer connection.
     pub(super) evicted: oneshot::Receiver<()>,
     /// Number of older connections that were closed so that the new connection fits within the connection limits.
     pub(super) displaced: u64,
@@ -127,9 +127,11 @@ impl Slots {
         Some(())
     }
 
-    /// Returns the address with the most unauthenticated connections; in a tie, the one with the oldest such
-    /// connection. Connections of that address are closed first, so a flood from a few addresses does not interrupt
-    /// logins from others.
+    /// Returns the IP address with the most unauthenticated connections. In a tie, returns the address with the oldest
+    /// unauthenticated connection.
+    ///
+    /// The broker closes connections from the returned address first. A flood from a few addresses thus does not
+    /// interrupt logins from other addresses.
     fn most_unauthenticated(&self) -> Option<IpAddr> {
         let rank =
             |from: &FromAddress| (from.unauthenticated.len(), Reverse(from.unauthenticated.keys().next().copied()));

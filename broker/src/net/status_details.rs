@@ -1,8 +1,8 @@
-//! Encodes the error details in the status of a call so that the caller can read them.
+//! Encodes the details of a gRPC error in a format that the caller can read.
 //!
-//! `Error::to_status` creates a `google.rpc.Status`, which gRPC libraries can read. The first release of Flowstone's
-//! client and broker can read only a bare `ErrorDetail`. Later releases can read both. Therefore all Flowstone clients
-//! and all brokers get the bare `ErrorDetail`.
+//! There are two formats. gRPC libraries read a `google.rpc.Status`, which `Error::to_status` creates. Flowstone's
+//! clients and brokers get a bare `ErrorDetail` instead, because their first release reads only that format. Later
+//! releases read both.
 
 use flowstone_protocol::error::bare_details;
 use http::HeaderMap;
@@ -31,8 +31,8 @@ impl StatusDetails {
         if is_client || request.uri().path().starts_with(PEER_PATHS) { Self::Bare } else { Self::Standard }
     }
 
-    /// Re-encodes the gRPC error details in `headers` in the format that `self` selects. Does nothing if there are
-    /// none.
+    /// Converts the gRPC error details in `headers` to this encoding. Does nothing if `headers` contains no error
+    /// details.
     pub(crate) fn apply(self, headers: &mut HeaderMap) {
         if self == Self::Standard || !headers.contains_key(Status::GRPC_STATUS_DETAILS) {
             return;

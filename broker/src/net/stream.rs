@@ -85,8 +85,8 @@ impl AsyncWrite for ByteStream {
     }
 }
 
-/// The socket below TLS, with a read buffer. The TLS library asks for 4 KiB at a time, and a system call for each would
-/// cost more than decrypting. An idle connection has no buffer.
+/// A TCP socket with a read buffer, for TLS connections. The TLS library reads 4 KiB at a time. Without the buffer,
+/// each read would need a system call, which costs more than decrypting the data. An idle connection has no buffer.
 #[derive(Debug)]
 pub(crate) struct ReadAhead {
     socket: TcpStream,

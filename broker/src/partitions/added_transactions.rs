@@ -29,8 +29,9 @@ pub(crate) struct Confirmation {
 /// Cache of the open transactions that one partition has been added to, as confirmed by their coordinators.
 #[derive(Debug, Default)]
 pub(crate) struct AddedTransactions {
-    /// For each producer, its coordinator's confirmation that its open transaction includes this partition, and when
-    /// that confirmation was cached. The lock is never held across an `await`.
+    /// Cached confirmations by producer id, each with the time at which it was cached. A confirmation is the
+    /// coordinator's answer that the producer's open transaction includes this partition. The lock is never held across
+    /// an `await`.
     added: Mutex<HashMap<ProducerId, (Confirmation, Instant)>>,
 }
 

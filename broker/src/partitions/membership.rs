@@ -33,7 +33,8 @@ const AT_ONCE: usize = 64;
 /// Maximum number of Raft groups whose members are changed at the same time. A group counts against this limit for at
 /// most [`STEPS_MAX`] consecutive membership changes, so a stuck group cannot block others for ever.
 const STEPPING_MAX: usize = 256;
-/// Timeout of the request for the status of a Raft group. A group that takes longer is left to the next check.
+/// Timeout for querying the status of a Raft group. After a timeout, the group is skipped until the next membership
+/// check.
 const VIEW_MAX: Duration = Duration::from_secs(1);
 /// Maximum number of consecutive membership changes that one task makes to a Raft group.
 const STEPS_MAX: usize = 8;

@@ -152,8 +152,8 @@ mod tests {
 
     use super::*;
 
-    /// A broker has tens of thousands of mostly idle replicas. So state that only busy or failed replicas need must be
-    /// boxed.
+    /// Checks that the structs kept for each replica stay small, because a broker has tens of thousands of mostly idle
+    /// replicas. State that only busy or failed replicas need must be boxed.
     #[test]
     fn replica_structures_stay_small() {
         let sizes = [

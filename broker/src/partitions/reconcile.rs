@@ -132,11 +132,11 @@ impl Reconciler {
         }
     }
 
-    /// Runs the first reconciliation at startup: opens the replicas that the metadata assigns to this broker, and waits
-    /// for them.
+    /// Opens the replicas that the metadata assigns to this broker, and waits for them. This is the first
+    /// reconciliation after the broker starts.
     ///
-    /// Returns when every local replica has failed or is open, and every single-replica partition has elected its
-    /// leader. Returns after [`START_OPENINGS_MAX`] at the latest, so that one faulty folder does not make all other
+    /// Waits until every local replica has opened or failed, and every single-replica partition has elected its leader.
+    /// The wait ends after [`START_OPENINGS_MAX`] at the latest, so that one faulty directory does not make all other
     /// partitions unavailable.
     pub(crate) async fn catch_up(&mut self) {
         let identity_file = self.replacement.as_ref().map(|replacement| Arc::clone(&replacement.identity_file));
@@ -194,8 +194,8 @@ impl Reconciler {
         (self.done, self.recovery) = (Some(applied), recovery);
     }
 
-    /// Handles the end of a task that closed a replica. The metadata may have assigned a new replica of the same
-    /// partition meanwhile.
+    /// Handles the end of a task that closed a replica. If the metadata has meanwhile assigned a new replica of the
+    /// same partition to this broker, reconciles that replica.
     fn on_cleared(&mut self, cleared: Result<(task::Id, ()), JoinError>) {
         let ended = cleared.map_or_else(|error| error.id(), |(id, ())| id);
         let Some(tp) = self.clearing.iter().find(|(_, clearing)| **clearing == ended).map(|(tp, _)| *tp) else {
@@ -373,8 +373,9 @@ impl Reconciler {
         })
     }
 
-    /// Returns the partitions that have a replica on this broker which the cluster metadata `table` does not list, or
-    /// lists under an outdated replica id. This can happen after a forced recovery of the metadata log.
+    /// Returns the partitions whose replica on this broker is unknown to the cluster metadata `table`. The metadata
+    /// either omits such a replica or lists it under an outdated replica id. This can happen after a forced recovery of
+    /// the metadata log.
     fn unknown_to(&self, table: &MetadataTable) -> Vec<TopicPartition> {
         let is_known = |tp: TopicPartition, slot: &LocalReplica| {
             let Some(entry) = table.partition(tp) else { return false };
@@ -548,13 +549,13 @@ struct Differences {
 enum Removal {
     /// The files are deleted, because the topic was deleted or the replica was moved to another broker.
     Deleted,
-    /// The files are moved to the folder `set-aside` instead of being deleted, because a forced recovery of the
-    /// metadata log may have lost the replica's assignment.
+    /// The files are moved to the folder `set-aside`. They are kept because the replica's assignment may have been lost
+    /// in a forced recovery of the metadata log.
     Unknown,
 }
 
-/// Wakes the tasks that watch this broker's set of replicas whenever a replica's leadership or health changes. They
-/// cannot learn of these changes from the cluster metadata. Runs until aborted.
+/// Notifies the tasks that watch this broker's replicas whenever a replica's leadership or health changes. The cluster
+/// metadata does not tell these tasks about such changes. Runs until aborted.
 async fn forward_changes(mut changes: watch::Receiver<u64>, replicas: LocalReplicas) {
     while changes.changed().await.is_ok() {
         replicas.touch();

@@ -1,5 +1,7 @@
-//! Handles files of replicas that the metadata does not assign to this broker. They are deleted, or moved to the folder
-//! `set-aside` if the metadata may have lost the assignment.
+//! Deletes the files of replicas that the metadata does not assign to this broker.
+//!
+//! A forced recovery of the metadata log can lose assignments. After such a recovery, the files are moved to the folder
+//! `set-aside` instead.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -12,8 +14,8 @@ use flowstone_storage::{DataDir, DataDirError, ReplicaIdentity};
 
 use crate::cluster::identity_file::IdentityFile;
 
-/// Folder to which a replica's files are moved if the cluster metadata no longer lists the replica after a forced
-/// recovery of the metadata log. The broker never reads these files again.
+/// Name of the folder for the files of replicas that the cluster metadata no longer lists. Files are moved there only
+/// after a forced recovery of the metadata log. The broker never reads them again.
 pub(crate) const SET_ASIDE: &str = "set-aside";
 
 /// Removes folders of replicas that the metadata does not assign to this data directory. Such folders remain if the
@@ -104,9 +106,10 @@ fn held(data_dir: &DataDir, tp: TopicPartition) -> Option<ReplicaId> {
     ReplicaIdentity::read(data_dir.disk(), &data_dir.replica_dir(tp)).ok().map(|identity| identity.replica)
 }
 
-/// Returns whether the replica with the id `wanted` may use a partition's existing files, which were written by the
-/// replica with the id `held`. It may if the ids are equal, or if a forced recovery of the partition created `wanted`
-/// from `held`.
+/// Returns whether a replica may use the existing files of its partition. `wanted` is the id of this replica. `held` is
+/// the id of the replica that wrote the files.
+///
+/// Returns true if the ids are equal, or if a forced recovery of the partition created `wanted` from `held`.
 pub(super) fn may_use_files(entry: &PartitionEntry, wanted: ReplicaId, held: ReplicaId) -> bool {
     let from = entry.recovered().filter(|recovered| recovered.replica == wanted).map(|recovered| recovered.from);
     held == wanted || from == Some(held)

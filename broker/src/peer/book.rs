@@ -19,11 +19,11 @@ pub struct PeerEntry {
     pub directory: Option<DirectoryId>,
 }
 
-/// Address book with all brokers to which this broker may connect. Its entries come from the metadata, from the seeds,
-/// and from the brokers themselves.
+/// Address book of all brokers to which this broker may connect. The entries come from the cluster metadata, from the
+/// seed brokers, and from the listed brokers themselves.
 ///
-/// The peer network applies every change at once. It connects to a new address, and ends the streams of a broker whose
-/// registered data directory has changed.
+/// The peer network applies every change immediately. If a broker's address changes, the network connects to the new
+/// address. If a broker's registered data directory changes, the network ends that broker's streams.
 #[derive(Clone, Debug)]
 pub struct PeerBook {
     inner: Arc<Inner>,
@@ -33,7 +33,7 @@ pub struct PeerBook {
 struct Inner {
     /// Address and data directory of each broker. Locked for single reads and changes only, never while waiting.
     entries: Mutex<HashMap<BrokerId, PeerEntry>>,
-    /// Incarnation id (which changes with every restart) and address with which each broker is registered. The lock is
+    /// Registered address and incarnation id of each broker. The incarnation id changes with every restart. The lock is
     /// held only briefly, never while waiting.
     processes: Mutex<HashMap<BrokerId, RegisteredProcess>>,
     /// Number of changes so far. Readers compare it to find out whether anything has changed.
@@ -105,12 +105,12 @@ impl PeerBook {
         });
     }
 
-    /// Resets the address of `broker` to the one in its registration, if `incarnation` is the id of its registered
-    /// process. Called when that broker opens a Raft stream to this one.
+    /// Restores the registered address of `broker`. Called when `broker` opens a Raft stream to the local broker. Does
+    /// nothing unless `incarnation` is the id of the registered process.
     ///
-    /// This corrects the address book after these steps:
+    /// This corrects the address book in the following case:
     ///
-    /// 1. The broker does not answer for a while.
+    /// 1. `broker` does not answer for a while.
     /// 2. A second process starts elsewhere on a copy of the broker's data directory, and announces its own address.
     /// 3. The original process returns, but the address book still has the address of the second process.
     pub(crate) fn heard(&self, broker: BrokerId, incarnation: u64) {

@@ -1,4 +1,4 @@
-//! Interfaces between the peer network and its broker: calls that the broker answers, and events that it handles.
+//! Interfaces through which the broker-to-broker network passes incoming calls and network events to the local broker.
 
 use flowstone_protocol::peer as pb;
 use flowstone_protocol::{BrokerId, Error, ErrorCode};
@@ -10,10 +10,11 @@ use super::identity::PeerIdentity;
 /// may assume. Errors reach the calling [`super::PeerClient`] unchanged, including their code and leader hint.
 #[tonic::async_trait]
 pub trait PeerCalls: Send + Sync + 'static {
-    /// Returns this broker's identity and cluster. The caller may have no cluster, or belong to a different one.
+    /// Returns this broker's identity and the cluster that it belongs to. The calling broker may belong to a different
+    /// cluster, or to none.
     async fn hello(&self, from: PeerIdentity, request: pb::HelloRequest) -> Result<pb::HelloResponse, Error>;
 
-    /// Registers the calling broker, which belongs to the same cluster. Its data directory may be new.
+    /// Registers the calling broker. The caller belongs to the same cluster, but may have a new data directory.
     async fn register(&self, from: PeerIdentity, request: pb::RegisterRequest) -> Result<pb::RegisterResponse, Error>;
 
     /// Handles the heartbeat of a broker that belongs to the same cluster.

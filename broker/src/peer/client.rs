@@ -158,11 +158,11 @@ impl PeerClient {
         Ok((address, grpc(channel)))
     }
 
-    /// Returns `answer`, the result of a call to broker `to`, unchanged unless it is a `PERMISSION_DENIED` error.
+    /// Checks whether a call meant for broker `to` reached the wrong broker. `answer` is the result of that call.
     ///
-    /// Such an error may mean that the connection to `address` reached the wrong broker. So the connection is dropped,
-    /// and the next call opens a new one. If a different broker now listens at the address, a retriable error is
-    /// returned instead of `PERMISSION_DENIED`.
+    /// A `PERMISSION_DENIED` error may indicate the wrong broker. On that error, this function drops the connection,
+    /// and the next call opens a new one. If a different broker now listens at `address`, it returns a retriable error.
+    /// In all other cases it returns `answer` unchanged.
     async fn heard<T>(&self, to: BrokerId, lane: Lane, address: &str, answer: Result<T, Error>) -> Result<T, Error> {
         if !answer.as_ref().is_err_and(|error| error.code == ErrorCode::PermissionDenied) {
             return answer;
@@ -194,8 +194,8 @@ impl PeerClient {
         }
     }
 
-    /// Checks whether another broker has taken over `address` from broker `to`, and returns a message that names it.
-    /// Returns `None` if `to` still listens there, or if nothing answers.
+    /// Checks whether a broker other than `to` now listens at `address`. If so, returns a message that names the new
+    /// broker. Returns `None` if broker `to` still listens there, or if nothing answers.
     pub(crate) async fn other_broker(&self, to: BrokerId, address: &str) -> Option<String> {
         let answer = self.hello(address, pb::HelloRequest::default(), PROBE_TIMEOUT).await.ok()?;
         let there = PeerIdentity::from_caller(answer.answerer.as_ref()).ok()?;

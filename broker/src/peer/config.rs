@@ -53,8 +53,8 @@ pub struct QueueLimits {
 /// Maximum size of a response from another broker. It must be enough for the metadata checkpoint of a huge cluster, a
 /// log range with one very large batch, or the status of very many replicas.
 pub(crate) const RESPONSE_BYTES_MAX: usize = 256 << 20;
-/// Connection limit of the peer listener, unless the limit for clients is higher. Each other broker opens four
-/// connections, two of them for Raft streams.
+/// Maximum number of connections from other brokers. If the connection limit for clients is higher, that limit applies
+/// instead. Each other broker opens four connections, two of them for Raft streams.
 const CONNECTIONS_MAX: usize = 4096;
 /// Maximum number of concurrent gRPC calls on one connection between brokers.
 const STREAMS_PER_CONNECTION: u32 = 64;

@@ -85,8 +85,8 @@ impl PeerIdentity {
     }
 }
 
-/// Checks that the broker that sent a call meets the condition `trust`, and meant to reach this broker. `own` is this
-/// broker's identity. Returns the calling broker's identity.
+/// Verifies the broker that sent a call, and returns that broker's identity. The caller must meet the requirements of
+/// `trust`. The call must be meant for the receiving broker, whose identity is `own`.
 ///
 /// # Errors
 /// The calling broker does not meet a requirement. The error names the requirement and says what to do.

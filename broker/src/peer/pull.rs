@@ -97,8 +97,8 @@ pub(crate) async fn serve(shared: &NetworkState, request: &pb::PullRequest) -> R
     Ok(response)
 }
 
-/// Reply to a local replica's snapshot transfer request. Sends an error if it is dropped unanswered, so the replica
-/// gets a result even if the task never completes.
+/// Reply channel for a local replica's snapshot transfer request. Dropping the channel without an answer sends an
+/// error. The replica thus gets a result even if the task that handles the request never completes.
 pub(crate) struct PendingReply {
     reply: Option<Reply<Result<PullAnswer, Error>>>,
 }

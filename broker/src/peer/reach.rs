@@ -12,15 +12,15 @@ const LOG_AFTER: Duration = Duration::from_secs(5);
 /// Interval at which the warning is repeated while connections with another broker keep failing.
 const LOG_AGAIN_AFTER: Duration = Duration::from_mins(5);
 
-/// If this broker refuses other brokers' calls or streams repeatedly, refusals at most this far apart are logged as one
-/// problem. After a longer gap, a refusal counts as a new problem.
+/// Maximum gap between two refusals that are logged as the same problem. A refusal occurs when this broker rejects
+/// another broker's call or stream. After a longer gap, a refusal counts as a new problem.
 const REFUSED_AGAIN_WITHIN: Duration = Duration::from_secs(15);
 
 /// Tracks for how long another broker has been unreachable, to limit warnings about it.
 #[derive(Debug, Default)]
 pub(crate) struct Reachability {
-    /// When the vote stream and the append stream to the other broker each began to fail. `None` for a stream that
-    /// works.
+    /// Time at which each of the two streams to the other broker began to fail. Index 0 is the vote stream, and index 1
+    /// is the append stream. An element is `None` while its stream works.
     broken: [Option<Instant>; 2],
     reported_at: Option<Instant>,
 }
@@ -30,8 +30,8 @@ impl Reachability {
         &mut self.broken[usize::from(kind == StreamKind::Appends)]
     }
 
-    /// Records that a stream to the other broker broke or could not be opened. If a warning is due, returns how long
-    /// the stream has been failing.
+    /// Records that a Raft stream to the other broker broke or could not be opened. Returns how long the stream has
+    /// been failing if the caller should log a warning now, and `None` otherwise.
     pub(crate) fn fails(&mut self, kind: StreamKind, now: Instant) -> Option<Duration> {
         let since = *self.broken(kind).get_or_insert(now);
         let lasts = now.saturating_duration_since(since);
@@ -44,8 +44,8 @@ impl Reachability {
         Some(lasts)
     }
 
-    /// Records that a Raft stream to the other broker has connected. Returns whether a warning about that broker being
-    /// unreachable was logged, so that the caller can log the recovery too.
+    /// Records that a Raft stream to the other broker has connected. Returns true if a warning had reported that broker
+    /// as unreachable. The caller can then log the recovery.
     pub(crate) fn opens(&mut self) -> bool {
         // The other stream is opened only when there is something to send, which may take hours. So its interruption
         // counts as over too.
@@ -54,10 +54,12 @@ impl Reachability {
     }
 }
 
-/// Tracks for how long this broker has been refusing streams and calls of other brokers, to limit warnings about it.
+/// Rate limiter for warnings that this broker refuses streams and calls from other brokers. It tracks how long the
+/// refusals have lasted.
 #[derive(Debug, Default)]
 pub(crate) struct Refusals {
-    /// When this broker first and last refused a call or stream of another broker, in the current series of refusals.
+    /// Times of the first and the latest refusal in the current series. A refusal is a call or stream from another
+    /// broker that this broker rejected. A pause longer than `REFUSED_AGAIN_WITHIN` starts a new series.
     run: Option<(Instant, Instant)>,
     reported_at: Option<Instant>,
 }

@@ -60,7 +60,8 @@ const REPORT_EVERY: Duration = Duration::from_millis(100);
 const WRONG_BROKER_PAUSE: Duration = Duration::from_secs(5);
 
 const _: () = assert!(MESSAGE_ITEMS_MAX < wire::ITEMS_MAX);
-/// Capacity, in messages, to which a stream's buffer of outgoing Raft messages is shrunk after a burst.
+/// Number of outgoing Raft messages for which a stream's buffer keeps space. After a burst, the buffer shrinks to this
+/// capacity.
 const GROUP_KEPT: usize = 256;
 
 /// Reason why a stream to another broker ended.
@@ -70,7 +71,7 @@ enum End {
     Refused(Error),
     /// The other broker closed or reset the connection.
     Gone(String),
-    /// The stream failed, although the other broker did not refuse it, close the connection or move. Holds the reason.
+    /// The stream failed for a reason that no other variant covers. Holds a description of the failure.
     Broken(String),
     /// The other broker has a new address, or has left the cluster.
     Moved,
@@ -244,7 +245,7 @@ struct Stream {
 }
 
 impl Stream {
-    /// Waits until the other broker has accepted the stream, and checks its identity.
+    /// Waits until the other broker has accepted the stream. Then checks that broker's identity.
     async fn until_accepted(&mut self, shared: &NetworkState) -> Result<(), End> {
         let accepted = poll_fn(|cx| {
             if let Poll::Ready(answer) = self.answers.poll(cx) {

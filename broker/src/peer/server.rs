@@ -34,7 +34,8 @@ use crate::net::receiving::Receiving;
 /// Maximum size of an HTTP/2 frame between brokers. A whole gRPC message of a Raft stream fits into one frame, so the
 /// record batches in the message arrive in one piece.
 const FRAME_BYTES: u32 = MESSAGE_BYTES_AIM as u32 + (64 << 10);
-/// HTTP/2 window of a stream: the number of bytes that another broker may send before this one has read them.
+/// HTTP/2 flow control window of a stream: the maximum number of bytes that the sending broker may be ahead of the
+/// reading broker.
 const STREAM_WINDOW_BYTES: u32 = 8 << 20;
 /// Size up to which requests from other brokers are always accepted, even if the limit for clients is lower. A broker's
 /// heartbeat can be large because it lists every replica that has lost data: 20 000 of them take about 4 MB.
@@ -150,9 +151,11 @@ struct PeerService {
 }
 
 impl PeerService {
-    /// Verifies the calling broker's certificate and identity, then runs the handler `call`. `trust` sets how strict
-    /// the identity check is, such as whether the caller must be registered. `announced` is the address that the caller
-    /// gives for itself in a `Hello` or `Register` request; it is empty for other requests.
+    /// Verifies the calling broker's certificate and identity, then runs the handler `call`.
+    ///
+    /// - `trust` selects the identity checks, such as whether the calling broker must be registered.
+    /// - `announced` is the address that the calling broker advertises in a `Hello` or `Register` request. It is empty
+    ///   for other requests.
     async fn answer<T, A>(
         &self,
         connection: Option<&ConnectionCalls>,

@@ -26,8 +26,9 @@ use crate::net::connections::ConnectionCalls;
 /// State of the peer network that all of its tasks use.
 pub(crate) struct NetworkState {
     pub(crate) config: PeerConfig,
-    /// Identity of this broker. Like every lock in this struct, the lock is held for single reads and changes only,
-    /// never while waiting.
+    /// Identity of this broker.
+    ///
+    /// Each lock in this struct is held only for a single read or update, and never while a task waits.
     pub(super) identity: RwLock<PeerIdentity>,
     pub(crate) book: PeerBook,
     pub(super) runtime: Handle,
@@ -66,8 +67,8 @@ pub(crate) struct Peer {
 pub(super) struct Accepted {
     /// Identifies the process of the other broker that opened the stream.
     incarnation: u64,
-    /// Handle that keeps the incoming Raft stream open: dropping it ends the stream. Its channel is closed once the
-    /// stream has ended for any reason.
+    /// Sender of a channel that keeps the incoming Raft stream open. Dropping the sender ends the stream. The channel
+    /// closes when the stream ends for any reason.
     until: oneshot::Sender<()>,
 }
 
@@ -151,8 +152,10 @@ impl NetworkState {
         ))
     }
 
-    /// Registers an incoming Raft stream, and ends any older stream of the same kind (votes or appends) from the same
-    /// broker. The caller must end the new stream when the returned receiver completes.
+    /// Registers an incoming Raft stream. It replaces any older stream of the same kind (votes or appends) from the
+    /// same broker, and the older stream ends.
+    ///
+    /// Returns a oneshot receiver. When the receiver completes, the caller must end the stream that it has registered.
     pub(crate) fn accept(&self, from: BrokerId, incarnation: u64, kind: StreamKind) -> oneshot::Receiver<()> {
         let (until, superseded) = oneshot::channel();
         self.accepted.lock().insert((from, kind), Accepted { incarnation, until });

@@ -81,8 +81,8 @@ struct Session {
     /// Time by which the broker that opened this stream must have sent its identity.
     deadline: Pin<Box<Sleep>>,
     drained: Pin<Box<dyn Future<Output = ()> + Send>>,
-    /// Response that tells the other broker whether its Raft stream is accepted or refused, if one is waiting to be
-    /// sent.
+    /// Response that is waiting to be sent, if any. It tells the other broker whether this broker accepts or refuses
+    /// the Raft stream.
     answer: Option<pb::StreamAnswer>,
     /// gRPC status with which to close the Raft stream. It is sent after the pending response in the field `answer`, if
     /// there is one.
@@ -93,8 +93,8 @@ struct Session {
 /// The broker that opened a stream, after its identity was verified.
 struct Sender {
     identity: PeerIdentity,
-    /// Version of this broker's list of known brokers at the last check of the stream's sender. When the list changes,
-    /// the sender's identity is checked again.
+    /// Version that this broker's list of known brokers had when the sender's identity was last checked. When the list
+    /// changes, the identity is checked again.
     book_version: u64,
     /// Incarnation id that the cluster metadata listed for the sending broker when its identity was last checked. An
     /// incarnation id is random, and changes with every restart.
@@ -105,8 +105,8 @@ struct Sender {
 }
 
 impl Session {
-    /// Processes incoming messages. Returns `Ready` when the sending broker must be told that the stream is accepted,
-    /// or that the stream ends with an error.
+    /// Processes the messages that arrive on a Raft stream. Returns `Ready` when the sending broker needs a response:
+    /// `Ok` if the stream is accepted, or the error that ends the stream.
     fn poll_read(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Error>> {
         if self.drained.as_mut().poll(cx).is_ready() {
             return Poll::Ready(Err(Error::new(ErrorCode::ShuttingDown, "this broker is shutting down")));

@@ -65,7 +65,8 @@ fn batch(filled_with: u8, bytes: usize) -> Bytes {
     builder.build()
 }
 
-/// Returns the Raft group number that was passed to the test helper [`heartbeat`] or [`append`] to build `message`.
+/// Returns the number of the Raft group to which a test message belongs. The message must have been built by
+/// [`heartbeat`] or [`append`].
 fn group_of(message: &GroupMessage) -> u64 {
     message.message.from.get()
 }
@@ -140,8 +141,8 @@ impl PeerEvents for Events {
     }
 }
 
-/// Fake handler for calls from other brokers. It answers each call with a value from which the test can tell that the
-/// call arrived here.
+/// Fake handler for calls from other brokers. It returns recognizable responses, so that a test can tell that a call
+/// reached this handler.
 struct Calls(PeerIdentity);
 
 fn refused_by_calls() -> Error {

@@ -1,7 +1,8 @@
-//! Mutual TLS between brokers: opens connections, and checks that a caller's certificate is the right broker's.
+//! Mutual TLS between brokers. Opens connections, and checks that a calling broker is the broker that it claims to be.
 //!
-//! The handshake only shows that `tls.ca` has signed a certificate. That CA may also sign the certificates of clients
-//! and of other services. So the certificate must also be valid for the host of the broker that the caller names.
+//! The handshake only proves that the CA in `tls.ca` has signed the caller's certificate. That CA may also sign
+//! certificates for clients and other services. So the certificate must also be valid for the host of the claimed
+//! broker.
 
 use std::io;
 use std::net::IpAddr;

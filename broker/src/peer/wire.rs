@@ -66,8 +66,9 @@ mod field {
         pub(in super::super) const ENDED: u32 = 19;
         pub(in super::super) const GROUP_HEARTBEAT: u32 = 20;
         pub(in super::super) const GROUP_HEARTBEAT_ANSWER: u32 = 21;
-        /// Protobuf field number of the commit index in the message `HeartbeatRow`. Apart from this field and the next
-        /// one, `HeartbeatRow` has the same field numbers as `GroupMessage`, and shares its constants.
+        /// Protobuf field number of the commit index in the message `HeartbeatRow`. Only `ROW_COMMIT` and `ROW_LANE`
+        /// are specific to that message. Its other fields have the same numbers as in `GroupMessage`, and use the same
+        /// constants.
         pub(in super::super) const ROW_COMMIT: u32 = 7;
         pub(in super::super) const ROW_LANE: u32 = 8;
     }
@@ -79,7 +80,7 @@ mod field {
         pub(in super::super) const JOINS: u32 = 5;
         pub(in super::super) const LEAVES: u32 = 6;
         /// Protobuf field number of `is_known` in the response to a group heartbeat (one heartbeat for many idle Raft
-        /// groups). This field and the next one occur only in the response, not in the heartbeat itself.
+        /// groups). The fields `IS_KNOWN` and `LEFT` occur only in the response, not in the heartbeat itself.
         pub(in super::super) const IS_KNOWN: u32 = 4;
         pub(in super::super) const LEFT: u32 = 5;
     }

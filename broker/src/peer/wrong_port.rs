@@ -33,8 +33,9 @@ pub(crate) struct OnlyOn<S> {
 }
 
 impl<S> OnlyOn<S> {
-    /// Wraps `inner`, the gRPC service of the client or peer listener that `port` selects. `elsewhere` is the address
-    /// of the other of these two listeners, for error messages; it is empty if unknown.
+    /// Wraps the gRPC service `inner` so that calls meant for the broker's other listener are refused. `port` says
+    /// whether `inner` runs on the client listener or on the peer listener. `elsewhere` is the other listener's
+    /// address, for the error message; it is empty if unknown.
     pub(crate) fn new(port: Port, elsewhere: &str, inner: S) -> Self {
         let at = if elsewhere.is_empty() { String::new() } else { format!(", {elsewhere}") };
         let message = match port {

@@ -74,11 +74,14 @@ pub(crate) async fn look_up(
     })
 }
 
-/// Looks up an offset in `tp`. First checks that this broker leads the partition and, if `leader_epoch` is given, that
-/// the epoch matches. Returns `None` if there is no such offset, or if `query` is `None`.
+/// Looks up an offset in partition `tp`. First checks that this broker is the leader, and that `leader_epoch`, if
+/// given, is the current epoch. Returns `None` if there is no such offset, or if `query` is `None`.
 ///
-/// With `committed` (`read_committed`), the log is treated as ending at the last stable offset. Lookups of the log's
-/// end offset or of an epoch's end offset are linearizable, so their results never decrease after an election.
+/// If `committed` is true, the lookup treats the last stable offset as the end of the log, as `read_committed`
+/// requires.
+///
+/// Queries for the end offset of the log or of a leader epoch are linearizable. So an election never lowers their
+/// results.
 pub(crate) async fn look_up_at_leader(
     node: &Node,
     caller: &Caller,
@@ -115,7 +118,7 @@ pub(super) async fn confirm_leadership(node: &Node, partition: &OpenPartition) -
     answered(node, partition, receiver).await.map(drop)
 }
 
-/// Returns the replica's answer to a query; `None` if there is no such offset.
+/// Looks up an offset in this broker's replica of the partition. Returns `None` if no offset matches `query`.
 pub(super) async fn query_replica(
     node: &Node,
     partition: &OpenPartition,

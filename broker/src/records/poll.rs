@@ -51,9 +51,9 @@ pub(crate) struct PollSettings {
     pub(crate) nearer: Vec<BrokerId>,
 }
 
-/// Reads records from the partitions in `positions`, waiting for new ones if necessary. Returns one result per entry,
-/// in the order of `positions`. Earlier partitions get their share of `bytes_max` first. An entry that is already an
-/// error is returned as that partition's result.
+/// Reads records from the partitions in `positions`, and waits for new records if necessary. Returns one result for
+/// each element of `positions`, in the same order. If an element is an `Err`, its result is that error. All partitions
+/// share the size limit `settings.bytes_max`, and earlier partitions are served first.
 ///
 /// Stops waiting early if a partition fails, if a partition has more records than one read returns, or if the broker
 /// shuts down.
@@ -153,7 +153,8 @@ impl LongPoll<'_> {
     }
 
     /// Reads new records until the fetch response is full. `changed` lists the partitions to read, as indexes into
-    /// `self.partitions`. Reads run concurrently as long as their largest possible results all fit into the response.
+    /// `self.partitions`. Several partitions are read concurrently if the response has room for the maximum size of all
+    /// these reads.
     async fn read(&mut self, mut changed: &[usize]) {
         let bytes_max = self.settings.bytes_max.clamp(1, BYTES_MAX);
         let mut is_full = false;

@@ -32,8 +32,9 @@ pub(crate) struct ReadFrom {
 #[derive(Debug)]
 pub(crate) struct PartitionReader {
     partition: Arc<OpenPartition>,
-    /// Position of the next read. Its `last_epoch`, the leader epoch of the client's last record, serves to detect that
-    /// the client has diverged from the log. One check is enough, so the epoch is cleared once records were read.
+    /// Position of the next read. Its field `last_epoch` is the leader epoch of the last record that the client has
+    /// read. The epoch shows whether the client has diverged from the log. That check is needed only once, so the epoch
+    /// is cleared after a read returns records.
     from: ReadFrom,
     /// Token that lives as long as the reader. Dropping it cancels a read that is waiting for new records.
     alive: Arc<()>,
@@ -50,11 +51,11 @@ impl PartitionReader {
         self.partition.tp
     }
 
-    /// Starts the next read. `arrived` is called with the result on another thread, and must not block.
+    /// Starts the next read, of up to `bytes_max` bytes. The first batch is read whole even if it is larger. The
+    /// callback `arrived` gets the result on another thread, and must not block.
     ///
-    /// Returns how many bytes of buffer space to reserve for the result. That is 0 at the end of the log, where the
-    /// read waits for new records and may later return up to `bytes_max`. The first batch is returned whatever its
-    /// size.
+    /// Returns how many bytes of buffer space to reserve for the result. Returns 0 at the end of the log, where the
+    /// read waits for new records. Such a read may still deliver up to `bytes_max` bytes later.
     pub(crate) fn start(
         &self,
         node: &Node,

@@ -95,8 +95,8 @@ pub(crate) struct Write<T> {
 
 /// What the most recently received batch is waiting for before it can be appended.
 enum Preparing<T> {
-    /// The batch is being validated on another thread. If validation fails, the result is the error and the tag by
-    /// which the client connection identifies the batch.
+    /// Another thread is validating the batch. A failed validation returns the error together with the batch's tag. The
+    /// client connection uses that tag to identify the batch.
     Check(Pending<Result<Checked<T>, (T, Error)>>),
     /// The batch waits for buffer space in its shard.
     BufferSpace(Pending<(Checked<T>, Permit)>),

@@ -105,9 +105,10 @@ impl Joining {
         }
     }
 
-    /// Registers this broker with the controller. The argument `control` is this broker's client for calls to the
-    /// controller; it is `None` until the local metadata replica is open. If that client knows the controller, that
-    /// broker is tried first.
+    /// Registers this broker with the controller.
+    ///
+    /// `control` is the client for calls to the controller. It is `None` until the local metadata replica is open. If
+    /// the client knows which broker is the controller, the request goes there first.
     pub(super) async fn register(
         &self,
         control: Option<&Arc<ControllerClient>>,

@@ -29,8 +29,8 @@ use crate::partitions::calls::{close, open_handle, settled};
 use crate::partitions::metadata_replica::metadata_spec;
 use crate::partitions::open::{OpenPartition, Replica};
 
-/// Interval at which a starting broker whose replica of the metadata log has lost data asks the controller to replace
-/// that replica.
+/// Interval between requests that ask the controller to replace this broker's replica of the metadata log. A starting
+/// broker sends these requests if that replica has lost data.
 const TELL_EVERY: Duration = Duration::from_millis(200);
 /// How long a starting broker waits without receiving new metadata before it registers with the controller again. The
 /// wait doubles after each registration.
@@ -208,8 +208,10 @@ impl Joining {
     }
 
     /// Asks the controller to replace this broker's metadata replica if that replica may have lost acknowledged data.
-    /// Repeats the request until a new replica is assigned. `response` is the controller's response to this broker's
-    /// registration. It is returned, updated with the id of the replica to use.
+    /// Repeats the request until a new replica is assigned.
+    ///
+    /// `response` is the controller's response to this broker's registration. Returns `response`, updated with the id
+    /// of the replica to use.
     async fn exchange(
         &self,
         opened: &OpenMetadata,
@@ -332,10 +334,12 @@ impl Joining {
     }
 }
 
-/// Returns whether Raft's control batches take up offsets in new topics. `cluster.dense_offsets` decides, if it is set.
-/// If not, they take up no offsets on a broker with a Kafka listener, because Kafka's tools need offsets without gaps.
-/// Without such a listener they do take up offsets, because applications written for release 0.1.0 may expect the first
-/// record at offset 1.
+/// Returns the `ControlFormat` for new topics, which says whether Raft's control batches take up offsets. The setting
+/// `cluster.dense_offsets` selects the format. Its default depends on the broker:
+///
+/// - With a Kafka listener, control batches take up no offsets. Kafka's tools need offsets without gaps.
+/// - Without a Kafka listener, control batches take up offsets. Applications written for release 0.1.0 may expect the
+///   first record at offset 1.
 fn control_format_of_new_topics(config: &Config) -> ControlFormat {
     if config.cluster.dense_offsets.unwrap_or(!config.kafka.listen.is_empty()) {
         ControlFormat::WithoutOffset

@@ -332,8 +332,8 @@ async fn start(config: Config, listeners: Listeners, feature_level: i32) -> Resu
     })
 }
 
-/// Starts serving Kafka clients. Connections wait until the cluster's feature level supports the data that Kafka
-/// clients write.
+/// Starts serving Kafka clients. Their connections wait until the cluster's feature level is high enough to store the
+/// data that these clients write.
 fn serve_kafka(
     life: &mut BrokerTasks,
     node: &Arc<Node>,

@@ -22,8 +22,10 @@ const OTHER_REQUESTS_MAX: usize = 1 << 16;
 /// reached.
 const PARKED_READS_MAX: usize = 1 << 16;
 
-/// Opens or creates the data directory. If this broker forms a cluster by itself (`alone`), also generates and saves a
-/// cluster id unless one exists. An interrupted start thus continues with the same id.
+/// Opens or creates the data directory.
+///
+/// `alone` means that this broker forms a cluster by itself. In that case, also generates a cluster id if the directory
+/// has none. The id is saved at once, so the broker reuses it if this start is interrupted.
 pub(super) async fn open_data_dir(disk: Arc<dyn Disk>, path: PathBuf, alone: bool) -> Result<DataDir, StartError> {
     let opening = tokio::task::spawn_blocking(move || {
         let refused = |reason: String| StartError::DataDir { path: path.clone(), reason };

@@ -229,9 +229,9 @@ pub(super) async fn add_here(node: &Arc<Node>, additions: Vec<Addition>) -> Vec<
     results
 }
 
-/// Submits requests to add partitions to transactions. They go to the coordinator that leads `partition` of
-/// `__transaction_state`. The argument `of` lists the requests, each with a number chosen by the caller. Returns each
-/// request's number and result.
+/// Asks one transaction coordinator to add partitions to transactions. `partition` is the coordinator's partition of
+/// `__transaction_state`. `of` lists the requests, each with a number chosen by the caller. Returns each request's
+/// number and result.
 async fn add_at(node: &Arc<Node>, partition: Arc<OpenPartition>, of: Numbered) -> Vec<(usize, Added)> {
     let additions = of.iter().map(|(_, addition)| addition.clone()).collect();
     let command = PartitionCommand::Transactions(TransactionCommand::Add(additions));

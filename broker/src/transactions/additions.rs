@@ -49,8 +49,8 @@ impl WaitingAdditions {
         Ok((receiver, !std::mem::replace(&mut queue.is_busy, true)))
     }
 
-    /// Removes and returns the add-partition requests for the next call to a broker. If there are none, returns `None`,
-    /// and the caller must stop sending.
+    /// Dequeues the next batch of requests for `broker`. Each request adds a partition to a transaction. Returns `None`
+    /// if the queue is empty; the caller must then stop sending to that broker.
     pub(super) fn next(&self, broker: BrokerId) -> Option<Vec<Waiting>> {
         let mut queues = self.queues.lock();
         let queue = queues.get_mut(&broker)?;

@@ -26,8 +26,8 @@ const ENDING_MAX: Duration = Duration::from_secs(1);
 pub(crate) enum NotAdded {
     /// The request as a whole was refused. The error does not concern a particular partition.
     Request(Error),
-    /// Some partitions are invalid, so none was added. Holds each partition's error in request order, or `None` if it
-    /// is valid.
+    /// Some partitions are invalid, so no partition was added to the transaction. Holds one element per partition, in
+    /// request order: the error of an invalid partition, or `None` for a valid partition.
     Partitions(Vec<Option<Error>>),
 }
 

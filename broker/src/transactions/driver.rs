@@ -38,8 +38,8 @@ const ENDING_MAX: usize = 1_000;
 #[derive(Debug)]
 enum Done {
     Ended(Ending),
-    /// An attempt to finish a committed or aborted transaction left work to do, and is repeated later. Either some
-    /// markers are missing, or the coordinator has not recorded yet that all are written.
+    /// An attempt to finish a committed or aborted transaction was incomplete, and is retried later. Either some
+    /// transaction markers are not written yet, or the coordinator has not yet recorded that all markers are written.
     Left(Turn),
     Looked(TopicPartition),
 }

@@ -25,8 +25,8 @@ use crate::routing::local_replica;
 /// Maximum duration of a call that writes markers on another broker.
 const CALL_MAX: Duration = Duration::from_secs(5);
 
-/// Returns those partitions in `unknown` that have been deleted. To find them, waits until this broker's metadata has
-/// caught up with the controller, then looks each partition up. Returns an empty list if catching up fails.
+/// Returns the deleted partitions among `unknown`. First waits until this broker's metadata has caught up with the
+/// controller. Returns an empty list if catching up fails.
 pub(super) async fn gone(node: &Node, unknown: Vec<TopicPartition>) -> Vec<TopicPartition> {
     if unknown.is_empty() || node.control.caught_up().await.is_err() {
         return Vec::new();

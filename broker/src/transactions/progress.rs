@@ -36,8 +36,8 @@ impl Transactions {
         self.decided.notify_one();
     }
 
-    /// Returns the partitions of the transaction that still need their marker. Returns `None` while this broker is not
-    /// writing markers for it.
+    /// Returns the partitions that still need a commit or abort marker for the transactional id `id`. Returns `None` if
+    /// this broker is not currently writing markers for that id.
     pub(crate) fn pending(&self, id: &str) -> Option<BTreeSet<TopicPartition>> {
         self.pending.lock().get(id).cloned()
     }

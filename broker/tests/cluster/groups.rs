@@ -20,7 +20,7 @@ const GROUP: &str = "readers";
 const PARTITIONS: i32 = 6;
 /// Session timeout of the consumer group members. It is long enough that no member times out, even on a slow machine.
 const SESSION_TIMEOUT_MS: i32 = 120_000;
-/// Maximum duration of one call, because a killed broker never answers.
+/// Timeout of one call. Without a timeout, a call to a killed broker would wait forever.
 const CALL_MAX: Duration = Duration::from_secs(5);
 
 /// State shared by all consumers of a test.

@@ -1,5 +1,5 @@
-//! Tests of mutual TLS between brokers. The clusters have two brokers, so nothing is committed if they are cut off from
-//! each other.
+//! Tests of mutual TLS between brokers. Each test cluster has two brokers, so a commit succeeds only if the two can
+//! connect to each other.
 
 use std::net::SocketAddr;
 

@@ -248,8 +248,8 @@ impl World {
         .await
     }
 
-    /// Calls `ask` with a client for each running broker, repeatedly, until one call succeeds. The leader may change at
-    /// any time.
+    /// Runs the request `ask` on the current leader, and returns the result. The leader may change at any time, so this
+    /// function tries each running broker in turn until one succeeds.
     async fn at_leader<T>(&self, what: &str, ask: impl AsyncFn(Client) -> Result<T, Error>) -> T {
         until(what, async || {
             let mut why = "nobody runs".to_owned();

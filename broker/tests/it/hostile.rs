@@ -1,5 +1,5 @@
-//! Tests of clients that ask for too much: they send names and values as long as a message, or watch the metadata
-//! without reading updates.
+//! Tests the broker against clients that demand too many resources. These clients send names or values that fill a
+//! whole message, or watch the metadata without reading the updates.
 
 use flowstone_protocol::{ErrorCode, pb};
 

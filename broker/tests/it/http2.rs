@@ -45,7 +45,7 @@ impl Raw {
         self.out.extend_from_slice(payload);
     }
 
-    /// Adds the frame that starts a `Metadata` call on stream number `stream`.
+    /// Queues the `HEADERS` frame that starts a `Metadata` gRPC call on the HTTP/2 stream `stream`.
     fn call(&mut self, stream: u32) {
         // `POST` and `http` are entries of HPACK's static table. All other values are written as text.
         let mut block = vec![0x83, 0x86];

@@ -32,7 +32,7 @@ pub(crate) const PASSWORD: &str = "correct horse";
 pub(crate) struct Secured {
     pub(crate) broker: RunningBroker,
     pub(crate) authority: Authority,
-    /// Connection to the local socket, whose user is an administrator.
+    /// Connection to the broker's local socket. Calls on this connection have administrator rights.
     pub(crate) local: Channel,
     pub(crate) dir: TempDir,
 }

@@ -84,7 +84,8 @@ impl World {
         World::at(tempfile::tempdir().expect("a temporary folder"), sets).await
     }
 
-    /// Starts a broker that supports feature levels only up to `release`, like an older release. A restart upgrades it.
+    /// Starts a broker that acts like an older release: `release` is the highest feature level that it supports. A
+    /// restart upgrades the broker.
     pub(crate) async fn of_release(release: i32) -> World {
         let dir = tempfile::tempdir().expect("a temporary folder");
         let config = config(&dir, &[]);

@@ -83,7 +83,8 @@ impl Action {
         }
     }
 
-    /// Returns whether this action means anything on a resource. For example, nobody writes to a group.
+    /// Returns whether this action applies to the type of `resource`. For example, `Write` does not apply to a consumer
+    /// group.
     fn fits(self, resource: &Resource) -> bool {
         use Operation::{All, ClusterAction, Delete, Describe, IdempotentWrite, Read, Write};
         match (self, resource) {
@@ -175,11 +176,11 @@ impl Selection {
         self.combine(denies, |_, _| true)
     }
 
-    /// Returns an ACL for each combination of the selected operations and resources in which the operation applies to
-    /// that type of resource.
+    /// Returns one ACL for each pair of a selected operation and a selected resource. Skips a pair if the operation
+    /// does not apply to that type of resource.
     ///
     /// # Errors
-    /// Fails if an operation fits none of the resources, or a resource none of the operations.
+    /// Fails if an operation applies to none of the resources, or if no operation applies to one of the resources.
     pub(super) fn checked_acls(&self, denies: bool) -> Outcome<Vec<Acl>> {
         let acls = self.combine(denies, Action::fits)?;
         let resources = self.resources();

@@ -15,7 +15,8 @@ struct Described {
     /// DNS names and IP addresses for which the certificate is valid.
     hosts: Vec<String>,
     uris: Vec<String>,
-    /// What the certificate may be used as: `ca`, or any of `server` and `client`.
+    /// Permitted uses of the certificate. A CA certificate has only `ca`. Any other certificate may have `server`,
+    /// `client`, or both.
     usages: Vec<String>,
     valid_from: String,
     expires: String,

@@ -22,8 +22,8 @@ pub(super) enum Goal {
     /// Stops before the first record whose timestamp, in milliseconds since 1970, is at least this value. If there is
     /// no such record, stops at the current end of the partition.
     Time(i64),
-    /// Stops before this offset. Waits until at least one partition has grown that far; shorter partitions then stop at
-    /// their current end.
+    /// Stops reading each partition before this offset. Waits until at least one partition has reached the offset.
+    /// Reading of shorter partitions then stops at their current end.
     Offset(i64),
     /// Stops before this offset or at the partition's current end, whichever comes first. Never waits for new records.
     OffsetOrEnd(i64),
@@ -41,8 +41,10 @@ impl Goal {
         }
     }
 
-    /// Computes the offset at which to stop reading each partition, from the partitions' current end offsets. Returns
-    /// `None` if the command reads without a limit, or if no partition has reached the offset given with `--until` yet.
+    /// Computes the offset at which to stop reading each partition. `ends` holds the partitions' current end offsets.
+    ///
+    /// Returns `None` if the command reads without a limit. Also returns `None` while no partition has reached the
+    /// `--until` offset, unless `-e` was given too.
     fn cut(self, ends: impl Iterator<Item = i64> + Clone) -> Option<Vec<i64>> {
         match self {
             Goal::Never => None,
@@ -53,8 +55,8 @@ impl Goal {
     }
 }
 
-/// The offset at which `flowstone consume` stops in each partition. These offsets are looked up at startup. If the user
-/// gave an offset with `--until`, the lookup is repeated until some partition has reached that offset.
+/// The offset at which `flowstone consume` stops in each partition. The command looks these offsets up at startup. With
+/// `--until <offset>`, it repeats the lookup until some partition has reached the given offset.
 #[derive(Debug)]
 pub(super) struct Ends {
     admin: Admin,

@@ -92,8 +92,8 @@ pub(super) async fn run(
     reading.finish(done, common.timeout).await
 }
 
-/// Returns how long the group may stall before the command fails. Unless `--timeout` is set, the result exceeds
-/// `session_timeout`, so that a dead member's partitions can be reassigned first.
+/// Returns how long the consumer group may make no progress before the command fails. Without `--timeout`, this time
+/// exceeds `session_timeout`. The group then has time to reassign a dead member's partitions.
 fn patience(common: &Common, session_timeout: Duration) -> Duration {
     let timeout = match common.given.timeout {
         FlagSource::Unset => common.timeout.max(session_timeout),
@@ -102,8 +102,8 @@ fn patience(common: &Common, session_timeout: Duration) -> Duration {
     timeout.saturating_add(REASSIGNMENT)
 }
 
-/// Returns the command's result after a stop signal such as Ctrl-C: a failure if the signal cut short a read limited by
-/// `-n`, `-e` or `--until`, and success otherwise.
+/// Returns the command's result after a stop signal such as Ctrl-C. With `-n`, `-e` or `--until`, the result is a
+/// failure, because the command did not reach the requested end. Otherwise the result is success.
 fn stopped(args: &ConsumeArgs) -> Outcome {
     match (args.count, Goal::new(args)) {
         (None, Goal::Never) => Ok(()),
@@ -139,11 +139,12 @@ struct Reading {
     waiting_since: Option<Instant>,
     /// Whether the command has printed what it is waiting for.
     is_wait_reported: bool,
-    /// Time of the last check of the group's progress, and the stop offsets (set by `-e` or `--until`) that the group
-    /// had not reached at that time.
+    /// Time and result of the last check of the group's progress. The result lists the stop offsets that the group had
+    /// not reached yet. `-e` or `--until` sets the stop offsets.
     asked: Option<(Instant, Vec<Position>)>,
     admin: Admin,
-    /// Committed offsets last seen for the partitions that the group is still reading. A change counts as progress.
+    /// The group's committed offsets at the last check, for the partitions that it has not finished reading. If these
+    /// offsets change, the group has made progress.
     committed: Vec<i64>,
     /// Positions that this member last committed because `--from OFFSET` was given. Remembered to avoid committing the
     /// same start offsets again.
@@ -153,8 +154,8 @@ struct Reading {
 }
 
 impl Reading {
-    /// Prints records until the limit of `-n` is reached, or the whole group has reached the offsets of `-e` or
-    /// `--until`.
+    /// Prints records until a stop condition is met. Stops after the number of records given with `-n`, or when the
+    /// whole consumer group has reached the end position given with `-e` or `--until`.
     async fn print_all(&mut self) -> Outcome {
         let mut commit_at = tokio::time::Instant::now() + COMMIT_EVERY;
         while self.printing.left != Some(0) {
@@ -207,8 +208,8 @@ impl Reading {
         }
     }
 
-    /// Prints a batch's records up to the limit of `-n`, `-e` or `--until`. Seeks back to the first unprinted record,
-    /// so that it is not committed.
+    /// Prints a batch's records until a limit given with `-n`, `-e` or `--until` is reached. If records remain, seeks
+    /// back to the first of them, so that the consumer does not commit past unprinted records.
     fn take(&mut self, batch: &RecordBatch) -> Outcome {
         let until = self.ends.until(batch.topic(), batch.partition());
         if let Some(next) = self.printing.take_until(batch, until)? {
@@ -242,8 +243,8 @@ impl Reading {
         if going.is_empty() { Ok(()) } else { self.commit_printed() }
     }
 
-    /// Returns whether the group has reached the stop offset in every partition, including those assigned to other
-    /// members. A dead member's partitions stay unread until its session expires.
+    /// Returns whether the consumer group has reached the stop offset in every partition, including the partitions of
+    /// other members. If a member has died, nobody reads its partitions until its session expires.
     async fn is_done(&mut self) -> bool {
         let Some(ends) = self.ends.positions() else { return false };
         if !self.group.is_settled() {
@@ -268,8 +269,9 @@ impl Reading {
         is_done
     }
 
-    /// Commits this member's positions if `--from OFFSET` was given. Start offsets are not committed automatically.
-    /// Without this commit, other members would keep waiting for progress in a partition that has nothing to read.
+    /// Commits this member's positions if `--from OFFSET` was given. A partition may have no records after that offset,
+    /// and a start offset is not committed automatically. Without this commit, the other members would keep waiting for
+    /// progress in that partition.
     async fn commit_start(&mut self, ends: &[Position]) {
         let own = |end: &Position| {
             let position = self.group.position(&end.topic, end.partition).ok()?;
@@ -356,8 +358,8 @@ impl Reading {
         Ok(())
     }
 
-    /// Commits the offsets of the printed records and leaves the group. `done` is the result of reading; its error
-    /// takes precedence over later ones.
+    /// Commits the offsets of the printed records and leaves the group. `done` is the result of consuming. If `done` is
+    /// an error, returns that error even if committing or leaving fails too.
     async fn finish(mut self, done: Outcome, timeout: Duration) -> Outcome {
         // Records that could not be written to stdout are not committed.
         let printed = self.printing.flush();

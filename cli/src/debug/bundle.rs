@@ -97,7 +97,7 @@ impl Shown for Written {
     }
 }
 
-/// Contents of the archive: its files by name, and what is missing.
+/// Contents of a debug bundle: the name and bytes of each file, and a list of the items that were left out.
 #[derive(Debug, Default)]
 struct Contents {
     files: Vec<(String, Vec<u8>)>,

@@ -21,7 +21,7 @@ const PORTS_EACH: usize = 4;
 const KAFKA: u16 = 3;
 /// Time between two checks of the brokers' processes.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
-/// Time after which the command prints which brokers are not ready yet.
+/// Time after which `flowstone dev` prints which brokers are not ready yet.
 const SLOW_AFTER: Duration = Duration::from_secs(1);
 
 /// Addresses and files of a broker that will be started.
@@ -38,7 +38,7 @@ struct Planned {
     kafka: String,
     config: PathBuf,
     data_dir: PathBuf,
-    /// Path of the broker's local socket. A broker has none if this path is too long.
+    /// Path of the broker's Unix socket. If the path is too long, the broker runs without this socket.
     socket: PathBuf,
     /// Whether the broker's data directory has data of an earlier run.
     has_data: bool,
@@ -286,9 +286,11 @@ fn start(planned: &Planned) -> Outcome<Child> {
     command.spawn().map_err(|error| Failure::failed(format!("cannot start broker {}: {error}", planned.id)))
 }
 
-/// Waits until every broker is ready. Fails if a broker without earlier data exits before it is ready, because a new
-/// cluster can form only if all its brokers run. The exit of a broker that has data from an earlier run is tolerated,
-/// because that broker may have been decommissioned.
+/// Waits until every broker is ready.
+///
+/// Fails if a broker that started without data exits before it is ready: a new cluster needs all its brokers to form. A
+/// broker with data from an earlier run may exit, because it may have been decommissioned. Also fails if all brokers
+/// have exited.
 async fn all_ready(processes: &mut Processes) -> Outcome {
     let began = Instant::now();
     let mut told = false;

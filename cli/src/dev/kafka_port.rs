@@ -9,8 +9,8 @@ const KAFKA_PORT: u16 = 9092;
 
 /// Returns the Kafka port for broker `number`, counted from 0. A result of 0 means any free port.
 ///
-/// `given` is the value of `--kafka-port`. If it is `None` and `has_default_ports` is set, the ports start at 9092, and
-/// a port that is in use is replaced by any free port.
+/// `given` is the first broker's port, from `--kafka-port`. Without that flag, the ports start at 9092 if
+/// `has_default_ports` is true. If such a default port is in use, the result is 0.
 pub(super) fn choose(listen: IpAddr, given: Option<u16>, has_default_ports: bool, number: u16) -> Outcome<u16> {
     let first = given.unwrap_or(if has_default_ports { KAFKA_PORT } else { 0 });
     if first == 0 {

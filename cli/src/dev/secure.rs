@@ -24,8 +24,8 @@ const USER: &str = "admin";
 /// Name of the folder in a development cluster's data directory that holds the certificates and the administrator's
 /// password.
 const FOLDER: &str = "tls";
-/// File with the administrator's password. It is written first, so it also shows that `flowstone dev --secure` has used
-/// the folder.
+/// Name of the file with the administrator's password. `flowstone dev --secure` writes this file first. The file
+/// therefore also marks a folder that this command has already used.
 const PASSWORD_FILE: &str = "admin.password";
 /// Maximum length in bytes of a data directory's path such that the brokers' Unix sockets can be created inside it. The
 /// operating system limits a socket's path to 107 bytes.

@@ -18,8 +18,8 @@ pub(crate) struct Expiry {
     pub(crate) left_ms: i64,
 }
 
-/// Returns the expiry of the CA and of the client certificate in `credentials`. Leaves out a file that cannot be read,
-/// because connecting reports that.
+/// Returns when the CA certificate and the client certificate in `credentials` expire. Skips unreadable files, because
+/// the attempt to connect to a broker already reports them.
 pub(super) fn of_files(credentials: &Credentials) -> Vec<Expiry> {
     let of = |kind: &str, path: Option<&Path>, pick: fn(Vec<i64>) -> Option<i64>| {
         let certificates = Certificate::from_pem(&std::fs::read(path?).ok()?).ok()?;

@@ -18,8 +18,8 @@ use tokio::net::TcpStream;
 /// Maximum time that `flowstone doctor` waits for each broker's answer, so that a dead broker does not hold up the
 /// report.
 const ANSWER_MAX: Duration = Duration::from_secs(5);
-/// Maximum length of an answer from an admin listener. The metrics of the largest brokers have 100 000 series of a few
-/// hundred bytes each.
+/// Maximum size of a response from a broker's admin HTTP listener, in bytes. It must hold the metrics of the largest
+/// brokers: 100 000 series of a few hundred bytes each.
 const ADMIN_ANSWER_BYTES_MAX: u64 = 64 << 20;
 /// Reason that `flowstone doctor` gives for missing metrics when a broker's admin HTTP listener refuses `/metrics`.
 pub(super) const METRICS_REFUSED: &str = "its admin HTTP refuses /metrics";
@@ -79,10 +79,9 @@ pub(crate) struct Probe {
 pub(crate) enum Locality {
     /// A loopback address, which other machines cannot use to reach this one.
     Loopback,
-    /// The address belongs to the machine that runs `flowstone doctor` and is not a loopback address, so other machines
-    /// can use it too.
+    /// A non-loopback address of the machine that runs `flowstone doctor`. Other machines can use this address too.
     Here,
-    /// The address leads to another machine, or nowhere.
+    /// The address belongs to a machine other than the one that runs `flowstone doctor`, or to no machine.
     Elsewhere,
 }
 

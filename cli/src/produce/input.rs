@@ -90,7 +90,7 @@ impl Input {
     }
 }
 
-/// Receiving end for the lines of a file or stdin, which a separate thread reads ahead.
+/// Receives the lines of a file or stdin from a separate thread, which reads them ahead of time.
 pub(super) struct ReadAhead {
     /// Name of the input, for messages.
     pub(super) from: String,

@@ -1,5 +1,5 @@
-//! Chooses the cluster that a command connects to, and the login. The order of precedence is flag, environment,
-//! profile, default.
+//! Chooses the cluster that a command connects to, and how the command logs in. Flags override environment variables,
+//! which override the profile, which overrides the defaults.
 
 use super::store::Profiles;
 use crate::args::{Common, FlagSource, Origin};

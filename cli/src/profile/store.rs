@@ -24,7 +24,8 @@ const OF_DEV: &str = "created_by_dev";
 pub(super) struct Profile {
     /// Value for `--server`, if the profile sets it.
     pub(super) server: Option<String>,
-    /// Value for `--timeout`, if the profile sets it.
+    /// Time for which a command keeps trying before it gives up (the default for `--timeout`). `None` if the profile
+    /// does not set it.
     pub(super) timeout: Option<Duration>,
     /// Settings for TLS and login. They never contain a password.
     pub(super) credentials: Credentials,

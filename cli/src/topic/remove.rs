@@ -17,7 +17,7 @@ struct Deleted {
     partitions: usize,
     /// Number of records in the topic. `None` if any partition could not be queried.
     records: Option<u64>,
-    /// Whether nothing was deleted because it was a dry run.
+    /// Whether the command was a dry run, which deletes nothing.
     dry_run: bool,
     /// Total number of records in the partitions that could be queried.
     #[serde(skip)]

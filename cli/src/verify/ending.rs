@@ -79,11 +79,11 @@ async fn healed(bench: &Arc<Workbench>, log: &Log, deadline: Instant) -> Result<
     }
 }
 
-/// Reads each partition from the offset at which the workload began, up to and including the partition's offset in
-/// `ends`.
+/// Reads the records of each partition, starting at the offset at which the workload began. `ends` gives the last
+/// offset to read in each partition.
 ///
 /// # Errors
-/// The reason why reading stopped, if no record arrived within the timeout `patience`.
+/// No record arrived within the timeout `patience`. The error says why reading stopped.
 async fn read_all(bench: &Arc<Workbench>, patience: Duration, ends: &[(Log, i64)]) -> Result<(), String> {
     let mut deadline = Instant::now() + patience;
     let mut reading = loop {

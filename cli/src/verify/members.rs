@@ -329,8 +329,8 @@ async fn ask(group: Arc<Group>, client: Client, mut stop: Stop) {
 
 #[cfg(test)]
 impl Group {
-    /// Creates the state of a consumer group for a test without a cluster. The test then makes up what the members have
-    /// read.
+    /// Creates a fake consumer group for tests that run without a cluster. Each test fills in the offsets that the
+    /// members have read.
     pub(super) fn forged(bench: &Arc<Workbench>) -> Arc<Group> {
         let mark = bench.history().group();
         let passed = Mutex::new(vec![Vec::new(); bench.logs.len()]);

@@ -93,7 +93,7 @@ pub(crate) struct VerifyArgs {
     heal: Duration,
 }
 
-/// The value of `--workload`.
+/// What the clients of `flowstone verify` do to test the cluster. The flag `--workload` selects it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 enum Workload {
     /// Write and read records

@@ -1,5 +1,5 @@
-//! The idempotent producers of `flowstone verify`. Each producer writes to every partition, with a few records in
-//! flight in each.
+//! The idempotent producers of `flowstone verify`. Each producer writes to every partition, and keeps a few records in
+//! flight per partition.
 
 use super::{Log, Stop, VerifyArgs, Workbench, stopped};
 use crate::connect::connect;
@@ -51,8 +51,8 @@ pub(super) struct Line {
 }
 
 impl Line {
-    /// Creates a writer, without a rate limit, for the partition `log`. `flowstone verify` uses this writer to check
-    /// whether the partition accepts records.
+    /// Creates a writer that produces test records to one partition, without a rate limit. The argument `log`
+    /// identifies the partition. `flowstone verify` uses this writer to check whether the partition accepts records.
     pub(super) fn new(bench: &Arc<Workbench>, producer: Producer, sender: SenderId, log: Log) -> Self {
         Line { bench: bench.clone(), producer, sender, log, interval: Duration::ZERO }
     }

@@ -13,8 +13,8 @@ use tokio::task::JoinSet;
 
 /// Isolation levels of the readers that follow the end of the topic. There is one reader for each level.
 const FOLLOWERS: [Isolation; 2] = [Isolation::ReadCommitted, Isolation::ReadUncommitted];
-/// One reader of `flowstone verify` rereads the topic from random offsets. It picks a new offset after this many
-/// records.
+/// Number of records after which a reader jumps to a new random offset. Applies to the one reader of `flowstone verify`
+/// that rereads the topic.
 const REREAD_MAX: usize = 20_000;
 /// One reader of `flowstone verify` rereads the topic from random offsets. It picks a new offset after at most this
 /// time.

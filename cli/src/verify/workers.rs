@@ -151,8 +151,8 @@ impl Pipe {
     }
 }
 
-/// Runs workers, which copy records in transactions, one after another under the same transactional id. After any
-/// error, the next worker continues from the consumer group's committed offsets.
+/// Runs one worker after another, all with the same transactional id. A worker copies records in transactions. After
+/// any error, the next worker continues from the consumer group's committed offsets.
 async fn be_workers(pipe: Arc<Pipe>, client: Client, number: usize, mut stop: Stop) {
     let id = format!("verify-{:016x}-{number}", pipe.out.run.0);
     let mut dice = Dice(pipe.out.run.0 ^ (number as u64 + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15));
@@ -345,8 +345,9 @@ fn settle(pipe: &Pipe, sent: Sent) {
 mod tests {
     use super::*;
 
-    /// Returns the anomalies that `flowstone verify` reports for a made-up run. The input topic has four records, and
-    /// `came_out` lists the input offset of each copy in the output topic.
+    /// Returns the anomalies that `flowstone verify` reports for a made-up run. The run copies records from an input
+    /// topic with four records to an output topic. For each record in the output topic, `came_out` gives the offset of
+    /// the original in the input topic.
     fn found(came_out: &[i64]) -> Vec<Kind> {
         let history = Arc::default();
         let (bench, out) = (Workbench::forged("in", &history), Workbench::forged("out", &history));

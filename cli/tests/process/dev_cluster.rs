@@ -32,8 +32,8 @@ pub(crate) struct DevCluster {
 }
 
 impl DevCluster {
-    /// Starts a cluster on free ports and waits until it is ready. `dev` releases the ports that it chose before its
-    /// brokers bind them. If another program takes a port in between, this function starts the cluster again.
+    /// Starts a cluster on free ports and waits until it is ready. Retries if a port is already in use. That can happen
+    /// because `flowstone dev` releases its chosen ports before the brokers bind them.
     #[track_caller]
     pub(crate) fn start(brokers: usize, data: Option<&Path>) -> DevCluster {
         let mut starts = 1;

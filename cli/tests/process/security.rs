@@ -30,8 +30,8 @@ impl Home {
         std::fs::read_to_string(self.path(name)).expect("a text file")
     }
 
-    /// Starts a shell command in this folder, without a terminal. In the command, `flowstone` is the program under
-    /// test.
+    /// Starts a shell command in the test's temporary directory, without a terminal. The name `flowstone` in the
+    /// command runs the binary under test.
     fn begin(&self, line: &str) -> Running {
         let program = PathBuf::from(FLOWSTONE);
         let path = format!("{}:{}", program.parent().expect("a folder").display(), env!("PATH"));

@@ -17,8 +17,8 @@ impl AlterClusterConfig {
         Self::default()
     }
 
-    /// Sets a key. A key such as `topic.retention.ms` sets the default of `retention.ms` for all topics. `log.level`
-    /// applies to all brokers.
+    /// Sets a key of the cluster's configuration. Keys that begin with `topic.` are defaults for all topics: for
+    /// example, `topic.retention.ms` is the default of `retention.ms`. The key `log.level` applies to all brokers.
     #[must_use]
     pub fn set(mut self, key: impl Into<String>, value: impl Into<String>) -> Self {
         self.request.set.push(pb::ConfigEntry { key: key.into(), value: value.into() });

@@ -258,8 +258,8 @@ impl Admin {
         Ok(positions.iter().zip(found).map(lag).collect())
     }
 
-    /// Sets the committed offsets of a consumer group that has no members. The offset of each position is the next
-    /// offset to read. With `dry_run` nothing changes, but the same errors are returned.
+    /// Sets the committed offsets of a consumer group that has no members. Each entry of `positions` gives a partition
+    /// and the next offset to read from it. With `dry_run`, the call changes nothing, but returns the same errors.
     ///
     /// # Errors
     /// `GROUP_NOT_EMPTY` if the group has members: stop them first; `UNKNOWN_TOPIC`, `UNKNOWN_PARTITION`,

@@ -10,7 +10,7 @@ use crate::error::{Error, ErrorCode, Result};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct ClusterHealth {
-    /// Whether every partition has a leader and all its replicas, and accepts records.
+    /// Whether all partitions have a leader, are fully replicated and accept records.
     pub healthy: bool,
     /// Reasons why the cluster is unhealthy, most serious first. Always empty if the controller's version is too old to
     /// report them.

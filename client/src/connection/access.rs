@@ -23,7 +23,8 @@ impl Access {
     /// Checks a client's TLS and login settings, and reads the files that they name. Blocks the calling thread.
     ///
     /// # Errors
-    /// `INVALID_REQUEST` for an unusable file, or as [`Self::check_private`].
+    /// `INVALID_REQUEST` if a file is unusable, or if the client would log in without TLS at an address that is not a
+    /// loopback address.
     pub(crate) fn new(
         bootstrap: &[ServerAddress],
         tls: Option<Tls>,

@@ -30,13 +30,13 @@ struct Recorded {
     /// Frames of the request body that were already sent, kept for a retry; `None` once frames are no longer recorded.
     /// Keeping them copies no bytes, and HTTP/2 flow control limits their total size.
     sent: Option<VecDeque<Bytes>>,
-    /// Wakes the task that waits for the next frame of the request's body, during the first attempt to send the
-    /// request.
+    /// Waker of the task that sends the request's first attempt. The task waits for the next frame of the request body.
     waker: Option<Waker>,
 }
 
 impl Recording {
-    /// Starts to record `body`. Returns the recording, and the body to send in the first attempt.
+    /// Starts to keep a copy of a request body, so that the request can be sent again. Returns the recording, which
+    /// holds the copy, and the body to send in the first attempt.
     pub(super) fn start(body: Body) -> (Self, Body) {
         let recorded = Arc::new(Mutex::new(Recorded { rest: Some(body), sent: Some(VecDeque::new()), waker: None }));
         (Self(recorded.clone()), Body::new(FirstAttempt(recorded)))

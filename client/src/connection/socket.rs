@@ -26,7 +26,7 @@ pub(crate) struct LocalSocket {
 }
 
 impl LocalSocket {
-    /// Returns the socket that `address` names; `None` for `HOST:PORT`.
+    /// Returns the Unix socket at `address`, or `None` if `address` has the form `HOST:PORT`.
     pub(super) fn at(address: &ServerAddress) -> Option<Arc<Self>> {
         address.socket_path().map(|_| Arc::new(Self { address: address.clone(), advertised: Mutex::default() }))
     }

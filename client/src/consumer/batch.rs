@@ -258,12 +258,12 @@ impl<'a> IntoIterator for &'a RecordBatch {
     }
 }
 
-/// Range of offsets to keep when a fetch response is decoded, and the limit for decompression.
+/// Limits for decoding a fetch response: the range of offsets to keep, and the maximum size of a decompressed batch.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct WantedOffsets {
     /// First offset to keep. A fetched batch may start earlier.
     pub(crate) from: i64,
-    /// Offset from which on the records of a fetch response are dropped during decoding.
+    /// First offset to drop. Decoding discards the fetched records at or above this offset.
     pub(crate) until: i64,
     /// Largest size of one batch after decompression, in bytes.
     pub(crate) decompressed_bytes_max: usize,

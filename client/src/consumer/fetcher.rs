@@ -24,8 +24,8 @@ pub(crate) struct BrokerStream {
     backoff: Backoff,
     /// Largest number of bytes that the broker may have in flight to this consumer.
     window_bytes: usize,
-    /// Number of bytes that the application has consumed, and for which the broker has not been granted new
-    /// flow-control credit yet.
+    /// Flow-control credit, in bytes, that the consumer has yet to grant to the broker. It grows as the application
+    /// consumes fetched data.
     owed_bytes: usize,
     /// Error that ended the last fetch stream or connection attempt; `None` while connected.
     trouble: Option<Error>,

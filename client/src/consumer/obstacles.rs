@@ -62,7 +62,8 @@ impl Partition {
 }
 
 impl Consumer {
-    /// Checks for open transactions that block partitions. Must be called whenever there is no record to return.
+    /// Checks whether open transactions keep a `ReadCommitted` consumer from reading further in its partitions. The
+    /// consumer must call this whenever it has no record to return.
     pub(super) fn look_for_transactions(&mut self, context: &mut Context<'_>) {
         if self.settings.isolation != Isolation::ReadCommitted {
             return;

@@ -30,10 +30,11 @@ pub(super) struct Partition {
     pub(super) trouble: Option<Error>,
     /// Largest high watermark reported by any broker, so that switching to a lagging replica does not lower it.
     pub(super) high_watermark: Option<i64>,
-    /// Whether the consumer must wait for an open transaction at its fetch position, although committed records follow.
+    /// Whether an open transaction blocks this `read_committed` consumer. If so, the fetch position has reached the
+    /// last stable offset but is still below the high watermark.
     pub(super) is_held_up: bool,
-    /// A broker from which fetching this partition failed, and the time until which that broker is skipped when
-    /// choosing a replica in the consumer's rack.
+    /// Broker to avoid after a failed fetch of this partition, as (broker id, deadline). Until the deadline, the
+    /// consumer skips this broker when it chooses a replica in its own rack.
     pub(super) avoided: Option<(i32, Instant)>,
     pub(super) state: Fetching,
 }
@@ -45,8 +46,8 @@ pub(super) const LEADERLESS_WAIT: Duration = Duration::from_millis(200);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Fetching {
-    /// The partition is not being fetched. It still has to be requested from its leader, or from a replica in the
-    /// consumer's rack.
+    /// The partition is not being fetched yet. The consumer must still request it from the partition's leader, or from
+    /// a replica in the consumer's rack.
     Unset,
     /// The partition is being fetched from the broker with this id.
     Set(i32),
@@ -54,7 +55,7 @@ pub(super) enum Fetching {
     Waiting(Instant),
     /// The partition has no leader. The consumer retries at the given time, or as soon as the metadata names a leader.
     Leaderless(Instant),
-    /// The position was out of range, and the offset to reset it to is being looked up.
+    /// The consumer's position was out of range. The consumer is looking up a new offset to continue from.
     LookedUp,
     /// Fetching stopped because of an error, which is returned to the application. A seek resumes it.
     Stopped,

@@ -52,8 +52,9 @@ impl Consumer {
         }
     }
 
-    /// Handles finished lookups of topics that have vanished from the metadata. Stops their partitions with an error if
-    /// access is denied, or if the topic was deleted and the consumer is not in a group.
+    /// Handles the results of lookups for topics that have vanished from the metadata. If access to a topic is denied,
+    /// its partitions stop with an error. If a topic was deleted, its partitions stop with an error only if the
+    /// consumer is not in a group.
     pub(super) fn poll_vanished(&mut self, context: &mut Context<'_>) {
         while let Poll::Ready(Some((id, denial))) = self.vanished.asking.poll_next_unpin(context) {
             let deleted = || Error::new(ErrorCode::UnknownTopic, "the topic was deleted");

@@ -1,4 +1,4 @@
-//! Settings of a consumer group's member, and how it joins the group.
+//! Builder that configures a consumer and joins it to a consumer group.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -124,8 +124,8 @@ impl GroupBuilder {
     }
 
     /// Sets the time without heartbeats after which the group removes this member. If not set, the broker's default
-    /// applies. A separate task sends the heartbeats, so slow processing does not stop them, but a process that hangs
-    /// does.
+    /// applies. A separate task sends the heartbeats, so they continue while records are processed slowly. They stop if
+    /// the whole process hangs.
     pub fn session_timeout(mut self, timeout: Duration) -> Self {
         self.session_timeout = Some(timeout);
         self
@@ -138,9 +138,9 @@ impl GroupBuilder {
         self
     }
 
-    /// Sets how often the offsets of processed records are committed; every second by default. Records count as
-    /// processed when the program requests the next records. So no record is skipped, and unfinished records are read
-    /// again after a crash (at-least-once delivery).
+    /// Sets how often the consumer commits the offsets of processed records; every second by default. A record counts
+    /// as processed once the application asks for more records. Delivery is at least once: after a crash, unprocessed
+    /// records are read again, and none is skipped.
     pub fn commit_every(mut self, interval: Duration) -> Self {
         self.commit_every = Some(interval.min(FOREVER));
         self

@@ -49,7 +49,8 @@ struct Commit {
     replies: Vec<Arc<Reply>>,
 }
 
-/// Send state of an offset commit on the current stream to the coordinator.
+/// Whether an offset commit is waiting to be sent, was sent, or must be sent again. Refers to the current stream to the
+/// coordinator.
 #[derive(Clone, Copy, Debug, Default)]
 enum Attempt {
     /// Not sent yet, because too many commits are in flight or the coordinator is not connected.
@@ -62,9 +63,9 @@ enum Attempt {
     Stale { epoch: i32 },
 }
 
-/// A caller awaiting the result of an offset commit. If a later commit has newer offsets for some of the caller's
-/// partitions, the caller awaits both commits. The caller gets an error if one of its partitions fails in either
-/// commit.
+/// The pending reply to a caller that waits for an offset commit. A later commit may carry newer offsets for some of
+/// the caller's partitions. The reply then waits for both commits. The reply is an error if one of the caller's
+/// partitions fails in either commit.
 #[derive(Debug)]
 struct Reply {
     sender: ReplySender,
@@ -78,8 +79,8 @@ impl Reply {
         Arc::new(Self { sender, parts, failure: OnceLock::new() })
     }
 
-    /// Records the result of one of the offset commits that the caller awaits. Replies to the caller once all those
-    /// commits have a result.
+    /// Records the result of one offset commit. A caller may be waiting for several commits. After the last of them,
+    /// this method sends the caller the first failure, or success if none failed.
     fn settle(self: Arc<Self>, failures: &Failures) {
         if let Some((_, failure)) = failures.iter().find(|(part, _)| self.parts.contains(part)) {
             self.failure.get_or_init(|| failure.clone());
@@ -96,8 +97,8 @@ impl Commit {
         matches!(self.attempt, Attempt::Waiting)
     }
 
-    /// Sends the offset commit's result to all callers that await it. If the commit failed for a partition that no
-    /// caller awaits, returns that error.
+    /// Sends the offset commit's result to all waiting callers. Returns an error that no caller receives: the failure
+    /// of a partition that none of them asked to commit. Returns `None` if there is no such failure.
     fn settle(self) -> Option<Error> {
         let Self { failures, replies, .. } = self;
         let is_asked_for = |part: &Part| replies.iter().any(|reply| reply.parts.contains(part));
@@ -124,7 +125,7 @@ pub(super) enum Answer {
 #[derive(Debug)]
 pub(super) struct Ended {
     commit: Commit,
-    /// Errors of the partitions that the coordinator refused.
+    /// Error for each partition whose offset the coordinator refused to commit.
     pub(super) refused: Failures,
 }
 
@@ -134,8 +135,8 @@ impl Ended {
         &self.commit.offsets
     }
 
-    /// Sends the offset commit's result to all callers that await it. If the commit failed for a partition that no
-    /// caller awaits, returns that error.
+    /// Sends the offset commit's result to all waiting callers. Returns the commit's error if it failed for a partition
+    /// for which no caller is waiting.
     pub(super) fn settle(mut self) -> Option<Error> {
         self.commit.failures.extend(self.refused);
         self.commit.settle()
@@ -178,8 +179,8 @@ impl Commits {
         }
     }
 
-    /// Requeues the commits that were refused for a stale member epoch, now that `epoch` is current. Returns commit
-    /// errors that no caller awaits.
+    /// Handles a new member epoch, `epoch`: requeues the offset commits that the coordinator refused because their
+    /// epoch was stale. Returns the errors of failed commits that no caller is waiting for.
     pub(super) fn epoch_began(&mut self, epoch: i32) -> Vec<Error> {
         let mut unasked = Vec::new();
         let mut at = 0;
@@ -193,11 +194,11 @@ impl Commits {
         unasked
     }
 
-    /// Marks the offset commit at queue index `at` for resending. Drops from it the partitions that a later commit also
-    /// contains. If any are dropped, the callers that await this commit also wait for the later one.
+    /// Marks the offset commit at queue index `at` for resending. Removes the partitions that a later commit also
+    /// contains. The callers that await this commit then also wait for that later commit.
     ///
-    /// Returns false if no partition is left to resend. The commit is then finished, and any error that no caller
-    /// awaits is added to the list `unasked`.
+    /// Returns false if no partition is left to resend. The commit is then finished, and errors that no caller awaits
+    /// are added to `unasked`.
     fn wait_again(&mut self, at: usize, unasked: &mut Vec<Error>) -> bool {
         let Some(mut commit) = self.queue.remove(at) else { return false };
         for later in self.queue.range_mut(at..) {

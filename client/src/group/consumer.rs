@@ -1,4 +1,4 @@
-//! The consumer of a group member: reads records, commits positions and leaves the group.
+//! A consumer that is a member of a consumer group. It reads records, commits offsets and leaves the group.
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -53,20 +53,20 @@ pub struct GroupConsumer {
 #[derive(Debug, Default)]
 struct ExplicitPositions {
     /// Positions to commit, by partition, as (topic name, assignment serial number, position). A partition gets a new
-    /// serial number each time it is assigned to this member, which reveals a reassignment before the commit.
+    /// serial number each time it is assigned to this member. A changed number shows that the partition was reassigned
+    /// before the commit.
     owned: BTreeMap<Part, (String, u64, LogPosition)>,
-    /// Positions to commit that lie beyond their partition's last known high watermark. Before they are committed, the
-    /// partition leaders are asked whether they are valid.
+    /// Positions to commit that lie beyond their partition's last known high watermark. The consumer validates each one
+    /// with the partition's leader before the commit.
     unseen: Vec<Position>,
-    /// Whether the application chose these positions by seeking, rather than by passing them to `commit_positions`. A
-    /// position from a seek is dropped instead of committed if another offset of its partition was committed after the
-    /// seek.
+    /// Whether the positions to commit come from seeks (true) or from a call of `commit_positions` (false). A seek
+    /// position is not committed if another offset was committed for its partition after the seek.
     is_seek: bool,
 }
 
 impl ExplicitPositions {
-    /// Returns the application's seek positions that lie beyond all fetched records. They may also lie beyond the end
-    /// of the log, so they must be validated before they are committed.
+    /// Returns the positions that the application has set by seeking beyond all fetched records. Such a position may
+    /// lie beyond the end of the log, so it must be validated before it is committed.
     fn unseen(state: &MemberState) -> Self {
         let owned = state.unseen();
         let position = |((_, partition), (topic, _, place)): (&Part, &(String, u64, LogPosition))| {
@@ -108,7 +108,7 @@ impl ExplicitPositions {
     }
 }
 
-/// A batch from which records are returned one by one.
+/// The fetched batch whose records the consumer is returning to the application, one by one.
 #[derive(Debug)]
 struct Current {
     batch: RecordBatch,
@@ -350,8 +350,8 @@ impl GroupConsumer {
         async move { placed?.commit(&shared, &coordinator).await }
     }
 
-    /// Converts the offsets that the application wants to commit to `ExplicitPositions`, noting which of them must be
-    /// validated first. Fails if this member does not own one of the partitions.
+    /// Converts the offsets that the application wants to commit into `ExplicitPositions`. Marks the offsets that must
+    /// be validated before the commit. Fails if an offset belongs to a partition that this member does not own.
     fn places(&self, positions: &[Position]) -> Result<ExplicitPositions> {
         let mut placed = ExplicitPositions::default();
         for position in positions {
@@ -403,10 +403,13 @@ impl GroupConsumer {
         self.shared.state().is_settled()
     }
 
-    /// Returns those of `positions` that the consumer group has not reached yet. For a partition that this member owns,
-    /// the position is compared with this member's read position. For any other partition, it is compared with the
-    /// group's committed offset. A position also counts as reached if no record precedes it, or if its topic was
-    /// deleted.
+    /// Returns the entries of `positions` that the consumer group has not reached yet. An entry counts as reached if
+    /// any of these is true:
+    ///
+    /// - This member owns the partition, and has read up to the entry's offset.
+    /// - This member does not own the partition, and the group has committed at least the entry's offset.
+    /// - The partition has no record before the entry's offset.
+    /// - The topic was deleted.
     ///
     /// A program can use this to read up to the end offsets that the partitions had when the program started. This
     /// works even if other members crash: their partitions then move to the remaining members.
@@ -433,9 +436,11 @@ impl GroupConsumer {
         }
     }
 
-    /// Returns why assigned partitions are not being read yet, and since when; `None` if nothing delays them.
-    /// `UNSTABLE_OFFSETS` means that an open transaction contains offsets of the group: reading starts when the
-    /// transaction ends.
+    /// Returns the error that keeps this member from reading its assigned partitions, and the time at which the delay
+    /// began. Returns `None` if there is no delay.
+    ///
+    /// The error `UNSTABLE_OFFSETS` means that an open transaction contains offsets of the group. Reading starts when
+    /// that transaction ends.
     pub fn delayed_by(&self) -> Option<(Error, Instant)> {
         self.shared.state().delay()
     }

@@ -72,7 +72,8 @@ struct LeaveWait {
     at: Option<Instant>,
 }
 
-/// Consumers that leave their groups at most this far apart share one timeout for unresponsive coordinators.
+/// Maximum time between two consumers leaving their groups for both to share one timeout. That timeout limits the wait
+/// for unresponsive coordinators.
 const TOGETHER: Duration = Duration::from_millis(100);
 
 impl LeaveWait {
@@ -91,7 +92,8 @@ impl LeaveWait {
     }
 }
 
-/// Time that members of this process have waited for unresponsive coordinators while leaving. Locked only briefly.
+/// Total time that this process's consumers have waited for unresponsive coordinators while leaving their groups. The
+/// lock is held only briefly.
 static LEAVE_WAIT: Mutex<LeaveWait> = Mutex::new(LeaveWait { spent: Duration::ZERO, at: None });
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ pub(crate) enum Closing {
     /// The application dropped the consumer without closing it. The last records that the consumer returned do not
     /// count as processed.
     Dropped,
-    /// The application closed the consumer. All records that the consumer has returned to it count as processed.
+    /// The application closed the consumer. All records that the consumer returned count as processed.
     Closed,
 }
 
@@ -59,8 +59,10 @@ impl Life {
         }
     }
 
-    /// Starts leaving the group. `closing` says whether the consumer was closed or dropped. If the member is already
-    /// leaving, only that value is updated; this happens when the application abandons `close` and drops the consumer.
+    /// Starts leaving the group. `closing` says whether the consumer was closed or dropped.
+    ///
+    /// If the member is already leaving, only stores the new `closing`. This happens when the application cancels a
+    /// call of `close` and then drops the consumer.
     pub(crate) fn leave(&mut self, closing: Closing) {
         match self {
             Self::Active { .. } => *self = Self::Leaving { how: closing, is_committing: false, failure: None },
@@ -69,8 +71,8 @@ impl Life {
         }
     }
 
-    /// Returns true on the first call after the member has started leaving. The caller must then queue the final offset
-    /// commits.
+    /// Returns whether the caller must queue the member's final offset commits now. This is true only once: on the
+    /// first call after the member has started to leave its group.
     pub(crate) fn begins_last_commits(&mut self) -> bool {
         match self {
             Self::Leaving { is_committing, .. } => !std::mem::replace(is_committing, true),

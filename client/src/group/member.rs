@@ -1,4 +1,5 @@
-//! A reference to the group member that received a batch. A transaction uses it to commit the batch's offsets.
+//! Identifies the consumer group member that received a batch. A transaction needs this member to commit the batch's
+//! offsets.
 
 use std::sync::Arc;
 
@@ -11,8 +12,8 @@ use crate::coordinator::Coordinator;
 pub(crate) struct Member {
     shared: Arc<SharedMember>,
     coordinator: Arc<Coordinator>,
-    /// Serial number of the assignment under which the member owned the batch's partition when the batch was fetched. A
-    /// partition gets a new serial number each time it is assigned to this member.
+    /// Serial number that the partition's assignment had when the record batch was fetched. A partition gets a new
+    /// serial number each time it is assigned to this member.
     serial: u64,
 }
 
@@ -42,9 +43,10 @@ impl Member {
         self.serial
     }
 
-    /// Returns the member's id and epoch if it has owned all partitions in `parts` without interruption. Each partition
-    /// is paired with the serial number that it got when it was assigned to this member. Returns `None` if any
-    /// partition was lost since then, even if it was later assigned back.
+    /// Returns the member's id and epoch if the member still owns all partitions in `parts`. Returns `None` if the
+    /// member has lost one of them, even if it got that partition back later.
+    ///
+    /// `parts` pairs each partition with the serial number of its assignment to this member.
     pub(crate) fn owner<'a>(&self, parts: impl IntoIterator<Item = (&'a Part, u64)>) -> Option<(String, i32)> {
         let state = self.shared.state();
         let owned = parts.into_iter().all(|(part, serial)| state.owns(part, serial));

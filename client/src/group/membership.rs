@@ -51,8 +51,9 @@ enum Phase {
     Away,
     /// The join request was sent, but not answered yet.
     Joining,
-    /// The coordinator has accepted the join but has not sent the assignment yet. The member must not report its owned
-    /// partitions in this phase: assigned partitions missing from the report would count as released.
+    /// The coordinator has accepted the join, but has not sent the assignment yet. In this phase the member must not
+    /// report which partitions it owns. The coordinator would treat any assigned partition that the report lacks as
+    /// released.
     Joined,
     /// The member has received its assignment.
     Assigned,
@@ -392,7 +393,8 @@ mod tests {
         }
     }
 
-    /// Returns the numbers of the partitions that the heartbeat in `step` reports as owned by the group member.
+    /// Returns the partition numbers that a heartbeat lists as owned by the member. `step` must be the action that
+    /// sends this heartbeat.
     fn told(step: &Step) -> Vec<i32> {
         match step {
             Step::Send(request) => match &request.request {

@@ -185,8 +185,9 @@ impl Session {
         !state.life.is_ended() && state.membership.epoch() > 0
     }
 
-    /// Handles the session timeout and start-offset lookups while the member has no stream to its coordinator. Returns
-    /// once the member is closing and no longer needs the coordinator.
+    /// Does the member's background work while it is not connected to its coordinator. Checks the session timeout, and
+    /// looks up the start offsets of partitions. Returns once the member is closing and no longer needs the
+    /// coordinator.
     async fn without_stream(&self, lookups: &mut Lookups) {
         loop {
             let next = {
@@ -360,8 +361,8 @@ impl Session {
         }
     }
 
-    /// Passes start positions to the consumer, for partitions that the member still owns. Looks up missing positions
-    /// again.
+    /// Handles the result of looking up where to start reading newly assigned partitions. Passes each start position to
+    /// the consumer if the member still owns the partition. Retries the lookup for positions that were not found.
     fn looked_up(&self, looked: LookupResult, lookups: &mut Lookups) {
         let LookupResult { wanted, failures, found, error, mut waiting } = looked;
         let mut rest: HashMap<Part, StartLookup> =
@@ -399,8 +400,8 @@ impl Session {
     }
 }
 
-/// Finds the start positions of these partitions: the committed offsets, or else the configured start. Omits partitions
-/// that cannot be looked up now, and returns the error of one of them.
+/// Finds the start position of each partition in `wanted`. A partition starts at its committed offset, or at `start_at`
+/// if it has none. If some lookups fail, omits those partitions and also returns one of the errors.
 async fn find_starts(
     coordinator: &Coordinator,
     shared: &SharedMember,

@@ -53,26 +53,30 @@ pub(crate) struct OwnedPartition {
     pub(crate) serial: u64,
     /// Position up to which the program has processed all records.
     pub(crate) processed: LogPosition,
-    /// Offset most recently submitted for commit, used to skip redundant commits. Initially the offset at which reading
-    /// starts, or -1 if the group had no committed offset and the start was looked up at the partition's leader. A seek
-    /// resets it to -1, so that the next commit is not skipped.
+    /// Last offset that was submitted for commit. The member uses it to skip redundant commits.
+    ///
+    /// The initial value is the offset at which reading starts. It is -1 instead if the group had no committed offset
+    /// and the partition's leader supplied the start offset. A seek resets the value to -1, so that the next commit is
+    /// not skipped.
     committed: i64,
-    /// Last committed offset that the coordinator confirmed. Initially the offset at which reading starts, or -1 if the
-    /// group had no committed offset and the start was looked up at the partition's leader.
+    /// Last committed offset that the coordinator confirmed. The initial value is the offset at which reading starts.
+    /// It is -1 instead if the group had no committed offset and the partition's leader supplied the start offset.
     acknowledged: i64,
     /// Position after the last record returned to the program.
     pub(crate) returned: LogPosition,
-    /// Offset of the application's last seek, as long as it may lie beyond the end of the log. It is committed only
-    /// after a fetched record or the leader has confirmed that the log reaches it. Committing it earlier could make the
-    /// group skip records that are later written below this offset.
+    /// Offset of the application's last seek, while it is unknown whether the log reaches that offset.
+    ///
+    /// The member commits the offset only after a fetched record or the leader has confirmed that the log reaches it.
+    /// An earlier commit could make the group skip records that are later written below the offset.
     unseen: Option<i64>,
     /// Whether the partition is being revoked. Its records are then no longer returned. The partition is released once
     /// the application has processed the records it received, and has dropped every `Revocation` for the partition.
     pub(crate) revoking: bool,
-    /// Number of `Revocation` guards for this partition that the application has not dropped yet. The revoked partition
-    /// is not released to the group coordinator while any of them exists.
+    /// Number of `Revocation` guards that the application still holds for this partition. The member does not give a
+    /// revoked partition back to the group coordinator until this number is 0.
     guards: usize,
-    /// Whether transactions commit this partition's offsets, so that the member's own commits must skip it.
+    /// Whether this partition's offsets are committed through transactions. If so, the member's own offset commits must
+    /// skip the partition.
     in_transactions: bool,
     /// Whether the application has received records whose offsets have not been submitted for commit yet.
     is_owed: bool,
@@ -104,7 +108,8 @@ impl OwnedPartition {
     }
 }
 
-/// Maximum number of unread events. If the program reads events more slowly, the stream of events ends.
+/// Maximum number of rebalance events that the application has not read yet. If the application falls further behind,
+/// the event stream ends.
 const EVENTS_MAX: usize = 1024;
 
 /// A request to look up the offset at which to start reading a newly assigned partition. Holds the partition, its
@@ -124,12 +129,13 @@ pub(crate) enum Notice {
     Lost(Vec<(String, i32)>),
 }
 
-/// While this guard exists, the group member does not hand certain revoked partitions back to the coordinator.
+/// Guard that delays the release of revoked partitions. The group member does not release the guarded partitions to the
+/// coordinator until the guard is dropped.
 #[derive(Debug)]
 pub(crate) struct Guard {
     shared: Arc<SharedMember>,
-    /// Revoked partitions that the member does not release to the coordinator while this guard exists. Each comes with
-    /// a serial number, which changes if the member loses the partition and is assigned it again.
+    /// Revoked partitions that the member keeps while this guard exists, each with the serial number of its assignment.
+    /// A partition gets a new serial number each time it is assigned to the member.
     parts: Vec<(Part, u64)>,
 }
 
@@ -156,7 +162,7 @@ pub(crate) struct MemberState {
     /// Revoked partitions whose final offset commits are in progress. The member releases each partition to the
     /// coordinator once its commits are answered.
     leaving: BTreeSet<Part>,
-    /// Owned partitions whose start position is not known yet, each with the number that identifies its pending lookup.
+    /// Owned partitions whose start position is still being looked up. Maps each partition to the id of its lookup.
     beginning: HashMap<Part, u64>,
     last_serial: u64,
     /// Last error from looking up the start positions of newly assigned partitions, and the time at which these lookups
@@ -189,7 +195,7 @@ pub(crate) struct SharedMember {
     state: Mutex<MemberState>,
     /// Wakes the background task that talks to the group coordinator when there is new work for it.
     pub(crate) work: Notify,
-    /// Notified after each change of the state, to wake tasks that wait for a commit to finish.
+    /// Wakes tasks that wait for an offset commit to finish. It is notified after each change of the member's state.
     answered: Notify,
 }
 
@@ -290,8 +296,8 @@ impl SharedMember {
         drop(events);
     }
 
-    /// Carries out the `steps` that the state machine for group membership has returned: sends requests to the
-    /// coordinator, and starts reading, revokes or drops partitions.
+    /// Carries out the `steps` that the group membership state machine has returned. A step may send a request to the
+    /// coordinator, start reading partitions, revoke partitions, or drop partitions.
     pub(crate) fn perform(self: &Arc<Self>, steps: Vec<Step>, now: Instant) {
         self.update(|state| state.perform(steps, now));
     }
@@ -327,8 +333,8 @@ impl SharedMember {
         })
     }
 
-    /// Called when the application drops a `Revocation`, the guard that delays handing revoked partitions back to the
-    /// coordinator. Continues handing back the partitions in `parts`.
+    /// Continues handing the revoked partitions in `parts` back to the coordinator. The application delays this by
+    /// holding a `Revocation` guard. Dropping the guard calls this function.
     fn unguard(self: &Arc<Self>, parts: &[(Part, u64)], now: Instant) {
         self.update(|state| {
             let mut free = Vec::new();
@@ -343,8 +349,10 @@ impl SharedMember {
         });
     }
 
-    /// Waits until the member has no pending offset commit for this partition. If the application commits the
-    /// partition's offsets through transactions, the member itself starts no new commit during the wait.
+    /// Waits until this group member has no pending offset commit for the partition.
+    ///
+    /// If the application commits the partition's offsets in transactions, the member makes no further commits of its
+    /// own. In that case no new commit starts during the wait.
     pub(crate) async fn commits_answered(&self, part: &Part) {
         loop {
             let answered = self.answered.notified();
@@ -488,8 +496,9 @@ impl MemberState {
         self.membership.is_settled(self.held.len()) && self.changes.is_empty()
     }
 
-    /// Starts releasing the revoked partitions `parts` to the coordinator, after committing their processed offsets.
-    /// Skips a partition while the application is processing its records or holds a `Revocation` for it.
+    /// Starts giving up the revoked partitions `parts`. Their processed offsets are committed before the coordinator is
+    /// told. Skips a partition if the application is still processing its records or holds a `Revocation` for that
+    /// partition.
     fn release(&mut self, parts: &[Part], now: Instant) {
         let mut done = Vec::new();
         for part in parts {
@@ -506,8 +515,8 @@ impl MemberState {
         self.give_up(done, now);
     }
 
-    /// Removes a partition from this member. If the application received records from it that were not committed,
-    /// stores an error for the next explicit commit to return.
+    /// Removes a partition from this member. The application may have received records from the partition without
+    /// committing their offsets. In that case, stores an error that the next explicit commit returns.
     fn remove_partition(&mut self, part: &Part) -> Option<OwnedPartition> {
         let held = self.held.remove(part)?;
         if held.is_owed && !held.in_transactions {
@@ -516,14 +525,14 @@ impl MemberState {
         Some(held)
     }
 
-    /// Returns and clears the stored error, if any, that reports that this member lost a partition before committing
-    /// all records that the application had received from it.
+    /// Returns and clears the pending error about a lost partition, if there is one. The error means that this member
+    /// lost a partition while records already delivered to the application were still uncommitted.
     pub(crate) fn take_forfeited(&mut self) -> Option<Error> {
         self.forfeited.take()
     }
 
-    /// Tells the coordinator that this member has released revoked partitions. Reports the partitions in the argument
-    /// `done`, and every revoked partition whose final offset commit has been answered.
+    /// Tells the coordinator that this member has released revoked partitions. The request lists the partitions in
+    /// `done`. It also lists every revoked partition that no longer waits for the response to an offset commit.
     fn give_up(&mut self, mut done: Vec<Part>, now: Instant) {
         let answered: Vec<Part> = self.leaving.iter().filter(|part| !self.commits.has(part)).cloned().collect();
         for part in answered {
@@ -538,8 +547,8 @@ impl MemberState {
         }
     }
 
-    /// Commits the offsets up to which the application has processed records. `of` selects one partition, or all if it
-    /// is `None`. Skips unchanged offsets, and does nothing if automatic commits are off.
+    /// Commits the offsets up to which the application has processed records. The argument `of` names the partition to
+    /// commit; `None` means all partitions. Skips unchanged offsets. Does nothing if automatic commits are off.
     pub(crate) fn commit_processed(&mut self, of: Option<&Part>) {
         if !self.auto_commit {
             return;
@@ -594,16 +603,18 @@ impl MemberState {
         self.commit(offsets, Some(reply));
     }
 
-    /// Returns the partitions whose position was set by a seek and may lie beyond the end of the log. Such a position
-    /// must be validated before it is committed. Each map value holds the topic name, a serial number that changes
-    /// whenever the partition is assigned to this member anew, and the position.
+    /// Returns the positions that were set by a seek and may lie beyond the end of the log. They must be validated
+    /// before they are committed.
+    ///
+    /// The result maps each partition to (topic name, assignment serial number, position). A partition gets a new
+    /// serial number each time it is assigned to this member.
     pub(crate) fn unseen(&self) -> BTreeMap<Part, (String, u64, LogPosition)> {
         let unseen = self.held.iter().filter(|(_, held)| !held.in_transactions && held.is_unseen(held.returned));
         unseen.map(|(part, held)| (part.clone(), (held.topic.to_string(), held.serial, held.returned))).collect()
     }
 
-    /// Queues an offset commit, which is resent if the coordinator connection breaks. The caller must ensure that no
-    /// offset lies beyond the end of its log.
+    /// Queues an offset commit. The commit is resent if the connection to the coordinator breaks. The caller must
+    /// ensure that no offset is beyond the log end offset of its partition.
     pub(crate) fn commit(&mut self, offsets: Offsets, reply: Option<ReplySender>) {
         for (part, place) in &offsets {
             if let Some(held) = self.held.get_mut(part) {
@@ -686,8 +697,8 @@ impl MemberState {
         }
     }
 
-    /// Marks the records that the program was processing as processed. Returns whether their partition is being
-    /// revoked.
+    /// Notes that the application has finished processing the records that it last received. Returns whether their
+    /// partition is being revoked.
     pub(crate) fn finish_processing(&mut self, now: Instant) -> bool {
         let Some(part) = self.processing.take() else { return false };
         let Some(held) = self.held.get_mut(&part) else { return false };
@@ -701,8 +712,9 @@ impl MemberState {
     }
 
     /// Notes that the application is about to receive the partition's records up to the position `next` (exclusive).
-    /// Returns `None` if the partition was revoked. Otherwise returns a serial number that changes whenever the
-    /// partition is assigned to this member anew. Pass that number as `serial` for further records of the same batch.
+    ///
+    /// Returns the partition's serial number, which changes each time the partition is assigned to this member. For
+    /// further records of the same batch, pass this number as `serial`. Returns `None` if the partition was revoked.
     pub(crate) fn begin_processing(&mut self, part: &Part, next: LogPosition, serial: Option<u64>) -> Option<u64> {
         if self.changes.contains_key(part) {
             return None;
@@ -744,8 +756,8 @@ impl MemberState {
         }
     }
 
-    /// Sets the partition's position to `offset` after a seek. Pass `is_seen = true` only if `offset` is known not to
-    /// lie beyond the end of the log.
+    /// Sets the partition's position to `offset` after a seek. Set `is_seen` only if you know that `offset` is at most
+    /// the log end offset.
     pub(crate) fn moved_to(&mut self, part: &Part, offset: i64, is_seen: bool) {
         self.processing.take_if(|known| known == part);
         if let Some(held) = self.held.get_mut(part) {
@@ -762,8 +774,8 @@ impl MemberState {
         self.held.get(part).is_some_and(|held| held.committed < 0 && !held.in_transactions)
     }
 
-    /// Excludes the partition from the member's own offset commits, because transactions commit its offsets from now
-    /// on.
+    /// Records that transactions commit this partition's offsets from now on. The member's own offset commits then skip
+    /// the partition.
     pub(crate) fn in_transactions(&mut self, part: &Part) {
         if let Some(held) = self.held.get_mut(part) {
             held.in_transactions = true;
@@ -779,8 +791,9 @@ impl MemberState {
         self.held.get(part).map(|held| held.serial)
     }
 
-    /// Returns whether the member has owned this partition without interruption since it got the serial number
-    /// `serial`. A partition gets a new serial number each time it is assigned to this member.
+    /// Returns whether this member still owns the partition under the assignment numbered `serial`. Each assignment of
+    /// a partition to this member gets a new number. The result is therefore false if the member has lost the partition
+    /// and regained it.
     pub(crate) fn owns(&self, part: &Part, serial: u64) -> bool {
         self.held.get(part).is_some_and(|held| held.serial == serial)
     }

@@ -38,7 +38,8 @@ impl std::fmt::Debug for SendNow {
     }
 }
 
-/// Pending result of one batch, shared by the acknowledgement futures of all its records. It is set once.
+/// Holds the result of sending one batch. The result is set only once. The acknowledgement futures of all records in
+/// the batch wait for it.
 #[derive(Debug)]
 pub(crate) struct Delivery {
     topic: Arc<str>,
@@ -49,7 +50,7 @@ pub(crate) struct Delivery {
     waiting: Mutex<Vec<Waker>>,
     /// Whether the batch's outcome is being awaited. If so, the batch is sent without lingering.
     wanted: AtomicBool,
-    /// Callback that sends the batch without lingering. Invoked when its outcome is first awaited.
+    /// Callback that sends the batch without lingering. It is called when the batch's outcome is first awaited.
     send_now: SendNow,
 }
 
@@ -59,7 +60,8 @@ impl Delivery {
         Arc::new(Self { topic, partition, outcome, waiting, wanted, send_now })
     }
 
-    /// Creates the `Delivery` (the pending send result) for one half of this batch, when the batch is split in two.
+    /// Creates a new pending send result (`Delivery`) for one half of a batch that is being split. `self` is the
+    /// pending result of the whole batch.
     pub(crate) fn part(&self) -> Arc<Self> {
         let part = Self::new(self.topic.clone(), self.partition, self.send_now.clone());
         part.want();
@@ -90,9 +92,10 @@ impl Delivery {
         }
     }
 
-    /// Returns the batch's outcome. If there is no outcome yet, registers the task's waker in the batch's list of
-    /// wakers. The caller keeps the waker's index in that list in the argument `place`, so that the next poll replaces
-    /// the waker instead of adding another.
+    /// Polls for the batch's outcome. If there is none yet, adds the task's waker to the batch's list of wakers.
+    ///
+    /// Stores the waker's list index in `place`. The next poll with the same `place` replaces that waker instead of
+    /// adding another.
     fn poll_outcome(&self, place: &mut Option<usize>, context: &mut Context<'_>) -> Poll<&Outcome> {
         if let Some(outcome) = self.outcome.get() {
             return Poll::Ready(outcome);
@@ -134,9 +137,11 @@ impl Delivery {
     }
 }
 
-/// The acknowledgement of one record: a future that returns the record's partition and offset. Awaiting it sends the
-/// record's batch at once. Dropping it does not cancel the record. A failure is then still reported by a flush of the
-/// producer or by the transaction's commit.
+/// The acknowledgement of one record: a future that returns the record's partition and offset. Awaiting the future
+/// sends the record's batch at once.
+///
+/// Dropping the future does not cancel the record. If the record then fails, the producer's flush or the transaction's
+/// commit reports the error.
 ///
 /// # Errors
 /// The broker's reason for refusing the record, or `TIMED_OUT` if the delivery timeout expired. After a timeout, the

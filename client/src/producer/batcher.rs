@@ -74,7 +74,8 @@ impl Identity {
     }
 }
 
-/// Bookkeeping that a batch keeps from its first record until it is acknowledged or fails.
+/// Bookkeeping for one producer batch. It exists from the batch's first record until the batch is acknowledged or
+/// fails.
 #[derive(Debug)]
 pub(crate) struct Batch {
     number: u64,
@@ -160,7 +161,8 @@ pub(crate) enum Next {
 pub(crate) struct Added {
     pub(crate) delivery: Arc<Delivery>,
     pub(crate) index: i32,
-    /// If the record started a new batch: that batch's number and the time at which its linger expires.
+    /// Number of the new batch that the record started, and the time at which that batch's linger expires. `None` if
+    /// the record started no batch.
     pub(crate) opened: Option<(u64, Instant)>,
     /// Whether adding the record caused a full batch to be closed.
     pub(crate) sealed: bool,
@@ -182,8 +184,8 @@ pub(crate) struct PartitionBatches {
     /// Pending result of the batch that is being compressed outside the partition's lock. Only one batch is compressed
     /// at a time, so that the batches keep their order.
     building: Option<Arc<Delivery>>,
-    /// Error with which all batches of the partition were failed (`fail_all`), if that has happened. It is kept so that
-    /// a batch that was being compressed at the time fails with the same error.
+    /// Error that `fail_all` gave to all batches of the partition; `None` before that call. A batch that was being
+    /// compressed during the call later fails with the same error.
     closed: Option<Error>,
     /// Whether sending is paused after a failed request, until all requests in flight have been answered.
     draining: bool,
@@ -235,10 +237,11 @@ impl PartitionBatches {
         }
     }
 
-    /// Encodes a record into the open batch. Returns `None` if `reserve_space` refuses to reserve the needed bytes.
+    /// Encodes a record into the batch that is being filled.
     ///
-    /// `credit` is buffer space that the caller has already reserved. The space used for the record is subtracted from
-    /// it.
+    /// `credit` is the number of buffer bytes that the caller has already reserved; the bytes used for the record are
+    /// subtracted from `credit`. The callback `reserve_space` reserves more bytes if needed. Returns `None` if the
+    /// callback refuses.
     pub(crate) fn append(
         &mut self,
         record: &Record<'_>,
@@ -316,7 +319,7 @@ impl PartitionBatches {
         self.open.as_ref().is_some_and(|open| open.batch.number == number)
     }
 
-    /// Returns whether a batch is open for records.
+    /// Returns whether the partition has a batch that still accepts records.
     pub(crate) fn has_open(&self) -> bool {
         self.open.is_some()
     }
@@ -385,8 +388,8 @@ impl PartitionBatches {
         self.sent.iter().filter(|sent| sent.state != SentState::Unsent).count()
     }
 
-    /// Queues a batch for sending once the caller has compressed it, as requested by [`Next::Build`]. If all batches of
-    /// the partition were failed in the meantime (`fail_all`), returns this batch as failed instead.
+    /// Queues a compressed batch for sending. The caller compresses the batch in response to [`Next::Build`]. If
+    /// `fail_all` has failed the partition's batches in the meantime, returns this batch as failed instead.
     pub(crate) fn built(&mut self, built: Built) -> Ended {
         self.building = None;
         let Built { batch, bytes } = built;
@@ -574,8 +577,8 @@ impl PartitionBatches {
     /// Bumps the producer epoch and renumbers the unacknowledged batches from sequence 0. Returns false if a new
     /// producer id is needed instead.
     ///
-    /// Must be called only if nothing is in flight and the oldest batch, if there is one, is certainly not stored. Then
-    /// no later batch is stored either, because the broker accepts the batches of one sequence only in order.
+    /// Call this only if no batch is in flight and the broker has certainly not stored the oldest unacknowledged batch,
+    /// if any. The broker accepts batches only in sequence order, so it cannot have stored a later batch either.
     fn renew(&mut self) -> bool {
         let Some(identity) = self.identity else {
             self.renew = false;

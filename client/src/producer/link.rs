@@ -60,8 +60,8 @@ struct LinkState {
     /// Id of the newest produce request at the time of the last periodic check for stalled requests. A pending request
     /// with this id or a lower one has been unanswered for a whole check interval.
     looked_at: u64,
-    /// Time until which missing responses are attributed to quota throttling; `None` if the broker has not throttled
-    /// this stream.
+    /// Time until which the producer assumes that a quota is delaying the broker's responses. `None` if the broker has
+    /// not throttled this stream.
     throttled_until: Option<Instant>,
 }
 
@@ -75,8 +75,8 @@ pub(super) struct Outbound {
     pub(super) unanswered: Option<Unanswered>,
 }
 
-/// A batch sent with `acks=none`. It counts as delivered once it is handed to the connection, and as failed if this
-/// value is dropped first.
+/// A batch that is sent with `acks=none`, and so gets no response. The batch counts as delivered once it is handed to
+/// the connection. The batch fails if this struct is dropped before then.
 pub(super) struct Unanswered {
     pub(super) batch: Option<Batch>,
     pub(super) report: ReportUnanswered,
@@ -118,9 +118,10 @@ impl Link {
         locked(&self.state).outbound.is_some()
     }
 
-    /// Queues a produce request for this broker; returns false if disconnected. Draws a request id from the
-    /// producer-wide counter `requests` and passes it to `message`, which builds the request. `message` runs under the
-    /// lock, so it finishes before any response is handled.
+    /// Queues a produce request for this broker. Returns false if the broker is not connected.
+    ///
+    /// The closure `message` builds the request from a request id. The id comes from `requests`, a counter for the
+    /// whole producer. The closure runs under this link's lock, so no response is handled until the closure returns.
     pub(super) fn push(
         &self,
         requests: &AtomicU64,
@@ -146,7 +147,8 @@ impl Link {
         locked(&self.state).pending.remove(&request_id)
     }
 
-    /// Records that a quota has paused the stream for `throttled_ms`. The next pause is probably about as long.
+    /// Records that a quota has paused the produce stream for `throttled_ms`. A similar pause is likely to follow, so
+    /// the stream counts as throttled for twice that time plus one second.
     pub(super) fn throttled(&self, throttled_ms: u32) {
         let expected = 2 * Duration::from_millis(throttled_ms.into()) + Duration::from_secs(1);
         locked(&self.state).throttled_until = Some(Instant::now() + expected);

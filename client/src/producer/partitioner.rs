@@ -94,8 +94,8 @@ impl StickyPartition {
         self.0.fetch_add(1, Ordering::Relaxed).rem_euclid(partitions)
     }
 
-    /// Switches the partition that receives keyless records from the partition `from` to the next one that has a
-    /// leader. Called when a batch for `from` is closed. Does nothing if another thread has already switched.
+    /// Redirects records without a key from the partition `from` to the next partition that has a leader. The producer
+    /// calls this when it closes a batch for `from`. Does nothing if another thread has already redirected the records.
     pub(crate) fn move_on(&self, from: i32, leaders: &[Option<i32>]) {
         let partitions = i32::try_from(leaders.len()).unwrap_or(i32::MAX);
         let now = self.0.load(Ordering::Relaxed);

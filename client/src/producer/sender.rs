@@ -61,8 +61,8 @@ pub(crate) struct ProducerCore {
     /// Producer id and epoch that newly created partition queues start with. Changes with each transaction. Locked only
     /// briefly.
     identity: Mutex<Option<Identity>>,
-    /// Abort reason of the current transaction, set when one of its records has failed. The lock is held only to access
-    /// it.
+    /// Reason why the current transaction must abort. Set when a record of the transaction fails. The lock is held only
+    /// to read or write this value.
     abort_reason: Mutex<Option<Error>>,
     /// Whether the current transaction must abort. Readable without a lock.
     must_abort: AtomicBool,
@@ -229,8 +229,8 @@ impl ProducerCore {
         Attempt::Added(Ack::new(delivery, index, timestamp))
     }
 
-    /// Switches the sticky partition, which gets a topic's keyless records, away from the partition of `queue`. Called
-    /// when that partition's batch has just been closed.
+    /// Chooses another sticky partition for a topic if the partition of `queue` is the current one. The sticky
+    /// partition receives the topic's records that have no key. Called right after a batch in `queue` was closed.
     fn move_on(&self, queue: &PartitionQueue) {
         let topics = self.topics.read().unwrap_or_else(PoisonError::into_inner);
         if let Some(topic) = topics.get(&queue.topic) {
@@ -635,7 +635,8 @@ impl ProducerCore {
         locked(&self.failure).take()
     }
 
-    /// Starts closing the producer: rejects new records, and allows the remaining batches to be sent until `until`.
+    /// Starts closing the producer, which then rejects new records. `until` is the deadline for sending the remaining
+    /// batches.
     pub(crate) fn begin_close_by(&self, until: tokio::time::Instant) {
         *locked(&self.leave_by) = Some(until);
         self.begin_close();
@@ -738,8 +739,8 @@ impl ProducerCore {
         }
     }
 
-    /// Builds the notice that tells the application that the producer is waiting for a broker to respond. `link` is the
-    /// producer's connection to that broker.
+    /// Builds a notice for the application: the producer is waiting for a broker's response. `link` is the connection
+    /// to that broker.
     fn answer_of(&self, link: &Link) -> WaitFor {
         let address = self.cluster.snapshot().address(link.broker).map(ToString::to_string);
         WaitFor::Broker { address: address.unwrap_or_else(|| format!("an unknown address (broker {})", link.broker)) }

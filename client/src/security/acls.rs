@@ -128,7 +128,7 @@ impl Resource {
         Self::Group(name.into())
     }
 
-    /// Returns the resource for this transactional id.
+    /// Creates the ACL resource that stands for the transactional id `id`.
     pub fn transactional_id(id: impl Into<String>) -> Self {
         Self::TransactionalId(id.into())
     }
@@ -188,7 +188,7 @@ impl fmt::Display for Resource {
 pub struct Acl {
     /// The principal, such as `User:billing`.
     pub principal: String,
-    /// The resource; with `is_prefix`, the beginning of the resources' names.
+    /// Resource to which the ACL applies. If `is_prefix` is set, the resource's name is treated as a prefix.
     pub resource: Resource,
     /// Whether the ACL covers all resources whose name begins with the name of `resource`.
     pub is_prefix: bool,

@@ -20,15 +20,16 @@ impl AccessTest {
         Self(pb::TestAccessRequest { principals, host: String::new(), operation, resource_type, name })
     }
 
-    /// Runs the access test as if the user's login token (JWT) listed this group, written as `NAME` or `Group:NAME`.
+    /// Adds a user group to the access test, as if the user's login token (JWT) listed that group. `group` has the form
+    /// `NAME` or `Group:NAME`.
     pub fn group(mut self, group: impl AsRef<str>) -> Self {
         let group = group.as_ref();
         self.0.principals.push(format!("Group:{}", group.strip_prefix("Group:").unwrap_or(group)));
         self
     }
 
-    /// Runs the access test as if the client connected from this IP address. Without an address, only ACLs that apply
-    /// to every host are considered.
+    /// Sets the client IP address for which permissions are tested. Without an address, the test considers only ACLs
+    /// that apply to every host.
     pub fn host(mut self, address: impl Into<String>) -> Self {
         self.0.host = address.into();
         self
@@ -47,7 +48,7 @@ pub struct AccessDecision {
     pub acl: Option<Acl>,
 }
 
-/// The answer of [`Security::list_denials`].
+/// Requests that the brokers denied for lack of permission, as returned by [`Security::list_denials`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct Denials {

@@ -33,7 +33,7 @@ impl PrincipalChange {
         Self::new(name.as_ref(), pb::Existence::Existing)
     }
 
-    /// Builds a change of the principal `name` that creates the principal if it does not exist.
+    /// Builds a request to change the principal `name`. If the principal does not exist, the request creates it.
     pub fn create_or_change(name: impl AsRef<str>) -> Self {
         Self::new(name.as_ref(), pb::Existence::Any)
     }

@@ -19,7 +19,7 @@ pub enum QuotaKind {
     BytesOut,
     /// Requests per second.
     Requests,
-    /// Open connections.
+    /// Number of connections that are open at the same time.
     Connections,
     /// New connections per second.
     ConnectionRate,
@@ -67,8 +67,8 @@ pub struct Quota {
 }
 
 impl Security {
-    /// Sets limits for a user or an IP address, and keeps its other limits. `entity` is a user's name, an IP address,
-    /// or has the form of [`Quota::entity`].
+    /// Sets the given limits for a user or an IP address. Limits that are not given stay unchanged. `entity` is a user
+    /// name, an IP address, or a string in the format of [`Quota::entity`].
     ///
     /// # Errors
     /// `INVALID_REQUEST` for an invalid entity or value.
@@ -80,7 +80,8 @@ impl Security {
         self.alter_quotas(limits.into_iter().map(|(kind, value)| change(entity.as_ref(), kind, Some(value))).collect())
     }
 
-    /// Removes limits of a user or an IP address. A limit that is not set is no error.
+    /// Removes the given kinds of quotas from `entity`, a user or an IP address. Removing a quota that is not set
+    /// succeeds.
     ///
     /// # Errors
     /// `INVALID_REQUEST` for an invalid entity.

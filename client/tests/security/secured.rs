@@ -16,7 +16,8 @@ use tempfile::TempDir;
 use crate::support::within;
 
 pub(crate) const PASSWORD: &str = "correct horse";
-/// A timeout that no test reaches. An error that arrives was therefore not caused by waiting.
+/// A timeout so long that it never expires in a test. This rules out the timeout as the cause of any error that a test
+/// sees.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(600);
 
 /// A CA, and a folder for the files of a test.

@@ -1,4 +1,4 @@
-//! TLS: the errors of wrong settings, client certificates, and files that change.
+//! Tests TLS: errors caused by wrong settings, client certificates, and changes to TLS files.
 
 use flowstone_client::testkit::TestBroker;
 use flowstone_client::{Client, ErrorCode, Login, Secret, Tls};

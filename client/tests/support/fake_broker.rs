@@ -116,8 +116,8 @@ struct Own {
     hint: Option<i32>,
     /// Highest offset that this broker, as a follower, knows to be committed.
     committed: Option<i64>,
-    /// Whether this follower returns a retriable error, instead of waiting to catch up, when a consumer knows a higher
-    /// high watermark.
+    /// Whether this follower rejects a fetch from a consumer that knows a higher high watermark than the follower does.
+    /// If true, the follower returns a retriable error. If false, the follower waits until it has caught up.
     impatient: bool,
     /// High watermarks that were sent to consumers, in order.
     watermarks: Vec<i64>,
@@ -291,8 +291,9 @@ impl FakeBroker {
         self.own().hint = broker;
     }
 
-    /// Sets the highest offset that this broker, as a follower, knows to be committed. If `impatient` is true, a
-    /// consumer that knows a higher offset gets a retriable error instead of waiting for this broker to catch up.
+    /// Sets the high watermark that this fake broker knows as a follower. `impatient` decides what happens to a
+    /// consumer that knows a higher committed offset. If true, the consumer gets a retriable error. If false, the
+    /// consumer waits until the broker catches up.
     pub fn set_committed(&self, offset: Option<i64>, impatient: bool) {
         let mut own = self.own();
         own.committed = offset;
@@ -532,7 +533,8 @@ impl State {
 }
 
 impl Service {
-    /// Returns an error if a test has frozen this broker's metadata and the partition is missing from it.
+    /// Checks that this broker knows the partition. Fails only if a test has stopped this broker's metadata updates and
+    /// the outdated metadata lacks the partition.
     fn check_heard(&self, topic_id: &[u8], partition: i32) -> Result<(), Error> {
         let own = self.own.lock().unwrap();
         let Some((seen, _)) = &own.frozen else { return Ok(()) };

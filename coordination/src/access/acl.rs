@@ -32,10 +32,10 @@ pub struct Acl {
 }
 
 impl Acl {
-    /// Checks an ACL of a request, and returns it in canonical form.
+    /// Validates an ACL that arrived in a request, and returns the ACL in canonical form.
     ///
     /// # Errors
-    /// `INVALID_REQUEST` if a field is invalid, or if no resource can ever have the name.
+    /// `INVALID_REQUEST` if a field is invalid, or if the ACL's resource name can never match a resource.
     pub fn from_pb(acl: &pb::Acl) -> Result<Self, Error> {
         check_principal(&acl.principal)?;
         let (operation, resource_type) = (acl.operation(), acl.resource_type());
@@ -86,7 +86,7 @@ impl Acl {
     }
 
     /// Returns whether the ACL applies to `operation`. An ACL that allows using a resource also allows describing it.
-    /// An ACL that denies an operation implies no other operation.
+    /// An ACL that denies using a resource does not deny describing it.
     pub(super) fn covers(&self, operation: Operation) -> bool {
         use pb::AclOperation::{All, Alter, AlterConfigs, Delete, Read, Write};
 

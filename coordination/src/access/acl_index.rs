@@ -54,7 +54,8 @@ impl AclIndex {
         self.roles.get(role).map(Arc::as_ref)
     }
 
-    /// Returns the map for this kind of principal, and the principal's key in it.
+    /// Returns the map that stores the ACLs of `principal`, and the principal's key in that map. Roles have a separate
+    /// map from other principals.
     fn map_of<'a>(&mut self, principal: &'a str) -> (&mut ByName, &'a str) {
         match principal.strip_prefix(ROLE) {
             Some(role) => (&mut self.roles, role),

@@ -114,11 +114,12 @@ pub(crate) fn check_mode_change(rules: &AccessRules, mode: Mode, authority: Auth
     Ok(())
 }
 
-/// Which administrators the cluster has. Disabled users do not count.
+/// Whether the cluster has any administrator, and whether any administrator has a password. Disabled users do not
+/// count.
 struct Administrators {
     exist: bool,
-    /// Whether at least one administrator has a password. Only such an administrator is certain to be able to log in:
-    /// for the others, the metadata does not show whether they have another way.
+    /// Whether at least one administrator has a password. A password is the only login method that the metadata shows,
+    /// so only such an administrator is known to be able to log in.
     has_password: bool,
 }
 
@@ -129,7 +130,8 @@ impl Administrators {
     }
 }
 
-/// New state of each principal that a command names; `None` if it does not exist afterwards.
+/// New state of each principal that a command changes, by name. The state is `None` if the principal does not exist
+/// after the command.
 type Changed<'a> = BTreeMap<&'a str, Option<Principal>>;
 
 fn alter_principals(

@@ -38,7 +38,7 @@ impl<'a> Decision<'a> {
         }
     }
 
-    /// Returns the reason as a sentence for users, without a full stop.
+    /// Explains to users why access was allowed or denied. Returns one sentence without a full stop.
     pub fn reason(self) -> String {
         let reason = match self {
             Self::ByAcl(acl) if acl.denies => return format!("an ACL denies it: {acl}"),

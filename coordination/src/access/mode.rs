@@ -26,7 +26,7 @@ impl Mode {
         }
     }
 
-    /// Returns the mode with this name.
+    /// Parses the name of an access control mode. Returns `None` if the name is unknown.
     pub fn named(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|mode| mode.as_str() == name)
     }

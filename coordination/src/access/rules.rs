@@ -120,7 +120,7 @@ impl AccessRules {
         deciding
     }
 
-    /// Returns the roles that were granted to these principals, without `Role:`. A role may occur more than once.
+    /// Returns the names of the roles granted to these principals. The names have no `Role:` prefix, and may repeat.
     fn roles<'a>(&'a self, principals: &'a [String]) -> impl Iterator<Item = &'a str> {
         let stored = principals.iter().filter_map(|principal| self.principal(principal));
         stored.flat_map(|principal| principal.roles.iter().map(String::as_str))
@@ -141,8 +141,8 @@ impl AccessRules {
         !self.is_disabled(principals) && self.has_role(principals, ADMIN)
     }
 
-    /// Returns the sorted principal names of a user's groups and roles, such as `Role:admin`. In `principals`, the
-    /// first item is the user, and the others are the user's groups.
+    /// Returns the groups and roles of a user as sorted principal names, such as `Role:admin`. `principals` must list
+    /// the user first, followed by the user's groups.
     pub fn memberships(&self, principals: &[String]) -> Vec<String> {
         let roles = self.roles(principals).map(|role| format!("{ROLE}{role}"));
         let mut memberships: Vec<String> = principals.iter().skip(1).cloned().chain(roles).collect();

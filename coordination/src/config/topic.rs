@@ -37,7 +37,7 @@ pub enum FlushPolicy {
 pub enum CompressionPolicy {
     /// Keeps batches as the producer sent them.
     Producer,
-    /// Recompresses batches that do not have this codec.
+    /// Recompresses a batch with the given codec, unless the batch already uses that codec.
     Codec(Compression),
 }
 
@@ -69,12 +69,12 @@ pub struct TopicConfig {
     pub max_message_bytes: usize,
     /// How far a record's timestamp may be ahead of the broker's clock.
     pub timestamp_ahead_max: Duration,
-    /// What happens to the compression of produced batches.
+    /// Whether the broker keeps produced batches as they were sent, or recompresses them with a given codec.
     pub compression: CompressionPolicy,
     /// Source of the records' timestamps.
     pub timestamps: TimestampPolicy,
-    /// Number of replicas that must have a batch before a producer with `acks=quorum` gets its answer. At most a
-    /// majority.
+    /// Number of replicas that must have a batch before the leader acknowledges it to a producer with `acks=quorum`.
+    /// The number cannot exceed a majority of the replicas.
     pub min_insync_replicas: u32,
     /// Whether a replica must flush a batch to disk before it counts as having the batch.
     pub flush: FlushPolicy,
@@ -309,11 +309,12 @@ impl TopicConfig {
         Ok(config)
     }
 
-    /// Checks that the cluster's feature level, which gates what older brokers do not support, permits these topic
-    /// settings.
+    /// Checks that the cluster's feature level permits these topic settings. The feature level disables features that
+    /// older brokers do not support.
     ///
     /// # Errors
-    /// `INVALID_CONFIG` if `segment.bytes` is below `max.message.bytes` and the feature level is too low for that.
+    /// `INVALID_CONFIG` if `segment.bytes` is below `max.message.bytes` and the feature level is too low to allow such
+    /// small segments.
     pub fn check_level(&self, feature_level: i32) -> Result<(), Error> {
         let is_small = self.segment_bytes < self.max_message_bytes as u64;
         if !is_small || feature_level >= feature_level::SMALL_SEGMENTS.cast_signed() {

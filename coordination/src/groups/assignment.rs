@@ -1,20 +1,20 @@
-//! Assignors: pure functions that compute the target of each member of a group. The target is the set of partitions
-//! that the member should own.
+//! Assignors: pure functions that compute the target assignment of a consumer group. A member's target is the set of
+//! partitions that the member should own.
 //!
-//! Members reach their targets in the same way for all assignors, partition by partition (see
+//! Whichever assignor is used, members move to their targets one partition at a time (see
 //! [`commands`](super::commands)).
 //!
-//! - `range` and `roundrobin` depend on names alone, so users can predict their results.
-//! - `sticky` and `cooperative` are the same here. They move only as many partitions as even shares require. Among
-//!   equal choices, they prefer a member whose rack has a replica.
+//! - The results of `range` and `roundrobin` depend only on names, so users can predict them.
+//! - `sticky` and `cooperative` behave identically in Flowstone. They move as few partitions as possible to balance the
+//!   group. To break ties, they prefer a member in the same rack as a replica of the partition.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use flowstone_protocol::{PartitionId, TopicId, TopicPartition};
 
-/// Maximum number of partitions whose replicas' racks are examined when the assignor chooses a partition to move to
-/// another member.
+/// Maximum number of partitions that the assignor compares when it chooses one to move to another member. The assignor
+/// compares them by the racks of their replicas.
 const RACK_LOOKS_MAX: usize = 64;
 
 /// A strategy for distributing partitions over the members of a group.
@@ -161,8 +161,10 @@ fn round_robin(topics: &[WantedTopic], by_name: &[usize], subscribers: &[Vec<usi
     (targets, steps)
 }
 
-/// State of the sticky assignor. Members with the same topics and the same rack form a class. To find a receiver for a
-/// partition, only the member with the fewest partitions of each class has to be examined.
+/// State of the sticky assignor.
+///
+/// The assignor sorts members into classes. The members of a class have the same topics and the same rack. To choose a
+/// partition's owner, the assignor examines only one member per class: the one with the fewest partitions.
 struct Balance<'a> {
     topics: &'a [WantedTopic],
     members: &'a [Candidate],
@@ -171,10 +173,11 @@ struct Balance<'a> {
     class_of: Vec<usize>,
     /// Rack of each class of members; empty if unknown. Members with the same topics and the same rack form a class.
     class_racks: Vec<&'a str>,
-    /// One sorted set per class of members, where a class is all members with the same topics and rack. Each element
-    /// stands for a member, as (number of partitions, tie-breaking rank), so the least loaded comes first.
+    /// Members of each class, the least loaded first. Members with the same topics and the same rack form a class. Each
+    /// member is stored as (number of partitions, rank that breaks ties).
     by_load: Vec<BTreeSet<(usize, usize)>>,
-    /// For each topic, the member classes (same topics and rack) that subscribe to it.
+    /// For each topic, the indexes of the member classes that subscribe to it. A class consists of all members that
+    /// have the same subscribed topics and the same rack.
     takers: Vec<Vec<usize>>,
     by_rank: Vec<usize>,
     /// For each group member, the numbers of the partitions assigned to it so far, keyed by topic index.
@@ -302,8 +305,9 @@ impl<'a> Balance<'a> {
         best.min().map(|(load, _, rank)| (load, self.by_rank[rank]))
     }
 
-    /// Balances the assignment. Repeatedly moves a partition from the most loaded member to a member that subscribes to
-    /// the partition's topic and has at least two partitions fewer. No member loses more than its surplus.
+    /// Balances the assignment by repeatedly moving a partition away from the member with the most partitions. The
+    /// receiving member must subscribe to the partition's topic, and must have at least two partitions fewer than the
+    /// giving member. No member loses more partitions than balancing requires.
     fn even_out(&mut self) {
         loop {
             let loads = (0..self.members.len()).filter(|member| self.load[*member] > 1);

@@ -73,13 +73,15 @@ pub enum GroupCommand {
     /// the same command is submitted again, it gets the same reply as the first time.
     EndPending {
         producer: ProducerId,
-        /// Epoch that the producer will use for its next transaction. The command commits or discards the pending
-        /// consumer offsets that the producer sent with a lower epoch. From then on, its offset commits with a lower
-        /// epoch are refused.
+        /// Producer epoch of the producer's next transaction. The command commits or discards the producer's pending
+        /// offsets from lower epochs. Afterwards, the coordinator refuses the producer's offset commits from lower
+        /// epochs.
         epoch: ProducerEpoch,
         /// Serial number of the transaction to end. Set only under transaction protocol version 1, where consecutive
-        /// transactions share one producer epoch. If set, the command also commits or discards pending consumer offsets
-        /// of the current epoch (the field `epoch`), from transactions up to and including this number.
+        /// transactions share one producer epoch.
+        ///
+        /// If set, the command also commits or discards the pending consumer offsets that were sent with `epoch`
+        /// itself. Offsets from transactions with a higher serial number stay pending.
         number: Option<TransactionNumber>,
         commit: bool,
     },
@@ -198,7 +200,8 @@ pub enum GroupReply {
     Offsets(Vec<(TopicPartition, Error)>),
     /// The command was carried out only in part. The caller must submit the same command again to continue.
     More,
-    /// Expired data was removed. If `more` is set, repeat the command to remove the rest.
+    /// Expired consumer group data was removed. If `more` is set, the caller must submit the same command again to
+    /// remove the rest.
     Expired { more: bool },
 }
 
@@ -274,8 +277,8 @@ fn check_group_limit(table: &GroupTable) -> Result<(), Error> {
     Err(Error::new(ErrorCode::GroupFull, what))
 }
 
-/// Returns the error for a client that tries to join `group` with broker-side assignment, while the group's members use
-/// Kafka's classic protocol and assign the partitions themselves.
+/// Returns the error for a client that asks for broker-side assignment in a classic group. The members of such a group
+/// use Kafka's classic protocol and assign the partitions themselves.
 pub fn is_classic(group: &str) -> Error {
     let what = format!(
         "the members of group `{group}` are Kafka clients that assign the partitions themselves; stop them first, or join \

@@ -10,8 +10,8 @@ use crate::access::{ANONYMOUS, AccessRules, Mode, Operation, Resource};
 pub struct Identity {
     /// Principals of the consumer group member: first its user, then the user groups to which that user belongs.
     pub principals: Vec<String>,
-    /// Whether the group member is connected through a listener that always enforces permissions, even if the cluster
-    /// setting `security.access` does not.
+    /// Whether the group member is connected through a listener that always enforces permissions. Such a listener
+    /// enforces them regardless of the cluster setting `security.access`.
     pub is_exposed: bool,
     /// Whether the member is connected through the broker's Unix socket. Such a member may read every topic.
     pub is_local: bool,

@@ -28,7 +28,7 @@ pub enum Verdict {
 }
 
 impl MemberLiveness {
-    /// Returns the liveness of a member whose session timeout starts at `now`.
+    /// Starts tracking whether a group member is alive. The member's session timeout starts at `now`.
     pub fn new(now: Instant) -> Self {
         Self { heard: now, revoking: BTreeMap::new() }
     }
@@ -38,7 +38,8 @@ impl MemberLiveness {
         self.heard = now;
     }
 
-    /// Restarts all timeouts after this process was suspended, because it may have missed messages of the member.
+    /// Restarts the session timeout and the rebalance timeouts of a group member. Called after the coordinator's
+    /// process was suspended, because the coordinator may have missed messages from the member.
     pub fn restart(&mut self, now: Instant) {
         self.heard = now;
         self.revoking.values_mut().for_each(|since| *since = now);

@@ -47,8 +47,8 @@ pub struct Patterns {
 }
 
 impl Patterns {
-    /// Returns whether the pattern selects the topic. No pattern selects internal topics. A pattern that an older
-    /// release accepted and this one refuses selects nothing.
+    /// Returns whether `pattern` matches `topic`. Internal topics never match. A pattern that is invalid in this
+    /// release matches nothing, even if an older release accepted it.
     pub fn matches(&mut self, pattern: &str, topic: &str) -> bool {
         if pattern.is_empty() || TopicName::is_reserved(topic) {
             return false;

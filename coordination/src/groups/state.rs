@@ -118,7 +118,8 @@ impl Default for Member {
 }
 
 impl Member {
-    /// Returns whether the member owns the partition or has yet to give it up. No other member may own it then.
+    /// Returns whether the member owns the partition, or has not finished revoking it. In both cases, no other member
+    /// may own the partition.
     pub fn holds(&self, tp: TopicPartition) -> bool {
         self.owned.binary_search(&tp).is_ok() || self.revoking.binary_search(&tp).is_ok()
     }
@@ -128,8 +129,8 @@ impl Member {
         self.given_at.is_some()
     }
 
-    /// Returns whether `epoch` is an acceptable member epoch in this member's offset requests. The current epoch always
-    /// is. An earlier epoch is accepted only from a member that learns its assignment by polling with heartbeats.
+    /// Returns whether this member may use the member epoch `epoch` in offset requests. Every member may use its
+    /// current epoch. A member that polls for its assignment with heartbeats may also use earlier epochs.
     pub fn may_use(&self, epoch: i32) -> bool {
         epoch == self.epoch || (self.polls() && (1..self.epoch).contains(&epoch))
     }
@@ -189,8 +190,8 @@ pub struct PendingOffset {
 pub struct TransactionEnd {
     /// Producer epoch in the marker that ended the transaction. The producer uses this epoch for its next transaction.
     pub epoch: ProducerEpoch,
-    /// Transaction number, which tells apart a producer's transactions within one producer epoch. `None` if ending the
-    /// transaction bumped the producer epoch.
+    /// Number of the transaction that ended. A producer numbers its transactions within each producer epoch. `None` if
+    /// the commit or abort bumped the producer epoch.
     pub number: Option<TransactionNumber>,
 }
 
@@ -244,7 +245,7 @@ pub struct Group {
     targets: HashMap<TopicPartition, Arc<str>>,
     /// Maps the instance id of each static member to its member id.
     instances: HashMap<String, Arc<str>>,
-    /// For each partition, the number of open transactions that contain an offset commit of this group for it.
+    /// Number of open transactions that hold a pending offset commit for this group, by partition.
     pending_counts: HashMap<TopicPartition, usize>,
     /// Total size in bytes of all members' strings, such as client ids and topic names.
     word_bytes: usize,
@@ -385,8 +386,8 @@ pub struct GroupTable {
     applied: Option<Offset>,
 
     // Derived from the fields above:
-    /// Maps the offset of the latest log record of each group and each member to (group name, member id). The member id
-    /// is `None` for the record of a group itself.
+    /// Groups and members, keyed by the offset of their latest log record. Each value is (group name, member id). The
+    /// member id is `None` for a group.
     changed: BTreeMap<Offset, (Arc<str>, Option<Arc<str>>)>,
     /// For each producer, the consumer groups in which it has pending offsets.
     in_transactions: HashMap<ProducerId, Vec<Arc<str>>>,

@@ -1,8 +1,8 @@
-//! Tracks how long each group has not consumed a topic for which it has committed offsets. Kept only in the
-//! coordinator's memory.
+//! Tracks how long ago each consumer group stopped consuming a topic for which it has committed offsets. The
+//! coordinator keeps these times only in memory.
 //!
-//! The age of a committed offset cannot tell this: members commit only offsets that have changed, so the last commit in
-//! a quiet topic is old although the topic is being read.
+//! The time of the last commit is no substitute, because members commit only offsets that have changed. If a topic gets
+//! no new records, its last commit is old even while the group reads it.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -15,13 +15,14 @@ use super::state::{Group, Member};
 /// For each group, the topics that no member has read for so long that their committed offsets may expire.
 pub type ExpiredTopics = HashMap<Arc<str>, HashSet<TopicId>>;
 
-/// For each group, the topics with committed offsets that no member reads, and since when.
+/// For each group, the topics that have committed offsets but that no member reads. Each topic has the time since which
+/// it has been unread.
 #[derive(Debug, Default)]
 pub struct UnreadTopics(HashMap<Arc<str>, HashMap<TopicId, Instant>>);
 
 impl UnreadTopics {
-    /// Marks the topics of the partitions that `member` owns or is assigned as being read by `group`, so that they no
-    /// longer count as unread.
+    /// Removes the topics that `member` reads from the unread topics of `group`. A member reads a topic if it owns or
+    /// is assigned one of the topic's partitions.
     pub fn read_by(&mut self, group: &str, member: &Member) {
         if let Some(unread) = self.0.get_mut(group) {
             for topic in topics_of(member) {
@@ -47,9 +48,11 @@ impl UnreadTopics {
         }
     }
 
-    /// Updates a group's unread topics: those for which it has committed offsets but which no member consumes. The
-    /// topics in `read` are being consumed, so they stop counting as unread. The group's other topics start counting as
-    /// unread only if `is_complete` is true, which means that `read` lists every consumed topic.
+    /// Updates the list of a group's unread topics. A topic is unread if the group has committed offsets for it, but no
+    /// member consumes it.
+    ///
+    /// `read` holds topics that members consume; they are removed from the list. `is_complete` says whether `read`
+    /// holds all consumed topics. Topics are added to the list only if it is true.
     fn set(&mut self, name: &Arc<str>, group: &Group, read: &HashSet<TopicId>, is_complete: bool, now: Instant) {
         let committed: HashSet<TopicId> = group.offsets.keys().map(|tp| tp.topic).collect();
         let unread = self.0.entry(Arc::clone(name)).or_default();

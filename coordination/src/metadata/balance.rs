@@ -55,8 +55,8 @@ pub struct Plan {
     /// Planned partition reassignments: first those that copy a replica to another broker, then those that only change
     /// the preferred leader.
     pub moves: Vec<PlannedMove>,
-    /// Planned leadership transfers: each partition that is not led by its preferred leader, with that preferred
-    /// leader.
+    /// Planned leadership transfers, as pairs of a partition and its preferred leader. Lists each partition that its
+    /// preferred leader does not lead.
     pub transfers: Vec<(TopicPartition, BrokerId)>,
     /// Whether more moves are needed than the plan contains, because the planner stopped at the caller's limit
     /// `moves_max`.
@@ -294,9 +294,11 @@ impl BalanceState {
         }
     }
 
-    /// Finds a chain of preferred-leader changes that shifts one leadership from broker `start` to a less loaded
-    /// broker. `start` is the preferred leader of `most` partitions, and the chain ends at a broker with at most
-    /// `most - 2`. Each link is (partition index, old leader, new leader).
+    /// Finds a chain of preferred-leader changes that moves one leadership from broker `start` to a less loaded broker.
+    /// Returns each change as (partition index, old leader, new leader).
+    ///
+    /// `most` is the number of partitions whose preferred leader is `start`. The last broker in the chain must be the
+    /// preferred leader of `most - 2` partitions or fewer.
     fn path_down(
         &self,
         preferred: &BTreeMap<BrokerId, Vec<usize>>,

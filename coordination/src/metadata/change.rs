@@ -37,8 +37,9 @@ impl Leader {
     const NONE: Self = Self { broker: BrokerId::new(-1), epoch: LeaderEpoch::NONE };
 }
 
-/// Outcome of recovering a partition that lost its majority. The new replica `replica` took over the log of the
-/// surviving replica `from`, in the same data directory, and became the only voter.
+/// Outcome of recovering a partition that lost its majority. A new replica took over the log of a surviving replica, in
+/// the same data directory, and became the only voter. `replica` is the id of the new replica, and `from` is the id of
+/// the survivor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Recovered {
     pub replica: ReplicaId,
@@ -50,8 +51,8 @@ pub struct Recovered {
 pub enum InitialVoters {
     /// The initial voters are the partition's current target replicas.
     Replicas,
-    /// The initial voters are listed here by replica id, in sorted order. The list is empty once all of them have left
-    /// the Raft group.
+    /// The sorted replica ids of the initial voters. The list is empty once all initial voters have left the Raft
+    /// group.
     These(Vec<ReplicaId>),
 }
 
@@ -65,7 +66,8 @@ pub struct Assignment {
     pub leaving: Vec<ReplicaLocation>,
     /// Replicas before the current reassignment, in their original order; empty if none is in progress.
     pub before: Vec<ReplicaId>,
-    /// Whether the leader may remove the `leaving` replicas. Once set, the reassignment cannot be cancelled.
+    /// Whether the leader may remove the replicas in the field `leaving`. Once this flag is true, the reassignment
+    /// cannot be cancelled.
     pub may_remove: bool,
     pub recovered: Option<Recovered>,
 }
@@ -76,8 +78,8 @@ pub struct Assignment {
 pub struct PartitionEntry {
     replicas: Box<[ReplicaLocation]>,
     leader: Leader,
-    /// Reassignment and recovery state, which few partitions have. `None` if no reassignment is in progress and the
-    /// initial voters are the current replicas.
+    /// State of a reassignment or recovery; few partitions have any. `None` if no reassignment is in progress and the
+    /// Raft group's initial voters are still the partition's replicas.
     unsettled: Option<Box<Unsettled>>,
 }
 
@@ -136,12 +138,14 @@ impl PartitionEntry {
         self.places().find(|place| place.replica == replica)
     }
 
-    /// Returns the replicas before the current reassignment; empty if none is in progress.
+    /// Returns the replicas that the partition had before the current reassignment began. The list is empty if no
+    /// reassignment is in progress.
     pub fn before(&self) -> &[ReplicaId] {
         self.unsettled.as_ref().map_or(&[], |unsettled| &unsettled.before)
     }
 
-    /// Returns whether the leader may now remove from the Raft group the replicas that the current reassignment drops.
+    /// Returns whether the leader may now remove the leaving replicas from the Raft group. These are the replicas that
+    /// the current reassignment drops.
     pub fn may_remove(&self) -> bool {
         self.unsettled.as_ref().is_some_and(|unsettled| unsettled.may_remove)
     }
@@ -186,9 +190,11 @@ impl PartitionEntry {
         !self.leaving().is_empty()
     }
 
-    /// Returns the controller's best guess at the Raft group's voters. During a reassignment, these are the replicas
-    /// from before it that are still members, because added replicas start as learners. Otherwise, or if none of them
-    /// is left, returns the partition's target replicas.
+    /// Returns the controller's best guess at the Raft group's voters.
+    ///
+    /// During a reassignment, returns the old replicas that are still in the group. The new replicas are left out
+    /// because they start as learners. If no reassignment is in progress or no old replica is left, returns the
+    /// partition's target replicas.
     pub fn voters(&self) -> Vec<ReplicaLocation> {
         let old: Vec<ReplicaLocation> =
             self.before().iter().filter_map(|replica| self.place(*replica).copied()).collect();
@@ -209,8 +215,9 @@ impl PartitionEntry {
         possible_voter_sets
     }
 
-    /// Returns whether the replica has certainly been a voter: it is an initial voter or the survivor of a recovery.
-    /// The controller does not know whether other replicas were ever promoted.
+    /// Returns whether the controller knows that the replica has been a Raft voter. This holds for an initial voter,
+    /// and for the replica from which the partition was force-recovered. Any other replica may have been promoted to
+    /// voter without the controller's knowledge.
     pub fn has_voted(&self, replica: ReplicaId) -> bool {
         self.is_initial_voter(replica) || self.recovered().is_some_and(|recovered| recovered.replica == replica)
     }
@@ -257,8 +264,8 @@ impl Assignment {
         }
     }
 
-    /// Returns the assignment that starts moving the partition to the replicas `wanted`. No other reassignment may be
-    /// in progress. A reassignment that only reorders or adds replicas counts as complete immediately.
+    /// Returns the replica assignment that starts a reassignment of the partition to the replicas `wanted`. Call this
+    /// only if no other reassignment is in progress. A reassignment that removes no replica is complete immediately.
     #[must_use]
     pub fn moved(entry: &PartitionEntry, wanted: Vec<ReplicaLocation>) -> Self {
         let mut next = Self::of_changed(entry);
@@ -306,8 +313,8 @@ impl Assignment {
 
     /// Returns the assignment in which the new replica `fresh` replaces `lost`, a replica that has lost data.
     ///
-    /// If `lost` was a voter, the leader may remove it immediately, before `fresh` is promoted. A lost learner does not
-    /// affect the majority, so the current reassignment continues as before.
+    /// If `lost` was a voter, the leader may remove `lost` immediately, before `fresh` becomes a voter. If `lost` was a
+    /// learner, it did not count toward the majority, and the current reassignment continues as before.
     #[must_use]
     pub fn replaced(entry: &PartitionEntry, lost: ReplicaLocation, fresh: ReplicaLocation) -> Self {
         let was_joining = entry.joining().any(|place| *place == lost);
@@ -323,8 +330,9 @@ impl Assignment {
         next.normal()
     }
 
-    /// Returns the assignment for a partition recovered after losing its majority. `survivor` takes over the log of
-    /// replica `from` and is the only voter. `others` are new replicas that copy that log.
+    /// Returns the replica assignment that recovers a partition which has lost its majority. The replica `survivor`
+    /// takes over the log of the replica `from`, and becomes the only voter. `others` are new replicas that copy the
+    /// survivor's log.
     #[must_use]
     pub fn recovered(survivor: ReplicaLocation, from: ReplicaId, others: Vec<ReplicaLocation>) -> Self {
         let mut replicas = vec![survivor];
@@ -336,8 +344,8 @@ impl Assignment {
         }
     }
 
-    /// Returns a copy of the partition's assignment, as the starting point of a reassignment. The copy lists the Raft
-    /// group's initial voters explicitly, so that they stay the same when the field `replicas` changes.
+    /// Returns a copy of the partition's replica assignment, for a reassignment to modify. The copy lists the Raft
+    /// group's initial voters explicitly, so that a change to its `replicas` field does not change them.
     fn of_changed(entry: &PartitionEntry) -> Self {
         let mut assignment = entry.assignment();
         assignment.initial_voters = InitialVoters::These(entry.initial_voters());

@@ -38,11 +38,11 @@ pub enum MetadataCommand {
     RaiseFeatureLevel,
     /// Registers a broker that started.
     RegisterBroker(Registration),
-    /// Fences a broker whose session with the controller has ended. Ignored if the broker has restarted, so that
-    /// `incarnation` is no longer the id of its process.
+    /// Fences a broker whose session with the controller has ended. `incarnation` identifies one run of the broker's
+    /// process. The command is ignored if the broker has restarted since that run.
     FenceBroker { broker: BrokerId, incarnation: u64 },
-    /// Unfences a broker that is sending heartbeats again. Ignored if the broker has restarted, so that `incarnation`
-    /// is no longer the id of its process.
+    /// Unfences a broker that is sending heartbeats again. `incarnation` identifies the broker's process. The command
+    /// is ignored if the broker has restarted and has another incarnation.
     UnfenceBroker { broker: BrokerId, incarnation: u64 },
     /// Drains a broker: moves all its replicas to other brokers. With `undo`, stops the draining.
     /// [`upkeep`](super::upkeep) starts the moves, a few at a time; the reply lists the planned moves.
@@ -79,7 +79,8 @@ pub enum MetadataCommand {
     /// Replaces a replica that may no longer vote, for example after losing data. The new replica is on the same broker
     /// and has a new id.
     ReplaceReplica { tp: TopicPartition, replica: ReplicaId, seed: u64 },
-    /// Reports the progress of a change of replicas, sent by the partition's leader. Outdated reports are ignored.
+    /// Reports the progress of a change to a partition's replicas. The partition's leader sends the report. The
+    /// controller ignores outdated reports.
     MoveProgress(MoveProgress),
     /// Reports partitions whose leadership has moved to `broker`. The controller ignores outdated reports.
     LeadersChanged { broker: BrokerId, leaders: Vec<Leadership> },
@@ -190,12 +191,11 @@ pub struct MoveProgress {
     pub may_remove: bool,
     /// Replicas that have left the Raft group for good.
     pub removed: Vec<ReplicaId>,
-    /// Replicas that the partition will have after the reassignment, as far as the reporting leader knows. If the
-    /// metadata has a different target by now, the controller removes no old replicas because of this report (it
-    /// ignores `may_remove`).
+    /// Target replicas of the reassignment, as the reporting leader knows them. If the target in the metadata has
+    /// changed since, the controller ignores this report's `may_remove`. The report then removes no old replicas.
     pub wanted: Vec<ReplicaId>,
-    /// Random seed for a new replica id. A broker needs one when it stops being a voter of the metadata partition,
-    /// because it continues as an observer (a non-voting replica).
+    /// Random seed for generating a replica id. A broker that stops being a voter of the metadata partition continues
+    /// as an observer (a non-voting replica). The observer needs a new replica id.
     pub seed: u64,
 }
 
@@ -312,7 +312,7 @@ pub fn unknown_topic_id(id: TopicId) -> Error {
     Error::new(ErrorCode::UnknownTopic, format!("there is no topic with id {id}; it was deleted, or never created"))
 }
 
-/// Returns the error for a change to one of the cluster's internal topics.
+/// Returns the error that refuses an attempt to change an internal topic.
 pub fn internal_topic(name: &str) -> Error {
     Error::new(
         ErrorCode::InternalTopic,

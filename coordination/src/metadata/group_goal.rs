@@ -21,11 +21,12 @@ pub struct GroupGoal {
     observers: Vec<ReplicaId>,
     may_remove: bool,
     is_changing: bool,
-    /// Leader epoch of the partition according to the cluster metadata. A leader with a different epoch must not change
-    /// its Raft group's members to match this `GroupGoal`, which may be stale. `None` for the metadata partition, whose
-    /// leader always has current metadata.
+    /// Leader epoch of the partition in the cluster metadata. If the leader has a different epoch, this goal may be
+    /// stale. The leader must then not use the goal for Raft membership changes. `None` for the metadata partition,
+    /// whose leader always has current metadata.
     epoch: Option<LeaderEpoch>,
-    /// The preferred leader's broker and replica, if the broker is alive and accepts replicas.
+    /// Broker id and replica id of the partition's preferred leader. `None` if that broker is not alive or does not
+    /// accept replicas.
     preferred: Option<(BrokerId, ReplicaId)>,
 }
 
@@ -59,8 +60,8 @@ impl GroupGoal {
         self.is_changing
     }
 
-    /// Returns the leader's next step towards the target membership, given the Raft group's current status `view`. This
-    /// includes adding observers (permanent learners).
+    /// Returns the next step that the leader must take to reach the target membership. `view` is the Raft group's
+    /// current status. A step may also add an observer (a permanent learner).
     pub fn next(&self, view: &GroupStatus) -> PlanStep {
         // After a recovery of the metadata partition, the table may not contain this replica's new id yet. The goal
         // then describes the Raft group from before the recovery.
@@ -102,9 +103,14 @@ impl GroupGoal {
         others.filter(|(_, host)| !full.contains(host)).map(|(replica, _)| *replica).find(|replica| is_able(*replica))
     }
 
-    /// Returns the partition's preferred leader if leadership could be transferred to it now. That replica must be an
-    /// in-sync voter, its broker must not be in `unfit` (full or slow disk), and no reassignment may be running. The
-    /// caller transfers leadership only after the replica has stayed in sync for a while.
+    /// Returns the partition's preferred leader if it could take over leadership now. All of these conditions must
+    /// hold:
+    ///
+    /// - The preferred replica is an in-sync voter.
+    /// - Its broker is not in `unfit`, the set of brokers with a full or slow disk.
+    /// - No reassignment is running.
+    ///
+    /// The caller transfers leadership only after the replica has stayed in sync for a while.
     pub fn preferred_successor(&self, view: &GroupStatus, unfit: &HashSet<BrokerId>) -> Option<(BrokerId, ReplicaId)> {
         let (broker, preferred) = self.preferred?;
         let member = view.members.iter().find(|member| member.replica == preferred)?;
@@ -112,7 +118,7 @@ impl GroupGoal {
         (preferred != view.replica && may).then_some((broker, preferred))
     }
 
-    /// Returns whether any target replica has not been promoted to voter yet.
+    /// Returns whether any replica that the Raft group should have is not a voter yet.
     pub fn awaits_voter(&self, view: &GroupStatus) -> bool {
         self.wanted.iter().any(|replica| !view.membership.voters.contains(replica))
     }

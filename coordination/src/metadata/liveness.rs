@@ -1,6 +1,6 @@
-//! Liveness of brokers, from the heartbeats that the controller receives.
+//! Tracks which brokers are alive, based on the heartbeats that the controller receives.
 //!
-//! This state is in memory only. Its consequence, fencing, is recorded in the metadata.
+//! The controller keeps the heartbeats in memory only. The metadata records only which brokers are fenced as a result.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};

@@ -49,9 +49,8 @@ pub enum ReportedLoss {
 }
 
 impl ReportedLoss {
-    /// Classifies a replica's data loss. The argument `lost_memory` says that only unflushed entries were lost, and
-    /// `end` identifies the last remaining entry. If only unflushed entries were lost but no entry remains, the replica
-    /// is classified as empty.
+    /// Classifies a replica's data loss. `lost_memory` is true if the replica lost only unflushed entries. `end`
+    /// identifies its last remaining entry. The replica counts as empty if `lost_memory` is true and no entry remains.
     pub fn of(lost_memory: bool, end: LogEnd) -> Self {
         match lost_memory {
             true if end.index == RaftIndex::new(0) => Self::Nothing,
@@ -65,8 +64,8 @@ impl ReportedLoss {
 struct LossReport {
     told: ReportedLoss,
     by: BrokerId,
-    /// When the controller first evaluated this report of a replica's data loss, and the partition's leader epoch at
-    /// that time.
+    /// Time at which the controller first evaluated this data-loss report, and the partition's leader epoch at that
+    /// time.
     seen: Option<(Instant, LeaderEpoch)>,
 }
 
@@ -77,8 +76,8 @@ pub struct LostReplicas {
 }
 
 impl LostReplicas {
-    /// Forgets which replicas the broker with the id `by` has reported as empty. Call this before processing each
-    /// heartbeat of that broker, because every heartbeat lists the replicas that are still empty.
+    /// Discards the reports of empty replicas that the broker `by` has sent so far. Call this before processing each
+    /// heartbeat of that broker. Every heartbeat lists again the replicas that are still empty.
     pub fn heard(&mut self, by: BrokerId) {
         for told in self.told.values_mut() {
             told.retain(|_, word| word.told != ReportedLoss::Nothing || word.by != by);

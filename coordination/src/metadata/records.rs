@@ -1,4 +1,5 @@
-//! Converts parts of the metadata table to and from records, and the whole table to the records of a checkpoint.
+//! Converts between parts of the metadata table and metadata log records. Also converts the whole table to records for
+//! a checkpoint.
 
 use bytes::Bytes;
 use flowstone_protocol::internal::metadata_record::Record as Kind;
@@ -63,8 +64,8 @@ impl MetadataTable {
             .collect()
     }
 
-    /// Encodes a partition's assignment and leader for a checkpoint. A replica's directory id is omitted if it is the
-    /// broker's registered directory.
+    /// Encodes a partition's assignment and leader for a checkpoint. Omits a replica's directory id if the replica's
+    /// broker is registered with the same directory id.
     fn show_entry(&self, entry: &PartitionEntry) -> PartitionAssignment {
         let place = |place: &ReplicaLocation| {
             let broker = self.broker(place.broker);
@@ -138,8 +139,8 @@ impl MetadataTable {
     }
 }
 
-/// Returns the number under which metadata records store a topic's control-batch format (whether control batches take
-/// offsets). The oldest format is stored as 0, because older releases leave the field unset.
+/// Encodes a topic's `ControlFormat` as a number for a metadata record. The format says whether control batches take up
+/// offsets. The oldest format is encoded as 0, because older releases leave this field of the record unset.
 pub(super) fn show_control_format(format: ControlFormat) -> i32 {
     match format {
         ControlFormat::WithOffset => 0,

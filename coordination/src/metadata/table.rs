@@ -86,8 +86,8 @@ impl BrokerEntry {
 pub struct BrokerLoad {
     /// Number of replicas assigned to the broker, excluding those being removed.
     pub replicas: u32,
-    /// Number of partitions for which the broker is the preferred leader. Its replicas of these partitions are also
-    /// counted in the broker's total number of replicas.
+    /// Number of partitions for which the broker is the preferred leader. The field `replicas` also counts these
+    /// partitions.
     pub preferred: u32,
     /// Number of replicas that reassignments are removing from the broker.
     pub leaving: u32,
@@ -147,8 +147,8 @@ pub struct MetadataRules {
     pub batch_bytes_max: usize,
     /// Partition count used when creating `__consumer_offsets` and `__transaction_state`.
     pub internal_partitions: u32,
-    /// Configuration keys that can be set only in a broker's configuration file. They are listed here so that an
-    /// attempt to set one elsewhere gets a different error message than an unknown key.
+    /// Configuration keys that can be set only in a broker's configuration file. An attempt to set one elsewhere fails.
+    /// This list lets the error message tell such a key from an unknown key.
     pub broker_keys: Vec<&'static str>,
     /// Control batch format for new topics: whether internal control batches, such as Raft no-ops, occupy an offset.
     /// The format is used only once the cluster's feature level supports it.
@@ -177,8 +177,8 @@ pub struct MetadataTable {
     applied: Option<Offset>,
     /// Recently deleted topics, each with the metadata offset of its deletion, oldest first.
     deletions: VecDeque<(Offset, TopicId)>,
-    /// Offset in the metadata log up to which topic deletions may be missing from the field `deletions`. That list has
-    /// a limited length, and is not stored in checkpoints.
+    /// Metadata log offset up to which the list `deletions` may be incomplete. Topic deletions can be missing because
+    /// the list has a limited length and is not stored in checkpoints.
     deletions_forgotten: Option<Offset>,
     /// Offset of the last metadata record that changed a broker.
     brokers_changed_at: Offset,
@@ -264,8 +264,8 @@ impl MetadataTable {
         &self.config
     }
 
-    /// Returns the principals, ACLs and quotas. A caller that keeps a clone of the `Arc` can detect changes with
-    /// `Arc::ptr_eq`: records about anything else leave it as it is.
+    /// Returns the access rules: principals, ACLs and quotas. To detect changes, keep a clone of the `Arc` and compare
+    /// it with `Arc::ptr_eq`. Changes to other metadata do not replace the `Arc`.
     pub fn access(&self) -> &Arc<AccessRules> {
         &self.access
     }

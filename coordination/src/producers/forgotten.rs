@@ -30,7 +30,7 @@ impl RemovedProducer {
     }
 }
 
-/// The producers whose state a partition has removed most recently, with the little that it still remembers of each.
+/// Short summaries of the producers whose full state a partition has removed most recently.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Forgotten {
     rests: HashMap<ProducerId, (u64, RemovedProducer)>,
@@ -52,9 +52,9 @@ impl Forgotten {
         self.rests.get(&id).map(|(_, rest)| *rest)
     }
 
-    /// Rebuilds the state of a producer whose full state the partition has removed, from the little that is still
-    /// remembered. This lets the producer continue writing. Returns `None` unless the producer is remembered and uses
-    /// Kafka's transaction protocol version 1.
+    /// Rebuilds the state of a removed producer, so that the producer can continue writing. Uses the few fields that
+    /// the partition kept at the removal. Returns `None` if the partition no longer has these fields, or if the
+    /// producer does not use Kafka's transaction protocol version 1.
     pub(super) fn resumed(&self, id: ProducerId) -> Option<Producer> {
         let RemovedProducer { epoch, continuation, .. } = self.get(id).filter(|rest| rest.continuation.is_some())?;
         Some(Producer { epoch, transactional: true, continuation, ..Producer::unknown() })
@@ -72,7 +72,7 @@ impl Forgotten {
         }
     }
 
-    /// Takes a producer off the list of removed producers, because it has written again.
+    /// Deletes a producer from this list of producers whose state was removed. Called when the producer writes again.
     pub(super) fn remove(&mut self, id: ProducerId) {
         if let Some((order, _)) = self.rests.remove(&id) {
             self.order.remove(&order);

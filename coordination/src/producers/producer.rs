@@ -30,7 +30,7 @@ impl Batch {
     }
 }
 
-/// End of a producer's last transaction in this partition.
+/// Details of the commit or abort marker that ended a producer's last transaction in this partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Ended {
     /// Producer epoch in the commit or abort marker of the producer's last transaction. Its next transaction uses this
@@ -115,7 +115,8 @@ impl ProducerChange {
         Some(Self::Wrote { id, epoch, transactional: header.attributes.is_transactional(), batch })
     }
 
-    /// Returns how `marker`, the commit or abort marker in the log entry `entry`, changes its producer's state.
+    /// Returns the change that a commit or abort marker makes to a producer's state. `entry` is the log entry that
+    /// holds `marker`.
     pub(super) fn ended(entry: &MachineEntry<'_>, marker: &Marker) -> Self {
         let ended = Ended {
             epoch: marker.producer_epoch,

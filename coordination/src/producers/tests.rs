@@ -7,7 +7,7 @@ use rand::{Rng, SeedableRng};
 
 use super::*;
 
-/// An appended entry that is not committed yet, with the bytes of its marker if it is one.
+/// A log entry that is appended but not committed yet. For a transaction marker, it also holds the marker's bytes.
 #[derive(Clone, Debug)]
 struct InFlight {
     header: BatchHeader,
@@ -31,7 +31,8 @@ struct Partition {
     end: i64,
     index: u64,
     high_watermark: i64,
-    /// Transaction number with which batches and markers are sent.
+    /// Transaction number that the test attaches to each batch and marker. It distinguishes transactions that share a
+    /// producer epoch.
     number: Option<TransactionNumber>,
 }
 

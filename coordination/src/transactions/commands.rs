@@ -51,9 +51,9 @@ pub enum TransactionCommand {
     Abort { id: String, fresh: ProducerId },
     /// Completes a transaction after its commit or abort marker has been written to all its partitions.
     Written { id: Arc<str>, decision: Decision },
-    /// Removes the given transactional ids if they are still unused and had expired by the time `by`. That is the time
-    /// at which the caller selected the ids. The current time is not used, because the clock may have jumped forward
-    /// since.
+    /// Removes those transactional ids in `ids` that are still unused and had expired at the time `by`. `by` is the
+    /// time at which the caller selected the ids. The command does not use the current time, because the clock may have
+    /// jumped forward since then.
     Forget { ids: Vec<Arc<str>>, by: Timestamp },
 }
 
@@ -288,9 +288,11 @@ fn next_of(transaction: &Transaction, fresh: ProducerId) -> (ProducerId, Produce
     }
 }
 
-/// Returns a transaction's state after the decision to commit or abort it. A transaction without partitions needs no
-/// markers and completes at once. `cut` says why the transaction was ended by force, if it was. `fresh` is the producer
-/// id to switch to if the current id has no epochs left.
+/// Returns a transaction's state after the decision to commit or abort. A transaction without partitions needs no
+/// markers and completes at once.
+///
+/// If the transaction was ended by force, `cut` gives the reason. `fresh` is a new producer id, used if the current
+/// id's epoch cannot be bumped any further.
 fn decided(transaction: &Transaction, commit: bool, cut: ForcedEnd, fresh: ProducerId) -> Transaction {
     decided_with(transaction, commit, cut, next_of(transaction, fresh))
 }
@@ -326,8 +328,8 @@ fn decided_with(
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum EpochAge {
     Current,
-    /// The request's producer id and epoch are outdated: they are those of the transactional id's most recently ended
-    /// transaction.
+    /// The request has an outdated producer id and epoch. They belong to the last transaction that ended under this
+    /// transactional id.
     Ended,
     Older,
 }

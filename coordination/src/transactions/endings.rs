@@ -43,8 +43,8 @@ pub struct Turn {
 #[derive(Debug)]
 pub struct Endings {
     places: usize,
-    /// Transactions whose commit or abort markers are being written right now, in a first attempt or a retry. The
-    /// retries are also listed in the field `again`.
+    /// Transactions whose commit or abort markers are being written right now. If the write is a retry, the transaction
+    /// is also in the field `again`.
     working: HashSet<Ending>,
     again: HashSet<Ending>,
     /// Transactions that wait for another attempt to write their markers. The key is the due time, plus a counter that
@@ -76,8 +76,8 @@ impl Endings {
         self.places.saturating_sub(self.working.len())
     }
 
-    /// Starts the first attempt to write a transaction's markers to the partitions in `left`. Returns `None` if the
-    /// transaction is already queued, or if too many attempts are in progress.
+    /// Starts the first attempt to write a transaction's markers. `left` lists the partitions that still need a marker.
+    /// Returns `None` if the transaction is already queued, or if too many attempts are in progress.
     pub fn begin(&mut self, ending: Ending, left: BTreeSet<TopicPartition>) -> Option<Turn> {
         if self.free_places() == 0 || self.is_known(&ending) {
             return None;
@@ -86,8 +86,8 @@ impl Endings {
         Some(Turn { ending, left, pause: RETRY_MIN })
     }
 
-    /// Starts a retry of writing a transaction's markers, if its backoff has elapsed. Retries may use at most half of
-    /// the allowed number of concurrent attempts.
+    /// Starts the next retry of writing a transaction's markers, if the retry's backoff has elapsed. The number of
+    /// concurrent attempts to write markers is limited, and retries may use at most half of that limit.
     pub fn begin_due(&mut self, now: Instant) -> Option<Turn> {
         if self.next_due()? > now {
             return None;
@@ -147,8 +147,8 @@ mod tests {
         BTreeSet::from([tp(1)])
     }
 
-    /// Test helper that starts attempts to write transaction markers, and returns them. Starts all retries that are
-    /// due, and then a first attempt for one transaction of each producer id in `fresh`.
+    /// Starts attempts to write transaction markers, and returns the attempts. Retries that are due start first. Then
+    /// one new transaction of each producer id in `fresh` gets its first attempt.
     fn begun(endings: &mut Endings, fresh: impl IntoIterator<Item = i64>, now: Instant) -> Vec<Turn> {
         let mut begun = Vec::new();
         while let Some(turn) = endings.begin_due(now) {

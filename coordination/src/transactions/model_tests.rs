@@ -54,7 +54,8 @@ enum Message {
     },
     /// Batch from a producer to the leader of a partition.
     Write(Write),
-    /// A partition's leader asks the coordinator to add the partition to the transaction of this write.
+    /// Request from a partition's leader to the coordinator: add the partition to the transaction that the given
+    /// `Write` belongs to.
     Add(Write),
     Added(Write, Option<ErrorCode>),
     Wrote(Write, Result<(), ErrorCode>),
@@ -104,7 +105,7 @@ struct Partition {
     log: Vec<Entry>,
     committed: usize,
     stable: i64,
-    /// Messages to send once the log is committed up to the given index.
+    /// Pending replies, as (log index, message). Each message is sent once the log is committed up to its index.
     replies: Vec<(usize, Message)>,
 }
 
@@ -162,7 +163,7 @@ impl Partition {
         self.replies.extract_if(.., |(needed, _)| *needed <= committed).map(|(_, reply)| reply).collect()
     }
 
-    /// Elects another leader, which has only the committed entries.
+    /// Simulates a leader change. The new leader has only the committed entries.
     fn change_leader(&mut self) {
         self.machine.step_down();
         self.log.truncate(self.committed);
@@ -197,7 +198,8 @@ struct Client {
 /// Faults that can be injected into the model. The test must detect each of them, which proves that its checks work.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Fault {
-    /// The coordinator answers before its decision is committed.
+    /// The coordinator answers a request to end a transaction before the decision to commit or abort is committed in
+    /// the coordinator's log.
     AnswersEarly,
     /// A partition acknowledges a write before it is committed.
     AcknowledgesEarly,
@@ -254,8 +256,8 @@ impl Model {
         ProducerId::new(self.next_producer)
     }
 
-    /// Submits a command to the coordinator. Once the decision is committed, sends the message that `reply` creates
-    /// from the result.
+    /// Submits a command to the coordinator. `reply` turns the command's result into a message. That message is sent
+    /// once the coordinator has committed the command's log records.
     fn command(
         &mut self,
         command: TransactionCommand,
@@ -574,7 +576,8 @@ impl Model {
         assert_eq!(self.coordinator.table.preparing().count(), 0, "something is never ended");
     }
 
-    /// Checks the guarantees at the end of a run.
+    /// Checks the transaction guarantees at the end of a test run, for example that no partition still has an open
+    /// transaction.
     fn check(&self) {
         let mut seen = BTreeSet::new();
         for (number, partition) in self.partitions.iter().enumerate() {
@@ -620,7 +623,8 @@ impl Model {
     }
 }
 
-/// Runs the model once. Returns the model if all guarantees held.
+/// Runs one randomized simulation of transactions from `seed`. Returns the final state of the simulation, or `None` if
+/// a guarantee was violated.
 fn run(seed: u64, fault: Option<Fault>) -> Option<Model> {
     let mut model = Model::new(seed, fault);
     let run = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {

@@ -71,7 +71,7 @@ impl OpenTimes {
         self.seen = table.applied_up_to();
     }
 
-    /// Returns the transactions that are to be aborted by the time `now`, the earliest first.
+    /// Returns the transactions whose abort deadline has been reached at `now`, earliest deadline first.
     pub fn overdue(&self, now: Instant) -> impl Iterator<Item = (&Arc<str>, Owner)> {
         let due = self.due.iter().take_while(move |(due, _)| *due <= now);
         due.filter_map(|(_, id)| Some((id, self.open.get(id)?.owner)))
@@ -84,12 +84,12 @@ impl OpenTimes {
         Some(open.before + now.saturating_duration_since(open.first_seen))
     }
 
-    /// Returns the wall-clock time at which a transaction began. This is normally the start time stored in the
-    /// coordinator's log. If the wall clock was changed since, it is the current time minus the time for which the
-    /// transaction has been open.
+    /// Returns the wall-clock time at which a transaction began. Normally returns the start time stored in the
+    /// coordinator's log. If the wall clock has been changed since the start, subtracts the transaction's age from the
+    /// current time instead.
     pub fn started_at(&self, id: &str, it: &Transaction, wall: Timestamp, now: Instant) -> Timestamp {
-        /// Largest difference between a transaction's age by the wall clock and by the monotonic clock that does not
-        /// count as a change of the wall clock.
+        /// Threshold for detecting a change of the wall clock. A transaction's age is measured with both the wall clock
+        /// and the monotonic clock. If the two ages differ by more than this value, the wall clock counts as changed.
         const TOLERANCE: Duration = Duration::from_secs(1);
         match self.open_for(id, now) {
             Some(open_for) if open_for.abs_diff(elapsed(it.started_at, wall)) > TOLERANCE || it.started_at > wall => {

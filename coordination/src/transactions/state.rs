@@ -127,8 +127,8 @@ impl ForcedEnd {
         }
     }
 
-    /// Parses the stored text that says why a transaction was ended by force, such as `timed out`. An unknown text was
-    /// written by a newer release. It is treated as an abort by an operator, which fences the producer.
+    /// Parses the stored reason why a transaction was ended by force, such as `timed out`. A newer release may store a
+    /// reason that this release does not know. Such a reason counts as an operator's abort, which fences the producer.
     pub(super) fn named(name: &str) -> Self {
         match name {
             "" => Self::None,
@@ -155,19 +155,21 @@ pub struct Transaction {
     /// Start time of the open transaction; [`Timestamp::NONE`] if none is open.
     pub started_at: Timestamp,
     pub updated_at: Timestamp,
-    /// Partitions of the transaction, until all of them have their marker.
+    /// Partitions of the transaction. They stay in this set until the commit or abort marker has been written to all of
+    /// them.
     pub partitions: BTreeSet<TopicPartition>,
     /// Consumer groups whose offsets are in the transaction.
     pub groups: BTreeSet<Arc<str>>,
     /// Epoch of the previous transaction, and whether it committed. Used to answer a retried `EndTxn`.
     pub last_ended: Option<(ProducerEpoch, bool)>,
-    /// Reason, if any, why the coordinator aborted the previous transaction or fenced the previous producer: a timeout,
-    /// an operator's abort, or a new producer with the same transactional id.
+    /// Reason why the coordinator aborted the previous transaction or fenced the previous producer, if it did. The
+    /// reason is a timeout, an operator's abort, or a new producer with the same transactional id.
     pub cut: ForcedEnd,
     /// Version of the transaction protocol that the open transaction uses, or that the last one used.
     pub version: TransactionVersion,
-    /// Count of the transactions that this transactional id has begun under Kafka's transaction protocol version 1.
-    /// These transactions can share an epoch, so the count also serves to identify the latest one.
+    /// Number of transactions that this transactional id has begun under Kafka's transaction protocol version 1. It is
+    /// also the serial number of the latest such transaction. In that version, several transactions can share a
+    /// producer epoch, so the epoch alone does not identify one.
     pub numbered: u64,
 }
 

@@ -14,13 +14,14 @@ use super::endings::{Ending, Endings, Turn};
 use super::open_times::OpenTimes;
 use super::state::{Decision, TransactionTable};
 
-/// Maximum number of expired transactional ids to remove, and of timed-out transactions to abort, in one round of the
-/// coordinator's background work ([`due_of`]).
+/// Limit on the coordinator's background work in one call of [`due_of`]. A call aborts at most this many timed-out
+/// transactions, and removes at most this many expired transactional ids.
 const AT_ONCE: usize = 1_000;
 
-/// Returns commands that abort timed-out transactions, judged by the wall clock alone. If `forgets` is set, also
-/// returns commands that remove expired transactional ids. The closure `fresh` generates a random producer id, for a
-/// producer whose epoch cannot be bumped any further.
+/// Returns commands that abort timed-out transactions. Only the wall-clock time `wall` is used to detect timeouts. If
+/// `forgets` is true, also returns commands that remove expired transactional ids.
+///
+/// `fresh` generates a random producer id. A producer needs a new id when its epoch cannot be bumped any further.
 pub fn due(
     table: &TransactionTable,
     wall: Timestamp,
@@ -30,9 +31,11 @@ pub fn due(
     due_of(table, &mut OpenTimes::default(), (wall, Instant::now()), forgets.then_some(wall), fresh)
 }
 
-/// Returns commands that abort timed-out transactions. If the time `forget_by` is given, also returns commands that
-/// remove the transactional ids that had expired by that time. The closure `fresh` generates a random producer id, for
-/// a producer whose epoch cannot be bumped any further.
+/// Returns commands that abort timed-out transactions. If `forget_by` holds a time, also returns a command that removes
+/// transactional ids that had expired by then.
+///
+/// The closure `fresh` generates a random producer id. A producer gets such an id if its epoch cannot be bumped any
+/// further.
 pub fn due_of(
     table: &TransactionTable,
     times: &mut OpenTimes,
@@ -58,8 +61,10 @@ pub fn due_of(
 }
 
 /// Starts writing markers for the transactions in `table` that were newly committed or aborted. `endings` tracks the
-/// transactions whose markers are being written, and limits their number. Returns one write attempt per started
-/// transaction, and whether any transaction has to wait because of that limit.
+/// transactions whose markers are being written, and limits their number.
+///
+/// Returns a pending attempt to write the markers of each transaction that is now being ended. Also returns whether the
+/// limit makes any transaction wait.
 pub fn begin_decided(
     endings: &mut Endings,
     (tp, epoch): (TopicPartition, LeaderEpoch),
@@ -89,7 +94,8 @@ pub fn marker_of(decision: Decision, coordinator: LeaderEpoch) -> Marker {
 /// Whether the transaction coordinator retries a commit or abort marker that a partition has refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum After {
-    /// The refused commit or abort marker needs no retry, because the transaction has already ended in that partition.
+    /// Do not retry the commit or abort marker. The transaction has already ended in the partition that refused the
+    /// marker.
     Over,
     Again,
 }

@@ -90,7 +90,8 @@ fn fields(text: &str) -> Vec<(&str, &str)> {
     text.split(',').map(|field| field.rsplit_once(':').unwrap_or((field, ""))).collect()
 }
 
-/// Returns `fields` without the entries that both have a default value and are missing from `other`.
+/// Returns a filtered copy of `fields`, a list of (name, value) pairs. Drops a pair if its value is a default and the
+/// list `other` has no field of that name.
 fn without_extra<'a>(fields: &[(&'a str, &'a str)], other: &[(&str, &str)]) -> Vec<(&'a str, &'a str)> {
     let nil = Uuid::nil().to_string();
     let names: HashSet<&str> = other.iter().map(|(name, _)| *name).collect();
@@ -98,9 +99,9 @@ fn without_extra<'a>(fields: &[(&'a str, &'a str)], other: &[(&str, &str)]) -> V
     fields.iter().copied().filter(|(name, value)| !is_extra(name, value)).collect()
 }
 
-/// Reduces the debug text of a value to field names and values. Removes the names of types, which differ between the
-/// implementations. Also removes what the encoded bytes already show: the ends of arrays, and whether a value is null
-/// or empty.
+/// Reduces the `Debug` output of a value to field names and field values, so that two implementations of Kafka's
+/// protocol can be compared. Removes type names, which differ between the implementations. Also removes the ends of
+/// arrays and the difference between null and empty, because the encoded bytes already show both.
 fn plain(debug: &str) -> String {
     let mut plain = String::new();
     let mut rest = debug.replace(", unknown_tagged_fields: {}", "").replace("unknown_tagged_fields: {}", "");

@@ -1,4 +1,4 @@
-//! Reads the values of a message from a frame, and limits the memory that they take.
+//! Decodes the fields of a Kafka message from a frame, and limits the memory that the decoded message may use.
 
 use std::str::Utf8Error;
 
@@ -8,7 +8,8 @@ use super::{Field, Value, Versions};
 
 /// Memory in bytes that any decoded Kafka message may take, on top of an allowance that grows with its encoded size.
 pub const FREE_BYTES: usize = 64 << 10;
-/// Memory that a decoded message may take for each byte of its frame, in bytes, in addition to [`FREE_BYTES`].
+/// Bytes of memory that a decoded message may use per byte of its encoded frame. Every message may use [`FREE_BYTES`]
+/// on top of that.
 const BYTES_PER_FRAME_BYTE: usize = 8;
 
 /// Field name to show in a decoding error if a message's tagged fields have a malformed count, tag or length.
@@ -34,13 +35,13 @@ pub enum DecodeReason {
     /// The frame ends before the field does.
     #[error("the frame ends before the field does")]
     Truncated,
-    /// The length is negative, and not -1, which stands for null.
+    /// The field's length is less than -1. The only valid negative length is -1, which means null.
     #[error("its length is {0}")]
     NegativeLength(i32),
     /// A varint does not fit into 32 bits.
     #[error("its length has more than 32 bits")]
     LongNumber,
-    /// The field is null in a version in which it must have a value.
+    /// The field is null, but this version of the message requires a value.
     #[error("null, which this version does not allow")]
     Null,
     /// The string is longer than the protocol allows.

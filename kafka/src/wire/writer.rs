@@ -51,7 +51,8 @@ pub enum EncodeReason {
 #[derive(Debug)]
 pub struct Writer {
     buffer: BytesMut,
-    /// Large values, each with the position in `buffer` at which it is inserted.
+    /// Large values that are kept outside `buffer`. Each value is paired with the position in `buffer` at which it
+    /// belongs.
     parts: Vec<(usize, Bytes)>,
     /// Total size of the values in `parts`, in bytes.
     parts_bytes: usize,

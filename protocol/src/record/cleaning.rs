@@ -29,8 +29,8 @@ pub enum Cleaned {
 /// removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Horizon {
-    /// Set the batch's delete horizon (the time after which its tombstones may be removed) to this time, unless the
-    /// batch already has one. A batch without remaining tombstones gets no delete horizon.
+    /// Use this time as the delete horizon, after which the batch's tombstones may be removed. Applies only if the
+    /// batch still contains tombstones and has no delete horizon yet.
     OfTombstones(Timestamp),
     /// Set the batch's delete horizon (the time after which its transaction marker may be removed) to this time, unless
     /// the batch already has one.

@@ -254,8 +254,8 @@ impl<M: Machine> Replica<M> {
         })
     }
 
-    /// Reserves disk space for a control batch or transaction marker. Both may use the emergency disk reserve, because
-    /// they are needed to free space on a full disk and to unblock readers.
+    /// Reserves disk space for a control batch or a transaction marker. These writes may use the emergency disk
+    /// reserve. Without them, a full disk could not be freed and readers would stay blocked.
     fn reserve_cure(&mut self, bytes: usize) -> Result<(), Error> {
         self.raft.log_mut().reserve_privileged(bytes).map_err(|error| {
             let code = if error.is_disk_full() { ErrorCode::DiskFull } else { ErrorCode::StorageFailed };

@@ -41,7 +41,7 @@ impl<M: Machine> Replica<M> {
         })
     }
 
-    /// Counts the log's readable records again, on a thread pool if that needs the disk.
+    /// Recounts the log's readable records. If counting needs disk reads, requests a job that counts on a thread pool.
     pub(super) fn recount(&mut self, fx: &mut Effects<M>) {
         if let Some(order) = self.records.recount(self.raft.log_mut()) {
             fx.count = Some(order);

@@ -10,8 +10,8 @@ use crate::effects::{Effects, Ended, FlushOrder, HardStateNumber};
 use crate::state_machine::Machine;
 
 impl<M: Machine> Replica<M> {
-    /// Requests a log flush if a response, message or checkpoint waits for one. Also requests that a pending checkpoint
-    /// be written, once the entries that the checkpoint covers are flushed.
+    /// Requests a log flush if a response, a message or a checkpoint is waiting for a flush. Also requests the write of
+    /// a pending checkpoint once all its log entries are flushed.
     pub(super) fn order_disk_jobs(&mut self, fx: &mut Effects<M>) {
         let is_wanted = self.flushes.is_wanted() || self.checkpoints.wait_for_flush() || self.is_flush_waited_for();
         if is_wanted
@@ -32,7 +32,7 @@ impl<M: Machine> Replica<M> {
         }
     }
 
-    /// Returns whether a message to another replica waits for a flush of the log.
+    /// Returns whether a message to another replica is held back until the log is flushed.
     pub(super) fn is_flush_waited_for(&self) -> bool {
         self.unflushed.wait_for_more_than(self.flushes.flushed())
     }

@@ -51,9 +51,9 @@ impl<M: Machine> Replica<M> {
     }
 }
 
-/// Returns whether a produce error tells the producer that this replica does not know the producer or its earlier
-/// batches. A deposed leader must not send such an error: the new leader may have those batches, and the producer would
-/// then write a duplicate.
+/// Returns whether a produce error means that this replica does not know the producer or the producer's earlier
+/// batches. A deposed leader must not send such an error, because the new leader may have those batches. The error
+/// would then cause the producer to write a duplicate.
 pub(super) fn reports_missing_batches(error: &Error) -> bool {
     matches!(error.code, ErrorCode::OutOfOrderSequence | ErrorCode::UnknownProducer | ErrorCode::ProducerExpired)
 }

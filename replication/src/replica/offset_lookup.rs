@@ -1,4 +1,5 @@
-//! Lookups of offsets: by timestamp, by number of records, by leader epoch, log start and high watermark.
+//! Looks up offsets in a replica's log by timestamp, by number of records or by leader epoch. Also answers queries for
+//! the log start offset and the high watermark.
 
 use flowstone_protocol::{Error, LeaderEpoch, Offset, Timestamp};
 use flowstone_storage::read::Lookup;
@@ -97,9 +98,11 @@ impl<M: Machine> Replica<M> {
         fx.answers.push(Answer::ListOffset { reply, result: found });
     }
 
-    /// Prepares a search for the last `n` records before `end` that are not in aborted transactions. Returns the offset
-    /// at which the search begins, and the aborted transactions from there to `end`. Returns `None` if no search is
-    /// needed, because that range has no aborted transaction or the log has at most `n` records.
+    /// Prepares a search for the last `n` records before `end`, not counting aborted records. Returns the search's
+    /// start offset, and the aborted transactions between that offset and `end`.
+    ///
+    /// Returns `None` if no search is needed: no aborted transaction lies between those offsets, or the log has at most
+    /// `n` records.
     fn aborted_near_end(&mut self, n: u64, end: Offset) -> Option<(Offset, Vec<AbortedTransaction>)> {
         let log = self.raft.log_mut();
         let log_start = log.log_start();

@@ -76,9 +76,10 @@ impl<M: Machine> Replica<M> {
         }
     }
 
-    /// Returns a summary of the Raft state if the Raft group is idle, and `None` otherwise. The thread that runs this
-    /// replica uses the summary to handle heartbeats without calling the replica. Before its next call of
-    /// `Replica::step`, the thread must report those heartbeats through [`Replica::heard_leader`] and
+    /// Returns a summary of the Raft state, or `None` if the Raft group is not idle.
+    ///
+    /// With the summary, the replica's thread handles heartbeats without calling the replica. The thread must report
+    /// these heartbeats before it calls `Replica::step` again. It reports them through [`Replica::heard_leader`] and
     /// [`Replica::heard_follower`].
     pub(crate) fn rest(&self) -> Option<QuiescedGroup> {
         if self.is_idle() { self.raft.rest() } else { None }

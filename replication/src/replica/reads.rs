@@ -175,9 +175,11 @@ impl<M: Machine> Replica<M> {
         }
     }
 
-    /// Returns the offset at which to serve a read that requests the offset `from`. This is normally `from` itself. It
-    /// is the log start if `from` is below the log start and only control batches lay in between. Retention and
-    /// elections write control batches, so even a consumer that has read every record can be below the log start.
+    /// Returns the offset at which a read starts, given the requested offset `from`. The result is normally `from`. If
+    /// `from` is below the log start and the gap held only control batches, the result is the log start.
+    ///
+    /// Such a gap can occur even for a consumer that has read every record. Retention and elections append control
+    /// batches after the last record, and the log start can move past these batches.
     fn resumes_at(&self, from: Offset) -> Offset {
         let log_start = self.log().log_start();
         if from < log_start && from >= self.machine.records_end(log_start) { log_start } else { from }

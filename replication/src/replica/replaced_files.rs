@@ -38,8 +38,8 @@ impl<M: Machine> Replica<M> {
         self.raft.log_mut().begin_compaction(settled, limits)
     }
 
-    /// Requests compaction of this log up to `offset`, because another replica needs the log compacted that far before
-    /// copying from it. Seals the active segment if necessary, because only sealed segments are compacted.
+    /// Requests compaction of this log up to `offset`. Called when another replica can copy from this log only after
+    /// that compaction. Seals the active segment if necessary, because only sealed segments are compacted.
     pub fn want_clean_to(&mut self, offset: Offset) {
         let log = self.log();
         let is_due = log.config().compaction.is_some() && offset > log.cleanness().clean_to;
@@ -65,8 +65,9 @@ impl<M: Machine> Replica<M> {
         is_own
     }
 
-    /// Seals the active segment if it holds the committed data at `offset`, because only sealed segments can be
-    /// repaired. Other replicas need not do the same, since segment boundaries may differ between replicas.
+    /// Seals the active segment if it contains `offset` and that offset is committed. This allows a repair, because
+    /// only sealed segments can be repaired. Other replicas need not seal their segments, because segment boundaries
+    /// may differ between replicas.
     ///
     /// # Errors
     /// The log accepts no more writes.

@@ -14,7 +14,7 @@ impl<M: Machine> Replica<M> {
         self.is_clock_doubted = is_doubted;
     }
 
-    /// Returns the retention limits in effect. The time limit is left out while the wall clock may be wrong after a
+    /// Returns the retention limits in effect. Omits the time limit while the wall clock is distrusted after a clock
     /// jump.
     fn retention(&self) -> RetentionConfig {
         RetentionConfig { time: self.config.retention.time.filter(|_| !self.is_clock_doubted), ..self.config.retention }
@@ -69,8 +69,9 @@ impl<M: Machine> Replica<M> {
         }
     }
 
-    /// Proposes a Raft entry that moves the log start offset to `to`. The entry also stores the offset after the last
-    /// deleted data record. A reader between that offset and the new log start has missed no records.
+    /// Proposes a Raft entry that moves the log start offset to `to`. The entry also stores where the deleted data
+    /// records end, which may be before `to`. A consumer whose position lies between that end and `to` has missed no
+    /// records.
     pub(super) fn accept_log_start(&mut self, to: Offset) -> Result<RaftIndex, Error> {
         // Records of aborted transactions count as records here. So a reader of committed transactions that stopped
         // before them gets OFFSET_OUT_OF_RANGE once they are deleted, although it has missed nothing. To exclude them,

@@ -28,8 +28,8 @@ impl<M: Machine> Replica<M> {
         self.members.current().voters.contains(&self.config.replica)
     }
 
-    /// Returns whether the log needs another flush: it has unflushed writes or closed segments that no running flush
-    /// covers.
+    /// Returns whether the log needs another flush. It does if writes or closed segments are neither flushed nor part
+    /// of a running flush.
     pub fn is_dirty(&self) -> bool {
         self.flushes.is_dirty() || self.log().is_flush_due()
     }

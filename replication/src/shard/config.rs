@@ -34,8 +34,8 @@ pub struct ShardsConfig {
     pub inbox_bytes_max: usize,
     /// Maximum number of requests in the inbox of a shard.
     pub inbox_requests_max: usize,
-    /// Maximum number of bytes of other brokers' messages in the inbox of a shard. Further messages are dropped, as
-    /// Raft repeats them.
+    /// Maximum total size of the messages from other brokers in a shard's inbox, in bytes. Messages beyond this limit
+    /// are dropped. This is safe, because Raft sends them again.
     pub peer_bytes_max: usize,
     /// Maximum number of reads that wait for new records at the end of one log.
     pub parked_reads_max: usize,

@@ -66,9 +66,10 @@ impl<M: Machine> Shard<M> {
         }
     }
 
-    /// Notifies the replicas in `waited` that their hard states are durable. A replica that has failed must not be
-    /// reopened before this call. Otherwise it could vote based on an unflushed hard state, or mistake this
-    /// notification for the flush of a newer write.
+    /// Notifies the replicas in `waited` that their hard states are durable.
+    ///
+    /// A failed replica must not be reopened before this call. If it were reopened earlier, it could vote based on an
+    /// unflushed hard state. It could also wrongly conclude from this notification that a newer write was flushed.
     fn notify_durable(&mut self, waited: Vec<Waiter>) {
         for (key, number) in waited {
             let index = key.index;

@@ -26,7 +26,7 @@ pub(super) const NEVER: u64 = u64::MAX;
 impl<M: Machine> Shard<M> {
     // ---- time ------------------------------------------------------------------------------------------------------
 
-    /// Sets the tick at which a replica next has something to do.
+    /// Schedules a replica's next wake-up for the tick at which the replica has work to do.
     pub(super) fn wake(&mut self, index: u32) {
         self.rest(index);
         let wake = match &self.slots[index as usize].state {
@@ -113,7 +113,8 @@ impl<M: Machine> Shard<M> {
 
     // ---- messages --------------------------------------------------------------------------------------------------
 
-    /// Adds a message to those that the shard sends at the end of the current event-loop iteration.
+    /// Queues a message for another replica. The shard sends the queued messages at the end of the current event-loop
+    /// iteration.
     pub(super) fn send(&mut self, index: u32, tp: TopicPartition, message: PeerMessage) {
         match self.slots[index as usize].places.broker_of(message.to) {
             Some(broker) => {

@@ -47,9 +47,11 @@ use crate::transport::GroupMessage;
 /// Number of idle ticks after which a Raft group stops sending its own heartbeats and shares one combined heartbeat
 /// with other idle groups. Without this delay, groups with occasional writes would switch back and forth all the time.
 const JOIN_AFTER_TICKS: u64 = 10;
-/// Maximum number of Raft groups that one combined heartbeat can list as added or removed. Two shards exchange such a
-/// heartbeat in place of the heartbeats of many idle groups. Further additions wait for the next heartbeat. If more
-/// groups must be removed, all groups go back to sending their own heartbeats.
+/// Maximum number of Raft groups that one combined heartbeat can add or remove. A combined heartbeat replaces the
+/// heartbeats of many idle groups between two shards.
+///
+/// Additions above the limit wait for the next heartbeat. If the removals exceed the limit, all groups go back to
+/// sending their own heartbeats.
 const ROWS_MAX: usize = 2_048;
 /// Maximum number of remote shards to which a shard sends combined heartbeats for idle Raft groups. The same limit
 /// applies to receiving them. Beyond the limit, idle groups keep sending their own heartbeats.
@@ -147,7 +149,8 @@ impl<M: Machine> Shard<M> {
         }
     }
 
-    /// Marks the Raft group of the shard's replica number `index` as quiesced (idle), if the replica has nothing to do.
+    /// Marks a replica's Raft group as quiesced (idle) if the replica has nothing to do. `index` is the replica's
+    /// position in the shard's replica table.
     pub(super) fn rest(&mut self, index: u32) {
         let slot = &self.slots[index as usize];
         let State::Running(replica) = &slot.state else { return };
@@ -311,9 +314,9 @@ impl<M: Machine> Shard<M> {
         self.sessions.told.insert(lane, told);
     }
 
-    /// Picks the Raft group under whose partition a combined heartbeat is sent to the remote shard `lane`. The
-    /// heartbeat covers many idle groups, but must name one of their partitions, because messages are routed by
-    /// partition.
+    /// Picks the Raft group whose partition is used to route a combined heartbeat to the remote shard `lane`. A
+    /// combined heartbeat covers many idle groups. It must still name the partition of one group, because all messages
+    /// are routed by partition.
     fn carrier(&self, lane: Lane, told: &mut HeartbeatSender) -> Option<HeartbeatEntry> {
         if told.groups == 0 {
             return None;
@@ -352,12 +355,13 @@ impl<M: Machine> Shard<M> {
         }
     }
 
-    /// Looks up the local replica of the idle Raft group that the argument `row` identifies. The argument `lane` is the
-    /// remote shard that runs one of the replica's peers. Returns the replica's index in this shard, and that peer's
-    /// index in the replica's peer list.
+    /// Finds the local replica that the heartbeat entry `row` refers to. `lane` is the remote shard that runs the peer
+    /// replica named in `row`. Returns the local replica's index in this shard, and the peer's index in the peer list.
     ///
-    /// Returns `None` unless the group is among those for which the two shards exchange one combined heartbeat. The
-    /// local replica must be the leader if `leads` is true, and a follower otherwise.
+    /// Returns `None` unless both conditions hold:
+    ///
+    /// - The Raft group is idle, and the combined heartbeat between this shard and `lane` covers the group.
+    /// - The local replica is the leader if `leads` is true, or a follower if `leads` is false.
     fn find(&self, row: &HeartbeatEntry, lane: Lane, leads: bool) -> Option<(u32, usize)> {
         let index = *self.by_partition.get(&row.tp)?;
         let quiet = self.quiet[index as usize].as_ref().filter(|quiet| quiet.rest.leads == leads)?;
@@ -478,9 +482,11 @@ impl<M: Machine> Shard<M> {
 
     // ---- both ------------------------------------------------------------------------------------------------------
 
-    /// Stops the combined heartbeat that this shard and the remote shard `lane` exchange for their idle Raft groups.
-    /// Each group then sends its own heartbeats again, and its timers resume from the last combined heartbeat. Affects
-    /// the groups led by this shard if `leads` is true, and the groups led by the remote shard otherwise.
+    /// Stops the combined heartbeat (one message for many idle Raft groups) between this shard and the remote shard
+    /// `lane`. If `leads` is true, this affects the groups that this shard leads; otherwise the groups that the remote
+    /// shard leads.
+    ///
+    /// Each affected group sends its own heartbeats again. Its timers count from the last combined heartbeat.
     fn end(&mut self, lane: Lane, leads: bool) {
         let is_in = |quiet: &QuiescedState| quiet.rest.leads == leads && quiet.lanes.contains(&Some(lane));
         for index in 0..self.quiet.len() as u32 {

@@ -34,22 +34,25 @@ use crate::workers::JobKind;
 const WAITING_MAX: usize = 64;
 /// Retry delay after another broker failed to return data for a repair. The delay doubles with each further failure.
 const PAUSE_MIN: Duration = Duration::from_millis(200);
-/// Maximum pause between two attempts of a repair. It is short because a follower may need the damaged data.
+/// Maximum delay between two attempts to repair a damaged log. The delay is short because a follower may be waiting for
+/// the data that is being repaired.
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 /// Retry delay for the repair of a damaged segment that can be replaced only after a new checkpoint is written.
 const CHECKPOINT_PAUSE: Duration = Duration::from_secs(1);
-/// Number of consecutive failed attempts to repair a log after which the shard gives up and marks the replica as lost.
-/// The limit applies to a replica that cannot run because its log is damaged. The attempts take about three minutes.
+/// Maximum number of consecutive failed attempts to repair a replica's log. At this limit, the shard gives up and marks
+/// the replica as lost. The limit applies if the damage keeps the replica from running. All attempts together take
+/// about three minutes.
 const MENDING_FAILURES_MAX: u32 = 38;
 /// Retry delay of a repair after another replica did not have the requested data.
 const REFUSED_PAUSE: Duration = Duration::from_secs(1);
-/// How long the repair of a compacted segment keeps retrying while the other replicas refuse to send the data. They may
-/// send it once they have compacted their own logs further, so this time is longer than the interval between compaction
-/// checks.
+/// Maximum time for which the repair of a compacted segment retries while other replicas refuse to send the data. Those
+/// replicas may be able to send it after their next compaction. So this time is longer than the interval between
+/// compaction checks.
 const UNEQUAL_WAITED_MAX: Duration = Duration::from_secs(20);
 
 impl<M: Machine> Shard<M> {
-    /// Begins to repair a damaged range, or adds it to the ranges that wait for their repair.
+    /// Starts to repair a damaged range of a replica's log. If the replica is already repairing another range, queues
+    /// the new range instead.
     pub(super) fn repair(&mut self, index: u32, rotten: DamagedRange) {
         let slot = &mut self.slots[index as usize];
         match &mut slot.repair {
@@ -308,8 +311,10 @@ impl<M: Machine> Shard<M> {
         }
     }
 
-    /// Handles another replica's refusal to send the data for a log repair. A replica refuses if it has deleted the
-    /// data, or if its log is compacted to a different extent than this log, so that the two cannot be combined.
+    /// Handles another replica's refusal to send data for a log repair. The other replica refuses in two cases:
+    ///
+    /// - It has deleted the data.
+    /// - Compaction has progressed differently in the two logs, so their data cannot be combined.
     fn repair_refused(&mut self, index: u32, error: &Error) {
         let now = self.now;
         self.repair_failed(index, &error.to_string());
@@ -326,8 +331,8 @@ impl<M: Machine> Shard<M> {
         }
     }
 
-    /// Switches the repair of a damaged log to copying everything up to the end of the damaged segment from another
-    /// replica. Used when no other replica can supply just the damaged range.
+    /// Widens the repair of a damaged log. The repair now copies the log from another replica, from its start to the
+    /// end of the damaged segment. This is needed when no replica can supply the damaged range alone.
     fn replace_all(&mut self, index: u32) {
         let slot = &mut self.slots[index as usize];
         let Some(repairing) = &mut slot.repair else { return };
@@ -358,7 +363,8 @@ impl<M: Machine> Shard<M> {
         self.next_repair(index);
     }
 
-    /// Starts to repair the next queued damaged range. Its segment may no longer exist.
+    /// Starts repairing the next damaged range in the replica's repair queue. The segment that held the range may no
+    /// longer exist.
     fn next_repair(&mut self, index: u32) {
         let slot = &mut self.slots[index as usize];
         let Some(repairing) = &mut slot.repair else { return };

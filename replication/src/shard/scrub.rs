@@ -20,8 +20,8 @@ use crate::workers::JobKind;
 /// Pause in the background scan for damaged data, after the scan has visited [`REPLICAS_AT_ONCE`] replicas without
 /// finding a segment to check.
 const NEXT_REPLICAS_AFTER: Duration = Duration::from_millis(10);
-/// Number of replicas that the background scan for damaged data visits, looking for a segment to check, before it
-/// pauses.
+/// Maximum number of replicas that the background scan for damaged data visits without a pause. The scan visits
+/// replicas to find a segment to check.
 const REPLICAS_AT_ONCE: usize = 1_024;
 
 impl<M: Machine> Shard<M> {
@@ -57,8 +57,8 @@ impl<M: Machine> Shard<M> {
         self.scrubbing.at = Some(self.now + NEXT_REPLICAS_AFTER);
     }
 
-    /// Makes the background scan for damaged data continue with the replica at `index`. A log in which damage was found
-    /// may have more of it.
+    /// Makes the background scan for damaged data check the replica at `index` next, without delay. A log that is
+    /// damaged in one place may also be damaged in others.
     pub(super) fn scrub_at_once(&mut self, index: u32) {
         if self.scrubbing.at.is_some() {
             self.scrubbing.slot = index;

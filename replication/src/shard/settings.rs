@@ -1,5 +1,5 @@
-//! Applies changed settings to a replica. If the settings let the replica acknowledge data before flushing it, records
-//! that in a marker file.
+//! Applies changed settings to a replica. Writes a marker file if the new settings let the replica acknowledge
+//! unflushed data.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -16,8 +16,10 @@ use crate::state_machine::Machine;
 use crate::workers::JobKind;
 
 impl<M: Machine> Shard<M> {
-    /// Passes the current settings to a running replica. The relaxed flush mode (acknowledge before flushing) takes
-    /// effect only after a marker file that records this mode is durable in the replica's directory.
+    /// Passes the current settings to a running replica.
+    ///
+    /// In the relaxed flush mode, a replica acknowledges entries before it flushes them. A marker file in the replica's
+    /// directory records this mode. The mode takes effect only after that file is durable.
     pub(super) fn reconfigure(&mut self, index: u32) {
         let slot = &mut self.slots[index as usize];
         if !matches!(slot.state, State::Running(_)) || slot.closing.is_some() {
@@ -38,7 +40,8 @@ impl<M: Machine> Shard<M> {
         self.touch(index);
     }
 
-    /// Creates or removes, on a thread pool, the marker file that shows that a replica may acknowledge unflushed data.
+    /// Submits a background job that creates or removes a replica's marker file. The file shows that the replica may
+    /// acknowledge unflushed data.
     pub(super) fn note_relaxed(
         &mut self,
         index: u32,

@@ -42,29 +42,34 @@ const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 /// Retry delay of a snapshot transfer while the disk is full.
 const FULL_PAUSE: Duration = Duration::from_secs(1);
-/// How long a voter keeps requesting a snapshot that the other replicas refuse to send. After this time the voter
-/// abandons the transfer and continues with the log that it had before. A voter cannot vote during a transfer, and such
-/// long refusals suggest that no leader can be elected without its vote.
+/// How long a voter keeps requesting a snapshot that the other replicas refuse to send. The voter then abandons the
+/// transfer and continues with its previous log.
+///
+/// A voter cannot vote during a transfer. If the refusals last this long, the Raft group probably needs this vote to
+/// elect a leader.
 const REFUSED_MAX: Duration = Duration::from_secs(10);
 /// Reserved sequence number for one special hard-state write: the write with which a snapshot transfer lowers the
 /// replica's recorded flushed index. The hard-state writes of running replicas never use this number.
 pub(super) const LOWERED_FLUSHED_INDEX: HardStateNumber = HardStateNumber(u64::MAX);
 /// Number of bytes that a snapshot transfer copies between flushes. After a crash it resumes from the flushed data.
 const INSTALL_FLUSH_BYTES: u64 = 32 << 20;
-/// Maximum number of bytes that one background job copies locally during a snapshot transfer, before it flushes them.
-/// To save network traffic, a transfer takes valid entries from the log that was already in the replica's directory.
+/// Maximum number of bytes that one background job copies from the replica's existing log before it flushes them. A
+/// snapshot transfer reuses valid entries of that log to save network traffic.
 const COPY_BYTES_MAX: u64 = 32 << 20;
-/// Maximum number of bytes that a snapshot transfer reads at once from the log that was already in the replica's
-/// directory. The transfer reuses valid entries of that log instead of fetching them.
+/// Maximum size of one read from the replica's old local log during a snapshot transfer. The transfer reuses valid
+/// entries from the old log instead of fetching them from other replicas.
 const COPY_PIECE_BYTES: usize = 1 << 20;
-/// Maximum exponent of the backoff between attempts to reuse local entries in a snapshot transfer. A transfer first
-/// looks for entries in the log that was already in the replica's directory. After n attempts in a row found nothing
-/// usable there, it fetches 2^n entries from other replicas before it looks again. This constant caps n.
+/// Maximum exponent `n` of a snapshot transfer's backoff between searches for reusable local entries.
+///
+/// A transfer first searches the old log in the replica's directory for the entries that it needs. After `n` failed
+/// searches in a row, the transfer fetches `2^n` entries from other replicas before it searches again.
 const COPY_MISSES_MAX: u32 = 16;
 
-/// Copies valid entries from `kept`, the log that was already in the replica's directory, into the snapshot `install`
-/// that is being received. These entries then need not be fetched from other brokers. Stops after [`COPY_BYTES_MAX`]
-/// bytes. `misses` is the number of preceding calls in a row that found no usable entry.
+/// Copies valid entries from a replica's old log into the snapshot that the replica is receiving. These entries then
+/// need not be fetched from other brokers. Stops after [`COPY_BYTES_MAX`] bytes.
+///
+/// `kept` is the old log, which was already in the replica's directory. `misses` is the number of preceding calls in a
+/// row that found no usable entry.
 fn copy_kept(mut install: Box<Install>, mut kept: Box<KeptLog>, misses: u32) -> Result<Copied, StorageError> {
     let target = install.target().applied;
     let mut bytes_max = COPY_PIECE_BYTES;

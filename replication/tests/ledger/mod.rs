@@ -42,8 +42,8 @@ pub struct Ledger {
     pub leads: Vec<Term>,
     /// Whether the batches of a producer must arrive in the order of their sequence numbers.
     pub demands_order: bool,
-    /// The last applied log entry that advanced the log start. Entries that do not include the offset after the last
-    /// deleted record are ignored.
+    /// Content of the last applied `LogStart` entry, which advances the log start. `None` if there is no such entry, or
+    /// if the entry lacks `records_end` (the offset after the last deleted record).
     pub let_go: Option<LogStart>,
 }
 
@@ -174,8 +174,8 @@ impl Machine for Ledger {
 pub struct Counter {
     total: i64,
     applied: RaftIndex,
-    /// Amount by which the counter will grow once the log entries up to the Raft index in the field `appended` are all
-    /// committed.
+    /// Sum that uncommitted log entries will add to the counter. It covers the entries up to the Raft index
+    /// `self.appended`.
     in_flight: i64,
     appended: RaftIndex,
 }

@@ -38,7 +38,8 @@ fn check(token: &str, keys: &[Value]) -> Result<Identity, JwtError> {
     verify(token, &key_set(keys).unwrap(), &expected, NOW * 1000)
 }
 
-/// Returns `object` with the fields of `changes`. A null removes a field.
+/// Merges the fields of `changes` into the JSON object `object`, and returns the result. A field whose value is null is
+/// removed.
 fn with(mut object: Value, changes: &Value) -> Value {
     let fields = object.as_object_mut().unwrap();
     fields.extend(changes.as_object().unwrap().clone());

@@ -8,9 +8,11 @@ use serde_json::Value;
 use super::keys::{KeySet, accepted_algorithm};
 
 const MAX_TOKEN_BYTES: usize = 64 * 1024;
-/// Number of milliseconds by which a token may be used before its `nbf` (not before) time, because the identity
-/// provider's clock may be ahead. There is no such tolerance after a token expires: a session that began with an
-/// expired token would end at once (KAFKA-13848).
+/// Number of milliseconds by which a token may be used before its `nbf` (not before) time. This tolerance covers an
+/// identity provider whose clock is ahead.
+///
+/// The expiry time has no tolerance. A session ends when its token expires, so a login with an expired token would end
+/// at once (KAFKA-13848).
 const CLOCK_SKEW_MS: i64 = 60_000;
 
 /// Claims that a JWT must have to be accepted: its issuer, its audience, and a claim with the user name.
@@ -38,8 +40,8 @@ pub struct Identity {
 /// Reason why a JWT was refused. The error messages never quote any part of the token.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum JwtError {
-    /// The key that signed the token is not among the identity provider's known keys. Everything else is in order, so
-    /// reloading the keys may help.
+    /// The key that signed the token is not among the identity provider's known keys. The token's header and claims are
+    /// valid, so reloading the keys may help.
     #[error("the token is signed with a key that is not in `oidc.jwks`")]
     UnknownKey,
     /// The token is invalid for a reason other than an unknown signing key, so reloading the keys would not help.
@@ -125,7 +127,8 @@ fn check_claims(claims: &Value, expected: &Expected, now_ms: i64) -> Result<Iden
     Ok(Identity { user: user.to_owned(), groups: groups.into_iter().map(str::to_owned).collect(), expires_ms })
 }
 
-/// Reads a claim that is missing, a string or a list of strings. Returns `None` for anything else.
+/// Converts a JWT claim to a list of strings. A missing claim gives an empty list, and a single string gives a list of
+/// one. Returns `None` if the claim is neither missing, a string, nor a list of strings.
 fn strings(claim: &Value) -> Option<Vec<&str>> {
     match claim {
         Value::Null => Some(Vec::new()),

@@ -22,7 +22,7 @@ const MAX_SALT_BYTES: usize = 1024;
 /// The hash function of a SCRAM mechanism.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Hash {
-    /// For `SCRAM-SHA-256`.
+    /// SHA-256, the hash function of `SCRAM-SHA-256`.
     Sha256,
     /// For `SCRAM-SHA-512`.
     Sha512,

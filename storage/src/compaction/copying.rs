@@ -38,11 +38,12 @@ use crate::repair::NoRepair;
 use crate::segment_name::SegmentName;
 use crate::walk::check_placed;
 
-/// A received batch whose CRC and offsets were checked.
+/// A record batch that was received from another replica. Its CRC and offsets have been checked.
 struct Given {
     header: BatchHeader,
     batch: Bytes,
-    /// Control type if this is an internal control batch, such as a Raft no-op, and this release knows the type.
+    /// Type of the internal control batch, such as a Raft no-op. `None` if the batch is not an internal control batch,
+    /// or if this release does not know the type.
     control: Option<i16>,
 }
 
@@ -160,9 +161,10 @@ impl Log {
     }
 
     /// Returns whether another replica can safely copy the offsets `from..to` from this compacted log. Copying is
-    /// unsafe if the combined log would contain a deleted record but not its tombstone. `held` is the other replica's
-    /// compaction progress outside this range: the offset below which it has removed superseded records, and the offset
-    /// below which it may have removed tombstones.
+    /// unsafe if that replica would end up with a deleted record but without the record's tombstone.
+    ///
+    /// `held` is the other replica's compaction progress outside `from..to`. It consists of two offsets. Below one,
+    /// superseded records are gone. Below the other, tombstones may be gone.
     pub fn is_compatible_with(&self, held: Cleanness, from: Offset, to: Offset) -> bool {
         let own = self.cleanness();
         // What was removed here before `from` does not matter: the other replica copied that part as it is here.
@@ -210,7 +212,7 @@ impl SegmentsMax {
     }
 }
 
-/// Compacted segments that are being written from the received batches of an offset range.
+/// Writer that stores batches from another replica in new compacted segments. The batches belong to one offset range.
 #[derive(Debug)]
 struct Outputs {
     disk: Arc<dyn Disk>,
@@ -222,8 +224,8 @@ struct Outputs {
     /// Number to put into the file name of the next compacted segment.
     number: u64,
     next: Offset,
-    /// Raft index to put into the file name of the next segment that is written. Compaction loses the original Raft
-    /// indexes of batches, so the copied batches are numbered consecutively instead.
+    /// Raft index for the file name of the next segment. The copied batches get consecutive indexes, because compaction
+    /// does not keep their original Raft indexes.
     next_index: RaftIndex,
     epoch: Option<LeaderEpoch>,
     epochs: EpochCheck,
@@ -376,8 +378,8 @@ impl Copying {
         self.outputs.wanted()
     }
 
-    /// Returns the compaction progress of the batches received so far: the offsets below which superseded records are
-    /// gone, and below which tombstones may be gone.
+    /// Returns the compaction progress of the batches received so far, as two offsets. Below the first, superseded
+    /// records have been removed. Below the second, tombstones may have been removed.
     pub(crate) fn held(&self) -> Cleanness {
         self.cleaning.cleanness()
     }
@@ -436,15 +438,15 @@ pub struct OffsetCopy {
     headroom_bytes: u64,
     /// Replacement segments that this repair of a damaged log has finished writing.
     written: Vec<CleanedSegment>,
-    /// The log's list of compacted segments and its compaction progress, as they will be once the damaged segments are
-    /// replaced.
+    /// Compaction state that the log will have after the repair has replaced the damaged segments. It consists of the
+    /// list of compacted segments and the compaction progress.
     cleaning: Cleaning,
     /// Base offset that the log's oldest segment will have once the damaged segments are replaced. The log will hold no
     /// records below this offset.
     oldest: Offset,
-    /// Compaction progress of the log under repair: the offsets below which superseded records are gone, and below
-    /// which tombstones may be gone. Covers both the local segments that are kept and the batches copied so far from
-    /// another replica.
+    /// Compaction progress of the log under repair, as two offsets. Below one offset, superseded records are gone.
+    /// Below the other, tombstones may be gone. Both offsets cover the local segments that the repair keeps, and the
+    /// batches that it has copied from another replica so far.
     held: Cleanness,
     swap: Option<Swap>,
     busy: Arc<Busy>,
@@ -458,14 +460,15 @@ struct CopyExtent {
     /// Base offset that the log's oldest segment will have once the damaged segments are replaced. The log will hold no
     /// records below this offset.
     oldest: Offset,
-    /// Compaction progress of the damaged log before any batches are copied from another replica: the offsets below
-    /// which superseded records are gone, and below which tombstones may be gone.
+    /// Compaction progress of the damaged log before the repair copies any batches. It consists of two offsets. Below
+    /// the first, superseded records are gone. Below the second, tombstones may be gone.
     held: Cleanness,
     segments_max: SegmentsMax,
 }
 
 impl Log {
-    /// Starts a repair that replaces the damaged compacted `segment` with the same offsets from another replica.
+    /// Starts repairing the damaged compacted `segment`. The repair replaces the segment with another replica's records
+    /// for the same offset range.
     pub fn copy_segment(&self, segment: SegmentName) -> Result<OffsetCopy, NoRepair> {
         let at = self.sealed.iter().position(|other| other.name == segment && segment.is_cleaned());
         let at = at.ok_or(NoRepair::Gone)?;
@@ -474,10 +477,11 @@ impl Log {
         self.copy(at..at + 1, CopyExtent { start, oldest, held: self.cleanness(), segments_max: SegmentsMax::ONE })
     }
 
-    /// Starts repairing the damaged `segment` by copying another replica's log, from that log's first offset `start` up
-    /// to the end of the segment. All local compacted segments are replaced too, so that no old local data can conflict
-    /// with the copied data. Afterwards the replaced range counts as compacted: its batches can be read by offset, but
-    /// no longer as Raft entries.
+    /// Starts repairing the damaged `segment` with a copy of another replica's log. The copy reaches from `start`, the
+    /// other log's first offset, to the end of `segment`.
+    ///
+    /// The repair also replaces all local compacted segments, so that old data cannot conflict with the copy. The
+    /// replaced range then counts as compacted: its batches can be read by offset, but not as Raft entries.
     pub fn copy_all_to(&self, segment: SegmentName, start: Offset) -> Result<OffsetCopy, NoRepair> {
         let at = self.sealed.iter().position(|other| other.name == segment).ok_or(NoRepair::Gone)?;
         let count = (at + 1).max(self.compaction.cleaned_segments);
@@ -534,8 +538,8 @@ impl Log {
         })
     }
 
-    /// Replaces the log's damaged segments with the new segments that a repair has copied from another replica. The
-    /// argument `copy` is that repair. Does nothing if it is unfinished.
+    /// Completes the repair `copy`: replaces the log's damaged segments with the segments copied from another replica.
+    /// Does nothing if the repair has not copied all data yet.
     pub fn copied(&mut self, copy: &mut OffsetCopy) {
         if let Some(swap) = copy.swap.take().filter(|_| Arc::ptr_eq(&copy.busy, &self.compaction.busy)) {
             self.swap_in(swap, &copy.cleaning);
@@ -549,9 +553,11 @@ impl OffsetCopy {
         self.outputs.wanted()
     }
 
-    /// Returns the compaction progress of the log under repair: the offsets below which superseded records are gone,
-    /// and below which tombstones may be gone. The replica that supplies the intact batches compares this with its own
-    /// progress, so that the repaired log cannot keep a deleted record while losing the record's tombstone.
+    /// Returns the compaction progress of the log under repair, as two offsets. Below one, superseded records are gone.
+    /// Below the other, tombstones may be gone.
+    ///
+    /// The replica that supplies the intact batches compares this progress with its own. Without that check, the
+    /// repaired log could keep a deleted record but lose the record's tombstone.
     pub fn held(&self) -> Cleanness {
         self.held
     }

@@ -45,13 +45,13 @@ pub(crate) struct CleanedSegment {
 
 /// The offsets up to which a log, or a part of a log, is compacted.
 ///
-/// Combining parts of two replicas' logs could resurrect a deleted record: one part still has the record, while the
-/// other has already dropped its tombstone. Combining is safe if each part has dropped tombstones (`dropped_to`) only
-/// below the offset up to which the other part has removed superseded records (`clean_to`).
+/// Combining parts of two replicas' logs could bring back a deleted record. This happens if one part still has the
+/// record, and the other part has already dropped the record's tombstone. Combining is safe if each part's `dropped_to`
+/// is at most the other part's `clean_to`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Cleanness {
-    /// Offset below which compaction has removed every record that a later record or tombstone with the same key
-    /// supersedes.
+    /// Offset up to which the log is compacted. Below it, compaction has removed all superseded records. A record is
+    /// superseded if a later record or tombstone has the same key.
     pub clean_to: Offset,
     /// Offset below which tombstones and transaction markers may have been removed because of their age.
     pub dropped_to: Offset,
@@ -64,8 +64,8 @@ impl Cleanness {
         Self { clean_to: end, dropped_to: Offset::ZERO }
     }
 
-    /// Combines the compaction progress of two log ranges, `self` and `other`, into that of a log assembled from both.
-    /// `end` is the end offset of the second range.
+    /// Returns the compaction progress of a log that is assembled from two ranges. `self` is the progress of the first
+    /// range. `other` is the progress of the second range, which ends at the offset `end`.
     pub(super) fn and(self, other: Self, end: Offset) -> Self {
         Self { clean_to: self.clean_to.min(other.clean_to), dropped_to: self.dropped_to.max(other.dropped_to.min(end)) }
     }
@@ -78,11 +78,11 @@ pub(crate) struct Cleaning {
     pub(crate) next_number: u64,
     /// Offset below which each key occurs only once.
     pub(crate) clean_to: Offset,
-    /// Offset below which expired tombstones and transaction markers may have been removed. Only after a crash during
-    /// compaction can it exceed `clean_to`, the offset below which each key occurs only once.
+    /// Offset below which compaction may have removed expired tombstones and transaction markers. It is at most
+    /// `clean_to`, except after a crash during compaction.
     pub(crate) dropped_to: Offset,
-    /// Time at which all tombstones and transaction markers that compaction has kept so far have expired and may be
-    /// removed; -1 if it has kept none.
+    /// Latest expiry time among the tombstones and transaction markers that compaction has kept so far; -1 if it has
+    /// kept none. From this time on, all of them may be removed.
     pub(crate) horizon: Timestamp,
     /// Compacted segments, oldest first, without gaps.
     pub(crate) segments: Vec<CleanedSegment>,

@@ -33,8 +33,8 @@ pub(crate) struct Writer {
     end: u64,
     slots: Vec<Slot>,
     next: Offset,
-    /// First offset and leader epoch of the consecutive batches that compaction has removed since the last batch it
-    /// kept. `None` if the most recent batch was kept.
+    /// Start of the current gap, as an offset and a leader epoch. The gap consists of the batches that compaction has
+    /// removed since it last kept a batch. `None` if compaction kept the most recent batch.
     gap: Option<(Offset, LeaderEpoch)>,
     epoch_before: Option<LeaderEpoch>,
     /// Leader epoch of the last batch in the compacted segment that is being written, if known.
@@ -93,11 +93,11 @@ impl Writer {
         self.name
     }
 
-    /// Appends a batch that occupies at least one offset. `control` is its type if it is an internal control batch.
+    /// Appends a batch that occupies at least one offset. For an internal control batch, `control` is the batch's type.
     ///
-    /// In a log whose Raft no-op entries occupy no offset, the writer itself inserts a no-op at the start of each
-    /// leader epoch. No-ops therefore need not be copied, and a segment copied from another replica is the same
-    /// wherever the copying was interrupted.
+    /// If Raft no-op entries occupy no offset in this log, the writer inserts a no-op whenever the leader epoch
+    /// changes. The caller therefore need not copy no-ops. An interrupted and resumed copy from another replica also
+    /// yields the same segment as an uninterrupted one.
     pub(crate) fn put(&mut self, header: &BatchHeader, control: Option<i16>, batch: &[u8]) -> Result<(), StorageError> {
         assert_eq!(header.base_offset, self.next, "offsets of {} are contiguous", self.name.log_file());
         self.close_gap()?;

@@ -42,18 +42,19 @@ impl Stamped {
 }
 
 impl Log {
-    /// Writes entries after the last one, without a flush, and sets their offsets and leader epochs. `now` is only used
-    /// to decide whether the active segment is old and must be closed.
+    /// Appends entries to the log without flushing them, and assigns their offsets and leader epochs. `now` is only
+    /// used to decide whether the active segment is old enough to roll.
     ///
-    /// Fails with [`StorageError::Refused`], having written nothing, if an entry cannot be part of this log:
-    /// - the data is not exactly one batch,
-    /// - its term is below the last one or above `i32::MAX`,
-    /// - a new term does not begin with a no-op.
+    /// Fails with [`StorageError::Refused`] and writes nothing if an entry:
     ///
-    /// Any other failure poisons the log.
+    /// - does not contain exactly one batch,
+    /// - has a term below the previous entry's term or above `i32::MAX`, or
+    /// - begins a new term but is not a no-op.
+    ///
+    /// After any other failure, the log refuses writes until it is opened again.
     ///
     /// # Panics
-    /// If the entries do not follow the last one. Truncate with [`Self::truncate_from`] first.
+    /// If the entries do not directly follow the log's last entry. Truncate with [`Self::truncate_from`] first.
     pub fn append(&mut self, entries: &[LogEntry], now: Timestamp) -> Result<Vec<Appended>, StorageError> {
         self.append_entries(entries, now, false)
     }
@@ -208,9 +209,10 @@ impl Log {
     }
 }
 
-/// Prepares a log entry for writing: gives its batch the base offset `offset`, and the entry's term as leader epoch.
-/// Fails if the entry is invalid, or cannot follow an entry with the term `last_term`. If `must_agree` is true, the
-/// batch must already have this offset and epoch.
+/// Prepares a log entry's batch for writing. Sets the base offset to `offset`, and the leader epoch to the entry's
+/// term. If `must_agree` is true, the batch must already have these two values.
+///
+/// Fails if the entry is invalid, or if it cannot follow the previous entry, whose term is `last_term`.
 fn stamp(
     entry: &LogEntry,
     last_term: Term,

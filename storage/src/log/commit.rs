@@ -30,9 +30,11 @@ impl Log {
         self.assert_boundaries();
     }
 
-    /// Returns `index` together with the end offset of the log entry at that Raft index, which is the offset after the
-    /// entry. If the segment's index file cannot be read, falls back to the last entry of an earlier segment, and
-    /// returns that entry's Raft index and end offset.
+    /// Returns the Raft index and the end offset of the log entry at `index`. The end offset is the offset after the
+    /// entry.
+    ///
+    /// If the index file of the entry's segment cannot be read, returns both values for the last entry of an earlier
+    /// segment instead.
     fn end_offset_of(&mut self, index: RaftIndex) -> Option<(RaftIndex, Offset)> {
         if index == self.last_index() {
             return Some((index, self.end_offset));

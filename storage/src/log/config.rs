@@ -15,11 +15,11 @@ pub struct LogConfig {
     pub segment_bytes: u64,
     /// The active segment is rolled once its first records reach this age. `None` disables time-based rolling.
     pub segment_age: Option<Duration>,
-    /// Maximum number of bytes that the log pre-fills with zeros after a small append, for the next appends to
-    /// overwrite. The log pre-fills fewer bytes in small segments, and none after large appends.
+    /// Maximum number of zero bytes that the log writes past its end after a small append. Later appends overwrite
+    /// these zeros. The log writes fewer zeros in small segments, and none after a large append.
     pub zero_ahead_bytes: u64,
-    /// Disk space in bytes that `Log::reserve` leaves free for control batches, checkpoints and internal topics. This
-    /// much is kept free for every 256 logs that are open on the disk, see [`LogConfig::headroom_on`].
+    /// Disk space to keep free, in bytes per 256 open logs on the disk. `Log::reserve` leaves this space for control
+    /// batches, checkpoints and internal topics. [`LogConfig::headroom_on`] computes the total.
     pub headroom_bytes: u64,
     /// Maximum number of batches in a segment. A segment with this many is closed, so that its index stays small (32
     /// bytes per batch).
@@ -76,6 +76,6 @@ impl Default for LogConfig {
     }
 }
 
-/// Maximum number of offsets in a segment. Relative offsets and record counts are 32 bits wide, and one batch may add
-/// up to `i32::MAX` to either.
+/// Maximum number of offsets in a segment. A segment stores relative offsets and record counts in 32 bits. The limit
+/// leaves room for one more batch, which may increase these values by up to `i32::MAX`.
 pub(super) const SEGMENT_OFFSETS_MAX: u64 = 1 << 31;

@@ -102,8 +102,8 @@ impl Flushes {
         self.written(segment).is_some()
     }
 
-    /// Returns the file handle through which a sealed segment was written, or `None` if the segment needs no flush. The
-    /// flush must use this handle, because the operating system reports write errors only on it.
+    /// Returns the file handle that was used to write a sealed segment. Returns `None` if the segment needs no flush. A
+    /// flush must use this handle, because the operating system does not report write errors on other handles.
     pub(super) fn written(&self, segment: SegmentName) -> Option<&Arc<dyn DiskFile>> {
         self.dirty.sealed.iter().find(|(name, _)| *name == segment).map(|(_, file)| file)
     }

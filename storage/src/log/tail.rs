@@ -41,8 +41,8 @@ impl Tail {
         self.entries.push_back(entry);
     }
 
-    /// Drops the entries up to the commit index `committed` from this buffer of uncommitted entries. `next` is the
-    /// index after the log's last entry.
+    /// Drops newly committed entries from this buffer, which holds the log's uncommitted entries. `committed` is the
+    /// commit index. `next` is the index after the log's last entry.
     pub(super) fn commit(&mut self, committed: RaftIndex, next: RaftIndex) {
         while self.first <= committed && self.entries.pop_front().is_some() {
             self.first = self.first.next();

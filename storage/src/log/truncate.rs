@@ -103,8 +103,9 @@ impl Log {
         Ok(())
     }
 
-    /// Truncates the active segment's index file to its first `keep` entries, rounded down to whole blocks, and flushes
-    /// it. Otherwise recovery would trust index entries for batches that were truncated.
+    /// Truncates the active segment's index file and flushes it. Keeps the first `keep` index entries, rounded down to
+    /// whole blocks. If the later entries stayed in the file, recovery would trust them although their batches were
+    /// truncated.
     fn cut_index(&mut self, keep: usize) -> Result<(), StorageError> {
         let path = self.active.name.index_path(&self.dir);
         self.active.index_file = match self.disk.open(&path, OpenMode::ReadWrite) {

@@ -104,13 +104,13 @@ struct Model {
     log_start: i64,
     /// First offset of the log when it was opened.
     first_offset: i64,
-    /// Checkpoints that the log may have as its newest one after a crash. There are two candidates while a checkpoint
-    /// is being written.
+    /// Candidates for the log's newest checkpoint after a crash. There are two candidates while a checkpoint is being
+    /// written.
     checkpoints: Vec<(u64, i64)>,
     /// Checkpoints that a newer one has superseded, oldest first. The log may keep the last of them as a fallback.
     older: Vec<(u64, i64)>,
-    /// Flushed index that the test pretends to have persisted in Raft's hard state. It may be lower than the log's real
-    /// flushed index, but never higher.
+    /// Raft index up to which the test's simulated hard state says that the log is flushed. The log may really be
+    /// flushed further, but never less far.
     hard_state: u64,
     /// Raft index of the first entry that the log still had when it was opened. The test does not compare earlier
     /// entries with its model of the log.
@@ -137,7 +137,7 @@ pub(crate) struct Run {
     disk: SimDisk,
     dir: PathBuf,
     config: LogConfig,
-    /// Whether control batches take offsets.
+    /// Format of the log's control batches, which determines whether they occupy offsets.
     format: ControlFormat,
     log: Option<Log>,
     model: Model,

@@ -42,8 +42,8 @@ thread_local! {
     static FORMAT: Cell<Option<ControlFormat>> = const { Cell::new(None) };
 }
 
-/// Chooses, from `seed`, whether control batches occupy offsets in the logs that this thread creates from now on. Half
-/// of all seeds choose that they do.
+/// Chooses the control batch format for all logs that this thread creates from now on. For half of all seeds, control
+/// batches occupy offsets. For the other half, they do not.
 #[allow(dead_code)] // Not by every test that shares this file.
 pub(crate) fn choose_format(seed: u64) {
     FORMAT.set(Some(if seed & 2 == 0 { ControlFormat::WithOffset } else { ControlFormat::WithoutOffset }));

@@ -34,7 +34,7 @@ const SENT_AGAIN_AFTER: Duration = Duration::from_millis(200);
 /// All network links of a cluster. A link passes bytes without delay until a test changes it.
 #[derive(Debug, Default)]
 pub struct Network {
-    /// Properties of all links, and the process of each node. Locked only for short reads and changes.
+    /// Properties of all network links, and the process id of each node. The lock is held only briefly.
     state: Mutex<NetworkState>,
     /// Notified whenever a link changes.
     changed: Condvar,

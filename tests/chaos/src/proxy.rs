@@ -27,7 +27,8 @@ pub enum Dialers {
     /// Other brokers connect to the proxy. The proxy identifies each connecting broker by the process that owns the
     /// connecting socket.
     Brokers,
-    /// Clients connect to the proxy. They are not told apart, so a network fault affects all of them.
+    /// Clients connect to the proxy. The proxy does not distinguish between clients, so a network fault affects all of
+    /// them.
     Clients,
 }
 

@@ -56,10 +56,10 @@ impl Workload {
         self.goes_on_in(cluster, self.partitions)
     }
 
-    /// Waits until at least this number of partitions have accepted further records.
+    /// Waits until at least `partitions` partitions of the topic have accepted new records.
     ///
     /// # Errors
-    /// Fewer partitions have accepted records within [`HANG`], or the workload has ended.
+    /// Too few partitions have accepted records within [`HANG`], or the workload has ended.
     pub fn goes_on_in(&mut self, cluster: &Cluster, partitions: usize) -> Outcome {
         let began = Instant::now();
         let before = self.ends(cluster);

@@ -145,8 +145,8 @@ pub(crate) struct Log {
     pub(crate) partition: PartitionId,
     pub(crate) values: OffsetMap,
     pub(crate) gaps: Vec<Gap>,
-    /// Offset ranges that consumers have read through. The range that a consumer is still reading is added only when
-    /// that consumer seeks or is reassigned.
+    /// Offset ranges that consumers have read. A consumer's current range is added only when the consumer seeks or is
+    /// reassigned.
     pub(crate) covered: Ranges,
     /// Offset ranges that `ReadCommitted` consumers have read through. The range that a consumer is still reading is
     /// missing here until that consumer seeks or is reassigned.
@@ -180,7 +180,8 @@ pub(crate) struct Sender {
     fenced: bool,
 }
 
-/// The offsets that a consumer has read through in one partition since its last seek or assignment.
+/// Range of offsets that a consumer has advanced through in one partition. The range begins at the last seek, or where
+/// the partition was last assigned to the consumer.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Session {
     pub(crate) from: i64,

@@ -1,4 +1,4 @@
-//! Offsets of a partition that must never decrease, such as the high watermark, as clients observe them.
+//! Tracks the values that clients observe for partition offsets that must never decrease, such as the high watermark.
 
 use std::collections::HashMap;
 

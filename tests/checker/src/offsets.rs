@@ -6,8 +6,7 @@ use crate::history::ValueId;
 
 /// Number of offsets in one page of an [`OffsetMap`].
 const PAGE: usize = 512;
-/// Sentinel for an offset at which no record is known. Each record's value is identified by a number, counted from 0,
-/// so no real record reaches this one.
+/// Sentinel value id for an offset at which no record is known. Real value ids count up from 0 and never get this high.
 const NONE: u64 = u64::MAX;
 
 /// Maps each offset to the id of the record value at that offset. Memory is allocated in pages of consecutive offsets,
@@ -54,7 +53,7 @@ impl OffsetMap {
         (slot != NONE).then_some(ValueId::new(slot))
     }
 
-    /// Returns the highest offset that has a value. `None` if the map is empty.
+    /// Returns the highest offset in this map, or `None` if the map is empty.
     pub(crate) fn highest(&self) -> Option<i64> {
         self.highest
     }

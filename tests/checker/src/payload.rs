@@ -11,11 +11,12 @@ use crate::history::ValueId;
 /// Prefix of every record payload that the checker generates.
 const MAGIC: &str = "flowstone-checker";
 
-/// Minimum length of a test record's payload in bytes: the header, plus enough padding to verify the value id in the
-/// header. The padding is derived from that id.
+/// Minimum length of a test record's payload in bytes. A payload consists of a header and padding. The padding is
+/// derived from the value id in the header. This length leaves enough padding to verify that id.
 pub const BYTES_MIN: usize = MAGIC.len() + 1 + 16 + 1 + 16 + 1 + 8 + 1 + 16;
 
-/// Number of letters that one random number yields when a test record's payload is padded to its length.
+/// Number of padding letters generated from one random number. The letters fill a test record's payload to the
+/// requested length.
 const LETTERS: usize = 8;
 
 /// Id of a test run. It is embedded in every payload, so that several runs can share a topic.

@@ -36,8 +36,8 @@ impl History {
         self.consumed.push(Consumed { source, from: from.get(), to: to.get() });
     }
 
-    /// Returns the pipeline's output values that were computed from the input log `source` and that `ReadCommitted`
-    /// readers have received. The values are ordered by input offset.
+    /// Returns the values that the consume-transform-produce pipeline computed from the input log `source`, ordered by
+    /// input offset. Includes only values that a `ReadCommitted` reader has received.
     fn made_of(&self, source: LogId) -> Vec<Derived> {
         let given = self.derived.iter().filter(|it| it.source == source && self.is_read_committed(it.value));
         let mut made: Vec<Derived> = given.copied().collect();
@@ -92,8 +92,9 @@ mod tests {
     use super::*;
     use crate::history::{Isolation, Observed, SenderKind};
 
-    /// Simulates a pipeline that should process the offsets `0..to` and emits one value per input range in `ranges`.
-    /// Returns the anomalies found.
+    /// Simulates a consume-transform-produce pipeline, and returns the kinds of anomalies that the checker finds. The
+    /// pipeline is expected to process the input offsets `0..to`. It produces one output value for each range of input
+    /// offsets in `ranges`.
     fn found(ranges: &[(i64, i64)], to: i64) -> Vec<Kind> {
         let mut history = History::new();
         let (source, sink) = (history.log("in", PartitionId::new(0)), history.log("out", PartitionId::new(0)));

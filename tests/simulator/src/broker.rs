@@ -69,8 +69,8 @@ pub(crate) struct SimBroker {
     pub(crate) release: u32,
     /// Highest feature level that the broker will support after its next start.
     next_release: u32,
-    /// Whether the broker has crashed and has not reopened all its replicas since. For a replica that is not reopened
-    /// yet, the flushed index recorded on disk may be lower than the index up to which its log was really flushed.
+    /// Whether the broker has crashed and has not yet reopened all its replicas. Until a replica is reopened, its
+    /// stored flushed index may lag behind what its log has really flushed.
     pub(crate) crashed: bool,
     /// Duration of each flush while the disk is slow. `None` otherwise.
     pub(crate) slow_flushes: Option<Duration>,

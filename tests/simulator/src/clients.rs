@@ -72,8 +72,8 @@ pub(crate) struct Operation {
     pub(crate) client: usize,
     pub(crate) group: usize,
     pub(crate) broker: usize,
-    /// Number of records in the batch, if this is a produce request with `acks=quorum`; otherwise `None`. When the
-    /// batch is acknowledged, this number is added to its base offset to get the offset after the batch.
+    /// Number of records in the batch of a produce request with `acks=quorum`; `None` for any other request. The
+    /// acknowledged base offset plus this number is the offset after the batch.
     pub(crate) next_of: Option<u64>,
     /// Sequence number of the first record in the batch, if this is a produce request.
     pub(crate) sequence: i32,

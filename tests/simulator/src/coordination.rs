@@ -83,9 +83,9 @@ impl LogMachine {
         (Self(machine), MetadataView(view))
     }
 
-    /// Returns the state machine for a metadata replica that replaces an earlier metadata replica on the same broker.
-    /// `view` is the handle through which the broker read the earlier replica's committed state. The new state machine
-    /// publishes its state through the same handle.
+    /// Creates the state machine for a metadata replica that replaces an earlier one on the same broker. `view` is the
+    /// broker's handle for reading committed metadata. The new state machine takes over that handle, and publishes its
+    /// state there.
     pub(crate) fn metadata_again(view: &MetadataView) -> Self {
         Self(PartitionMachine::metadata_again(&view.0))
     }
@@ -406,8 +406,9 @@ impl ControllerUpkeep {
     }
 
     /// Records a broker's report that one of its replicas has lost data. Does nothing unless `health` is
-    /// [`Health::Lost`]. Brokers also report a replica that is receiving a snapshot as lost, with an empty log. The
-    /// broker's heartbeat must be recorded first, with [`heard`](Self::heard).
+    /// [`Health::Lost`]. Call [`heard`](Self::heard) first, to record the broker's heartbeat.
+    ///
+    /// A replica that is receiving a snapshot is also reported as lost. Its log is then reported as empty.
     pub(crate) fn lost(&mut self, broker: BrokerId, tp: TopicPartition, replica: ReplicaId, health: &Health) {
         if let Health::Lost { lost_memory, last_term, last_index, .. } = health {
             let end = LogEnd { term: *last_term, index: *last_index };
@@ -416,7 +417,7 @@ impl ControllerUpkeep {
     }
 
     /// Returns the commands that the controller must submit now. Omits commands that replace a replica of the metadata
-    /// partition, because in the simulation such replicas are replaced by the simulator instead of the controller.
+    /// partition, because the simulator replaces those replicas itself.
     pub(crate) fn due(&mut self, view: &MetadataView, now: Instant, seed: u64) -> Vec<Command> {
         view.0.with(|table| {
             self.liveness.keep(table);

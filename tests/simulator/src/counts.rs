@@ -167,7 +167,7 @@ counts! {
     /// Number of times during a run that a replica's state machine was compared with the state that replaying its log
     /// produces.
     states_compared,
-    /// Number of state machines that were compared, at the end of a run, with the state that replaying their log
-    /// produces.
+    /// Number of state machines that were checked at the end of a run. The check replays a machine's log, and compares
+    /// the result with the machine's state.
     replays,
 }

@@ -38,8 +38,8 @@ pub(crate) struct Strikes {
     pub(crate) are_armed: bool,
     /// Recorded Raft vote requests, each with the indexes of the sending and the receiving broker.
     calls: Vec<(usize, usize, GroupMessage)>,
-    /// Broker that the simulator will crash because it has just voted, with the partition, term and candidate of that
-    /// vote.
+    /// Vote that triggers a simulated crash of the voting broker. Holds the broker's index, the partition, the term and
+    /// the candidate.
     struck: Option<(usize, TopicPartition, Term, ReplicaId)>,
 }
 
@@ -48,11 +48,11 @@ pub(crate) struct Strikes {
 #[derive(Debug)]
 pub(crate) struct Behind {
     group: usize,
-    /// Index of the broker that the injected fault cuts off from the others while moving one of the broker's replicas
-    /// elsewhere.
+    /// Index of the broker that is cut off from the other brokers. Meanwhile, one of its replicas is moved to another
+    /// broker.
     deaf: usize,
-    /// Index of the second broker in this injected fault: the one that is restarted after the disconnected broker's
-    /// replica has been removed from its Raft group. `None` until then.
+    /// Index of the broker that this fault restarts; `None` before the restart. The restart happens after the Raft
+    /// group has removed the replica of the disconnected broker (`deaf`).
     restarted: Option<usize>,
     until: Duration,
 }
@@ -303,9 +303,10 @@ impl World {
         (!self.plan.relaxed || self.may_damage(broker)) && !self.is_rot_hidden(broker)
     }
 
-    /// Returns whether the simulator corrupted this broker's disk so recently that the broker may not have durably
-    /// recorded the corrupted entry as flushed. After a power failure, the broker would mistake such damage for a torn
-    /// write and silently truncate acknowledged entries.
+    /// Returns whether a power failure could hide a recent injected corruption of this broker's disk.
+    ///
+    /// A broker needs some time to record durably that an entry is flushed. If power fails before then, the broker
+    /// mistakes the corrupt entry for a torn write. It then silently truncates acknowledged entries.
     fn is_rot_hidden(&self, broker: usize) -> bool {
         self.brokers[broker].rotted_at.is_some_and(|at| self.now < at + FLUSHED_IS_NOTED_WITHIN)
     }
@@ -404,9 +405,10 @@ impl World {
         self.schedule(STRIKES_FOR, Event::Undo(Undo::NoStrikes));
     }
 
-    /// Inspects a broker's outgoing Raft messages for the injected fault `CrashVoter`, which crashes a broker right
-    /// after it has voted. If the messages show such a vote, may schedule that crash. If the messages include a vote
-    /// request, schedules all of them for delayed delivery and returns true.
+    /// Applies the fault `CrashVoter` to a broker's outgoing Raft messages. Returns true if the messages are delayed.
+    ///
+    /// If a message requests or grants a vote, the sender may be crashed right afterwards. If a message requests a
+    /// vote, all of `messages` are scheduled for delayed delivery.
     pub(crate) fn is_struck(&mut self, from: usize, to: usize, messages: &[GroupMessage]) -> bool {
         let mut comes_late = false;
         for message in messages {
@@ -460,8 +462,8 @@ impl World {
         self.strikes.are_armed = false;
     }
 
-    /// Starts the injected fault `MoveBehind`: disconnects a follower's broker, and reassigns the follower's replica to
-    /// another broker while the disconnected broker cannot learn of this.
+    /// Injects the fault `MoveBehind`: disconnects a follower's broker, and then reassigns the follower's replica to
+    /// another broker. The disconnected broker cannot learn of the reassignment.
     fn move_behind(&mut self, group: usize) {
         let leader = self.leader_of(group);
         let it = &self.groups[group];
@@ -495,9 +497,9 @@ impl World {
         }
     }
 
-    /// Continues the injected fault `MoveBehind`, which moves a replica away from a disconnected broker. Called after
-    /// each Raft membership change. If `what` is `"remove"` and the partition with index `group` is the one being
-    /// moved, restarts one of that partition's remaining brokers.
+    /// Reacts to a Raft membership change during the injected fault `MoveBehind`. That fault moves a replica away from
+    /// a disconnected broker. `group` is the index of the changed partition, and `what` is the kind of change. After a
+    /// `"remove"` in the partition being moved, this function restarts one of the partition's remaining brokers.
     pub(crate) fn members_changed(&mut self, group: usize, what: &str) {
         let Some(behind) = &self.behind else { return };
         if what != "remove" || behind.group != group || behind.restarted.is_some() || self.is_healing {
@@ -514,9 +516,11 @@ impl World {
         self.kill(restarted, Crash::Process, Duration::from_millis(30));
     }
 
-    /// Performs the last step of the injected fault `MoveBehind`. The earlier steps have disconnected broker A, moved
-    /// A's replica elsewhere, and restarted broker B. Once B has opened its replica, this function connects A and B to
-    /// each other and isolates them from all other brokers. Both have a replica from before the move.
+    /// Performs the last step of the injected fault `MoveBehind`.
+    ///
+    /// The earlier steps disconnected broker A, moved A's replica elsewhere, and restarted broker B. A and B both still
+    /// have a replica from before the move. Once B has opened its replica, this step connects A to B and isolates the
+    /// two from all other brokers.
     pub(crate) fn on_move_behind(&mut self) {
         let Some(Behind { group, deaf, restarted, until }) = self.behind else { return };
         if self.is_healing {

@@ -139,7 +139,7 @@ impl Group {
 
 /// Maximum delay after a metadata change until a broker opens and closes replicas to match the new metadata.
 const HEARD_WITHIN: Duration = Duration::from_millis(800);
-/// Interval of the periodic work of all brokers.
+/// Interval at which every broker runs its periodic work, such as heartbeats and membership changes.
 const DRIVE_EVERY: Duration = Duration::from_millis(250);
 
 /// Returns the health that a broker reports to the controller for a replica that is receiving a snapshot. Such a
@@ -182,15 +182,16 @@ impl World {
         ReplicaLocation { broker, directory: self.brokers[broker].directory_id(), replica }
     }
 
-    /// Schedules every broker to open and close replicas to match a changed assignment, each broker after a random
-    /// delay.
+    /// Notifies every broker that the replica assignment has changed. After its own random delay, each broker opens and
+    /// closes replicas to match the assignment.
     fn tell_all(&mut self) {
         for broker in 0..self.brokers.len() {
             self.tell(broker);
         }
     }
 
-    /// Schedules a broker to open and close replicas to match its metadata, after a random delay.
+    /// Schedules an update of a broker after a random delay. The broker then opens and closes replicas to match its
+    /// metadata.
     pub(crate) fn tell(&mut self, broker: usize) {
         let after = self.random.micros(1_000, HEARD_WITHIN.as_micros() as u64);
         self.schedule(after, Event::Table { broker });
@@ -207,8 +208,9 @@ impl World {
         self.after(broker);
     }
 
-    /// Updates the simulator's record of replica assignments from a broker's committed metadata, if no newer metadata
-    /// has been seen on any broker. Then schedules that broker to open and close replicas to match its metadata.
+    /// Handles a broker's committed metadata, `view`. If `view` is the newest metadata seen on any broker, updates the
+    /// simulator's record of replica assignments. In either case, tells the broker to open and close replicas to match
+    /// its metadata.
     pub(crate) fn on_metadata(&mut self, broker: usize, view: &MetadataView) {
         if view.applied() > self.table_at {
             self.table_at = view.applied();
@@ -347,7 +349,7 @@ impl World {
         self.after(broker);
     }
 
-    /// Replaces a replica of the cluster metadata partition that has lost its data by a new replica.
+    /// Replaces a replica of the metadata log after the replica has lost its data.
     pub(crate) fn on_lost(&mut self, replica: ReplicaId) {
         self.replace_replica(replica);
     }
@@ -414,8 +416,8 @@ impl World {
         self.note("plan", &[broker as u64, group as u64], || format!("broker {broker}, group {group}: {step:?}"));
     }
 
-    /// Allows the leader of the metadata partition to remove the replicas that a reassignment replaces. Does nothing
-    /// unless `version` is still the version of the partition's replica assignment.
+    /// Allows the leader of the metadata partition to remove the old replicas during a reassignment of that partition.
+    /// Does nothing if `version` is not the current version of the replica assignment.
     pub(crate) fn on_may_remove(&mut self, version: u64) {
         let group = self.metadata();
         let it = &mut self.groups[group];

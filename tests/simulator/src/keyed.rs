@@ -18,8 +18,8 @@ use super::world::World;
 
 /// How long a tombstone is kept after the first compaction pass over it.
 pub(crate) const TOMBSTONES_KEPT: Duration = Duration::from_secs(4);
-/// A scan of the compacted topic that finishes within this time must see every tombstone. The time is shorter than the
-/// retention of tombstones ([`TOMBSTONES_KEPT`]), to allow for inaccurate broker clocks.
+/// Maximum duration of a scan of the compacted topic for which the scan must see every tombstone. This limit is shorter
+/// than the tombstone retention ([`TOMBSTONES_KEPT`]), because broker clocks may be inaccurate.
 const TOLD_WITHIN: Duration = Duration::from_secs(3);
 /// Number of keys that the two writers of the compacted topic share and keep overwriting. Each writer also has keys of
 /// its own, which are written only a few times.
@@ -62,9 +62,11 @@ pub(crate) struct KeyedReader {
     position: Offset,
     began: Duration,
     found: BTreeMap<u64, (i64, Option<u64>)>,
-    /// Broker that served the first read of the current topic scan, and the count of snapshot transfers and log repairs
-    /// at that time. If the broker or the count changes later, the scan may mix data from several replicas. Such a scan
-    /// may miss a tombstone, because replicas are compacted independently.
+    /// Two values from the first read of the current topic scan: the broker that served the read, and the number of
+    /// snapshot transfers and log repairs until then.
+    ///
+    /// If either value changes during the scan, the scan may mix data from several replicas. It may then miss a
+    /// tombstone, because replicas are compacted independently.
     first: Option<(usize, u64)>,
     is_mixed: bool,
     /// Broker from which the scan must read. Set only for the final scans at the end of a simulator run; `None` in all

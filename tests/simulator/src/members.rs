@@ -107,8 +107,8 @@ struct Made {
     request: Request,
     is_written: bool,
     may_be_committed: bool,
-    /// Token with which the anomaly checker identifies the member's first attempt to commit its transaction. From that
-    /// attempt on, the group's committed offset may change at any time.
+    /// The anomaly checker's token for the member's first attempt to commit this transaction. Once that attempt has
+    /// begun, the group's committed offset may change at any time.
     asked: Option<Asked>,
 }
 
@@ -132,8 +132,9 @@ pub(crate) struct Ownership {
     pub(crate) in_transactions: bool,
     /// High watermark of each partition, sampled once after all faults have ended. The group must read up to it.
     ends: BTreeMap<usize, Offset>,
-    /// Whether every partition has an owner in the consumer group, and has been read up to the end offset that it had
-    /// after the last injected fault. The simulated members may then finish.
+    /// Whether the consumer group has caught up, which allows the simulated members to finish. Every partition must
+    /// have an owner. The group must also have read each partition up to the high watermark that was sampled after the
+    /// last injected fault.
     has_caught_up: bool,
 }
 
@@ -352,8 +353,9 @@ impl World {
         self.ask(client, group, it.believes[1], Request::Ask(ask), 0, None);
     }
 
-    /// Returns whether every partition has an owner and has been consumed up to the end offset sampled after all faults
-    /// ended. The run cannot finish before that.
+    /// Returns whether the consumer group has caught up. Every partition must have an owner, and must be consumed up to
+    /// a target offset. The target is the partition's high watermark, read once after all faults have ended. The
+    /// simulation cannot finish until the group has caught up.
     fn has_group_caught_up(&mut self) -> bool {
         if !self.ownership.has_caught_up {
             let left = (0..self.plan.groups).filter(|&group| !self.is_read_to_its_end(group)).count();
@@ -374,8 +376,9 @@ impl World {
         view.has_owner(GROUP, tp) && committed >= end
     }
 
-    /// Winds down a consumer group member at the end of a run. The member reads no more records. If it has requested a
-    /// commit, it repeats the request until it knows the outcome. If it has not, it aborts its transaction.
+    /// Winds down a consumer group member at the end of a run. The member reads no more records. If the member has
+    /// requested a commit, it repeats the request until it knows the outcome. Otherwise the member aborts its
+    /// transaction.
     fn finish_member(&mut self, client: usize, it: &mut Member) -> Option<Duration> {
         let may_be_committed =
             it.work.as_ref().and_then(|work| work.made.as_ref()).is_some_and(|made| made.may_be_committed);
@@ -391,8 +394,8 @@ impl World {
         None
     }
 
-    /// Sends the member's next request for processing the records that it has read: adds partitions to its transaction,
-    /// writes the output record, commits the offset, or ends the transaction.
+    /// Sends a group member's next request in processing the records that the member has read. The request adds
+    /// partitions to the member's transaction, writes the output record, commits the offset, or ends the transaction.
     fn work_on(&mut self, client: usize, it: &mut Member) -> Option<Duration> {
         let owner = it.owner;
         let (id, member) = (it.transactional_id(), (it.id(), it.epoch));

@@ -116,7 +116,8 @@ impl Network {
     }
 }
 
-/// Arrival times of one message, as returned by [`Network::deliveries`].
+/// Arrival times of one message, as returned by [`Network::deliveries`]. A lost message has no arrival time, and a
+/// duplicated message has two.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Deliveries([Option<Duration>; 2]);
 

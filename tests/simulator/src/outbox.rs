@@ -22,7 +22,7 @@ pub(crate) enum Out {
     Opened { tp: TopicPartition, handle: Result<ReplicaHandle<SimMachine>, Error> },
     /// A replica on this broker was closed.
     Closed { tp: TopicPartition },
-    /// Raft messages to another broker.
+    /// Raft messages that this broker sends to another broker.
     Sent { to: BrokerId, messages: Vec<GroupMessage> },
     /// Request for a range of a log that another broker has.
     Pull { from: BrokerId, request: PullRequest, reply: Reply<Result<PullAnswer, Error>> },
@@ -36,10 +36,11 @@ pub(crate) enum Out {
     Commanded { result: Commanded },
     /// Response to a broker that asked to add a partition to a transaction or to write a transaction marker.
     ErrandDone { to: usize, life: u64, number: u64, result: Added },
-    /// Result of one step of committing or aborting the consumer offsets that are part of a transaction. The field `to`
-    /// is the broker that sent the transaction marker to the group coordinator and awaits the response.
+    /// Result of one step in committing or aborting a transaction's consumer offsets. `to` is the broker that awaits
+    /// the group coordinator's response to its transaction marker.
     EndPending { to: usize, life: u64, number: u64, marker: Marker, result: Commanded },
-    /// Whether the coordinator has recorded that all markers of a transaction were written.
+    /// Result of telling the transaction coordinator that all markers of a transaction were written. `is_written` is
+    /// true if the coordinator has recorded this.
     Written { turn: u64, is_written: bool },
     /// Answer to the heartbeat of a group member.
     Reported { operation: u64, member: String, result: Commanded },

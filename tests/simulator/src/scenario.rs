@@ -65,8 +65,9 @@ impl World {
         self.copies = Some(Vec::new());
     }
 
-    /// Redelivers the recorded Raft messages of partition `group` that have an outdated term. The recording starts with
-    /// a call of `copy_appends_and_votes`. Returns how many appends and how many vote requests were redelivered.
+    /// Delivers outdated Raft messages of the partition `group` again. Call `copy_appends_and_votes` first to start
+    /// recording messages. Only recorded messages from earlier terms are delivered. Returns the number of appends and
+    /// the number of vote requests delivered.
     pub fn send_copies(&mut self, group: usize) -> (usize, usize) {
         let (tp, term) = (self.groups[group].tp, self.leadership(group).1);
         let mut copies = self.copies.take().unwrap_or_default();

@@ -1,7 +1,7 @@
 //! Lets scenario tests run transactions and offset commits step by step.
 //!
-//! The transactions write to the simulated cluster's only compacted test topic. At the end of a run, the simulator
-//! checks what clients have seen for anomalies; this topic is used because that check skips it.
+//! The transactions write to the simulated cluster's only compacted test topic. That topic is used because the
+//! simulator skips it when it checks the clients' observations for anomalies at the end of a run.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -216,8 +216,8 @@ impl World {
         self.start_broker(leader);
     }
 
-    /// Commits an offset for a consumer group that has no members. To commit within a transaction, set the argument
-    /// `of` to the transactional id and its producer id and epoch.
+    /// Commits an offset for a consumer group that has no members. For a commit within a transaction, `of` holds the
+    /// transactional id, the producer id and the producer epoch.
     ///
     /// # Errors
     /// The coordinator's error code.

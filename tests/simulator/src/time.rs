@@ -23,9 +23,9 @@ pub(crate) struct LocalClock {
 }
 
 impl LocalClock {
-    /// Creates the clocks of a simulated broker. `rate` is the speed of the monotonic clock in parts per million.
-    /// `base` is the `Instant` at which that clock starts. It is the same for all brokers, and its value does not
-    /// affect a run.
+    /// Creates the clocks of a simulated broker. `rate` is the speed of the monotonic clock, in parts per million of
+    /// the true speed. `base` is the `Instant` at which the monotonic clock starts. All brokers use the same `base`,
+    /// and its value does not affect a run.
     pub(crate) fn new(base: Instant, rate: u64) -> Arc<Self> {
         Arc::new(Self { base, true_nanos: AtomicU64::new(0), rate, wall_off_by_millis: AtomicI64::new(0) })
     }

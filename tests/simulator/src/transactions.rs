@@ -118,8 +118,8 @@ pub(crate) enum Purpose {
     Write { operation: u64, tp: TopicPartition, batch: Bytes, header: BatchHeader, until: Duration },
     /// Commit a consumer group's offset within the transaction.
     Commit { operation: u64, tp: TopicPartition, committing: Committing, until: Duration },
-    /// Record that the partition `tp` has its commit or abort marker, and continue with the transaction's other
-    /// markers.
+    /// Record that the transaction's commit or abort marker was written to the partition `tp`. Then continue with the
+    /// remaining markers.
     Marked { turn: u64, tp: TopicPartition },
 }
 
@@ -207,8 +207,8 @@ impl World {
     }
 
     /// Sends the result of a transactional append to the producer. If the append failed with `ConcurrentTransactions`,
-    /// also drops the broker's cached transaction number, so that the broker asks the coordinator again for the next
-    /// batch.
+    /// the broker also forgets that the partition was added to the producer's transaction. The broker then asks the
+    /// transaction coordinator again before it appends the next batch.
     pub(crate) fn on_appended(
         &mut self,
         broker: usize,
@@ -275,9 +275,9 @@ impl World {
         self.schedule(after, Event::ErrandBegins { broker, life, number });
     }
 
-    /// Sends a broker's pending call to add a partition to a transaction or to write a transaction marker. `number`
-    /// identifies the call. It normally goes to the leader of its target partition, but occasionally to a random
-    /// replica, to simulate outdated metadata.
+    /// Sends one of a broker's pending calls, identified by `number`. The call adds a partition to a transaction or
+    /// writes a transaction marker. The call normally goes to the leader of the target partition. Occasionally it goes
+    /// to a random replica, to simulate outdated metadata.
     pub(crate) fn on_errand_begins(&mut self, broker: usize, life: u64, number: u64) {
         if self.brokers[broker].life != life || self.is_held(broker, || Event::ErrandBegins { broker, life, number }) {
             return;
@@ -590,8 +590,8 @@ impl World {
         self.coordinates_after(broker, Duration::from_millis(1));
     }
 
-    /// Returns the index, in the simulator's list of partitions, of the partition that `request` targets. Does so only
-    /// for transactional requests that may arrive after their client has stopped waiting; returns `None` for others.
+    /// Returns the partition that `request` targets, as an index into the simulator's list of partitions. Returns
+    /// `None` unless `request` is a transactional request that may arrive after its client has stopped waiting.
     pub(crate) fn group_of_request(&self, request: &Request) -> Option<usize> {
         match request {
             Request::Transact { group, .. } => Some(*group),

@@ -63,8 +63,8 @@ struct Open {
     must_add: bool,
     /// Whether the producer aborts without waiting for its last write, so that the write races with the abort marker.
     is_hasty: bool,
-    /// Position, among the transaction's writes, of the write that the simulated producer delays by pausing first.
-    /// `None` if the producer does not pause.
+    /// Index of the write in this transaction before which the simulated producer pauses. `None` if the producer does
+    /// not pause.
     naps_before: Option<usize>,
     vanishes: bool,
     /// Whether the producer intends to commit the transaction. Otherwise it will abort it.

@@ -632,9 +632,9 @@ impl World {
         may_fail && panic.contains(UNREADABLE)
     }
 
-    /// Finds replicas on this broker that have just opened after a forced recovery of their partition. For each,
-    /// determines the last committed entry that survived. Then informs the invariant checks and the clients that all
-    /// later entries are lost.
+    /// Reports the log entries that a forced recovery has lost to the invariant checks and to the clients. Looks at
+    /// each replica on this broker that has just opened after such a recovery. All entries after the last surviving
+    /// committed entry count as lost.
     fn look_for_recovered(&mut self, running: &Running) {
         for replica in running.shards.replicas() {
             let who = Listener { tp: replica.config().tp, replica: replica.config().replica };

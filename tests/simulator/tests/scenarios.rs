@@ -211,8 +211,9 @@ fn removal_of_cut_off_replica_completes_while_other_broker_is_down() {
     }
 }
 
-/// A leader with outdated metadata must not add a replica to its Raft group again after that replica was moved away. If
-/// it did, the replica's broker would delete the replica, while the Raft group would still count it as a voter.
+/// A replica is moved away while the partition's leader has outdated metadata. The leader must not add that replica
+/// back to the Raft group. Otherwise the group would count the replica as a voter, although the replica's broker
+/// deletes it.
 #[test]
 fn leader_with_old_metadata_does_not_add_removed_replica() {
     for seed in seeds(10) {

@@ -54,7 +54,8 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Receive bytes over loopback, append them to files in turn, and flush each.
+    /// Receive bytes over a loopback connection, append them to several files in round-robin order, and flush each
+    /// file.
     Ingest {
         /// MiB to send.
         #[arg(long, default_value_t = 2048, value_parser = clap::value_parser!(u64).range(1..))]

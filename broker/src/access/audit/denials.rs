@@ -17,7 +17,7 @@ type Key = Arc<(Client, Action)>;
 /// the same operation again, the existing entry becomes the newest one.
 #[derive(Debug, Default)]
 pub(super) struct RecentDenials {
-    /// For each denied combination of client and operation: the key of its entry in the map `by_age`.
+    /// Key of each denial in `by_age`, indexed by client and action.
     positions: HashMap<Key, u64>,
     by_age: BTreeMap<u64, Denial>,
     next_position: u64,

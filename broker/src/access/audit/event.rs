@@ -25,7 +25,7 @@ impl Client {
     }
 }
 
-/// An operation on a resource.
+/// The operation and the resource that an audit event reports, such as a write to a topic.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Action {
     pub(super) operation: Operation,

@@ -27,8 +27,8 @@ pub(super) enum Occurrence {
 pub(super) struct Repeats {
     /// For each recent audit event, how often it has occurred again since it was last reported.
     counts: HashMap<Arc<Event>, u64>,
-    /// Recently reported audit events, each with the time until which identical events are counted instead of reported.
-    /// Sorted by that time.
+    /// Recently reported audit events, each with a deadline, sorted by deadline. Until an event's deadline, repeats of
+    /// the event are counted instead of reported.
     ends: VecDeque<(Instant, Arc<Event>)>,
 }
 

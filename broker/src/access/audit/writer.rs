@@ -31,7 +31,8 @@ const ATTEMPT_MAX: Duration = Duration::from_secs(15);
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// Interval between warnings while audit events cannot be written. Shorter outages, such as elections, are normal.
 const WARN_EVERY: Duration = Duration::from_secs(60);
-/// Repeats of an audit event are reported as a count. This is the interval between checks for counts that are due.
+/// Interval at which the broker checks whether a report of repeated audit events is due. Such a report gives the number
+/// of repeats.
 const TICK: Duration = Duration::from_secs(1);
 
 /// Writes this broker's audit events, including the counts of repeated events, to the topic `__audit` until the task is

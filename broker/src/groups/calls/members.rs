@@ -47,7 +47,7 @@ pub(crate) struct Membership {
     pub(crate) session: Arc<MemberSession>,
 }
 
-/// Result of [`join`]: the membership, and the timeouts that apply to it.
+/// Result of [`join`]: the group member, with its epoch, session timeout and heartbeat interval.
 #[derive(Debug)]
 pub(crate) struct Joined {
     pub(crate) member: Membership,

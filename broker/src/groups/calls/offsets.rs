@@ -32,7 +32,7 @@ pub(crate) type Refused = Vec<(TopicPartition, Error)>;
 /// Id of a consumer group member, and the member epoch that the member currently uses.
 pub(crate) type MemberEpoch = (Arc<str>, i32);
 
-/// The offsets of a request, split into valid and refused ones.
+/// The offsets in a consumer group's request, split into valid offsets and refused offsets.
 #[derive(Default)]
 pub(super) struct Checked {
     pub(super) offsets: Vec<(TopicPartition, NewOffset)>,
@@ -118,14 +118,16 @@ pub(crate) async fn commit(node: &Arc<Node>, caller: &Caller, wanted: OffsetComm
     finished(node, reply, count, refused)
 }
 
-/// Commits offsets for a Kafka client, and returns the partitions whose offsets were refused. The argument `sender`
-/// identifies the committing group member; the member named in the request is ignored. A client outside the group may
-/// commit if the group is empty. Such a client may also commit inside a transaction, because older producers cannot
-/// send their consumer's member id.
+/// Commits offsets for a Kafka client, and returns the partitions whose offsets were refused. `sender` identifies the
+/// group member that commits. The member named in `wanted` is ignored.
+///
+/// A client that is not a member may commit in two cases:
+///
+/// - The group is empty.
+/// - The commit is part of a transaction. Older producers cannot send their consumer's member id.
 ///
 /// # Errors
-/// Fails, without committing any offset, if the request as a whole is refused because of its group, member or
-/// transaction.
+/// Fails if the whole request is refused because of its group, member or transaction. No offset is committed then.
 pub(crate) async fn commit_as(
     node: &Arc<Node>,
     caller: &Caller,
@@ -186,8 +188,8 @@ async fn prepared(
     Ok((partition, Commit { group, member, offsets, transaction: owner }, refused))
 }
 
-/// Handles the group coordinator's reply to a commit of `count` offsets, and updates the metrics. Returns all
-/// partitions whose offsets were refused: by an earlier check (the argument `refused`) or by the coordinator.
+/// Handles the group coordinator's reply to a commit of `count` offsets, and updates the metrics. `refused` lists the
+/// partitions that an earlier check refused. Returns that list plus the partitions that the coordinator refused.
 fn finished(node: &Node, reply: GroupReply, count: usize, mut refused: Refused) -> Result<Refused, Error> {
     let GroupReply::Offsets(not_taken) = reply else { return Err(odd_answer()) };
     node.metrics.group_commits.inc_by((count - not_taken.len()) as u64);
@@ -216,8 +218,8 @@ pub(crate) enum IfPending {
     /// The offset fetch returns an error at once if an open transaction is committing the requested offset. Used for
     /// Kafka clients, because a waiting request would delay the heartbeats on the same connection.
     Refuse,
-    /// Waits briefly if an open transaction is committing the requested offset. Returns an error if the transaction is
-    /// still open after the wait.
+    /// The offset fetch waits briefly if an open transaction is committing the requested offset. The fetch returns an
+    /// error if the transaction is still open after the wait.
     Wait,
 }
 

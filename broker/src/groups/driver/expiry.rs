@@ -20,8 +20,8 @@ const SWEEP_RECORDS_MAX: usize = 1_000;
 impl Driver {
     /// Returns deleted topics for which groups still have committed offsets.
     ///
-    /// The committed offsets are read before the metadata. So a topic that is missing from the metadata was really
-    /// deleted: it cannot be one that was created between the two reads.
+    /// Reads the committed offsets first and the metadata second. In the opposite order, a topic created between the
+    /// two reads would be mistaken for a deleted one.
     pub(super) fn unknown_topics(&self) -> Vec<TopicId> {
         let committed: HashSet<TopicId> = self
             .led

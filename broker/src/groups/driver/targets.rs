@@ -8,8 +8,8 @@ use flowstone_coordination::groups::plan::{AssignmentInput, wanted_topic};
 
 use super::{AGAIN, Driver};
 
-/// Pause between two computations of a group's assignment, to be multiplied by the number of members. Members that join
-/// during the pause share one rebalance.
+/// Pause per group member between two computations of a group's assignment. The total pause is this value times the
+/// number of members. Members that join during the pause share one rebalance.
 const PAUSE_PER_MEMBER: Duration = Duration::from_micros(200);
 
 impl Driver {
@@ -38,9 +38,10 @@ impl Driver {
         }
     }
 
-    /// Computes which partitions each member of a consumer group should own. Returns a pair: the command that stores
-    /// this assignment (`None` if it is unchanged), and the number of members. Returns no pair if the group is empty or
-    /// the computation failed.
+    /// Computes which partitions each member of a consumer group should own. Returns the command that stores this
+    /// assignment, and the number of members. The command is `None` if the assignment is unchanged.
+    ///
+    /// The whole result is `None` if the group is empty or the computation failed.
     async fn plan(&mut self, name: &Arc<str>) -> Option<(Option<Install>, usize)> {
         let wanting = self.led.view.with(|table| table.group(name).map(|group| AssignmentInput::of(name, group)))?;
         let members = wanting.member_count();

@@ -73,8 +73,8 @@ struct Session<'a> {
     answers: &'a Answers,
     /// Last assignment that was sent to the member; `None` before the first one.
     told: Option<pb::Assignment>,
-    /// Offset in `__consumer_offsets` of the record with this member's state, as of the last complete assignment that
-    /// was sent to the member. The offset serves as the version of that state.
+    /// Version of the member's state at the time when the member was last sent a complete assignment. The version is
+    /// the offset of the `__consumer_offsets` record that holds the state.
     seen: Option<Offset>,
     commits: FuturesUnordered<BoxFuture<'a, pb::Committed>>,
 }

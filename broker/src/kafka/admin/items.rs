@@ -64,8 +64,8 @@ impl<K: Clone + Eq + Hash, T> Items<K, T> {
         self
     }
 
-    /// Returns each item of the admin request, or the reason why it was refused, without the key (such as a topic name)
-    /// that identifies it. Used for requests whose items are processed together.
+    /// Returns one result for each item of the admin request: the item, or the reason why it was refused. Drops the
+    /// keys that identify the items, such as topic names. Used for requests whose items are processed together.
     pub(super) fn into_results(self) -> impl Iterator<Item = Result<T, Refusal>> {
         self.0.into_iter().map(|(_, item)| item)
     }

@@ -12,8 +12,8 @@ use crate::access::{Operation, Resource};
 use crate::admin::describe::well_named;
 use crate::kafka::call::Call;
 
-/// Returns the topic with this name, if the caller may perform `operation` on it. A denial does not show whether the
-/// topic exists.
+/// Returns the topic with this name, if the caller may perform `operation` on it. A caller without that permission gets
+/// the same error whether or not the topic exists.
 pub(super) fn permitted_topic(call: &Call, operation: Operation, name: &str) -> Result<Arc<Topic>, Refusal> {
     well_named(name)?;
     permitted(call, operation, Resource::Topic(name))?;

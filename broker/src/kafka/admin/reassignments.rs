@@ -85,9 +85,11 @@ pub(super) async fn list(
     ListPartitionReassignmentsResponse { error_code, error_message, topics, ..Default::default() }
 }
 
-/// Converts a replica move to a topic name and an entry of a `ListPartitionReassignments` response. `wanted` holds the
-/// partitions that the client asked for, if it named any. Returns `None` if the move concerns another partition, or
-/// neither adds nor removes a broker.
+/// Converts a replica move to an entry of a `ListPartitionReassignments` response, and returns the entry with its topic
+/// name.
+///
+/// `wanted` holds the partitions that the client asked for; `None` means all partitions. Returns `None` if the client
+/// did not ask for the move's partition, or if the move neither adds nor removes a broker.
 fn show(
     call: &Call,
     wanted: Option<&HashSet<TopicPartition>>,

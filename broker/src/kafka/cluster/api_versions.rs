@@ -9,9 +9,11 @@ use flowstone_kafka::{ApiKey, ErrorCode};
 use crate::kafka::call::Call;
 use crate::kafka::dispatch::is_served;
 
-/// Kafka features as (name, level, required API). A feature is advertised only if the broker serves the required API.
-/// From `transaction.version` 2 on, the first write to a partition adds it to the transaction, and ending a transaction
-/// bumps the producer epoch.
+/// Kafka features that the broker can advertise in `ApiVersions`, as (name, level, required API). The broker advertises
+/// a feature only if it serves the required API.
+///
+/// At level 2 or higher, the feature `transaction.version` means two things. A producer's first write to a partition
+/// adds that partition to the transaction. Ending a transaction bumps the producer epoch.
 const FEATURES: [(&str, i16, ApiKey); 2] =
     [("group.version", 1, ApiKey::ConsumerGroupHeartbeat), ("transaction.version", 2, ApiKey::EndTxn)];
 /// Minimum version that `ApiVersions` responses advertise for each Kafka feature, such as `transaction.version`. It is

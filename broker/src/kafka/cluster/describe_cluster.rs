@@ -1,4 +1,5 @@
-//! `DescribeCluster`: the brokers and the controller. It needs no permission, like the same facts in `Metadata`.
+//! Handles `DescribeCluster`, which returns the brokers and the controller. The request needs no permission, just as
+//! `Metadata` needs none for the same information.
 
 use flowstone_kafka::ErrorCode;
 use flowstone_kafka::messages::{DescribeClusterBroker, DescribeClusterRequest, DescribeClusterResponse};

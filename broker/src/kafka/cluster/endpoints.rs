@@ -22,7 +22,7 @@ pub(in crate::kafka) fn endpoint(call: &Call, broker: BrokerId) -> Option<Endpoi
     call.node.table.with(|table| table.broker(broker).and_then(|broker| endpoint_of(broker, &call.listener)))
 }
 
-/// Returns the address of the broker's listener with this name.
+/// Returns the address of the Kafka listener named `listener` on `broker`.
 pub(super) fn endpoint_of(broker: &BrokerEntry, listener: &str) -> Option<Endpoint> {
     let listener = broker.kafka_listeners.iter().find(|known| known.name == listener)?;
     let (host, port) = split_address(&listener.address).ok()?;

@@ -55,7 +55,8 @@ impl<'a> ClientView<'a> {
         Self::of(call)
     }
 
-    /// Returns the address of each broker on the client's listener, and whether that broker is alive.
+    /// Returns each broker's address, and whether that broker is alive. The addresses belong to the listener through
+    /// which the client connected.
     pub(super) fn brokers(&self) -> impl Iterator<Item = (&Endpoint, bool)> {
         self.endpoints.iter().map(|(id, endpoint)| (endpoint, self.is_alive(*id)))
     }

@@ -1,4 +1,4 @@
-//! `ConsumerGroupDescribe`: returns the members of groups whose partitions the broker assigns.
+//! `ConsumerGroupDescribe`: returns the members of consumer groups that use server-side partition assignment.
 
 use bytestring::ByteString;
 use flowstone_coordination::groups::state::Member;

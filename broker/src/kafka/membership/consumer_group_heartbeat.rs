@@ -104,8 +104,8 @@ async fn handled(
     })
 }
 
-/// Refuses a subscription to a topic that the caller may not describe, with `TOPIC_AUTHORIZATION_FAILED`. If the caller
-/// may not read the group either, the error for the group is returned instead.
+/// Checks that the caller may describe every topic in its subscription. Fails with `TOPIC_AUTHORIZATION_FAILED` if not.
+/// Checks the permission to read the group first, so a group authorization error takes precedence.
 fn check_subscription(call: &Call, request: &ConsumerGroupHeartbeatRequest) -> Result<(), Refused> {
     let Some(topics) = request.subscribed_topic_names.as_ref().filter(|_| request.member_epoch >= JOINS) else {
         return Ok(());

@@ -1,13 +1,13 @@
 //! Prepares stored batches for a `Fetch` response.
 //!
-//! Nearly all batches are sent as they are stored, without a copy. The exceptions are batches that use up offsets but
-//! have no record for the client. These are Flowstone's own control batches, in topics where such batches occupy an
-//! offset, and batches that compaction has emptied. Neither kind suits all clients:
+//! Nearly all batches are sent as they are stored, without a copy. The exceptions are two kinds of batches that occupy
+//! offsets but have no record for the client. One kind is Flowstone's own control batches, in topics where they occupy
+//! an offset. The other kind is batches that compaction has emptied. Each kind causes trouble for some clients:
 //!
-//! - kafkajs never moves past a response that has only empty batches, and librdkafka takes it for a sign that its fetch
-//!   size is too small. Both skip control batches.
-//! - Clients without support for transactions, such as kafka-python 2.0, give control records to the application. They
-//!   skip empty batches, and use old versions of `Fetch`.
+//! - kafkajs never moves past a response that has only empty batches. librdkafka concludes from such a response that
+//!   its fetch size is too small. Both clients skip control batches.
+//! - Clients without support for transactions, such as kafka-python 2.0, give control records to the application. These
+//!   clients skip empty batches, and use old versions of `Fetch`.
 
 use bytes::Bytes;
 use flowstone_protocol::batch::split_batches;
@@ -15,12 +15,13 @@ use flowstone_protocol::control::encode_control;
 use flowstone_protocol::record::cleaning::empty_batch;
 use flowstone_protocol::{BatchHeader, ControlFormat, ControlType, RaftIndex};
 
-/// First `Fetch` version for which the broker uses control batches, rather than empty batches, to move a client past
-/// offsets that hold no record.
+/// First `Fetch` version in which the broker sends control batches to move a client past offsets without records. In
+/// older versions, the broker sends empty batches instead.
 const CONTROL_BATCHES_SINCE: i16 = 11;
 
-/// Builds the `records` field of a `Fetch` response from stored batches. Offsets that have no record are sent as empty
-/// batches or as control batches, whichever clients of this `Fetch` version can skip.
+/// Builds the `records` field of a `Fetch` response from stored batches. The client must be able to skip offsets that
+/// have no record. Depending on the `Fetch` version, the response uses empty batches or control batches for these
+/// offsets.
 pub(super) fn records(mut chunks: Vec<Bytes>, version: i16) -> Bytes {
     // There are several chunks only where a control batch without an offset was removed, as after an election.
     let stored = if chunks.len() > 1 { chunks.concat().into() } else { chunks.pop().unwrap_or_default() };

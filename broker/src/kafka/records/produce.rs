@@ -51,8 +51,8 @@ pub(in crate::kafka) struct Producing {
     /// Memory reservation of a `Produce` request, held while one of its batches is being validated or waits for buffer
     /// space in a shard. `None` if no batch is at that stage.
     preparing: Option<Arc<Reserved>>,
-    /// Retriable errors recently returned on this connection, by partition. All unanswered `Produce` requests of the
-    /// connection share this state. These requests complete in order.
+    /// Retriable errors that the broker recently returned on this connection, by partition. The connection's unanswered
+    /// `Produce` requests share this list, and complete in order.
     refusals: Arc<Mutex<Refusals>>,
 }
 
@@ -65,7 +65,7 @@ pub(in crate::kafka) struct Sender {
 /// The batches of one request.
 struct Batches {
     state: Mutex<BatchResults>,
-    /// Notified when the last batch is answered.
+    /// Signal that every batch of the produce request has a result.
     done: Notify,
 }
 
@@ -101,9 +101,9 @@ impl Producing {
         Self { writer, waiting: VecDeque::new(), preparing: None, refusals: Arc::default() }
     }
 
-    /// Replaces the connection's batch writer after the client has logged in again, and drops the batches that are
-    /// still queued. Their requests have already timed out, because a login begins only after all requests are
-    /// answered.
+    /// Replaces the connection's batch writer after the client has logged in again. Drops any batches that are still
+    /// queued. A login begins only after every request was answered, so such batches belong to requests that have
+    /// already timed out.
     pub(in crate::kafka) fn replace_writer(&mut self, writer: Writer<Sender>) {
         (self.writer, self.preparing) = (writer, None);
         self.waiting.clear();
@@ -139,7 +139,7 @@ impl Producing {
         !self.waiting.is_empty()
     }
 
-    /// Returns whether all batches have been passed to their shards.
+    /// Returns whether every queued record batch has been passed to the shard (thread) that runs the batch's partition.
     pub(in crate::kafka) fn is_idle(&self) -> bool {
         self.waiting.is_empty() && !self.writer.is_preparing() && !self.writer.is_adding()
     }

@@ -6,7 +6,7 @@ use flowstone_protocol::{Error, LeaderEpoch, PartitionId, TopicId, TopicPartitio
 use crate::kafka::call::Call;
 use crate::records::leader_epoch::Refusal;
 
-/// Isolation level of a client that reads no records of open or aborted transactions.
+/// Kafka's code for the isolation level `read_committed`, which hides the records of open and aborted transactions.
 pub(super) const READ_COMMITTED: i8 = 1;
 
 /// Converts a request's leader epoch field. A negative value means "unknown" and becomes `None`.
@@ -14,13 +14,13 @@ pub(super) fn known_epoch(epoch: i32) -> Option<LeaderEpoch> {
     (epoch >= 0).then(|| LeaderEpoch::new(epoch))
 }
 
-/// Combines the result of a topic lookup with a partition number. Passes on the lookup's error.
+/// Builds a `TopicPartition` from a topic id and a partition number. If `topic` holds an error, returns that error.
 pub(super) fn partition_of(topic: &Result<TopicId, Error>, partition: i32) -> Result<TopicPartition, Error> {
     Ok(TopicPartition { topic: topic.clone()?, partition: PartitionId::new(partition) })
 }
 
-/// Returns whether the number of partitions in a request exceeds `limit`. If so, logs a warning, because the response
-/// cannot carry an error message. The warning names `key`, the setting that raises the limit.
+/// Returns whether a request has more than `limit` partitions. If so, logs a warning that tells the operator to raise
+/// the setting `key`. The Kafka response has no field for such a message.
 pub(super) fn exceeds(call: &Call, partitions: usize, limit: usize, key: &str) -> bool {
     if partitions > limit {
         let (api, client) = (call.api, crate::names::repeated(&call.client_id));

@@ -172,8 +172,8 @@ async fn invalid_http2_and_calls_are_refused() {
     assert_still_serves(&mut victim).await;
 }
 
-/// Several senders begin large messages and stop in the middle. The receiving broker has one budget of buffer space for
-/// all other brokers, and these senders must not occupy it for ever.
+/// Tests that large messages time out if their senders stop in the middle. All other brokers share the receiving
+/// broker's buffer space, so stalled senders must not occupy it forever.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn stalled_messages_time_out() {
     let mut config = config();

@@ -42,7 +42,8 @@ pub(crate) struct Polled {
 pub(crate) enum Content {
     /// No records are returned: the partition has no new ones, or the fetch response has no space left for them.
     Nothing,
-    /// Batches with verified checksums, and the producer id and first offset of each aborted transaction among them.
+    /// Record batches whose checksums have been verified. `aborted` lists the aborted transactions in these batches,
+    /// each with its producer id and first offset.
     Batches { bytes: ReadBytes, aborted: Vec<(ProducerId, Offset)> },
     /// The client has read records that are not in this log. It must rewind at least to `end`, the end offset of leader
     /// epoch `epoch`.
@@ -79,16 +80,18 @@ impl PolledPartition {
         Ok(Self { partition, reader, from, committed, status, answer: None, redirect: None })
     }
 
-    /// Returns whether this replica is the leader and must check for a redirect before serving the fetch. The check is
-    /// needed if the client's position may have diverged from the log, or if `nearer`, the list of brokers in the
-    /// client's rack, is not empty.
+    /// Returns whether this replica must check for a redirect before it serves the fetch. Only the leader checks, and
+    /// only in two cases:
+    ///
+    /// - The client's position may have diverged from the log.
+    /// - `nearer`, the list of brokers in the client's rack, is not empty.
     pub(super) fn must_ask_leader(&self, nearer: &[BrokerId]) -> bool {
         self.status.is_ready() && (self.is_beyond_end() || self.doubtful_epoch().is_some() || !nearer.is_empty())
     }
 
-    /// Returns the leader epoch of the client's last record if the client may have diverged from this log. That is
-    /// possible if the epoch is not the current one, or if the client's offset is past the end of the log. Returns
-    /// `None` otherwise.
+    /// Returns the leader epoch of the last record that the client read, if the client's position may have diverged
+    /// from this log. Otherwise returns `None`. Divergence is possible if that epoch is not the current leader epoch,
+    /// or if the client's offset is past the end of the log.
     fn doubtful_epoch(&self) -> Option<LeaderEpoch> {
         self.from.last_epoch.filter(|epoch| *epoch != self.status.leader_epoch() || self.is_beyond_end())
     }
@@ -98,9 +101,11 @@ impl PolledPartition {
         self.status.is_ready() && self.from.offset > self.status.end_offset
     }
 
-    /// Checks on the leader whether the client must be redirected, and stores the result in the field `redirect`. The
-    /// client is redirected if its position has diverged from the log, or if a broker in its rack has an in-sync
-    /// replica. `nearer` lists the brokers in that rack.
+    /// Decides whether to redirect a fetching client, and stores the result in the field `redirect`. Runs on the
+    /// partition's leader.
+    ///
+    /// The client is redirected if its position has diverged from the log. It is also redirected if a broker in the
+    /// client's rack has an in-sync replica. `nearer` lists the brokers in the client's rack.
     pub(super) async fn ask_leader(&mut self, node: &Node, nearer: &[BrokerId]) -> Result<(), Refusal> {
         if self.is_beyond_end() {
             // A deposed leader must not call the offset invalid: the client would give up a position that is valid at
@@ -157,8 +162,8 @@ impl PolledPartition {
         self.from.bytes_max.saturating_sub(self.bytes())
     }
 
-    /// Starts reading the partition again from the offset that the client requested. The size limit is the size of the
-    /// previous read's result plus `more` bytes.
+    /// Starts a new read of the partition, from the offset that the client requested. This read may return up to `more`
+    /// bytes more than the previous read returned.
     pub(super) fn read(&self, more: usize) -> impl Future<Output = Result<ReadAnswer, Error>> + Send + use<> {
         self.reader.read_now(self.bytes() + more)
     }

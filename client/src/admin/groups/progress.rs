@@ -11,8 +11,8 @@ use crate::error::{ErrorCode, Result};
 use crate::offsets::{OffsetInfo, Position, query_offsets};
 
 impl Admin {
-    /// Returns the entries of `positions` (offsets in partitions) that the consumer group's committed offsets have not
-    /// reached yet. Ignores entries of deleted topics.
+    /// Returns the `positions` that the consumer group has not reached yet, judged by its committed offsets. A position
+    /// is an offset in a partition. Ignores positions in deleted topics.
     pub(crate) async fn not_committed(&self, group: &str, mut positions: Vec<Position>) -> Result<Vec<Position>> {
         loop {
             let error = match self.not_committed_of_known(group, positions.clone()).await {
@@ -27,8 +27,9 @@ impl Admin {
         }
     }
 
-    /// Returns the entries of `positions` (offsets in partitions) that the group's committed offsets have not reached.
-    /// Fails with `UNKNOWN_TOPIC` if one of their topics was deleted.
+    /// Compares `positions` with the group's committed offsets, and returns the positions that the group has not
+    /// reached yet. A position is an offset in a partition. Fails with `UNKNOWN_TOPIC` if the topic of a position was
+    /// deleted.
     async fn not_committed_of_known(&self, group: &str, positions: Vec<Position>) -> Result<Vec<Position>> {
         if positions.is_empty() {
             return Ok(positions);

@@ -53,7 +53,8 @@ enum RoundState {
 /// together join the same generation.
 #[derive(Clone, Copy, Debug)]
 struct FirstRound {
-    /// Latest end of an empty group's first rebalance. New members extend that rebalance, but not beyond this time.
+    /// Time by which the first rebalance of a previously empty group must end. Joining members extend the rebalance,
+    /// but not beyond this time.
     ends: Instant,
     /// Whether a member has joined since the rebalance deadline was last extended.
     has_grown: bool,
@@ -163,9 +164,10 @@ impl<J, S> ClassicGroup<J, S> {
             && matches!(self.state, RoundState::Stable)
     }
 
-    /// Handles a `JoinGroup` request, whose response may have to wait for the rebalance. `waiting` is a value by which
-    /// the caller identifies the request. This call or a later one returns that value with the response, in its
-    /// `Effects`.
+    /// Handles a `JoinGroup` request. The response may have to wait for the rebalance, so it appears in the `Effects`
+    /// of this call or of a later call.
+    ///
+    /// `waiting` identifies the request for the caller, and is returned together with the response.
     pub fn join(&mut self, request: JoinRequest, waiting: J, now: Instant) -> Effects<J, S> {
         match self.place(&request) {
             Err(refusal) => self.effects.joins.push((waiting, Err(refusal))),
@@ -180,9 +182,10 @@ impl<J, S> ClassicGroup<J, S> {
         self.take_effects()
     }
 
-    /// Handles a `SyncGroup` request, whose response may have to wait for the assignments. `waiting` is a value by
-    /// which the caller identifies the request. This call or a later one returns that value with the response, in its
-    /// `Effects`.
+    /// Handles a `SyncGroup` request. The response may have to wait until the group's leader has sent the assignments.
+    /// So it appears in the `Effects` of this call or of a later call.
+    ///
+    /// `waiting` is the caller's handle for the request. It is returned together with the response.
     pub fn sync(&mut self, request: SyncRequest, waiting: S, now: Instant) -> Effects<J, S> {
         if let Err(refusal) = self.check_sync(&request) {
             self.effects.syncs.push((waiting, Err(refusal)));
@@ -389,7 +392,7 @@ impl<J, S> ClassicGroup<J, S> {
         Ok(())
     }
 
-    /// Determines whether a joining member is new, known, or replaces a static member.
+    /// Classifies a joining member as a new member, a known member, or the replacement of a static member.
     fn place(&self, request: &JoinRequest) -> Result<JoiningMember, Refusal> {
         let new_id = || Arc::clone(&request.new_id);
         let place = if !request.member.is_empty() {
@@ -467,9 +470,12 @@ impl<J, S> ClassicGroup<J, S> {
         self.complete_if_joined(now);
     }
 
-    /// Handles `JoinGroup` from an existing member. Starts a rebalance if the member's protocols have changed, or if
-    /// the member is the leader of a stable group (topics may have changed). Outside the join phase, any other request
-    /// is treated as a retry after a lost response.
+    /// Handles `JoinGroup` from an existing member.
+    ///
+    /// - If the group is in the join phase, the member joins the running rebalance.
+    /// - Otherwise, a rebalance starts if the member's protocols have changed. It also starts if the member leads a
+    ///   stable group, because the topics may have changed.
+    /// - Any other request counts as a retry after a lost response, and is answered at once.
     fn join_again(&mut self, id: &Arc<str>, request: JoinRequest, waiting: J, now: Instant) {
         let is_same = self.members.get(id).is_some_and(|member| member.protocols() == request.protocols);
         let goes_on = match self.state {
@@ -492,8 +498,8 @@ impl<J, S> ClassicGroup<J, S> {
         self.complete_if_joined(now);
     }
 
-    /// Handles the `JoinGroup` of a restarted static member: replaces its old member id, `before`, with the new one,
-    /// `id`. A stable group does not rebalance for this, unless the group's assignment protocol changes.
+    /// Handles the `JoinGroup` of a restarted static member. Replaces the old member id `before` with the new member id
+    /// `id`. A stable group rebalances only if the join changes the group's assignment protocol.
     fn succeed(&mut self, before: &Arc<str>, id: &Arc<str>, request: JoinRequest, waiting: J, now: Instant) {
         let can_skip_assignment = request.can_skip_assignment;
         let was_leader = self.leader.as_ref() == Some(before);
@@ -543,8 +549,8 @@ impl<J, S> ClassicGroup<J, S> {
         self.complete_if_joined(now);
     }
 
-    /// Starts a rebalance, in which all members must rejoin. The argument `first` is `Some` if the group was empty; the
-    /// join phase then waits for the initial rebalance delay.
+    /// Starts a rebalance, in which all members must rejoin. Pass `Some` as `first` if the group was empty. In that
+    /// case, the join phase waits for the initial rebalance delay.
     fn begin_round(&mut self, first: Option<FirstRound>, now: Instant) {
         self.refuse_syncs(&Refusal::Rebalancing, now);
         self.sync_until = None;
@@ -643,7 +649,8 @@ impl<J, S> ClassicGroup<J, S> {
         }
     }
 
-    /// Asks the caller, through the pending effects, to write the current generation to the log.
+    /// Requests that the group's current generation be written to the log. The request is stored in `self.effects`, for
+    /// the caller to carry out.
     fn store(&mut self) {
         self.is_unsaved = false;
         self.effects.store = Some(FinishedGeneration {

@@ -151,7 +151,8 @@ impl<J, S> Members<J, S> {
         self.joining
     }
 
-    /// Returns the bytes of memory needed to store the assignment protocols that all members listed in `JoinGroup`.
+    /// Returns the memory used by the assignment protocols of all members, in bytes. Each member lists its protocols in
+    /// `JoinGroup`.
     pub(super) fn protocol_bytes(&self) -> usize {
         self.protocol_bytes
     }

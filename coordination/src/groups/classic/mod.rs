@@ -78,7 +78,7 @@ pub struct Joined {
     pub skip_assignment: bool,
 }
 
-/// A member as its group's leader sees it.
+/// One entry of the member list that the group leader receives in its `JoinGroup` response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct JoinedMember {
     pub id: Arc<str>,
@@ -94,8 +94,8 @@ pub struct SyncRequest {
     /// Instance id of a static member; empty for a dynamic one.
     pub instance: String,
     pub generation: i32,
-    /// Protocol type in the `SyncGroup` request, such as `consumer`; `None` if the client did not send it. The
-    /// request's protocol name is optional in the same way.
+    /// Protocol type, such as `consumer`. This field and `protocol` are each `None` if the client left them out of its
+    /// `SyncGroup` request.
     pub protocol_type: Option<String>,
     pub protocol: Option<String>,
     /// Each member's id and assignment, as computed by the group leader. Only the leader's request contains them.
@@ -166,9 +166,12 @@ impl From<Error> for Refusal {
 pub struct Effects<J, S> {
     pub joins: Vec<(J, Result<Joined, Refusal>)>,
     pub syncs: Vec<(S, Result<Synced, Refusal>)>,
-    /// Group state of a finished rebalance, which the caller must write to the log. The caller reports the write's
-    /// result to [`ClassicGroup::stored`]. Successful `JoinGroup` responses in `joins` must wait for that write: the
-    /// next coordinator would fence a static member whose new id was not stored.
+    /// Group state after a finished rebalance. The caller must write this state to the log, and report the result to
+    /// [`ClassicGroup::stored`].
+    ///
+    /// The caller must hold back the successful `JoinGroup` responses in `joins` until the write is done. Otherwise a
+    /// static member could receive a new member id that is not stored, and the next coordinator would fence that
+    /// member.
     pub store: Option<FinishedGeneration>,
 }
 

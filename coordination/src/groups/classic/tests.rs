@@ -18,8 +18,8 @@ const SESSION: Duration = Duration::from_secs(10);
 const REBALANCE: Duration = Duration::from_secs(60);
 const DELAY: Duration = Duration::from_secs(3);
 
-/// Test fixture: a classic group, the table in which its generations are stored, and the responses to its numbered
-/// requests.
+/// Test fixture for a consumer group that uses the classic protocol. It holds the group, the table that stores the
+/// group's generations, and the group's responses by request number.
 struct World {
     group: ClassicGroup<u32, u32>,
     now: Instant,

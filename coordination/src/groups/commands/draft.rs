@@ -27,13 +27,13 @@ pub(super) struct Draft<'a> {
     group: Group,
     /// Changed members by id; `None` for removed ones.
     members: BTreeMap<Arc<str>, Option<Member>>,
-    /// Ownership changes in this working copy of the consumer group. Maps each affected partition to the member id of
-    /// its new owner, or to `None` if it has no owner now. The field `targets` likewise holds the changes to the target
-    /// assignment.
+    /// New owner of each partition whose owner changed in this working copy of the consumer group. The value is a
+    /// member id, or `None` if the partition now has no owner. The field `targets` stores changes to the target
+    /// assignment in the same form.
     holders: HashMap<TopicPartition, Option<Arc<str>>>,
     targets: HashMap<TopicPartition, Option<Arc<str>>>,
-    /// Partitions that may have lost their owner through edits to this working copy of the consumer group. The method
-    /// `give` assigns each unowned one to the member whose target assignment contains it.
+    /// Partitions that may have no owner after the edits to this working copy of the consumer group. If such a
+    /// partition has no owner, the method `give` assigns it according to the target assignment.
     loose: Vec<TopicPartition>,
     count: usize,
     /// Total size in bytes of all members' strings, such as client ids and topic names.
@@ -81,9 +81,11 @@ impl<'a> Draft<'a> {
         self.group.epoch = self.group.epoch.max(epoch);
     }
 
-    /// Raises the group epoch to at least the highest member epoch of any static member, so that a fenced static member
-    /// that rejoins never reuses an old epoch. A member epoch can exceed the group epoch, because it is raised when a
-    /// new member takes over the instance id.
+    /// Raises the group epoch to at least the highest member epoch of all static members. This ensures that a fenced
+    /// static member never reuses an old epoch when it rejoins.
+    ///
+    /// A static member's epoch can exceed the group epoch: the member epoch is bumped whenever a new member takes over
+    /// the instance id.
     pub(super) fn grow_past_displaced(&mut self) {
         let members = self.base.into_iter().flat_map(|base| base.members.values());
         let highest = members.filter(|member| !member.instance.is_empty()).map(|member| member.epoch).max();
@@ -204,8 +206,8 @@ impl<'a> Draft<'a> {
         self.group.assignor = elected(unchanged.chain(changed), &self.group.assignor);
     }
 
-    /// Returns the log records that store this draft's changes to the consumer group. The group's record comes before
-    /// those of its members.
+    /// Returns the log records that store the pending changes to the consumer group. The record for the group comes
+    /// before the records for its members.
     pub(super) fn into_records(self) -> Vec<GroupLogRecord> {
         let group = &self.group;
         let is_as_before = self.base.is_some_and(|base| {

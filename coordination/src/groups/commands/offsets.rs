@@ -51,8 +51,9 @@ impl Piece {
     }
 }
 
-/// Special rules for an offset commit of a Kafka client: whether it is accepted without a member id, and whether a
-/// negative offset removes the committed one. See [`GroupCommand::KafkaCommit`](super::GroupCommand::KafkaCommit).
+/// Special rules for an offset commit from a Kafka client. They say whether the commit needs no member id, and whether
+/// committing a negative offset deletes the stored offset. See
+/// [`GroupCommand::KafkaCommit`](super::GroupCommand::KafkaCommit).
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct CommitRules {
     pub(super) is_admitted: bool,
@@ -322,8 +323,10 @@ pub(super) fn delete(table: &GroupTable, name: &Arc<str>) -> Result<Decided, Err
     Ok(if gone(&mut piece, name, group) { piece.done() } else { piece.more() })
 }
 
-/// Generates the log records that delete a consumer group: first its offsets and members, then the group itself. Adds
-/// them to `piece`, which collects one command's records up to a size limit. Returns `false` if not all fit.
+/// Adds to `piece` the log records that delete a consumer group. The records delete first the offsets and members, then
+/// the group itself.
+///
+/// `piece` collects the records of one command, up to a size limit. Returns `false` if some records did not fit.
 fn gone(piece: &mut Piece, name: &str, group: &Group) -> bool {
     let mut partitions: Vec<TopicPartition> = group.offsets.keys().copied().collect();
     partitions.sort_unstable();
@@ -363,9 +366,9 @@ pub fn is_due(table: &GroupTable, unread: &ExpiredTopics, now: Timestamp) -> boo
 
 /// Removes expired data of consumer groups:
 ///
-/// - Committed offsets that are older than the offset retention time, in two cases. Either the group has been empty for
-///   that long, or it has members but none has read the offset's topic for that long or reads it now. `unread` lists
-///   such topics for each group.
+/// - Committed offsets that are older than the offset retention time, if their group has been empty for that long.
+/// - Committed offsets of that age in a group with members, if no member reads their topic now or has read it within
+///   the retention time. `unread` lists such topics for each group.
 /// - Groups that have had neither members nor offsets for some time.
 /// - Records of transactions that ended longer than [`ENDED_KEPT`] ago.
 pub(super) fn expire(table: &GroupTable, records_max: usize, unread: &ExpiredTopics, now: Timestamp) -> Decided {

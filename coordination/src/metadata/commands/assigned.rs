@@ -1,4 +1,4 @@
-//! Places the replicas of new partitions on the brokers that a user has assigned them to.
+//! Places the replicas of new partitions on brokers that the user has chosen.
 
 use flowstone_protocol::{BrokerId, Error, ErrorCode};
 

@@ -29,12 +29,12 @@ fn with_metadata_replica(broker: &BrokerEntry, metadata_replica: ReplicaId) -> V
     records
 }
 
-/// Creates a new replica of the partition on `broker`. Returns its location, and any extra metadata records that must
-/// be written for it.
+/// Creates a new replica of the partition `tp` on `broker`. Returns the replica's location, and any extra metadata
+/// records that the caller must write.
 ///
-/// For the metadata partition, the broker already has a non-voting replica (an observer), which becomes a voter under
-/// its current id. The broker gets a new replica id if it has none, or if its current id is already in the partition's
-/// assignment.
+/// The metadata partition is a special case. The broker already has a non-voting replica of it (an observer). That
+/// replica becomes a voter and keeps its id. A new replica id is generated only if the broker has no such id, or if the
+/// partition's assignment already contains that id.
 pub(super) fn fresh_place(
     table: &MetadataTable,
     tp: TopicPartition,
@@ -191,14 +191,15 @@ pub(super) fn leaders_changed(table: &MetadataTable, broker: BrokerId, leaders: 
     (records.collect(), MetadataReply::Done)
 }
 
-/// Returns whether a replica is lost for good: its broker has a different data directory now, or a newer replica of the
-/// partition.
+/// Returns whether a replica is permanently lost. This is the case if its broker now has a different data directory, or
+/// if its broker has a newer replica of the same partition.
 fn is_gone(table: &MetadataTable, entry: &PartitionEntry, place: &ReplicaLocation) -> bool {
     let is_replaced = entry.leaving().contains(place) && entry.replicas().iter().any(|new| new.broker == place.broker);
     is_replaced || table.broker(place.broker).is_none_or(|broker| broker.directory != place.directory)
 }
 
-/// Returns whether the Raft group can replace the replica `lost`. The group needs a majority of other voters to do so.
+/// Returns whether the partition's Raft group can replace the replica `lost`. The replacement needs a majority of the
+/// voters, and `lost` does not count towards that majority.
 pub fn can_replace(table: &MetadataTable, entry: &PartitionEntry, lost: ReplicaId) -> bool {
     let is_whole = |voter: &&ReplicaLocation| voter.replica != lost && !is_gone(table, entry, voter);
     // A replica that does not vote yet counts in no majority.

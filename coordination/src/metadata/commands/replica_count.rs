@@ -47,8 +47,8 @@ fn staying(table: &MetadataTable) -> u32 {
     table.brokers().filter(|broker| !broker.draining).count() as u32
 }
 
-/// Returns the highest replication factor for which `able` available brokers are enough to run a majority of a
-/// partition's replicas.
+/// Returns the highest replication factor at which the available brokers can host a majority of a partition's replicas.
+/// `able` is the number of available brokers.
 fn most_begun_by(able: u32) -> u32 {
     able * 2 - 1
 }

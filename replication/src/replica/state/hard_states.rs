@@ -14,7 +14,8 @@ pub(crate) struct HardStates {
 }
 
 impl HardStates {
-    /// Starts from the hard state that was read when the replica was opened, which is already durable.
+    /// Creates the tracker of a replica's hard-state writes. `last` is the hard state that was read when the replica
+    /// was opened. That state is already durable.
     pub(crate) fn new(last: HardState) -> Self {
         Self { last, written: HardStateNumber::default(), flushed: HardStateNumber::default() }
     }

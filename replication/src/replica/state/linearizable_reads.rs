@@ -1,5 +1,5 @@
-//! [`LinearizableReads`]: answers that only the current leader may give. A deposed leader may not have noticed its
-//! successor, so a majority must confirm the leadership first.
+//! [`LinearizableReads`]: holds back responses until a majority confirms that this replica is still the leader. Only
+//! the current leader may send these responses, and a deposed leader may not know that it was replaced.
 
 use flowstone_protocol::{Error, Offset, RaftIndex};
 

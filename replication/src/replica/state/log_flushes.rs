@@ -48,15 +48,16 @@ struct FlushInFlight {
 /// When a written entry may be acknowledged.
 #[derive(Debug)]
 enum AnswerRule {
-    /// Entries are acknowledged after they are flushed ([`FlushMode::Quorum`]). `owed` is set after a switch from
-    /// [`FlushMode::Relaxed`], which acknowledges unflushed entries. It identifies the last write before the switch,
-    /// and is cleared once that write is flushed.
-    AfterFlush { owed: Option<WriteNumber> },
-    /// Acknowledge entries as soon as they are written ([`FlushMode::Relaxed`]).
+    /// Acknowledge entries after they are flushed ([`FlushMode::Quorum`]).
     ///
-    /// The exception is when `leader_flushes` is set: the most recent leader required a flush before each
-    /// acknowledgement, perhaps because it had a newer topic setting. This replica then flushes before acknowledging
-    /// until its own setting changes, even if it becomes leader.
+    /// After a switch from [`FlushMode::Relaxed`], some acknowledged entries may still be unflushed. `owed` then
+    /// identifies the last write before the switch. `owed` is cleared once that write is flushed.
+    AfterFlush { owed: Option<WriteNumber> },
+    /// Entries are acknowledged as soon as they are written ([`FlushMode::Relaxed`]), unless `leader_flushes` is set.
+    ///
+    /// `leader_flushes` means that the most recent leader required a flush before each acknowledgement. That leader may
+    /// have had a newer topic setting. This replica then also flushes before it acknowledges, even if it becomes
+    /// leader. It does so until its own flush mode changes.
     AfterWrite { leader_flushes: bool },
 }
 

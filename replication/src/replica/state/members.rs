@@ -13,9 +13,11 @@ pub(crate) struct Members {
     /// Membership of the Raft group, including changes that are committed but not applied yet. `None` once the replica
     /// has applied all changes that were in the log at startup.
     ahead: Option<Ahead>,
-    /// Whether the last membership change is known to be committed, even after a restart. This is the case if the last
-    /// applied membership entry was a no-op, because a leader proposes such an entry only after applying the previous
-    /// change. See [`Members::open`].
+    /// Whether the log itself proves that the last membership change is committed, so that the replica still knows this
+    /// after a restart.
+    ///
+    /// True if the last applied membership entry was a no-op. A leader proposes such an entry only after it has applied
+    /// the previous change. See [`Members::open`].
     is_change_known: bool,
 }
 

@@ -34,7 +34,7 @@ impl ReadableRecords {
         self.records
     }
 
-    /// Increases the count by the `records` of a newly applied entry.
+    /// Adds a newly applied entry's records to the number of readable records in the log.
     pub(crate) fn add(&mut self, records: u64) {
         self.records += records;
     }

@@ -27,7 +27,8 @@ pub(crate) enum Truncation {
     Due { from: RaftIndex },
 }
 
-/// A pending log truncation. Holds the `raft` crate's `Ready`, whose entries will overwrite already flushed entries.
+/// A pending log truncation. Holds a `Ready` of the `raft` crate with the new entries. These entries will overwrite
+/// entries that are already flushed.
 #[derive(Debug)]
 pub(crate) struct WaitingTruncation {
     ready: Ready,
@@ -37,8 +38,9 @@ pub(crate) struct WaitingTruncation {
 }
 
 impl Truncation {
-    /// Begins to truncate the log from the entry `from` on, so that the entries of `ready` can be appended. `number`
-    /// identifies the hard-state write that lowers the flushed index to below `from`.
+    /// Begins a truncation that removes the log entry `from` and all later ones. The new entries in `ready` are
+    /// appended afterwards. The truncation waits for a hard-state write that lowers the flushed index to below `from`.
+    /// `number` is the sequence number of that write.
     pub(crate) fn begin(ready: Ready, from: RaftIndex, number: HardStateNumber) -> Self {
         Self::Waiting(Box::new(WaitingTruncation { ready, from, number }))
     }
@@ -48,8 +50,8 @@ impl Truncation {
         matches!(self, Self::Waiting(_))
     }
 
-    /// Returns the `raft` crate's `Ready` that was held back for a log truncation, once the flushes that must precede
-    /// the truncation are done. Returns `None` otherwise.
+    /// Takes the `Ready` (the `raft` crate's pending work) that truncates the log. The truncation must wait for earlier
+    /// flushes. Returns `None` if those flushes are not done yet, or if no truncation is waiting.
     pub(crate) fn take_ready(&mut self, hard_states: &HardStates, is_flush_in_flight: bool) -> Option<Ready> {
         match std::mem::replace(self, Self::None) {
             Self::Waiting(waiting) if !is_flush_in_flight && hard_states.is_flushed(waiting.number) => {

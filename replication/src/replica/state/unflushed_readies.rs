@@ -44,11 +44,11 @@ impl UnflushedReadies {
         self.0.iter().any(|ready| ready.write.is_some_and(|write| write > flushed))
     }
 
-    /// Removes the `Ready`s that have become durable, strictly in order, and adds their messages to `send`. Returns the
-    /// number of the last removed `Ready`.
+    /// Removes the Raft `Ready`s whose writes are durable, strictly in order, and adds their messages to `send`.
+    /// Returns the number of the last removed `Ready`.
     ///
-    /// A `Ready` without writes also waits for the earlier `Ready`s. If it did not, a follower could acknowledge a
-    /// resent append while the entries of the first one are still being flushed.
+    /// A `Ready` without writes also waits for the earlier `Ready`s. Otherwise a follower could acknowledge a resent
+    /// append while it is still flushing the entries of the original append.
     pub(crate) fn release(
         &mut self,
         flushed: WriteNumber,

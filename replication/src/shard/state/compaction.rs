@@ -23,14 +23,14 @@ pub(crate) struct Compacting {
     pub(crate) at: Option<Instant>,
     pub(crate) round_began: Instant,
     pub(crate) slot: u32,
-    /// Whether the shard's current search for logs to compact found a log that can be compacted as soon as its replica
-    /// has written a checkpoint.
+    /// Whether a log needs a checkpoint before it can be compacted. Covers only the logs that the shard has visited in
+    /// its current search for compaction work.
     pub(crate) awaits_checkpoint: bool,
-    /// Compaction pass in progress, and the replica whose log it compacts. The pass resumes at the time in the field
-    /// `at`.
+    /// Compaction pass in progress, with the key of the replica whose log is being compacted. `self.at` says when the
+    /// pass resumes.
     pub(crate) pass: Option<(SlotKey, Box<Compaction>)>,
-    /// Uncompacted bytes and total bytes in sealed segments. The shard searches its logs for compaction work, and both
-    /// numbers are sums over the logs that the current search has visited.
+    /// Size of sealed segments, as (uncompacted bytes, total bytes). Covers the logs that the shard has visited so far
+    /// in its current search for logs to compact.
     pub(crate) dirty: (u64, u64),
 }
 

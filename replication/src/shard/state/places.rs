@@ -4,16 +4,16 @@ use std::sync::Arc;
 
 use flowstone_protocol::{BrokerId, ReplicaId};
 
-/// Maximum number of replica locations that a Raft group remembers from incoming messages. Groups have far fewer
-/// members.
+/// Maximum number of entries in `Places::learned`. Each entry maps a replica to its broker, as learned from an incoming
+/// message. A Raft group has far fewer members than this limit.
 const LEARNED_MAX: usize = 16;
 
 /// Maps each replica of a Raft group to its broker, using both the cluster metadata and incoming messages.
 #[derive(Debug, Clone)]
 pub(crate) struct Places {
     pub(crate) told: Arc<[(ReplicaId, BrokerId)]>,
-    /// Brokers of replicas as learned from incoming messages. Holds only replicas for which the cluster metadata names
-    /// a different broker, or no broker.
+    /// The broker of each replica, as learned from incoming messages. A replica is listed only if the cluster metadata
+    /// places it on a different broker, or on none.
     pub(crate) learned: Vec<(ReplicaId, BrokerId)>,
 }
 

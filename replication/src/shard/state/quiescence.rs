@@ -23,8 +23,8 @@ pub(crate) struct QuiescedState {
     pub(crate) own: ReplicaId,
     /// Broker of the Raft group's leader.
     pub(crate) broker: BrokerId,
-    /// Whether this cached copy of a replica's Raft state is up to date. Any event for the replica clears the flag, so
-    /// that the copy is refreshed.
+    /// Whether this cached copy of a replica's Raft state is known to be up to date. Set to false whenever the replica
+    /// gets an event. The copy must then be refreshed.
     pub(crate) is_certain: bool,
     /// Clock tick since which the idle Raft group's state has been unchanged.
     pub(crate) since: u64,
@@ -34,21 +34,24 @@ pub(crate) struct QuiescedState {
     /// Bit set of the followers that have responded to this Raft group's own heartbeat. Responses to a combined
     /// heartbeat, which covers many idle groups at once, do not count.
     pub(crate) answered: u8,
-    /// For each peer of this replica: the remote shard that runs the peer. Set only while this Raft group is covered by
-    /// the combined heartbeat that the two shards exchange for all their idle groups. A leader's peers are its
-    /// followers. A follower's only peer is the leader.
+    /// Remote shard of each peer of this replica. A leader's peers are its followers, and a follower's only peer is the
+    /// leader.
+    ///
+    /// Two shards exchange one combined heartbeat for their idle Raft groups. An entry is set only while such a
+    /// heartbeat covers this group.
     pub(crate) lanes: [Option<Lane>; QUIESCED_FOLLOWERS_MAX],
 }
 
 impl QuiescedState {
-    /// Returns the ids of this replica's peers in its Raft group, each with its index in the peer list. The same index
-    /// selects the peer's remote shard in the field `lanes`.
+    /// Returns the other replicas of this Raft group, as pairs of list index and replica id. At that index, the field
+    /// `lanes` holds the remote shard that runs the other replica.
     pub(crate) fn others(&self) -> impl Iterator<Item = (usize, ReplicaId)> {
         self.rest.others.into_iter().enumerate().take_while(|(_, other)| other.get() != 0)
     }
 
-    /// Returns whether this idle Raft group needs no heartbeats of its own. A shard sends one combined heartbeat per
-    /// remote shard for many idle groups. The result is true if such heartbeats cover all of this replica's peers.
+    /// Returns whether combined heartbeats cover all peers of this replica. If so, its idle Raft group needs no
+    /// heartbeats of its own. A combined heartbeat is one message between two shards that replaces the heartbeats of
+    /// many idle groups.
     pub(crate) fn has_group_heartbeats(&self) -> bool {
         self.is_certain && self.others().all(|(at, _)| self.lanes[at].is_some())
     }
@@ -66,21 +69,22 @@ impl QuiescedState {
 pub(crate) struct HeartbeatSessions {
     /// Number of the local shard (a thread that runs replicas) within this broker, counted from 1.
     pub(crate) own: u32,
-    /// Id for the next heartbeat session that this shard opens. In such a session, it sends another shard one combined
-    /// heartbeat for many idle Raft groups. The id increases with every session, also across restarts.
+    /// Id for the next heartbeat session that this shard opens. A session is a series of heartbeats to one other shard,
+    /// in which each heartbeat covers many idle Raft groups. The id increases with every session, also across restarts.
     pub(crate) next_session: u64,
     /// Sessions in which this shard sends one combined heartbeat for many idle Raft groups, keyed by the receiving
     /// shard.
     pub(crate) told: BTreeMap<Lane, HeartbeatSender>,
-    /// Sessions in which this shard receives one combined heartbeat for many idle Raft groups, keyed by the sending
-    /// shard.
+    /// State of the combined heartbeats that this shard receives, keyed by the sending shard. A combined heartbeat is
+    /// one message for many idle Raft groups.
     pub(crate) heard: BTreeMap<Lane, Heard>,
 }
 
 impl HeartbeatSessions {
-    /// Creates a shard's empty state for combined heartbeats, each of which covers many idle Raft groups. A series of
-    /// such heartbeats between two shards is a session. The argument `start` seeds the session ids, and must increase
-    /// with every broker restart.
+    /// Creates a shard's table of heartbeat sessions, initially empty. A session is a series of combined heartbeats
+    /// between two shards. One combined heartbeat covers many idle Raft groups.
+    ///
+    /// Session ids are derived from `start`, which must increase with every broker restart.
     pub(crate) fn new(shard: usize, start: u64) -> Self {
         let own = u32::try_from(shard + 1).unwrap_or(u32::MAX);
         Self { own, next_session: start << 20, told: BTreeMap::new(), heard: BTreeMap::new() }
@@ -94,9 +98,9 @@ impl HeartbeatSessions {
 }
 
 impl HeartbeatSessions {
-    /// Removes an idle Raft group from the combined heartbeat that this shard and a remote shard exchange for many such
-    /// groups. The argument `row` identifies the group, and `lane` the remote shard. `leads` is true if the local
-    /// replica is the group's leader.
+    /// Removes the idle Raft group `row` from the combined heartbeat between this shard and the remote shard `lane`. A
+    /// combined heartbeat covers many idle groups in one message. `leads` is true if the local replica is the group's
+    /// leader.
     pub(crate) fn left(&mut self, lane: Lane, leads: bool, row: HeartbeatEntry) {
         if leads {
             if let Some(told) = self.told.get_mut(&lane) {
@@ -126,9 +130,9 @@ pub(crate) struct HeartbeatSender {
     /// Checksum of the set of idle Raft groups that share one heartbeat to the remote shard. It is computed from each
     /// group's partition, leader, follower and term.
     pub(crate) sum: u64,
-    /// Idle Raft groups to add to the next combined heartbeat (one message for many idle groups) to the remote shard. A
-    /// group is added only if it is still idle then. Each element holds the index of the group's leader among this
-    /// shard's replicas, and the follower's replica id.
+    /// Idle Raft groups to add to the next combined heartbeat, which is one message to the remote shard for many idle
+    /// groups. Each element is a pair: the leader's index among this shard's replicas, and the follower's replica id. A
+    /// group that has become active in the meantime is not added.
     pub(crate) joins: Vec<(u32, ReplicaId)>,
     pub(crate) leaves: Vec<HeartbeatEntry>,
     /// Index of the local replica whose partition was named in the last combined heartbeat (one message for many idle
@@ -145,12 +149,12 @@ pub(crate) struct Heard {
     pub(crate) number: u64,
     pub(crate) heard_at: u64,
     pub(crate) groups: usize,
-    /// Checksum of the set of idle Raft groups that the remote shard's next combined heartbeat is expected to cover.
-    /// Groups that this shard has removed (the field `left`) are still included, because the remote shard has not
-    /// removed them yet.
+    /// Checksum of the idle Raft groups that the remote shard's next combined heartbeat (one message for many idle
+    /// groups) should cover. It includes the groups in `left`: this shard has removed them from the heartbeat, but the
+    /// remote shard has not yet.
     pub(crate) sum: u64,
-    /// Raft groups that this shard has removed from the combined heartbeat (one message for many idle groups) that it
-    /// receives from the remote shard. They stay in this list until the remote shard confirms the removal.
+    /// Removals from the combined heartbeat that the remote shard has not confirmed yet. The remote shard sends this
+    /// one heartbeat for many idle Raft groups. Each entry is a group that the local shard has removed.
     pub(crate) left: Vec<HeartbeatEntry>,
 }
 

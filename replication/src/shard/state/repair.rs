@@ -13,8 +13,8 @@ use crate::port::Work;
 pub(crate) struct Repairs {
     /// Replicas with a running or recently finished log repair, as indexes into the shard's table of replicas.
     pub(crate) slots: Vec<u32>,
-    /// Last sequence number assigned to a repair's fetch request or disk job. All repairs of the shard share this
-    /// counter.
+    /// Counter that numbers the fetch requests and disk jobs of all log repairs in this shard. Holds the last number
+    /// assigned.
     pub(crate) last_number: u64,
 }
 
@@ -39,8 +39,8 @@ pub(crate) struct Repairing {
     pub(crate) source: Source,
     /// Number of consecutive failures of this repair.
     pub(crate) failures: u32,
-    /// Number of replicas in a row that could not supply the damaged part of the log, because they no longer had it.
-    /// The field `refused_since` is the time of the first of these refusals.
+    /// Number of consecutive refusals to supply the damaged part of the log. A replica refuses if it no longer has that
+    /// part. The field `refused_since` holds the time of the first refusal.
     pub(crate) refusals: usize,
     pub(crate) refused_since: Option<Instant>,
 }
@@ -92,7 +92,7 @@ impl Source {
 /// Which part of the log a repair replaces.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Way {
-    /// Replace only the damaged entries, or the whole segment if it is compacted.
+    /// Replace only the damaged entries. If the damaged segment is compacted, replace that whole segment.
     Part,
     /// Replace the log up to the end of the damaged segment, because the other replicas have compacted or deleted the
     /// damaged range. `start` is the first offset in the log of the replica to copy from; `None` until that replica has

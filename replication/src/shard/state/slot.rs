@@ -28,12 +28,11 @@ pub(crate) struct ReplicaSlot<M: Machine> {
     /// Events queued for the next call of `Replica::step`.
     pub(crate) events: Vec<Event<M>>,
     pub(crate) touched: bool,
-    /// Whether the replica is queued for a delayed log flush. Only replicas that acknowledge data before flushing it
-    /// are queued. The next field says whether the replica is queued for a check of free disk space.
+    /// Whether the replica is queued for a delayed log flush. Only replicas that acknowledge unflushed data are queued.
     pub(crate) awaits_flush: bool,
     pub(crate) awaits_disk_space: bool,
-    /// Number of the replica's jobs in progress, such as flushes, checkpoints and openings. Flushes of its hard states
-    /// count too.
+    /// Number of background jobs in progress for this replica. Examples are flushing the log or the Raft hard state,
+    /// writing a checkpoint, and opening the replica.
     pub(crate) jobs: u32,
     /// The replica's last published status. Kept so that the published offsets do not decrease while the replica is
     /// reopened.

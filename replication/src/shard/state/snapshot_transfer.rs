@@ -17,8 +17,9 @@ pub(crate) struct Pull {
     /// Time since which the source replicas have been refusing the snapshot transfer's requests. A source refuses a
     /// request for entries that it lacks or does not know to be committed.
     pub(crate) refused_since: Option<std::time::Instant>,
-    /// Index, in the list of possible source replicas, of the one from which the snapshot is copied. It changes only
-    /// after a failure, because the other replicas may lack the log data that belongs to this source's checkpoint.
+    /// Replica from which the snapshot is copied, as an index into the list of possible sources. The transfer switches
+    /// to another source only after a failure, because another source may lack the log data for the checkpoint being
+    /// copied.
     pub(crate) turn: usize,
     /// Whether the snapshot transfer's last request was sent to the leader.
     pub(crate) asks_leader: bool,
@@ -26,8 +27,7 @@ pub(crate) struct Pull {
     pub(crate) asked: Option<(BrokerId, ReplicaId)>,
     /// Number of possible source replicas at the time when the snapshot transfer sent its last request.
     pub(crate) sources: usize,
-    /// Number of source replicas in a row that have refused the snapshot transfer's request, because they had already
-    /// deleted the requested data.
+    /// Number of consecutive requests that failed because the source replica had already deleted the requested data.
     pub(crate) trimmed: usize,
     /// Whether the snapshot transfer waits for disk space.
     pub(crate) is_disk_full: bool,
@@ -89,18 +89,18 @@ pub(crate) enum Goal {
     Install {
         install: Option<Box<Install>>,
         unflushed: u64,
-        /// Minimum index that the snapshot must reach before it may replace a voter's existing log. A snapshot that
-        /// reaches this index covers every entry that the voter has acknowledged, except entries that diverge from the
-        /// committed log.
+        /// Lowest Raft index that the snapshot must reach before it may replace a voter's existing log. Such a snapshot
+        /// covers every entry that the voter has acknowledged, except entries that conflict with the committed log.
         at_least: Option<RaftIndex>,
         /// Broker and replica from which the snapshot transfer has copied its checkpoint of the state machine.
         source: Option<(BrokerId, ReplicaId)>,
-        /// Log files that were already in the replica's directory when the snapshot transfer began, written by this
-        /// replica or by one that it replaces. Valid entries are taken from these files instead of being fetched from
-        /// other brokers.
+        /// Log files that were already in the replica's directory when the snapshot transfer began. This replica or a
+        /// predecessor wrote them. The transfer takes valid entries from these files instead of fetching the entries
+        /// from other brokers.
         kept: Option<Box<KeptLog>>,
-        /// Last index of a missing or damaged range in the replica's previous log, which the snapshot transfer uses as
-        /// a local source of entries. That range must be fetched from other replicas.
+        /// Raft index up to which the snapshot transfer must fetch entries from other replicas. The transfer otherwise
+        /// copies entries from the replica's previous log, but that log has a missing or damaged range that ends at
+        /// this index.
         missing: Option<RaftIndex>,
         /// Number of times in a row that the snapshot transfer looked for reusable entries in the replica's previous
         /// log and found none.

@@ -9,8 +9,8 @@ use crate::wall_clock::WallClock;
 /// time, to spread the work.
 pub(crate) const RETENTION_SLICES: u32 = 32;
 
-/// Deadlines of a shard's timers, and the replicas that wait for each timer. Replicas are listed by their index in the
-/// shard's replica table, and a listed index may meanwhile belong to another replica.
+/// Deadlines of a shard's timers, and the replicas that wait for each timer. The lists hold indexes into the shard's
+/// replica table. The shard may reuse an index for another replica before the timer fires.
 #[derive(Debug)]
 pub(crate) struct Timers {
     pub(crate) tick_at: Option<Instant>,

@@ -190,8 +190,9 @@ fn replica_with_rotten_hard_state_is_replaced() {
     });
 }
 
-/// Edits a killed broker's files to simulate a machine reboot, so that the broker assumes its unflushed entries are
-/// lost. Returns the number of replicas that may have acknowledged such entries.
+/// Simulates a machine reboot by editing the files of a killed broker. At its next start, the broker assumes that its
+/// unflushed entries are lost. Returns the number of the broker's replicas that may have acknowledged unflushed
+/// entries.
 fn forget_memory(data_dir: &Path) -> usize {
     let notes = files(data_dir, &|name| name == "relaxed");
     for note in notes.iter().chain([&data_dir.join("running")]) {

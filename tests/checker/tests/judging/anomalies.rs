@@ -21,7 +21,7 @@ struct Scene {
     history: History,
     log: LogId,
     other_log: LogId,
-    /// End offset of the test's log. The test places the events of its anomaly from this offset on.
+    /// End offset of `log`. A test builds its anomaly from records at this offset and later ones.
     end: i64,
 }
 

@@ -149,7 +149,8 @@ impl World {
         self.random.random_range(0..bound)
     }
 
-    /// Takes one random step, if it is possible in the current state.
+    /// Advances the clock and performs one random action, such as a send, a commit or a truncation. Skips the action if
+    /// it is impossible in the current state.
     pub(crate) fn step(&mut self) {
         self.clock += Duration::from_millis(self.random.random_range(0..20));
         let log = self.below(self.logs.len());
@@ -289,8 +290,8 @@ impl World {
         self.did("ack");
     }
 
-    /// Picks a random record whose producer still waits for an acknowledgement, and records the outcome as unknown. The
-    /// record may still be stored.
+    /// Simulates a producer that stops waiting for an acknowledgement. Picks a random record that still awaits one, and
+    /// marks the outcome of its send as unknown. The record may still be stored.
     fn give_up(&mut self) {
         let open: Vec<usize> = (0..self.values.len()).filter(|number| !self.values[*number].ended).collect();
         if open.is_empty() {
@@ -389,8 +390,8 @@ impl World {
         self.did("ask");
     }
 
-    /// Answers a random pending client query for a log's offset, such as its high watermark. The answer is a random
-    /// offset between the correct one at the time of the query and the correct one now.
+    /// Answers one pending offset query, chosen at random. Such a query asks, for example, for a log's high watermark.
+    /// The answer is a random offset between the true value when the client asked and the true value now.
     fn tell(&mut self) {
         if self.asked.is_empty() {
             return;
@@ -472,7 +473,7 @@ impl World {
         }
     }
 
-    /// Returns the id that the history uses for the log with this index, and the log's end offset.
+    /// Returns a log's id in the test history, and its end offset. `log` is an index into `self.logs`.
     pub(crate) fn log(&self, log: usize) -> (LogId, i64) {
         (self.logs[log].id, self.logs[log].entries.len() as i64)
     }

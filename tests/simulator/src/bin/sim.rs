@@ -16,7 +16,7 @@ struct Arguments {
     /// Number of seeds to run.
     #[arg(long, default_value_t = 1_000)]
     seeds: u64,
-    /// First seed.
+    /// Random seed of the first simulation run.
     #[arg(long, default_value_t = 0)]
     first: u64,
     /// Run only this seed.
@@ -203,8 +203,8 @@ fn run_many(arguments: &Arguments) -> std::process::ExitCode {
     if found == 0 && !is_vacuous { std::process::ExitCode::SUCCESS } else { std::process::ExitCode::FAILURE }
 }
 
-/// Minimum number of seeds from which the simulator checks its own coverage. Every kind of simulated event must then
-/// occur at least once, or the simulator prints `VACUOUS` and the kinds that never occurred.
+/// Minimum number of seeds that a run needs for the coverage check. The check requires every kind of simulated event to
+/// occur at least once. If the check fails, the simulator prints `VACUOUS` and the missing kinds.
 const VACUOUS_FROM: u64 = 200;
 
 /// Results of all runs so far.

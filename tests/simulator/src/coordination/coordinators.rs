@@ -137,7 +137,7 @@ pub(crate) enum Answered {
     /// The coordinator carried out only a part of the command. The caller must submit the same command again for the
     /// next part.
     More,
-    /// The result came from neither a transaction coordinator nor a group coordinator.
+    /// A reply from the metadata or producer state machine, rather than from a transaction or group coordinator.
     Other,
 }
 
@@ -320,7 +320,8 @@ impl EndTurn {
         self.0.take(tp, written);
     }
 
-    /// Returns the command with which the coordinator records that every partition has its marker.
+    /// Returns the coordinator command that records that the transaction's commit or abort marker has been written to
+    /// all of its partitions.
     pub(crate) fn written(&self) -> Command {
         let (_, _, id, decision) = &self.0.ending;
         Command::transactions(TransactionCommand::Written { id: Arc::clone(id), decision: *decision })
@@ -350,14 +351,15 @@ impl TransactionUpkeep {
         due.into_iter().map(Command::transactions).collect()
     }
 
-    /// Starts writing markers for transactions whose commit or abort is decided. Returns one write attempt for each
-    /// started transaction. At most `ENDING_MAX` transactions are handled at a time.
+    /// Starts writing markers for transactions whose commit or abort is decided. Returns the first write attempt for
+    /// each of them. The coordinator writes markers for at most `ENDING_MAX` transactions at a time.
     pub(crate) fn begin(&mut self, tp: TopicPartition, epoch: LeaderEpoch, view: &TransactionsView) -> Vec<EndTurn> {
         let (turns, _) = view.0.with(|table| begin_decided(&mut self.0, (tp, epoch), table));
         turns.into_iter().map(EndTurn).collect()
     }
 
-    /// Returns the next due retry, if any, of writing a transaction's commit or abort markers to its partitions.
+    /// Starts the next retry of writing a transaction's commit or abort markers, and returns that attempt. Returns
+    /// `None` if no retry is due.
     pub(crate) fn begin_due(&mut self, now: Instant) -> Option<EndTurn> {
         self.0.begin_due(now).map(EndTurn)
     }

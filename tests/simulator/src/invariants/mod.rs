@@ -61,8 +61,9 @@ pub(crate) struct Seen {
     pub(crate) glance: Option<Glance>,
 }
 
-/// Summary of the parts of a replica's state that the invariant check [`Invariant::replica`] reads, except for the
-/// committed entries. The simulator skips that check while the summary is unchanged.
+/// Summary of a replica's state, used to skip redundant invariant checks. It covers everything that
+/// [`Invariant::replica`] reads, except for the committed entries. The simulator skips that check while the summary is
+/// unchanged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Glance {
     role: Role,

@@ -17,7 +17,8 @@ struct Seen {
     high_watermark: Offset,
     last_stable: Offset,
     log_start: Offset,
-    /// Flushed index that the replica has persisted. It decreases when the replica is about to truncate its log.
+    /// Raft index up to which the log is flushed, according to the replica's hard state. The replica lowers this index
+    /// before it truncates its log.
     flushed: RaftIndex,
 }
 

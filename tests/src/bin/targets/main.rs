@@ -32,7 +32,7 @@ struct Cli {
     /// What to measure; everything by default.
     #[arg(value_enum)]
     targets: Vec<Target>,
-    /// Number of pairs of runs.
+    /// Number of times that each comparison is run. A comparison is a pair of runs: the broker and its baseline.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=100))]
     pairs: u32,
     /// Folder on the disk to measure; a temporary folder is created in it.
@@ -57,7 +57,7 @@ enum Target {
     Latency,
     /// Time from start to ready, empty and with 1000 partitions after kill -9; memory.
     Start,
-    /// Write to 1000 partitions; compare with 8.
+    /// Write to 1000 partitions; compare with writing to 8 partitions.
     Busy,
     /// Three brokers with three replicas; compare with one broker.
     Replicated,
@@ -69,8 +69,8 @@ enum Target {
     CatchUp,
     /// A fourth broker replaces the first one under load: seconds, bytes, what clients observed.
     Grow,
-    /// Three brokers: idempotent and transactional against plain producing, `read_committed` against
-    /// `read_uncommitted`.
+    /// On three brokers, compare idempotent and transactional producers with plain ones. Also compare `read_committed`
+    /// with `read_uncommitted` consumers.
     Deliveries,
     /// Three brokers: commits of transactions, compared with flushes of the same disk, and commits of offsets.
     Commits,

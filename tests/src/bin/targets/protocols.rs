@@ -25,7 +25,7 @@ const READ_BYTES: usize = 8 << 20;
 trait Client {
     /// Writes `batch` `count` times, distributing the copies round-robin over the partitions.
     async fn write(&mut self, batch: &Bytes, count: usize) -> Result<(), Failure>;
-    /// Reads all partitions from their start, until it has received the benchmark's `batch` `count` times.
+    /// Reads all partitions from their start, until `count` copies of the record batch `batch` have arrived.
     async fn read(&mut self, batch: &Bytes, count: usize) -> Result<(), Failure>;
 }
 

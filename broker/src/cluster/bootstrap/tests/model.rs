@@ -88,7 +88,8 @@ struct Model {
     /// replicas.
     next: u64,
     bootstraps: u32,
-    /// The broker that lost its disk. Only one broker may lose it, because a majority of the voters must remain.
+    /// The broker that lost its disk, if any. At most one broker may lose its disk, so that a majority of the voters
+    /// remains.
     wiped: Option<SeedIndex>,
 }
 

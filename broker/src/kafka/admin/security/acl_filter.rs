@@ -45,8 +45,8 @@ pub(super) fn to_binding(acl: &pb::Acl) -> Binding {
     }
 }
 
-/// Converts an ACL from Kafka's wire format to the protobuf message that Flowstone stores. Fails only if that message
-/// cannot represent the ACL.
+/// Converts an ACL from Kafka's wire format to Flowstone's protobuf format, in which ACLs are stored. Fails only if the
+/// protobuf format cannot represent the ACL.
 pub(super) fn from_binding(binding: &Binding) -> Result<pb::Acl, Refusal> {
     let problem = match binding {
         _ if ![LITERAL, PREFIXED].contains(&binding.resource_pattern_type) => {

@@ -1,7 +1,7 @@
-//! `DescribeUserScramCredentials` and `AlterUserScramCredentials`.
+//! Handles the Kafka requests `DescribeUserScramCredentials` and `AlterUserScramCredentials`.
 //!
-//! For Kafka, a user is nothing but its SCRAM keys. So the first key creates a user, and a user without keys is not
-//! listed. Such a user keeps its roles.
+//! In Kafka, a user exists only as a set of SCRAM keys. These handlers therefore create a user when its first key is
+//! set, and do not list users without keys. A user without keys still keeps its roles.
 
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;

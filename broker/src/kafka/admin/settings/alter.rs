@@ -107,8 +107,8 @@ fn in_cluster(node: &Node, name: &str) -> Result<Meaning, Refusal> {
     with_default_named(name).map(Meaning::Stored).or_else(ignored).ok_or_else(|| broker_keys::unchangeable(node, name))
 }
 
-/// Looks up the setting `name` for a request that alters the configuration of one broker. Succeeds only for settings
-/// that Flowstone ignores, because all others can be changed only for the whole cluster.
+/// Looks up the setting `name` for a request that alters the configuration of a single broker. Flowstone's settings can
+/// be changed only for the whole cluster, so they are refused. Only settings that Flowstone ignores are accepted.
 fn in_broker(node: &Node, name: &str) -> Result<Meaning, Refusal> {
     match in_cluster(node, name)? {
         Meaning::Stored(_) => Err(Refusal::invalid_config(format!(

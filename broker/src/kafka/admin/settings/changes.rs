@@ -52,8 +52,10 @@ pub(in crate::kafka::admin) fn of_new_topic(configs: Vec<CreatableTopicConfig>) 
 }
 
 /// Translates Kafka's config operations into keys to set and unset. The closure `meaning` looks up whether Flowstone
-/// stores or ignores a setting. For `APPEND` and `SUBTRACT`, the existing value is looked up in the maps of the
-/// argument `current`, in order. If no map has the setting, its default is used.
+/// stores or ignores a setting.
+///
+/// `APPEND` and `SUBTRACT` change a setting's existing value. They take that value from the first map in `current` that
+/// has the setting. If no map has it, they use the setting's default.
 pub(super) fn translate(
     edits: &[Edit],
     meaning: impl Fn(&str) -> Result<Meaning, Refusal>,

@@ -1,11 +1,11 @@
-//! Settings of topics and brokers, under Kafka's names and in Kafka's form.
+//! Lets Kafka clients read and change the settings of topics and brokers, with Kafka's names and value formats.
 //!
 //! | Kafka | Flowstone |
 //! |---|---|
-//! | settings of a topic | the same, under the same names |
-//! | defaults of all brokers, such as `log.retention.ms` | the cluster's defaults for topics, `topic.retention.ms` |
-//! | other settings of a broker | the broker's own configuration; read-only |
-//! | settings that have no meaning here | accepted, but not stored |
+//! | topic settings | topic settings with the same names |
+//! | defaults of all brokers, such as `log.retention.ms` | the cluster's topic defaults, such as `topic.retention.ms` |
+//! | other broker settings | the broker's own configuration; read-only |
+//! | settings that do not apply to Flowstone | accepted, but not stored |
 
 pub(super) mod alter;
 mod broker_keys;

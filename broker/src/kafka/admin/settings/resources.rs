@@ -28,8 +28,8 @@ pub(super) enum Owner {
 }
 
 impl Owner {
-    /// Returns whose settings a request names, such as a topic's or the cluster's. Fails if the caller may not perform
-    /// `operation` on that resource.
+    /// Identifies the resource whose settings a request reads or changes, such as a topic or the cluster. Fails if the
+    /// caller may not perform `operation` on that resource.
     pub(super) fn of(call: &Call, operation: Operation, resource_type: i8, name: &str) -> Result<Self, Refusal> {
         let resource = match resource_type {
             TOPIC => Resource::Topic(repeated(name)),

@@ -1,28 +1,32 @@
-//! Keeps a retriable error for one produced batch from causing sequence errors for the batches that follow it. Such
-//! errors could duplicate records:
+//! Prevents sequence errors after a produced batch has failed with a retriable error. A sequence error could duplicate
+//! records, as follows:
 //!
-//! 1. A partition refuses a batch for now, for example during a leadership transfer.
-//! 2. The producer's next batch is already in flight, and leaves a gap in the sequence numbers.
-//! 3. After a sequence error, librdkafka starts a new epoch and renumbers the unacknowledged batches of all partitions.
-//! 4. If one of those batches was stored, it is now stored twice.
+//! 1. A partition temporarily refuses a batch, for example during a leadership transfer.
+//! 2. The producer's next batch is already in flight. It leaves a gap in the sequence numbers, which causes a sequence
+//!    error.
+//! 3. librdkafka then starts a new epoch and renumbers the unacknowledged batches of all partitions.
+//! 4. If one of those batches was already stored, it is now stored twice.
 //!
-//! So the following batches get the error of the first one, and the client repeats all of them unchanged.
+//! To prevent this, the broker answers the following batches with the same retriable error as the refused batch. The
+//! client then resends all of them unchanged.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher, Hash};
 
 use flowstone_protocol::{Error, ErrorCode};
 
-/// After a batch fails with a retriable error, at most this many following batches get that same error instead of a
-/// sequence error. An idempotent producer has at most five batches of a partition in flight, so any later sequence gap
-/// is a real one.
+/// Maximum number of later batches that get the same retriable error as a failed batch. Those batches would otherwise
+/// get a sequence error. An idempotent producer has at most five batches per partition in flight, so the failed batch
+/// can explain a sequence gap only in the next four.
 const FOLLOWING_MAX: u8 = 4;
 /// Maximum number of partitions for which one connection remembers the last retriable produce error.
 const PARTITIONS_MAX: usize = 4096;
 
-/// Remembers, per partition, the last retriable produce error on one connection, and how many later batches may still
-/// get that error instead of a sequence error. The map's key is a hash of the partition as the client names it, because
-/// this broker may not know the topic yet.
+/// The last retriable produce error of each partition on one connection. If later batches fail with a sequence error,
+/// the broker sends this retriable error instead. Each entry counts how many more times the broker may do so.
+///
+/// The key is a hash of the topic and partition as given in the request, because this broker may not know the topic
+/// yet.
 #[derive(Default)]
 pub(super) struct Refusals(HashMap<u64, (ErrorCode, u8)>);
 
