@@ -69,13 +69,8 @@ impl Passwords {
         if self.verified.lock().contains(&tag) {
             return Ok(true);
         }
-        let overloaded = || {
-            Error::new(
-                ErrorCode::Overloaded,
-                "too many passwords are waiting to be verified; try \
-            again",
-            )
-        };
+        let overloaded =
+            || Error::new(ErrorCode::Overloaded, "too many passwords are waiting to be verified; try again");
         let _waiting = self.waiting.try_acquire().map_err(|_| overloaded())?;
         let hashing = Arc::clone(&self.hashing).acquire_owned().await.map_err(|_| overloaded())?;
         // After a restart, many clients of one user arrive together. The first ones fill the cache for the others.

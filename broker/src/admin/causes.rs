@@ -91,10 +91,7 @@ impl Cause {
                 waiting(format!("replicas of broker {broker} are behind"), "they catch up by themselves")
             }
             Self::Leaving(broker) => waiting(
-                format!(
-                    "replaced replicas of broker {broker} still count as \
-                    voters"
-                ),
+                format!("replaced replicas of broker {broker} still count as voters"),
                 "they are removed within seconds",
             ),
         }

@@ -98,11 +98,8 @@ fn partition_here(node: &Node, tp: TopicPartition, entry: &PartitionEntry) -> pb
                     Some(leader) => format!("broker {leader}, the last known leader, does not answer"),
                     None => "the partition has no known leader".to_owned(),
                 };
-                description.error = Some(stale(format!(
-                    "{why}: the figures are from the replica on broker \
-                    {}",
-                    node.id
-                )));
+                description.error =
+                    Some(stale(format!("{why}: the figures are from the replica on broker {}", node.id)));
             }
         }
         Err(error) => description.error = Some(error.to_detail()),

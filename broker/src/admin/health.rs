@@ -122,8 +122,7 @@ fn broker_health(
     }
     if let Some(by) = node.control.state.detour(broker.id, now) {
         detail.push(format!(
-            "its heartbeats arrive by way of broker {by} alone: check the network between it and \
-            broker {}",
+            "its heartbeats arrive by way of broker {by} alone: check the network between it and broker {}",
             node.id
         ));
     }
@@ -136,8 +135,7 @@ fn broker_health(
     let load = table.load(broker.id);
     if broker.fenced && load.replicas == 0 && load.leaving == 0 {
         detail.push(format!(
-            "holds no replicas: `flowstone broker-admin decommission {}` removes it from the \
-            cluster",
+            "holds no replicas: `flowstone broker-admin decommission {}` removes it from the cluster",
             broker.id
         ));
     }

@@ -467,8 +467,7 @@ impl Runs<calls::RecoverPartition> for Node {
             true => String::new(),
             false => {
                 format!(
-                    "; records that only brokers {} had are lost, and their replicas start \
-                    empty",
+                    "; records that only brokers {} had are lost, and their replicas start empty",
                     given_up.join(", ")
                 )
             }

@@ -464,7 +464,7 @@ fn grows(known: &Transaction, addition: &Addition) -> Result<bool, Error> {
             ErrorCode::InvalidRequest,
             format!(
                 "a transaction has at most {PARTITIONS_MAX} partitions and {GROUPS_MAX} groups; use smaller \
-                transactions"
+                 transactions"
             ),
         ));
     }

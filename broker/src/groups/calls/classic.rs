@@ -24,10 +24,8 @@ fn check_sizes(request: &JoinRequest) -> Result<(), Error> {
     if request.protocols.len() <= PROTOCOLS_MAX && names.all(|name| name.len() <= NAME_BYTES_MAX) {
         return Ok(());
     }
-    let what = format!(
-        "a member may offer at most {PROTOCOLS_MAX} protocols, with names of at most {NAME_BYTES_MAX} \
-        bytes"
-    );
+    let what =
+        format!("a member may offer at most {PROTOCOLS_MAX} protocols, with names of at most {NAME_BYTES_MAX} bytes");
     Err(Error::new(ErrorCode::InvalidRequest, what))
 }
 

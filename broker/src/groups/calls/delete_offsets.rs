@@ -26,13 +26,8 @@ pub(crate) async fn delete_offsets(
 ) -> Result<HashMap<TopicPartition, Error>, Error> {
     let (name, partition) = coordinated(node, caller, Operation::Delete, name)?;
     let (group, _) = describe(node, caller, &name).await?;
-    let in_use = || {
-        Error::new(
-            ErrorCode::GroupNotEmpty,
-            "members of the group may be using the offset: stop them \
-        first",
-        )
-    };
+    let in_use =
+        || Error::new(ErrorCode::GroupNotEmpty, "members of the group may be using the offset: stop them first");
     let read = read_topics(node, &group).ok_or_else(in_use)?;
     let (mut partitions, mut refused) = (Vec::new(), HashMap::new());
     for tp in wanted {

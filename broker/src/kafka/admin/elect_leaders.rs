@@ -53,11 +53,9 @@ async fn elect(call: &Call, election: Election, (name, partition): (ByteString, 
     let topic = lookup::topic(call, &name)?;
     match elections::elect(&call.node, &call.caller, election, &topic, partition).await? {
         Elected::Done => Ok(()),
-        Elected::NotNeeded => Err(Refusal::new(
-            ErrorCode::ELECTION_NOT_NEEDED,
-            "the partition already has the \
-            requested leader",
-        )),
+        Elected::NotNeeded => {
+            Err(Refusal::new(ErrorCode::ELECTION_NOT_NEEDED, "the partition already has the requested leader"))
+        }
         Elected::Impossible(why) => Err(match election {
             Election::Preferred => Refusal::new(ErrorCode::PREFERRED_LEADER_NOT_AVAILABLE, why),
             Election::Unclean => Refusal::new(ErrorCode::ELIGIBLE_LEADERS_NOT_AVAILABLE, why),

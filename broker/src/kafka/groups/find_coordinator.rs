@@ -51,8 +51,7 @@ fn found(call: &Call, key_type: i8, key: &str) -> Result<Endpoint, (Code, ByteSt
     endpoint(call, broker).ok_or_else(|| {
         refused(
             Code::COORDINATOR_NOT_AVAILABLE,
-            "the coordinator does not have this listener; check its \
-            `listen.kafka`",
+            "the coordinator does not have this listener; check its `listen.kafka`",
         )
     })
 }

@@ -88,8 +88,7 @@ pub(super) fn move_to(table: &MetadataTable, wanted: &MovePartition) -> Result<D
                 false => ("draining", "stop draining it"),
             };
             return refuse(format!(
-                "broker {broker} is {why} and accepts no new replicas; {remedy}, or name another \
-                one"
+                "broker {broker} is {why} and accepts no new replicas; {remedy}, or name another one"
             ));
         }
     }
