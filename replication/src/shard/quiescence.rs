@@ -521,8 +521,8 @@ impl<M: Machine> Shard<M> {
         }
     }
 
-    /// Stops sending combined heartbeats (each covers many idle Raft groups) to `broker`, because messages to it may
-    /// have been lost.
+    /// Ends all sessions in which this shard sends one heartbeat for many idle Raft groups to `broker`. Called if
+    /// messages to that broker may have been lost: the two sides might then disagree on the groups of a session.
     pub(super) fn end_leader_sessions(&mut self, broker: BrokerId) {
         let lanes: Vec<_> = self.sessions.told.keys().copied().filter(|lane| lane.broker == broker).collect();
         for lane in lanes {

@@ -36,8 +36,8 @@ pub(crate) enum Out {
     Commanded { result: Commanded },
     /// Response to a broker that asked to add a partition to a transaction or to write a transaction marker.
     ErrandDone { to: usize, life: u64, number: u64, result: Added },
-    /// Result of one step in committing or aborting a transaction's consumer offsets. `to` is the broker that awaits
-    /// the group coordinator's response to its transaction marker.
+    /// A group coordinator's reply to the command that commits or aborts the pending offsets of a transaction. `to` is
+    /// the broker that sent the transaction marker and waits for the result.
     EndPending { to: usize, life: u64, number: u64, marker: Marker, result: Commanded },
     /// Result of telling the transaction coordinator that all markers of a transaction were written. `is_written` is
     /// true if the coordinator has recorded this.
