@@ -138,7 +138,7 @@ fn port_of_variable(value: Option<&str>) -> Outcome<Option<u16>> {
         Some(url) if url.contains("://") => Ok(None),
         Some(port) => match port.parse() {
             Ok(port @ ..=PORT_MAX) => Ok(Some(port)),
-            _ => Err(Failure::usage(format!("{PORT_VARIABLE}={port} is no port; write a number up to {PORT_MAX}"))),
+            _ => Err(Failure::usage(format!("{PORT_VARIABLE}={port} is not a port; write a number up to {PORT_MAX}"))),
         },
     }
 }

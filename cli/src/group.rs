@@ -368,13 +368,14 @@ fn unread_topics(described: &GroupDescription) -> BTreeSet<String> {
     topics.filter(|topic| !described.subscribes_to(topic)).cloned().collect()
 }
 
-/// Prints a note that no member of the consumer group subscribes to `topics` any more. The output omits the lag of
-/// these topics: that lag keeps growing, but does not indicate a slow consumer.
-fn remark_unread(topics: &BTreeSet<String>) {
+/// Prints a note that no member of the consumer group subscribes to `topics` any more. The table omits the lag of these
+/// topics: that lag keeps growing, but does not indicate a slow consumer.
+fn remark_unread(group: &str, topics: &BTreeSet<String>) {
     if !topics.is_empty() {
         let topics = topics.iter().map(String::as_str).collect::<Vec<_>>().join(", ");
         remark(format_args!(
-            "no member of the group subscribes to {topics} any more; its committed offsets there expire (group.offsets_retention)"
+            "{group}: no member of the group subscribes to {topics} any more; its committed offsets there expire \
+             (group.offsets_retention)"
         ));
     }
 }
@@ -404,7 +405,7 @@ pub(crate) async fn run(command: GroupCommand, common: &Common) -> Outcome {
         }
         GroupCommand::Lag(LagArgs { group, watch: false }) => {
             let lag = admin.group_lag(&group).await?;
-            remark_unread(&lag.iter().filter(|lag| !lag.subscribed).map(|lag| lag.topic.clone()).collect());
+            remark_unread(&group, &lag.iter().filter(|lag| !lag.subscribed).map(|lag| lag.topic.clone()).collect());
             if lag.is_empty() {
                 remark_hidden(common);
             }
@@ -454,9 +455,11 @@ async fn describe(admin: &Admin, group: &str, common: &Common) -> Outcome<Descri
         }
     }
     if silent > 0 {
-        say(format_args!("the end offsets of {silent} partitions are not known; `flowstone cluster health` shows why"));
+        say(format_args!(
+            "group {group}: the end offsets of {silent} partitions are not known; `flowstone cluster health` shows why"
+        ));
     }
-    remark_unread(&unread_topics(&described));
+    remark_unread(group, &unread_topics(&described));
     if described.offsets.is_empty() {
         remark_hidden(common);
     }

@@ -183,8 +183,8 @@ impl<S: StateMachine> Coordinator<S> {
     /// Creates a coordinator that publishes its committed state through the existing handle `view`. Used when a replica
     /// is replaced without a restart of the process.
     ///
-    /// While the new coordinator replays the log, `view` keeps the state that was last published. Readers therefore
-    /// never see the state go back in time.
+    /// While the new coordinator replays the log, `view` keeps the state that was last published. Readers therefore see
+    /// the state go backwards only after a forced recovery.
     pub fn behind(view: &Published<S>) -> Self {
         Self { committed: view.clone(), live: None, replayed: None, broken: None }
     }

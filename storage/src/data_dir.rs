@@ -245,8 +245,8 @@ impl DataDir {
         small_file::replace_file(&self.disk, &path, &file).map(|_| ()).map_err(DataDirError::io(&path))
     }
 
-    /// Returns the number of files in which this data directory stores its replicas' Raft hard states (term and vote).
-    /// The number never changes.
+    /// Returns the number of files in which this data directory stores its replicas' Raft hard states (term, vote and
+    /// flushed index). The number never changes.
     pub fn hard_state_files(&self) -> u32 {
         self.manifest.hard_state_files
     }

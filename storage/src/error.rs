@@ -21,8 +21,8 @@ pub enum StorageError {
     },
     /// There is not enough disk space. Nothing was written, and the log is unchanged.
     #[error(
-        "no space on the disk that holds {}: {needed_bytes} bytes needed, {available_bytes} available; free some space, \
-         or lower the retention of topics",
+        "no space on the disk that holds {}: {needed_bytes} bytes needed, {available_bytes} available; free some \
+         space, or lower the retention of topics",
         path.display()
     )]
     DiskFull {

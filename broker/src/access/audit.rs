@@ -113,7 +113,7 @@ impl Audit {
         self.report(&Event::Change { client, action, detail }, 1);
     }
 
-    /// Returns the most recent requests that were denied for lack of a permission, oldest first and without duplicates.
+    /// Returns the most recent requests that lacked a permission, even if served, oldest first and without duplicates.
     pub(crate) fn denials(&self) -> Vec<pb::Denial> {
         self.recent_denials.lock().to_pb()
     }

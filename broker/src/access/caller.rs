@@ -70,7 +70,7 @@ impl Client {
         match (operation, resource) {
             // The metadata log contains the registrations of all brokers and the keys of all users.
             (Read, Resource::Topic(METADATA_TOPIC)) if !self.is_admin(rules) => {
-                let message = "the cluster's metadata may be read by brokers alone, and by administrators; `flowstone \
+                let message = "only brokers and administrators may read the cluster's metadata; `flowstone \
                     topic list`, `flowstone topic describe` and `flowstone cluster info` show what is in it";
                 Err(Error::new(ErrorCode::InternalTopic, message).with_topic(METADATA_TOPIC))
             }

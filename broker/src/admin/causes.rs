@@ -63,8 +63,8 @@ impl Cause {
             ),
             Self::DiskFull(broker) => (
                 format!("the disk of broker {broker} is full"),
-                "free some space there, lower retention.ms or retention.bytes, or delete topics; until then, its \
-                 partitions refuse writes"
+                "free some space there, lower retention.ms or retention.bytes, or delete topics; until then, the \
+                 partitions that it leads refuse writes"
                     .to_owned(),
             ),
             Self::Unanswering(broker) => (

@@ -56,7 +56,7 @@ pub(crate) fn described(node: &Node, topic: &Topic, reports: &Reports) -> pb::To
                 (!confirmed(report)).then(|| {
                     stale(format!(
                         "broker {leader} leads the partition, but no majority of its replicas responds: another broker \
-                         may be the leader by now"
+                         may be the leader by now; the figures are from broker {leader}"
                     ))
                 })
             });

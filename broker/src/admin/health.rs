@@ -122,7 +122,7 @@ fn broker_health(
     }
     if let Some(by) = node.control.state.detour(broker.id, now) {
         detail.push(format!(
-            "its heartbeats arrive by way of broker {by} alone: check the network between it and broker {}",
+            "its heartbeats arrive only through broker {by}: check the network between it and broker {}",
             node.id
         ));
     }
@@ -206,7 +206,7 @@ fn partition_health(
     });
     let burdens = burdens.into_iter().map(|place| {
         let text = format!(
-            "replica {} of broker {} is being replaced and is gone, but still counts as a voter",
+            "replica {} of broker {} is being removed and is gone, but still counts as a voter",
             place.replica, place.broker
         );
         (Cause::Leaving(place.broker), text)

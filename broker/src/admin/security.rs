@@ -165,7 +165,8 @@ pub(crate) async fn test_access(
     })
 }
 
-/// Lists the requests that brokers denied for lack of a permission. Asks all brokers, and merges duplicate entries.
+/// Lists the requests that lacked a permission, even if they were served. Asks all brokers, and merges duplicate
+/// entries.
 pub(crate) async fn list_denials(
     node: &Node,
     caller: &Caller,

@@ -17,11 +17,11 @@ use crate::peer::{PeerBook, PeerEntry, PeerIdentity, PeerNetwork};
 /// Interval at which the seed brokers are asked for the addresses of other brokers.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Adds `initial_voter`, an initial voter of the metadata log, to the address book. That broker's connections are then
+/// Adds a broker that is known from the cluster identity to the address book. That broker's connections are then
 /// accepted even before it has registered with the controller.
-pub(crate) fn enter(book: &PeerBook, initial_voter: &MetadataMember) {
-    let entry = PeerEntry { address: initial_voter.peer_address.clone(), directory: Some(initial_voter.directory) };
-    book.set(initial_voter.broker, entry);
+pub(crate) fn enter(book: &PeerBook, member: &MetadataMember) {
+    let entry = PeerEntry { address: member.peer_address.clone(), directory: Some(member.directory) };
+    book.set(member.broker, entry);
 }
 
 /// Result of probing an address with a `Hello` request.

@@ -84,12 +84,12 @@ impl BootstrapRecord {
     }
 }
 
-pub(crate) fn member_to_message(initial_voter: &MetadataMember) -> peer::Founder {
+pub(crate) fn member_to_message(member: &MetadataMember) -> peer::Founder {
     peer::Founder {
-        broker_id: initial_voter.broker.get(),
-        directory_id: initial_voter.directory.to_bytes().to_vec().into(),
-        replica_id: initial_voter.replica.get(),
-        peer_address: initial_voter.peer_address.clone(),
+        broker_id: member.broker.get(),
+        directory_id: member.directory.to_bytes().to_vec().into(),
+        replica_id: member.replica.get(),
+        peer_address: member.peer_address.clone(),
     }
 }
 

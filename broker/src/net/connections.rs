@@ -306,7 +306,7 @@ struct CallsState {
     /// Information about the connection's origin, as known when it was accepted, before any TLS handshake.
     accepted: Origin,
     /// TLS details of the connection: whether the client uses TLS, and the client's certificate. On a TLS listener,
-    /// this field is set before the first byte is read from the connection.
+    /// this field is set after the TLS handshake, before the first byte is passed on.
     remote: OnceLock<Remote>,
     is_authenticated: AtomicBool,
     /// Users that have sent requests on this connection, each with a guard that counts the connection against that

@@ -84,8 +84,8 @@ impl Joining {
         };
         // The addresses of registered brokers are newer than those in the bootstrap record, and replace them.
         let known = identity.bootstrap_record.voters.iter().chain(&identity.brokers);
-        for initial_voter in known.filter(|initial_voter| initial_voter.broker != me.broker) {
-            addresses::enter(network.book(), initial_voter);
+        for member in known.filter(|member| member.broker != me.broker) {
+            addresses::enter(network.book(), member);
         }
         network.set_cluster(identity.bootstrap_record.cluster);
         joined.publish_bootstrap_record(identity.bootstrap_record.clone());

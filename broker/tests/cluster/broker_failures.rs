@@ -298,7 +298,7 @@ async fn forwarded_heartbeats_keep_broker_alive() {
         let fourth = health.brokers.iter().find(|broker| broker.broker_id == 4).ok_or("unknown")?;
         let by = relaying_broker(health.controller_id);
         let is_heard =
-            fourth.state() == pb::BrokerState::Alive && fourth.detail.contains(&format!("by way of broker {by} alone"));
+            fourth.state() == pb::BrokerState::Alive && fourth.detail.contains(&format!("only through broker {by}"));
         if is_heard { Ok(()) } else { Err(format!("{fourth:?}")) }
     })
     .await;

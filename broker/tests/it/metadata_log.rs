@@ -19,6 +19,6 @@ async fn clients_cannot_read_the_metadata_log() {
         assert_eq!(error.map(|error| error.code), Some(ErrorCode::InternalTopic));
         assert!(refused.batches.is_empty());
     }
-    assert_refused(world.offset(&topic, 0, End).await, ErrorCode::InternalTopic, "brokers alone");
+    assert_refused(world.offset(&topic, 0, End).await, ErrorCode::InternalTopic, "only brokers");
     world.stop().await;
 }

@@ -80,7 +80,7 @@ async fn start_with_other_node_id_is_refused() {
     let dir = World::new().await.stop().await;
     let started = soon("start", Broker::start(config(&dir, &[("node.id", "2")]))).await;
     let error = started.expect_err("it is another broker's").to_string();
-    assert!(error.contains("is broker 1's") && error.contains("node.id = 1"), "{error}");
+    assert!(error.contains("belongs to broker 1;") && error.contains("node.id = 1"), "{error}");
     World::at(dir, &[]).await.stop().await;
 }
 

@@ -152,7 +152,7 @@ impl Row for ProblemGroup<'_> {
     const NARROW: usize = PartitionHealth::NARROW;
 
     /// Returns one table row for this group of partitions with the same health problem. The row shows how many
-    /// partitions there are. A column in which their values differ shows `-`.
+    /// partitions there are. After the topic and partition columns, a column in which their values differ shows `-`.
     fn cells(&self) -> Vec<String> {
         let [first, others @ ..] = &self.0[..] else { return Vec::new() };
         let mut cells = first.cells();

@@ -182,7 +182,7 @@ pub(crate) async fn run(args: &VerifyArgs, common: &Common) -> Outcome {
     if !verdict.is_clean() {
         let counts: Vec<String> = verdict.counts.iter().map(|(kind, count)| format!("{count} {kind}")).collect();
         return Err(Failure::failed(format!(
-            "the cluster broke its promises: {}; keep the brokers' data and logs, and report it",
+            "the cluster violated its guarantees: {}; keep the brokers' data and logs, and report it",
             counts.join(", ")
         )));
     }

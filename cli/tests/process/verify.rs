@@ -133,7 +133,7 @@ fn restored_old_log_is_anomaly() {
     let first = &report["anomalies"][0];
     assert_eq!((first["topic"].as_str(), first["partition"].as_i64()), (Some("checked"), Some(0)));
     assert!(first["offset"].is_i64() && first["detail"].is_string(), "{first}");
-    ended.fails(1, &["broke its promises", "inconsistent offsets"]);
+    ended.fails(1, &["violated its guarantees", "inconsistent offsets"]);
 }
 
 fn copy(from: &Path, to: &Path) {

@@ -532,7 +532,7 @@ impl MemberState {
     }
 
     /// Tells the coordinator that this member has released revoked partitions. The request lists the partitions in
-    /// `done`. It also lists every revoked partition that no longer waits for the response to an offset commit.
+    /// `done`. It also lists every partition that is being given up and whose offset commits have all been answered.
     fn give_up(&mut self, mut done: Vec<Part>, now: Instant) {
         let answered: Vec<Part> = self.leaving.iter().filter(|part| !self.commits.has(part)).cloned().collect();
         for part in answered {

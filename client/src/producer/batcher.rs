@@ -239,9 +239,9 @@ impl PartitionBatches {
 
     /// Encodes a record into the batch that is being filled.
     ///
-    /// `credit` is the number of buffer bytes that the caller has already reserved; the bytes used for the record are
-    /// subtracted from `credit`. The callback `reserve_space` reserves more bytes if needed. Returns `None` if the
-    /// callback refuses.
+    /// `credit` is the number of buffer bytes that the caller has already reserved. If the batch needs more space and
+    /// `credit` covers it, the batch takes all of `credit`. Otherwise the callback `reserve_space` reserves the space.
+    /// Returns `None` if the callback refuses.
     pub(crate) fn append(
         &mut self,
         record: &Record<'_>,

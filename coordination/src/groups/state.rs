@@ -190,8 +190,8 @@ pub struct PendingOffset {
 pub struct TransactionEnd {
     /// Producer epoch in the marker that ended the transaction. The producer uses this epoch for its next transaction.
     pub epoch: ProducerEpoch,
-    /// Number of the transaction that ended. A producer numbers its transactions within each producer epoch. `None` if
-    /// the commit or abort bumped the producer epoch.
+    /// Number of the transaction that ended. It distinguishes transactions that share a producer epoch. `None` if the
+    /// commit or abort bumped the producer epoch.
     pub number: Option<TransactionNumber>,
 }
 

@@ -216,7 +216,7 @@ impl PartitionEntry {
     }
 
     /// Returns whether the controller knows that the replica has been a Raft voter. This holds for an initial voter,
-    /// and for the replica from which the partition was force-recovered. Any other replica may have been promoted to
+    /// and for the new replica that a forced recovery made the only voter. Any other replica may have been promoted to
     /// voter without the controller's knowledge.
     pub fn has_voted(&self, replica: ReplicaId) -> bool {
         self.is_initial_voter(replica) || self.recovered().is_some_and(|recovered| recovered.replica == replica)

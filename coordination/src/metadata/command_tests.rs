@@ -230,8 +230,8 @@ fn configure(set: &[(&str, &str)], unset: &[&str], validate_only: bool) -> Metad
 #[test]
 fn user_topics_inherit_cluster_defaults_and_internal_ones_do_not() {
     let relaxed = TopicOverrides::from([("flowstone.flush".to_owned(), "relaxed".to_owned())]);
-    let initial_voter = MetadataRules { topic_defaults: relaxed, ..rules() };
-    let mut cluster = Cluster::with_rules(&["", "", ""], initial_voter);
+    let relaxed_rules = MetadataRules { topic_defaults: relaxed, ..rules() };
+    let mut cluster = Cluster::with_rules(&["", "", ""], relaxed_rules);
     cluster.create("t", 1, 3);
     let seed = cluster.draw();
     let ensure =

@@ -188,7 +188,7 @@ fn settle(
         survives_as: None,
         known_lost: told.keys().copied().collect(),
         reason: format!(
-            "{lost_voters} of {} voters lost what was in memory alone (flowstone.flush = relaxed); the partition goes \
+            "{lost_voters} of {} voters lost their unflushed records (flowstone.flush = relaxed); the partition goes \
              on with the most up-to-date log, up to index {} of term {}",
             voters.len(),
             best.index,

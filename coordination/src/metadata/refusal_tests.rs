@@ -173,7 +173,7 @@ fn invalid_broker_commands_are_refused() {
     let c = &mut world();
     let register = |id: i32, directory: u128| MetadataCommand::RegisterBroker(registration(id, directory, "", 5));
     check(c, register(-1, 9), InvalidRequest, "below 0", "set it to 0 or higher");
-    check(c, register(6, 1), InvalidRequest, "is broker 1's", "or with an empty node.data_dir");
+    check(c, register(6, 1), InvalidRequest, "belongs to broker 1;", "or with an empty node.data_dir");
     let error = check(c, register(1, 9), InvalidRequest, "another data directory", "(limits.broker_session_timeout)");
     assert!(error.is_retriable(), "the other broker may be dead but not fenced yet");
 

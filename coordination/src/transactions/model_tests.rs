@@ -198,8 +198,7 @@ struct Client {
 /// Faults that can be injected into the model. The test must detect each of them, which proves that its checks work.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Fault {
-    /// The coordinator answers a request to end a transaction before the decision to commit or abort is committed in
-    /// the coordinator's log.
+    /// The coordinator answers every request before the request's records are committed in the coordinator's log.
     AnswersEarly,
     /// A partition acknowledges a write before it is committed.
     AcknowledgesEarly,

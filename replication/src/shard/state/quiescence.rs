@@ -43,8 +43,8 @@ pub(crate) struct QuiescedState {
 }
 
 impl QuiescedState {
-    /// Returns the other replicas of this Raft group, as pairs of list index and replica id. At that index, the field
-    /// `lanes` holds the remote shard that runs the other replica.
+    /// Returns this replica's peers (a leader's followers, or a follower's leader), as pairs of list index and replica
+    /// id. At that index, the field `lanes` holds the remote shard that runs the other replica.
     pub(crate) fn others(&self) -> impl Iterator<Item = (usize, ReplicaId)> {
         self.rest.others.into_iter().enumerate().take_while(|(_, other)| other.get() != 0)
     }

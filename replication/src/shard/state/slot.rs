@@ -30,6 +30,7 @@ pub(crate) struct ReplicaSlot<M: Machine> {
     pub(crate) touched: bool,
     /// Whether the replica is queued for a delayed log flush. Only replicas that acknowledge unflushed data are queued.
     pub(crate) awaits_flush: bool,
+    /// Whether the replica is queued for a check of free disk space.
     pub(crate) awaits_disk_space: bool,
     /// Number of background jobs in progress for this replica. Examples are flushing the log or the Raft hard state,
     /// writing a checkpoint, and opening the replica.

@@ -227,7 +227,7 @@ fn restarted_machines_with_relaxed_topic_recover_longest_log() {
     cluster.wait_healthy().expect("the partition recovers automatically");
     let told = recoveries(&cluster);
     let reason = told[0]["reason"].as_str().unwrap_or_default();
-    assert!(told[0]["topic"] == "relaxed" && reason.contains("lost what was in memory alone"), "{told}");
+    assert!(told[0]["topic"] == "relaxed" && reason.contains("lost their unflushed records"), "{told}");
     assert!(cluster.ok(&["consume", "relaxed", "-e"]).expect("it can be read") == hosts, "the kernel kept all of it");
     cluster.ok(&["produce", "relaxed", "/etc/hosts"]).expect("it can be written");
 }
