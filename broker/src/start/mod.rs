@@ -25,6 +25,7 @@ use flowstone_coordination::partition_machine::MachineRules;
 use flowstone_coordination::transactions::state::TransactionRules;
 use flowstone_replication::PeerTransport;
 use flowstone_storage::{Disk, RealDisk};
+use futures::future::BoxFuture;
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, mpsc, watch};
@@ -113,8 +114,19 @@ impl Broker {
         feature_level: i32,
     ) -> Result<RunningBroker, StartError> {
         config.check()?;
-        start(config, listeners, feature_level).await
+        start_boxed(config, listeners, feature_level).await
     }
+}
+
+/// Hides the type of the future that starts a broker. Rust compiles an `async fn`, with all tasks that it spawns, in
+/// each crate that awaits it. Without the box, every test program would compile much of the broker again.
+#[inline(never)]
+fn start_boxed(
+    config: Config,
+    listeners: Listeners,
+    feature_level: i32,
+) -> BoxFuture<'static, Result<RunningBroker, StartError>> {
+    Box::pin(start(config, listeners, feature_level))
 }
 
 async fn start(config: Config, listeners: Listeners, feature_level: i32) -> Result<RunningBroker, StartError> {
