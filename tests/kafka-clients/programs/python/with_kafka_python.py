@@ -4,6 +4,7 @@ import logging
 
 from cli import HEADERS, RECORDS_PER_TRANSACTION, commands, input_records, main, options, report, stopped
 from kafka import KafkaConsumer, KafkaProducer, OffsetAndMetadata, TopicPartition
+from kafka.errors import KafkaConnectionError
 
 SERVERS = options.bootstrap.split(",")
 FIRST_PARTITION = TopicPartition(options.topic, 0)
@@ -23,7 +24,12 @@ def new_member(**settings):
 
 
 def poll(consumer, limit=None):
-    return [record for records in consumer.poll(1000, limit).values() for record in records]
+    try:
+        return [record for records in consumer.poll(1000, limit).values() for record in records]
+    except KafkaConnectionError:
+        # While kafka-python looks for a coordinator, it may ask the dead broker for metadata, and passes the error on.
+        logging.exception("polling again")
+        return []
 
 
 def show(records):
