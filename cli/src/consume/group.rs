@@ -244,7 +244,7 @@ impl Reading {
     }
 
     /// Returns whether the consumer group has reached the stop offset in every partition, including the partitions of
-    /// other members. If a member has died, nobody reads its partitions until its session expires.
+    /// other members. The partitions of a dead member stay unread until its session expires.
     async fn is_done(&mut self) -> bool {
         let Some(ends) = self.ends.positions() else { return false };
         if !self.group.is_settled() {

@@ -782,7 +782,7 @@ impl MemberState {
         }
     }
 
-    /// Returns the partition's serial number, which changes whenever the partition is assigned to this member anew.
+    /// Returns the partition's serial number. The number changes each time the partition is assigned to this member.
     /// Returns `None` if the member does not own the partition, or the consumer has not started reading it yet.
     pub(crate) fn serial(&self, part: &Part) -> Option<u64> {
         if self.changes.contains_key(part) {
