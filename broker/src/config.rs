@@ -19,12 +19,12 @@ mod values;
 mod windows;
 
 pub(crate) use self::check_security::is_off_loopback;
-pub use self::kafka_addresses::KafkaAddress;
 pub use self::keys::{KEYS, Key, NEW_KEYS};
 pub use self::origin::{ConfigError, Explained, Origin};
 pub use self::settings::{
-    Addresses, ClusterConfig, Config, GroupConfig, KafkaConfig, LimitsConfig, LocalSocket, LogConfig, LogFormat,
-    NodeConfig, OidcConfig, ProducerConfig, SecurityConfig, StorageConfig, TlsConfig, TlsMode, TransactionConfig,
+    Addresses, ClusterConfig, Config, GroupConfig, KafkaAddress, KafkaConfig, LimitsConfig, LocalSocket, LogConfig,
+    LogFormat, NodeConfig, OidcConfig, ProducerConfig, SecurityConfig, StorageConfig, TlsConfig, TlsMode,
+    TransactionConfig,
 };
 pub(crate) use self::tls_files::{TlsFiles, TlsMaterial};
 pub(crate) use self::values::split_address;

@@ -1,7 +1,7 @@
 //! Creates the internal topics of the coordinators and of the audit log when they are first needed.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use flowstone_coordination::internal_topics::{AUDIT_TOPIC, InternalTopic};
@@ -45,22 +45,6 @@ pub(crate) async fn create_internal(node: &Node, name: &str) -> Result<(), Error
     Ok(())
 }
 
-/// One flag per internal topic, set while a background task on this broker is creating that topic.
-#[derive(Debug, Default)]
-pub(crate) struct Creations {
-    groups: AtomicBool,
-    transactions: AtomicBool,
-}
-
-impl Creations {
-    fn is_running(&self, kind: InternalTopic) -> &AtomicBool {
-        match kind {
-            InternalTopic::Groups => &self.groups,
-            InternalTopic::Transactions => &self.transactions,
-        }
-    }
-}
-
 /// Returns the id and number of partitions of an internal topic. Unlike [`ensured`], creates a missing topic in the
 /// background instead of waiting for it.
 ///
@@ -70,7 +54,7 @@ pub(crate) fn known_or_requested(node: &Arc<Node>, kind: InternalTopic) -> Resul
     if let Some(known) = known(node, kind) {
         return Ok(known);
     }
-    if !node.groups.creations.is_running(kind).swap(true, Ordering::Relaxed) {
+    if !node.creations.is_running(kind).swap(true, Ordering::Relaxed) {
         let node = Arc::clone(node);
         tokio::spawn(async move {
             tokio::select! {
@@ -79,7 +63,7 @@ pub(crate) fn known_or_requested(node: &Arc<Node>, kind: InternalTopic) -> Resul
                 },
                 () = node.drained() => {}
             }
-            node.groups.creations.is_running(kind).store(false, Ordering::Relaxed);
+            node.creations.is_running(kind).store(false, Ordering::Relaxed);
         });
     }
     Err(Error::new(ErrorCode::NoLeader, "the coordinator's topic is being created; try again in a moment"))

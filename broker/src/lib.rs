@@ -52,6 +52,7 @@ mod routing;
 mod running;
 mod start;
 mod tls;
+mod topic_creations;
 mod transactions;
 
 pub use config::{Config, ConfigError, Explained, Origin};

@@ -17,6 +17,7 @@ use crate::disk_space::DiskSpace;
 use crate::groups::led::GroupCoordinators;
 use crate::metrics::Metrics;
 use crate::partitions::open::LocalReplicas;
+use crate::topic_creations::TopicCreations;
 use crate::transactions::progress::Transactions;
 
 /// State and components of one broker that its services use.
@@ -38,6 +39,8 @@ pub(crate) struct Node {
     pub(crate) groups: GroupCoordinators,
     /// Coordinators of transactions on this broker.
     pub(crate) transactions: Transactions,
+    /// Which of the topics `__consumer_offsets` and `__transaction_state` this broker is creating.
+    pub(crate) creations: TopicCreations,
     /// True while the broker is shutting down or has no session with the controller. The broker then ends open streams
     /// and refuses new requests.
     pub(crate) drain: watch::Receiver<bool>,

@@ -28,8 +28,8 @@ use crate::cluster::MetadataChanges;
 use crate::error::{Error, ErrorCode, Result};
 use crate::metadata::TopicInfo;
 use crate::offsets::{LogPosition, OffsetSpec, list_offsets, list_offsets_for};
+use crate::quota_kind::QuotaKind;
 use crate::retry::BackoffPolicy;
-use crate::security::QuotaKind;
 use crate::waiting::Waiting;
 
 pub use crate::offsets::Position;

@@ -90,6 +90,7 @@ mod login;
 mod metadata;
 mod offsets;
 pub mod producer;
+mod quota_kind;
 mod record;
 mod retry;
 mod secret;

@@ -35,7 +35,9 @@ use crate::error::{Error, ErrorCode, Result};
 pub use acls::{Acl, Operation, Resource};
 pub use decisions::{AccessDecision, AccessTest, Denial, Denials};
 pub use principals::{PrincipalChange, PrincipalDescription};
-pub use quotas::{Quota, QuotaKind};
+pub use quotas::Quota;
+
+pub use crate::quota_kind::QuotaKind;
 
 /// Administers the users, roles, ACLs and quotas of a cluster; made by [`Client::security`](crate::Client::security).
 ///

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 use crate::error::{Error, ErrorCode};
 use crate::locked;
-use crate::security::QuotaKind;
+use crate::quota_kind::QuotaKind;
 
 /// How long an operation may be blocked before the application is told what it is waiting for.
 const SILENCE_MAX: Duration = Duration::from_secs(1);

@@ -3,9 +3,8 @@
 use flowstone_coordination::config::topic::{TopicConfig, TopicOverrides};
 use flowstone_coordination::config::units::show_duration;
 
-use super::kafka_addresses::KafkaAddress;
 use super::origin::ConfigError;
-use super::settings::Config;
+use super::settings::{Config, KafkaAddress};
 use super::values::{is_unspecified, split_address};
 
 /// Maximum size of a produce request without its batch: protobuf framing and the other fields.

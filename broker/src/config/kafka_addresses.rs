@@ -3,33 +3,8 @@
 //! A broker may have several named listeners, for example one for its own network and one for clients outside. A client
 //! that connects to a listener is given the addresses that the brokers advertise under that listener's name.
 
-use std::fmt;
-
+use super::settings::KafkaAddress;
 use super::values::{EMPTY_LIST, advertised, split_address};
-
-/// Name and address of a listener for Kafka's protocol.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct KafkaAddress {
-    /// Name of the listener, unique on the broker.
-    pub name: String,
-    /// The address, as `host:port`.
-    pub address: String,
-}
-
-impl KafkaAddress {
-    /// Name given to a listener that is configured without one.
-    pub const DEFAULT_NAME: &str = "default";
-}
-
-impl fmt::Display for KafkaAddress {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.name == Self::DEFAULT_NAME {
-            f.write_str(&self.address)
-        } else {
-            write!(f, "{}={}", self.name, self.address)
-        }
-    }
-}
 
 /// Parses the addresses on which to listen, separated by commas. Each may have a name in front, as in
 /// `inside=10.0.0.1:9092` or, in Kafka's form, `INSIDE://10.0.0.1:9092`.

@@ -1,12 +1,12 @@
 //! The broker's configuration, with one type for each section.
 
+use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use flowstone_coordination::config::topic::TopicOverrides;
 use flowstone_protocol::BrokerId;
 
-use super::kafka_addresses::KafkaAddress;
 use super::origin::Origin;
 
 /// Configuration of a broker. [`Config::load`] and [`Config::dev`] create it. A program that embeds a broker may then
@@ -88,6 +88,30 @@ pub struct KafkaConfig {
     pub connections: usize,
     /// Maximum number of connections from one IP address.
     pub connections_per_address: usize,
+}
+
+/// Name and address of a listener for Kafka's protocol.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct KafkaAddress {
+    /// Name of the listener, unique on the broker.
+    pub name: String,
+    /// The address, as `host:port`.
+    pub address: String,
+}
+
+impl KafkaAddress {
+    /// Name given to a listener that is configured without one.
+    pub const DEFAULT_NAME: &str = "default";
+}
+
+impl fmt::Display for KafkaAddress {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.name == Self::DEFAULT_NAME {
+            f.write_str(&self.address)
+        } else {
+            write!(f, "{}={}", self.name, self.address)
+        }
+    }
 }
 
 /// Section `[cluster]` of the configuration.

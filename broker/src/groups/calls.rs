@@ -18,8 +18,9 @@ use flowstone_coordination::groups::commands::{GroupCommand, GroupReply};
 use flowstone_coordination::groups::state::GroupTable;
 use flowstone_coordination::internal_topics::InternalTopic;
 use flowstone_coordination::partition_machine::{MachineView, PartitionCommand, PartitionReply};
-use flowstone_protocol::{Error, ErrorCode};
+use flowstone_protocol::{Error, ErrorCode, TopicPartition};
 
+use super::led::LedGroups;
 use crate::access::{Caller, Operation, Resource};
 use crate::coordinator_routing::{confirmed, coordinator, submit};
 use crate::node::Node;
@@ -58,6 +59,17 @@ fn coordinated(
     caller.check(operation, Resource::Group(&name))?;
     let partition = coordinator(node, InternalTopic::Groups, &name)?;
     Ok((name, partition))
+}
+
+/// Returns the consumer groups stored in partition `tp` of `__consumer_offsets`.
+///
+/// # Errors
+/// `LEADER_NOT_READY` if this broker has only begun to lead the partition and is still loading its groups.
+fn led_groups(node: &Node, tp: TopicPartition) -> Result<Arc<LedGroups>, Error> {
+    node.groups.get(tp).ok_or_else(|| {
+        let what = "the group's coordinator on this broker is still loading; try again in a moment";
+        Error::new(ErrorCode::LeaderNotReady, what)
+    })
 }
 
 /// Fails with `GROUP_NOT_EMPTY` if the group has members that use Kafka's classic protocol. Checks the in-memory state,

@@ -96,7 +96,7 @@ pub(crate) async fn run(node: Arc<Node>) {
                     term,
                     view: view.clone(),
                     members: LiveMembers::default(),
-                    classic: ClassicGroups::new(&node),
+                    classic: ClassicGroups::new(&node.config.group),
                 });
                 let task = tasks.spawn(Driver::new(Arc::clone(&node), led).run());
                 Following { term, partition: Arc::clone(&partition), task }

@@ -13,7 +13,6 @@ use super::classic::ClassicGroups;
 use super::polled::Polled;
 use super::sessions::{LiveMembers, MemberSession};
 use super::shown_lag::{ShownLag, TopicLag};
-use crate::coordinator_topics::Creations;
 use crate::partitions::open::OpenPartition;
 
 /// Consumer groups in one partition of `__consumer_offsets` that this broker leads.
@@ -98,8 +97,6 @@ pub(crate) struct GroupCoordinators {
     pub(super) led: Arc<RwLock<HashMap<TopicPartition, Arc<LedGroups>>>>,
     /// Most recently computed lag of the consumer groups that this broker coordinates.
     pub(super) lag: Arc<ShownLag>,
-    /// State of this broker's requests to create the internal topics `__consumer_offsets` and `__transaction_state`.
-    pub(crate) creations: Arc<Creations>,
 }
 
 impl GroupCoordinators {

@@ -13,6 +13,7 @@
 
 pub(crate) mod calls;
 pub(crate) mod classic;
+mod classic_events;
 pub(crate) mod classic_members;
 pub(crate) mod driver;
 pub(crate) mod lag;

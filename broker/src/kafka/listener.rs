@@ -1,70 +1,21 @@
 //! Accepts the connections of Kafka clients.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
 use flowstone_coordination::metadata::table::MetadataTable;
 use flowstone_storage::feature_level;
 use futures::StreamExt;
-use parking_lot::Mutex;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use super::closed::Closed;
 use super::connection;
-use super::frames::FrameError;
-use super::metrics::KafkaMetrics;
-use crate::names::repeated;
-use crate::net::buffer_space::BufferSpace;
+use super::server::Server;
 use crate::net::connections::{Connections, Handshake, Incoming};
-use crate::node::Node;
 
 /// Requires a new connection to send at least 14 bytes within `limits.handshake_timeout`. That is the size of a length
 /// prefix plus the shortest request header.
 const HANDSHAKE: Handshake = Handshake { bytes: 14, missing: "no Kafka request within limits.handshake_timeout" };
-
-/// Minimum time between two warnings about closed connections. The limit is needed because a refused client keeps
-/// reconnecting.
-const WARN_EVERY: Duration = Duration::from_secs(1);
-
-/// State shared by all connections of one Kafka listener.
-#[derive(Debug)]
-pub(crate) struct Server {
-    pub(crate) node: Arc<Node>,
-    /// Name of the listener. Brokers advertise one address for each name.
-    pub(crate) name: Arc<str>,
-    pub(crate) space: BufferSpace,
-    pub(crate) metrics: Arc<KafkaMetrics>,
-    /// When the last warning about a closed connection was logged.
-    pub(crate) warned: Mutex<Option<Instant>>,
-}
-
-impl Server {
-    /// Logs why a connection has ended, and counts it if the client is at fault. Kafka's protocol cannot give the
-    /// reason to the client.
-    pub(super) fn report_closed(&self, address: SocketAddr, client_id: &str, reason: &Closed) {
-        let client = repeated(client_id);
-        match reason {
-            Closed::Socket(error) | Closed::Frame(FrameError::Socket(error)) => {
-                return tracing::debug!(%address, %error, "a Kafka client's connection has ended");
-            }
-            // The client has done nothing wrong. Idle connections end in this way when their tokens expire.
-            Closed::Revoked(_) => {
-                return tracing::info!(%address, ?client, %reason, "closed a Kafka client's connection");
-            }
-            _ => self.metrics.closed.inc(),
-        };
-        let mut warned = self.warned.lock();
-        if warned.is_none_or(|at| at.elapsed() >= WARN_EVERY) {
-            *warned = Some(Instant::now());
-            tracing::warn!(%address, ?client, %reason, "closed a Kafka client's connection");
-        } else {
-            tracing::debug!(%address, ?client, %reason, "closed a Kafka client's connection");
-        }
-    }
-}
 
 /// Waits until the cluster is ready for Kafka clients. All brokers must run a release that supports Kafka clients. This
 /// listener must also be registered in the metadata, so that clients can discover it.

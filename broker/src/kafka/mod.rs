@@ -31,6 +31,7 @@ pub(crate) mod metrics;
 mod permissions;
 mod records;
 mod sasl;
+pub(crate) mod server;
 mod session;
 mod throttle;
 mod topic_names;

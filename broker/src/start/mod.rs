@@ -48,8 +48,8 @@ use crate::config::{Config, ConfigError};
 use crate::disk_space::DiskSpace;
 use crate::groups::led::GroupCoordinators;
 use crate::grpc::server::{self, Gate};
-use crate::kafka::listener::Server;
 use crate::kafka::metrics::KafkaMetrics;
+use crate::kafka::server::Server;
 use crate::metrics::Metrics;
 use crate::metrics::collector::BrokerCollector;
 use crate::net::admission::Admission;
@@ -66,6 +66,7 @@ use crate::partitions::unassigned_files::SET_ASIDE;
 use crate::peer::{PeerBook, PeerConfig, PeerIdentity, PeerNetwork};
 use crate::readiness::Readiness;
 use crate::running::{BrokerTasks, RunningBroker};
+use crate::topic_creations::TopicCreations;
 use crate::transactions::progress::Transactions;
 use crate::{admin_http, groups, kafka, transactions};
 
@@ -313,6 +314,7 @@ async fn start(config: Config, listeners: Listeners, feature_level: i32) -> Resu
         replicas: replicas.clone(),
         groups,
         transactions: Transactions::default(),
+        creations: TopicCreations::default(),
         expiry_clock: ExpiryClock::default(),
         drain: streams_end,
         stops: life.drain.subscribe(),

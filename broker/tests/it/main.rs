@@ -11,6 +11,7 @@ mod hostile;
 mod http;
 mod http2;
 mod idempotence;
+mod imports;
 mod limits;
 mod log_end;
 mod logins;

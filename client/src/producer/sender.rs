@@ -26,9 +26,9 @@ use crate::producer::batcher::{Added, Batch, BatchSettings, Ended, Identity, Nex
 use crate::producer::link::{Link, Outbound, OutboundStream, PartitionQueue, QueueState, ReportUnanswered, Unanswered};
 use crate::producer::partitioner::{Partitioner, StickyPartition};
 use crate::producer::timers::Timers;
+use crate::quota_kind::QuotaKind;
 use crate::record::{Record, unix_millis};
 use crate::retry::{Backoff, BackoffPolicy};
-use crate::security::QuotaKind;
 use crate::waiting::{WaitFor, Waiting};
 use crate::wire;
 

@@ -1,58 +1,13 @@
 //! Quotas: limits on the traffic and the connections of a user or an IP address.
 
-use std::fmt;
 use std::net::IpAddr;
 
 use flowstone_protocol::pb;
-use serde::{Serialize, Serializer};
+use serde::Serialize;
 
 use super::{Security, principal, unknown};
 use crate::error::Result;
-
-/// What a quota limits. Each broker applies the limit by itself.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-#[non_exhaustive]
-pub enum QuotaKind {
-    /// Produced bytes per second.
-    BytesIn,
-    /// Consumed bytes per second.
-    BytesOut,
-    /// Requests per second.
-    Requests,
-    /// Number of connections that are open at the same time.
-    Connections,
-    /// New connections per second.
-    ConnectionRate,
-}
-
-impl QuotaKind {
-    /// All kinds of quota.
-    pub const ALL: &'static [Self] =
-        &[Self::BytesIn, Self::BytesOut, Self::Requests, Self::Connections, Self::ConnectionRate];
-
-    /// Returns the brokers' name for the limit, such as `producer_byte_rate`.
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::BytesIn => "producer_byte_rate",
-            Self::BytesOut => "consumer_byte_rate",
-            Self::Requests => "requests",
-            Self::Connections => "connections",
-            Self::ConnectionRate => "connection_creation_rate",
-        }
-    }
-}
-
-impl fmt::Display for QuotaKind {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(self.as_str())
-    }
-}
-
-impl Serialize for QuotaKind {
-    fn serialize<S: Serializer>(&self, serializer: S) -> std::result::Result<S::Ok, S::Error> {
-        serializer.serialize_str(self.as_str())
-    }
-}
+use crate::quota_kind::QuotaKind;
 
 /// One limit of a user or an IP address.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]

@@ -7,8 +7,8 @@ use flowstone_coordination::groups::classic::{JoinRequest, Joined, Refusal, Send
 use flowstone_protocol::{Error, ErrorCode};
 use tokio::sync::oneshot;
 
-use super::coordinated;
-use super::members::{NAME_BYTES_MAX, REBALANCE_TIMEOUT_MAX, led_groups};
+use super::members::{NAME_BYTES_MAX, REBALANCE_TIMEOUT_MAX};
+use super::{coordinated, led_groups};
 use crate::access::{Caller, Operation};
 use crate::groups::led::LedGroups;
 use crate::groups::sessions::not_coordinator;

@@ -10,9 +10,8 @@ use flowstone_coordination::groups::state::Group;
 use flowstone_coordination::internal_topics::InternalTopic;
 use flowstone_protocol::{Error, Timestamp};
 
-use super::members::led_groups;
 use super::offsets::may_describe;
-use super::{caught_up, coordinated, read};
+use super::{caught_up, coordinated, led_groups, read};
 use crate::access::{Caller, Operation, Resource};
 use crate::coordinator_routing::elected_here;
 use crate::groups::classic::Machine;

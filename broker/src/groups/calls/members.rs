@@ -22,7 +22,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 
 use super::offsets::{Checked, Refused, checked, with_topics};
-use super::{coordinated, decided, odd_answer, well_named};
+use super::{coordinated, decided, led_groups, odd_answer, well_named};
 use crate::access::{Caller, Operation, Resource};
 use crate::coordinator_routing::submit_owned;
 use crate::groups::led::LedGroups;
@@ -69,17 +69,6 @@ pub(crate) struct Assignment {
     /// Whether the assignment lists all of the member's partitions. Clients need topic names, so partitions are omitted
     /// while this broker does not know their topic's name. That happens for new and deleted topics.
     pub(crate) is_whole: bool,
-}
-
-/// Returns the consumer groups stored in partition `tp` of `__consumer_offsets`.
-///
-/// # Errors
-/// `LEADER_NOT_READY` if this broker has only begun to lead the partition and is still loading its groups.
-pub(super) fn led_groups(node: &Node, tp: TopicPartition) -> Result<Arc<LedGroups>, Error> {
-    node.groups.get(tp).ok_or_else(|| {
-        let what = "the group's coordinator on this broker is still loading; try again in a moment";
-        Error::new(ErrorCode::LeaderNotReady, what)
-    })
 }
 
 /// Adds a member to its consumer group, or resumes its membership, and ends the member's previous session. Timeouts of

@@ -12,8 +12,7 @@ use flowstone_coordination::partition_machine::{MachineView, PartitionCommand, P
 use flowstone_coordination::transactions::commands::{Addition, AdditionKind};
 use flowstone_protocol::{Error, ErrorCode, ProducerId, TopicPartition};
 
-use super::members::led_groups;
-use super::{caught_up, check_no_classic_members, coordinated, decided, odd_answer, read};
+use super::{caught_up, check_no_classic_members, coordinated, decided, led_groups, odd_answer, read};
 use crate::access::{Caller, Operation, Resource};
 use crate::coordinator_routing::submit;
 use crate::node::Node;

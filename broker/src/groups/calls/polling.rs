@@ -7,8 +7,8 @@ use std::time::Duration;
 use flowstone_coordination::groups::commands::{GroupCommand, Join, Subscription};
 use flowstone_protocol::{Error, ErrorCode, TopicPartition};
 
-use super::coordinated;
-use super::members::{Joined, Membership, heartbeat_interval, join_with, led_groups};
+use super::members::{Joined, Membership, heartbeat_interval, join_with};
+use super::{coordinated, led_groups};
 use crate::access::{Caller, Operation};
 use crate::node::Node;
 

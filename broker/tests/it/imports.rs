@@ -1,0 +1,83 @@
+//! Checks that the broker's files do not import each other in a circle, so that each can be read after those it uses.
+//!
+//! Only the `use` lines at the top level of a file count. A file may use the root file of its own folder, which holds
+//! what the files in that folder share.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::path::Path;
+
+/// Path of a module within the crate, such as `["groups", "led"]`.
+type Module = Vec<String>;
+type Imports = BTreeMap<Module, BTreeSet<Module>>;
+
+#[test]
+fn files_of_the_broker_import_no_circle() {
+    let mut sources = BTreeMap::new();
+    read_sources(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src"), &Module::new(), &mut sources);
+    let imports: Imports = sources.keys().map(|module| (module.clone(), imported_by(module, &sources))).collect();
+    assert!(imports.values().map(BTreeSet::len).sum::<usize>() > sources.len(), "the `use` lines were not understood");
+
+    let mut done = BTreeSet::new();
+    for module in imports.keys() {
+        visit(module, &imports, &mut Vec::new(), &mut done);
+    }
+}
+
+fn read_sources(folder: &Path, parent: &Module, sources: &mut BTreeMap<Module, String>) {
+    for entry in fs::read_dir(folder).unwrap() {
+        let path = entry.unwrap().path();
+        let name = path.file_stem().unwrap().to_str().unwrap();
+        let mut module = parent.clone();
+        if !matches!(name, "mod" | "lib") {
+            module.push(name.to_owned());
+        }
+        if path.is_dir() {
+            read_sources(&path, &module, sources);
+        } else if path.extension().is_some_and(|extension| extension == "rs") {
+            sources.insert(module, fs::read_to_string(&path).unwrap());
+        }
+    }
+}
+
+/// Returns the files that `module` imports from, except for the roots of the folders that contain it.
+fn imported_by(module: &Module, sources: &BTreeMap<Module, String>) -> BTreeSet<Module> {
+    let mut imported = BTreeSet::new();
+    for line in sources[module].lines().filter_map(|line| line.strip_prefix("use ")) {
+        // `crate::{a, b}` names two modules, and `crate::a::{B, C}` one.
+        let (prefix, list) = line.trim_end_matches([';', '}']).split_once('{').unwrap_or((line, ""));
+        for item in list.split(", ") {
+            let mut path = module.clone();
+            for name in format!("{prefix}{item}").trim_end_matches(';').split("::") {
+                match name {
+                    "crate" => path.clear(),
+                    "super" => drop(path.pop()),
+                    "self" => {}
+                    name => path.push(name.to_owned()),
+                }
+            }
+            while !sources.contains_key(&path) {
+                path.pop();
+            }
+            if !module.starts_with(&path) {
+                imported.insert(path);
+            }
+        }
+    }
+    imported
+}
+
+/// Follows all imports of `module`, and panics if one leads back to a file in `way`.
+fn visit<'a>(module: &'a Module, imports: &'a Imports, way: &mut Vec<&'a Module>, done: &mut BTreeSet<&'a Module>) {
+    if let Some(first) = way.iter().position(|earlier| *earlier == module) {
+        let circle: Vec<_> = way[first..].iter().chain([&module]).map(|module| module.join("::")).collect();
+        panic!("these files import each other: {}. Move what they share into a file below them", circle.join(" -> "));
+    }
+    if done.insert(module) {
+        way.push(module);
+        for imported in &imports[module] {
+            visit(imported, imports, way, done);
+        }
+        way.pop();
+    }
+}
