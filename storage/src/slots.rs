@@ -138,9 +138,9 @@ impl View {
         if self.readable < self.batches { Ok(u64::from(slots.slot(self.readable)?.position)) } else { Ok(self.end) }
     }
 
-    /// Locates the committed batches that a read returns, starting with the one that contains offset `from`. The range
-    /// ends before the offset `below` and has at most `bytes_max` bytes, but includes at least one batch. Control
-    /// batches that occupy no offset are left out at the end of the range.
+    /// Locates the committed batches that a read returns, starting with the one that contains offset `from`. Further
+    /// batches are included if they begin before the offset `below` and the total size stays within `bytes_max`. The
+    /// result does not end with a control batch that occupies no offset.
     pub(crate) fn extent(
         &self,
         slots: &mut dyn Slots,
@@ -215,9 +215,9 @@ impl View {
         Ok(self.has_holes && records < offsets as u64)
     }
 
-    /// Returns the offset of the record that has `before` records before it in the segment. Control records do not
-    /// count. If compaction has removed records from the batch that holds the record, the function reads that batch
-    /// from `files`, as [`Self::records_before`] does.
+    /// Returns the offset of one record of the segment. `before` is the number of records that precede it in the
+    /// segment, not counting control records. If compaction has removed records from the batch that holds the record,
+    /// the function reads that batch from `files`, as [`Self::records_before`] does.
     pub(crate) fn offset_of_record(
         &self,
         slots: &mut dyn Slots,

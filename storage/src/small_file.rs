@@ -1,5 +1,5 @@
-//! Format of small files such as manifests and checkpoints: magic, version, length, body, CRC-32. Their fields are
-//! little-endian.
+//! Format of small files such as manifests and checkpoints: magic, version, length, body, CRC-32. Integers are
+//! little-endian. The diagram shows the byte position of each field.
 //!
 //! ```text
 //!  0        8         12        16               16 + n      20 + n

@@ -62,7 +62,7 @@ struct Batches {
     is_all: bool,
 }
 
-/// Records of aborted transactions in an offset range, to be counted on a thread pool.
+/// Job that counts the records of aborted transactions in an offset range. It runs on a thread pool.
 #[derive(Debug)]
 pub struct AbortedRecords {
     stretches: Vec<Stretch>,

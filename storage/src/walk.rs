@@ -40,8 +40,7 @@ pub(crate) struct Walker {
     pub(crate) index: RaftIndex,
     /// Leader epoch of the previous batch; `None` at the beginning of a log whose earlier entries were deleted.
     pub(crate) epoch: Option<LeaderEpoch>,
-    /// Whether the segment is uncompacted. In an uncompacted segment, each batch is a Raft entry, and its index can be
-    /// checked.
+    /// Whether the segment is uncompacted. Only then is each batch a Raft entry whose Raft index can be checked.
     is_raft: bool,
     window: Vec<u8>,
     window_at: u64,
@@ -152,8 +151,8 @@ pub(crate) enum Wrong {
 }
 
 impl Wrong {
-    /// Decides whether a batch that failed validation is damaged. Returns `Err` with a description of the damage if it
-    /// is, and `Ok` if the batch is intact but was written by a newer release.
+    /// Separates real damage from an unknown batch type. Returns `Err` with a description if the rejected batch is
+    /// damaged. Returns `Ok` if the batch is intact, and was rejected only because a newer release wrote it.
     pub(crate) fn unless_newer(self) -> Result<(), String> {
         match self {
             Self::Bad(detail) => Err(detail),
@@ -166,7 +165,8 @@ impl Wrong {
 /// control type if it is an internal control batch.
 ///
 /// The CRC does not cover offset and epoch, so both are checked separately. The epoch may change only at a Raft no-op,
-/// which stores a CRC-protected copy of it. A flipped bit therefore never looks like a higher term.
+/// which stores a CRC-protected copy of the new epoch. A flipped bit in the epoch is therefore never mistaken for a
+/// higher Raft term.
 pub(crate) fn check(
     batch: &[u8],
     header: &BatchHeader,

@@ -20,7 +20,7 @@ use rand::rngs::StdRng;
 use rand::{Rng, RngCore, SeedableRng};
 
 /// Calls `target` with random bytes, with the valid input `whole`, and with truncated, extended or corrupted copies of
-/// `whole`.
+/// `whole`. `rounds` is the number of random or modified inputs.
 fn check(target: fn(&[u8]), whole: &[u8], rounds: u64) {
     target(&[]);
     target(whole);

@@ -29,7 +29,8 @@ fn config(tombstones_kept: Duration) -> LogConfig {
     LogConfig { segment_bytes: 3_000, headroom_bytes: 0, compaction: Some(compaction), ..LogConfig::default() }
 }
 
-/// Appends random keyed records to the log, spread over several Raft terms. Some of the records are tombstones.
+/// Appends `batches` random batches to the log, spread over several Raft terms. The records have keys, and some are
+/// tombstones. Also adds each record to `all`.
 fn write(log: &mut Log, random: &mut Random, batches: u64, all: &mut Records) {
     for _ in 0..batches {
         let begins_term = log.last_term() == Term::new(1) || random.one_in(20);
@@ -127,8 +128,8 @@ fn compacted_source(seed: u64, all: &mut Records) -> (SimDisk, Log, Random) {
     (sim, log, random)
 }
 
-/// Copies from `log`, in chunks, the offset ranges that the incoming snapshot `install` still lacks. Calls the closure
-/// `between` before each chunk.
+/// Copies offset ranges from `log` into the snapshot install `install`, in chunks, until the install is complete.
+/// Before each chunk, calls the closure `between` with the log and the chunk's number.
 fn copy(log: &mut Log, install: &mut Install, mut between: impl FnMut(&mut Log, u64)) -> Result<(), StorageError> {
     let mut piece = 0;
     while let Some((from, to)) = install.wanted_offsets() {
@@ -272,7 +273,8 @@ fn wrong_or_damaged_offset_ranges_are_refused() {
     assert_eq!(install.wanted_offsets(), Some((range.next, to)));
 }
 
-/// Compaction progress of the slower replica in a test with two replicas.
+/// How far compaction has progressed on the less compacted of a test's two replicas: it has never run, has run once
+/// after half of the records were written, or has run once after all of them.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Slow {
     Never,
@@ -281,7 +283,7 @@ enum Slow {
 }
 
 /// Returns two replicas of the same log, and the records that were written to it. Compaction has already removed the
-/// tombstones on the first replica, but has made less progress on the second.
+/// tombstones on the first replica, but has made less progress on the second. `how` says how much progress.
 fn fast_and_slow(seed: u64, how: Slow) -> (SimDisk, Log, SimDisk, Log, Records) {
     let mut all = Records::new();
     let (fast_sim, mut fast, _) = compacted_source(seed, &mut all);

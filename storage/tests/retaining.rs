@@ -53,7 +53,8 @@ fn by_time(time: Duration) -> RetentionConfig {
     RetentionConfig { time: Some(time), bytes: None }
 }
 
-/// Returns a log with a no-op at offset 0 and records at 1 to 3. Retention may delete all of them.
+/// Returns a log with a no-op at offset 0 and three records at offsets 1 to 3, all with this `timestamp`. Retention may
+/// delete all three records.
 fn three_records(timestamp: Timestamp) -> (SimDisk, Log) {
     let (sim, mut log) = created(1, 1 << 20);
     log.set_feature_level(RECORDS_END);

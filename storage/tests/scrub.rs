@@ -28,14 +28,15 @@ fn segments(sim: &SimDisk, suffix: &str) -> Vec<PathBuf> {
     names.into_iter().filter(|name| name.ends_with(suffix)).map(|name| Path::new(DIR).join(name)).collect()
 }
 
-/// Returns the path of a sealed segment's log file that is larger than 1,700 bytes.
+/// Returns the path of the first sealed segment file that is larger than 1,700 bytes.
 fn large_segment(sim: &SimDisk) -> PathBuf {
     let mut files = segments(sim, ".log");
     files.pop();
     files.into_iter().find(|path| sim.bytes(path).is_some_and(|bytes| bytes.len() > 1_700)).expect("a large one")
 }
 
-/// Checks the log's sealed segments for damage once. Returns the number of bytes checked, and the damaged ranges.
+/// Checks all sealed segments of the log for damage, in steps of about `max_bytes`. Returns the number of bytes
+/// checked, and the damaged ranges.
 fn scrub(log: &Log, max_bytes: u64) -> (u64, Vec<DamagedRange>) {
     let (mut bytes, mut rotten) = (0, Vec::new());
     let mut at = Some(ScrubPosition::START);
@@ -50,7 +51,8 @@ fn scrub(log: &Log, max_bytes: u64) -> (u64, Vec<DamagedRange>) {
     (bytes, rotten)
 }
 
-/// Repairs damage with batches from `peer`, in pieces of about `max_bytes`.
+/// Repairs the damaged range `rotten` with batches from the replica `peer`, in pieces of about `max_bytes`. Returns
+/// false if the segment has further damage.
 fn repair(log: &mut Log, peer: &Log, rotten: &DamagedRange, max_bytes: usize) -> Result<bool, StorageError> {
     let mut repair = log.repair(rotten).expect("to be repaired");
     while !repair.has_all() {

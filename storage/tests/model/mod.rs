@@ -104,8 +104,8 @@ struct Model {
     log_start: i64,
     /// First offset of the log when it was opened.
     first_offset: i64,
-    /// Candidates for the log's newest checkpoint after a crash. There are two candidates while a checkpoint is being
-    /// written.
+    /// Checkpoints that may be the log's newest one after a crash, each as applied Raft index and log start. The list
+    /// has one element, or two while a new checkpoint is being written.
     checkpoints: Vec<(u64, i64)>,
     /// Checkpoints that a newer one has superseded, oldest first. The log may keep the last of them as a fallback.
     older: Vec<(u64, i64)>,
@@ -304,7 +304,8 @@ impl Run {
         assert_eq!((log.committed_index().get(), log.last_index().get(), log.high_watermark().get()), model);
     }
 
-    /// Adds the current state to a trace of recent operations, which is printed if log and model differ.
+    /// Adds the model's current state to a trace of recent operations, which is printed if log and model differ.
+    /// `choice` is the random number that selects the next operation.
     fn note(&mut self, choice: u64) {
         let Model { committed, flushed, hard_state, log_start, .. } = self.model;
         let line = (

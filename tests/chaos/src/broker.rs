@@ -91,7 +91,8 @@ impl Broker {
         self.process.as_ref().map(|process| process.peer)
     }
 
-    /// Changes the broker's advertised client and peer addresses, effective from its next start.
+    /// Gives the broker new advertised client and peer addresses, by replacing its test proxies with new ones. The
+    /// broker uses the new addresses from its next start.
     ///
     /// # Errors
     /// No port is free.
@@ -112,8 +113,8 @@ impl Broker {
         self.settings.push(assignment.into());
     }
 
-    /// Starts the broker process on free ports and makes the broker's test proxies forward to these ports. Does not
-    /// wait until the broker is ready.
+    /// Starts the binary `flowstone` as this broker's process, with `seeds` as its seed brokers. The process listens on
+    /// free ports, and the broker's test proxies forward to these ports. Does not wait until the broker is ready.
     pub(crate) fn start(&mut self, flowstone: &Path, seeds: &[SocketAddr]) -> Outcome {
         let [client, peer, admin] = free_addresses()?;
         let seeds: Vec<String> = seeds.iter().map(|seed| format!("{:?}", seed.to_string())).collect();
@@ -308,7 +309,8 @@ impl Broker {
         })
     }
 
-    /// Sends an HTTP request to the broker's listener for probes and metrics. Returns the status and the body.
+    /// Sends an HTTP GET request for `path` to the broker's admin listener, which serves health probes and metrics.
+    /// Returns the status and the body.
     ///
     /// # Errors
     /// The broker does not answer.

@@ -54,7 +54,8 @@ fn run(command: &mut Command) -> Outcome {
     }
 }
 
-/// Returns the sealed segments in a data directory, oldest first. These are all segments of a log except the newest.
+/// Returns the sealed segments of all logs in a data directory, each log's oldest first. Every segment of a log except
+/// the newest is sealed.
 ///
 /// # Errors
 /// A folder cannot be read.

@@ -54,7 +54,8 @@ struct ProxyState {
 }
 
 impl Proxy {
-    /// Starts a proxy on a free port of the loopback interface.
+    /// Starts a proxy for the broker `node`, on a free port of the loopback interface. `dialers` says whether clients
+    /// or other brokers connect to the proxy.
     ///
     /// # Errors
     /// No port is free.
@@ -152,7 +153,8 @@ impl ProxyState {
         connections.push(connection);
     }
 
-    /// Forwards one direction of a connection until the connection ends.
+    /// Forwards one direction of a connection, from the socket `reads` to the socket `writes`, until the connection
+    /// ends. Applies the cuts and delays of the network link from the node `from` to the node `to`.
     fn pass(&self, from: Node, to: Node, reads: TcpStream, mut writes: TcpStream) {
         let Ok(mut reader) = reads.try_clone() else { return };
         let (queue, queued) = mpsc::sync_channel::<(Instant, Vec<u8>)>(QUEUE_PIECES);

@@ -131,7 +131,7 @@ pub fn run(settings: &Settings, tell: &mut dyn FnMut(Duration, &str)) -> Outcome
     Ok(report)
 }
 
-/// Causes a fault in the cluster.
+/// Causes a fault in the cluster. If the fault damages a segment, `seed` selects that segment.
 ///
 /// # Errors
 /// The fault could not be caused.

@@ -78,8 +78,8 @@ impl FaultKind {
         }
     }
 
-    /// Returns whether this fault destroys a replica's data. Inject such a fault only into a healthy cluster: if a
-    /// second replica were damaged too, even correct brokers could lose acknowledged records.
+    /// Returns whether this fault destroys a replica's data. Inject such a fault only into a healthy cluster. Otherwise
+    /// two replicas could be damaged at once, and even bug-free brokers could lose acknowledged records.
     pub const fn destroys_replica(self) -> bool {
         matches!(self, FaultKind::Wipe | FaultKind::Rot)
     }

@@ -108,8 +108,8 @@ pub(crate) struct Send {
     pub(crate) fenced: bool,
     /// Whether a `ReadCommitted` reader received the value.
     pub(crate) seen_committed: bool,
-    /// Lowest offset at which a correct log may store the sent value. This is the highest committed end offset that was
-    /// known when the value was sent.
+    /// Lowest offset at which a correct log may store the sent value. When the value was sent, clients already knew
+    /// that all lower offsets of the partition were committed.
     floor: i64,
     /// When the send was acknowledged, in milliseconds since the run began.
     pub(crate) acknowledged_after_ms: u32,
@@ -282,7 +282,8 @@ impl History {
         value
     }
 
-    /// Records that the cluster acknowledged a value, which it stored at `offset`.
+    /// Records that the cluster acknowledged a value, which it stored at `offset`. `at` is the time since the run
+    /// began.
     pub fn acknowledged(&mut self, value: ValueId, offset: Offset, at: Duration) {
         let offset = offset.get();
         let send = self.end(value, Outcome::Acknowledged);
@@ -534,8 +535,9 @@ impl History {
         ObserverId(self.observers)
     }
 
-    /// Records that a client is about to query an offset, such as the high watermark. Returns a token. When the
-    /// response arrives, pass the token and the response to [`told`](Self::told), which checks the result.
+    /// Records that a client is about to query an offset, such as the high watermark. `mark` says which offset, and
+    /// `view` is the query's consistency level. Returns a token. When the response arrives, pass the token and the
+    /// response to [`told`](Self::told), which checks the result.
     pub fn ask(&self, log: LogId, mark: Mark, view: View) -> Asked {
         let state = &self.logs[log.0 as usize];
         let known = self.marks.known(log, mark, view);

@@ -42,7 +42,7 @@ impl fmt::Display for NotAValue {
 }
 
 impl Run {
-    /// Builds the record payload for `value`. Its length is `bytes` or [`BYTES_MIN`], whichever is greater.
+    /// Builds the record payload for `value`. The payload's length is `bytes` or [`BYTES_MIN`], whichever is greater.
     pub fn encode(self, value: ValueId, bytes: usize) -> Vec<u8> {
         let bytes = bytes.clamp(BYTES_MIN, u32::MAX as usize);
         let mut text = Vec::with_capacity(bytes + LETTERS);

@@ -1,4 +1,4 @@
-//! A simulated broker. It runs the real shards on a simulated disk.
+//! A simulated broker. It runs the real broker's shards (the event loops that drive replicas) on a simulated disk.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -69,8 +69,9 @@ pub(crate) struct SimBroker {
     pub(crate) release: u32,
     /// Highest feature level that the broker will support after its next start.
     next_release: u32,
-    /// Whether the broker has crashed and has not yet reopened all its replicas. Until a replica is reopened, its
-    /// stored flushed index may lag behind what its log has really flushed.
+    /// Whether the broker has crashed and has not yet reopened all its replicas. Until a replica is reopened, the
+    /// flushed index that it has recorded on disk may be too low. The simulator flips no bits on the broker's disk
+    /// during this time.
     pub(crate) crashed: bool,
     /// Duration of each flush while the disk is slow. `None` otherwise.
     pub(crate) slow_flushes: Option<Duration>,
@@ -177,7 +178,8 @@ impl SimBroker {
         DirectoryId::new(u128::from(mix(mix(self.seed) ^ (self.index as u64) << 32 ^ u64::from(self.directory)) | 1))
     }
 
-    /// Starts the process of the broker. Returns an error if the disk fails.
+    /// Starts the process of the broker. `plan` holds the settings of the simulation, and `metadata` lists the replicas
+    /// of the metadata partition. Returns an error if the disk fails.
     pub(crate) fn start(&mut self, plan: &Plan, metadata: &Group) -> Result<(), String> {
         let index = self.index;
         let disk: Arc<dyn Disk> = self.disk.shared();
@@ -282,7 +284,8 @@ impl Running {
         known.is_some_and(|known| known.incarnation == self.incarnation && known.directory == directory)
     }
 
-    /// Opens the replicas that the metadata assigns to this broker, and closes all others.
+    /// Opens the replicas that the metadata assigns to this broker, and closes all others. `index` is this broker's
+    /// position in the simulator's list of brokers, and `directory` is the id of its current data directory.
     pub(crate) fn reconcile(&mut self, index: usize, directory: DirectoryId, plan: &Plan) {
         if self.is_stopping {
             return;

@@ -36,8 +36,8 @@ pub(crate) const READ_BYTES: usize = 8 << 10;
 /// Maximum number of unacknowledged batches per producer. It equals the number of batches that a partition remembers
 /// per producer to detect duplicates.
 const BATCHES_MAX: usize = 5;
-/// Amount by which the clocks of some simulated producers are ahead. The amount is much longer than a whole simulator
-/// run.
+/// Amount by which a simulated producer's clock is sometimes ahead of the true time. The amount is much longer than a
+/// whole simulator run.
 const AHEAD: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 /// Maximum number of records in one batch.
 const RECORDS_MAX: u64 = 3;
@@ -638,7 +638,7 @@ impl World {
     }
 
     /// Returns whether the batches in a read response are intact. If they are not, reports the corruption to the
-    /// replica that served them, as a real broker does, and the client must read again.
+    /// replica that served them, as a real broker does. The client must then read again.
     pub(crate) fn is_undamaged(&mut self, group: usize, broker: usize, answer: &mut ReadAnswer) -> bool {
         let Err(error) = answer.bytes.verify() else {
             let batches = answer.bytes.chunks.iter().flat_map(|chunk| split_batches(chunk.clone()));

@@ -105,7 +105,8 @@ impl World {
         }
     }
 
-    /// Handles the heartbeat of broker `from`, which also reports the broker's lost replicas.
+    /// Handles a heartbeat from broker `from` that has arrived at broker `to`, the presumed controller. `incarnation`
+    /// identifies the sender's process, and `lost` lists the sender's replicas that have lost data.
     pub(crate) fn on_heartbeat(&mut self, to: usize, from: usize, incarnation: u64, lost: Vec<LostReplica>) {
         if self.brokers[to].is_paused {
             self.held[to].push(Event::Heartbeat { to, from, incarnation, lost });
@@ -185,8 +186,8 @@ impl World {
         }
     }
 
-    /// Returns whether a majority of a partition's replicas recognize the replica on the broker `leader` as their
-    /// leader.
+    /// Returns whether a majority of a partition's replicas follow the replica on the broker `leader`, which considers
+    /// itself the leader. `group` is the partition's index in the simulator.
     fn is_followed(&self, group: usize, leader: usize) -> bool {
         let it = &self.groups[group];
         let follows = |place: &ReplicaLocation| {

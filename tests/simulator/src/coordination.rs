@@ -352,7 +352,8 @@ impl Command {
         }))
     }
 
-    /// Returns the command that moves the replicas of a partition to these brokers.
+    /// Returns the command that moves the replicas of a partition to these brokers. `seed` is the random seed for the
+    /// ids of new replicas.
     pub(crate) fn move_partition(topic: &str, partition: i32, brokers: Vec<BrokerId>, seed: u64) -> Self {
         let topic = topic.to_owned();
         Self::metadata(MetadataCommand::MovePartition(MovePartition {
@@ -416,8 +417,9 @@ impl ControllerUpkeep {
         }
     }
 
-    /// Returns the commands that the controller must submit now. Omits commands that replace a replica of the metadata
-    /// partition, because the simulator replaces those replicas itself.
+    /// Returns the commands that the controller must submit now, for example to fence a broker or to replace a lost
+    /// replica. Omits commands that replace a replica of the metadata partition, because the simulator replaces those
+    /// replicas itself.
     pub(crate) fn due(&mut self, view: &MetadataView, now: Instant, seed: u64) -> Vec<Command> {
         view.0.with(|table| {
             self.liveness.keep(table);

@@ -22,7 +22,8 @@ fn wiped_broker_gets_new_replicas() {
     all_is_well(&cluster, workload);
 }
 
-/// Produces `lines` numbered lines, padded so that they fill segments quickly. Returns the produced text.
+/// Writes `lines` numbered lines to a new topic, and returns the written text. The lines are padded so that they fill
+/// segments quickly.
 fn fill(cluster: &Cluster, lines: usize) -> String {
     let text: String = (0..lines).map(|number| format!("{number:08} {}\n", "x".repeat(200))).collect();
     write(cluster, &text);
