@@ -64,8 +64,8 @@ const DOUBT_ANSWER_MAX: Duration = Duration::from_millis(500);
 const REFRESH_BROKERS_MAX: usize = 3;
 /// Maximum number of topics in one metadata refresh request. This is below the brokers' default limit.
 const REFRESH_TOPICS_MAX: usize = 500;
-/// Delay before the client subscribes to metadata updates again after a broker refused its login. Retrying sooner would
-/// do harm: brokers record each failed login, and delay later attempts.
+/// Delay before the client subscribes to metadata updates again after a broker refused the client's login. The delay is
+/// long because brokers record each failed login and slow down later attempts.
 const REFUSED_WATCH_PAUSE: Duration = Duration::from_secs(5);
 
 impl Cluster {
@@ -405,8 +405,8 @@ impl Cluster {
         self.call_admin_at(self.controller().as_ref(), attempt, &mut false).await
     }
 
-    /// Sends a non-idempotent admin request, trying the controller before other brokers. Sets the flag `retried` if a
-    /// failed attempt may have taken effect.
+    /// Sends a non-idempotent admin request to the controller, and tries other brokers if that fails. Sets `retried` if
+    /// a failed attempt may have taken effect. The cluster may then have received the request more than once.
     pub(crate) async fn call_admin_once<T, F: Future<Output = Answered<T>>>(
         &self,
         attempt: impl Fn(pb::admin_client::AdminClient<BrokerChannel>) -> F,

@@ -1,8 +1,8 @@
 //! Connections to brokers: their settings, and the connections that calls share.
 //!
 //! Control calls (metadata, offsets, administration) share one connection per broker, opened at first use. Every
-//! producer and consumer has separate connections for its streams. A consumer that stops reading fills the flow-control
-//! window of its connection. On a shared connection this would delay a producer's acknowledgements.
+//! producer and consumer has separate connections for its streams, because a consumer that stops reading fills the
+//! flow-control window of its connection. If a producer shared that connection, its acknowledgements would be delayed.
 
 mod access;
 mod channel;
@@ -40,17 +40,17 @@ const WINDOW_BYTES: u32 = 64 << 20;
 
 /// HTTP/2 receive window per connection; [`WINDOW_BYTES`] is the window per stream.
 ///
-/// The `h2` crate limits small unread frames. It sums `256 - size` over all unread frames below 256 bytes, and closes
-/// the connection when the sum exceeds half of this window. The window is so large that a consumer reaches its prefetch
-/// limit before this can happen.
+/// The `h2` crate closes a connection that has too many small unread frames. Each unread frame below 256 bytes counts
+/// as `256 - size`, and the total must not exceed half of this window. The window is large enough that a consumer
+/// reaches its prefetch limit first.
 const CONNECTION_WINDOW_BYTES: u32 = 4 * WINDOW_BYTES;
 
 /// Upper limit for a consumer's `prefetch_bytes`. The limit is half of the HTTP/2 stream window, so that HTTP/2 flow
 /// control does not restrict prefetching.
 pub(crate) const CREDIT_BYTES_MAX: usize = WINDOW_BYTES as usize / 2;
 
-/// Largest payload of one HTTP/2 frame sent to this client. With the default of 16 KiB, 1 MiB of records needs 64
-/// frames.
+/// Largest payload of one HTTP/2 frame sent to this client. It is raised from HTTP/2's default of 16 KiB, which would
+/// split 1 MiB of records into 64 frames.
 const FRAME_BYTES: u32 = 1 << 20;
 
 /// Idle time after which the client pings a broker on the connection used for metadata and admin requests. The time is
@@ -92,8 +92,8 @@ impl ConnectionSettings {
             .keep_alive_while_idle(true))
     }
 
-    /// Returns the connector and the authentication method for the broker at `address`. The connector opens
-    /// connections, and is `None` for plain TCP.
+    /// Returns how to connect and how to authenticate to the broker at `address`. The `Connector` opens TLS or Unix
+    /// socket connections; it is `None` for plain TCP.
     ///
     /// # Errors
     /// Fails if [`Access::check_private`] rejects `address`.

@@ -46,9 +46,9 @@ type Lookup = (usize, u32, Result<i64>);
 
 /// Reads partitions without a consumer group: as a [`Stream`] of records, or batch by batch.
 ///
-/// After the first poll it prefetches up to [`prefetch_bytes`](ConsumerBuilder::prefetch_bytes) per broker. It
-/// reconnects, follows leaders and continues at its position. An error is returned once. The partition with the error
-/// then waits for a [`seek`](Consumer::seek), while the other partitions continue.
+/// After the first poll, the consumer prefetches up to [`prefetch_bytes`](ConsumerBuilder::prefetch_bytes) per broker.
+/// After a broken connection or a leader change, it continues at its position. If reading a partition fails, the error
+/// is returned once. That partition then waits for a [`seek`](Consumer::seek), while the other partitions continue.
 ///
 /// ```no_run
 /// # async fn run(client: flowstone_client::Client) -> flowstone_client::Result<()> {

@@ -126,8 +126,8 @@ impl Coordinator {
         }
     }
 
-    /// Returns what the client is waiting for after a coordinator's retriable error, such as the end of the previous
-    /// transaction. The client reports this to the application as the reason for the delay.
+    /// Returns what the client is waiting for, given the retriable `error` of a call to the coordinator. For example,
+    /// it may be waiting for the previous transaction to end. The application gets this as the reason for the delay.
     fn awaited(&self, error: &Error) -> WaitFor {
         let key = self.key.clone();
         match (self.kind, error.code()) {

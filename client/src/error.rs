@@ -40,8 +40,7 @@ pub type Result<T> = std::result::Result<T, Error>;
 
 impl Error {
     /// Creates an error that the client itself has detected. If `code` is `UNAUTHENTICATED`, the error is
-    /// [final](Self::is_final) and is not retried. Only an `UNAUTHENTICATED` error from a broker makes the client log
-    /// in again.
+    /// [final](Self::is_final) and is not retried: the client logs in again only if a broker sends that code.
     pub(crate) fn new(code: ErrorCode, message: impl Into<String>) -> Self {
         let error = Self::from(flowstone_protocol::Error::new(code.to_protocol(), message));
         if code == ErrorCode::Unauthenticated { error.into_final() } else { error }

@@ -52,7 +52,7 @@ impl Access {
         self.socket.is_none() && self.tls.is_none() && self.credentials.is_none()
     }
 
-    /// Checks that the client's credentials cannot be read on their way to `address`.
+    /// Checks that logging in at `address` would not send the client's credentials unencrypted over the network.
     ///
     /// # Errors
     /// `INVALID_REQUEST` if the client has a login but no TLS, and `address` is not on loopback.

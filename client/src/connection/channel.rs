@@ -1,4 +1,5 @@
-//! The channel through which every call reaches a broker. It adds the client's token, and renews a refused one.
+//! The gRPC channel through which every call reaches a broker. The channel adds the client's login token to each call,
+//! and gets a new token if the broker refuses the current one.
 
 use std::sync::Arc;
 use std::task::{Context, Poll};

@@ -10,7 +10,7 @@ use tonic::codegen::Service;
 
 use crate::error::{Error, Result};
 
-/// An open connection, below HTTP/2.
+/// The byte stream over which an HTTP/2 connection runs, such as a TLS stream or a Unix socket.
 pub(super) trait Transport: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Transport for T {}

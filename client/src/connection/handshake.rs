@@ -18,7 +18,8 @@ use crate::tls::{Tls, TlsFiles};
 
 /// Size of the buffers between rustls and the socket. Without them, each TLS record (16 KiB) would cost a system call.
 const BUFFER_BYTES: usize = 256 << 10;
-/// How long a client with a certificate waits to learn whether the broker accepts it.
+/// Maximum wait, after the TLS handshake, to learn whether the broker accepts the client's certificate. In TLS 1.3 a
+/// rejection arrives only after the client has finished its side of the handshake.
 const VERDICT_WAIT_MAX: Duration = Duration::from_secs(1);
 
 type Connection = TlsStream<BufReader<TcpStream>>;
@@ -76,7 +77,8 @@ impl TlsConnections {
         })
     }
 
-    /// Connects to the first IP address of the host that answers. The addresses share the connect timeout.
+    /// Opens a TCP connection to `address`, trying the host's IP addresses in order until one accepts. Each IP address
+    /// gets an equal share of the connect timeout.
     async fn open_socket(&self, address: &ServerAddress) -> Result<TcpStream> {
         let found = tokio::net::lookup_host(address.to_string()).await;
         let found: Vec<_> = found.map_err(|error| Error::cannot_reach(address, error).into_refusal())?.collect();

@@ -30,7 +30,8 @@ struct Recorded {
     /// Frames of the request body that were already sent, kept for a retry; `None` once frames are no longer recorded.
     /// Keeping them copies no bytes, and HTTP/2 flow control limits their total size.
     sent: Option<VecDeque<Bytes>>,
-    /// Waker of the task that sends the request's first attempt. The task waits for the next frame of the request body.
+    /// Waker of the task that sends the request's first attempt, stored while that task waits for the next body frame.
+    /// `Recording::replay` wakes the task so that the first attempt ends.
     waker: Option<Waker>,
 }
 

@@ -1,8 +1,8 @@
 //! Connects a client to a broker's local Unix socket. Any client of that socket counts as an administrator.
 //!
-//! Such a client has no credentials for the network, so it sends all calls through the socket. The broker forwards
-//! admin requests to other brokers. It does not forward requests for records, offsets, groups or transactions. Those
-//! work only if this broker is itself the leader or coordinator.
+//! Such a client has no credentials for the network, so it sends all calls through the socket. The socket's broker
+//! forwards admin requests to other brokers, but not requests for records, offsets, groups or transactions. Those
+//! requests work only if the socket's broker is itself the leader or coordinator.
 
 use std::io::ErrorKind;
 use std::sync::{Arc, Mutex};

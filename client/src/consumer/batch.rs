@@ -58,8 +58,8 @@ pub struct RecordBatch {
     member: Option<Member>,
 }
 
-/// Byte positions and lengths of a record's fields within one of the batch's buffers (`chunks`), each below 2 GiB. A
-/// length of -1 means null.
+/// Location of one record's key, value and headers within one of the batch's buffers (`chunks`), as byte positions and
+/// lengths. Positions and lengths are below 2 GiB. A length of -1 means null.
 #[derive(Clone, Copy, Debug)]
 struct RecordLocation {
     offset: i64,
@@ -304,8 +304,8 @@ impl Aborted {
     }
 }
 
-/// Returns whether a control batch is an abort marker. The key of its record has a version and a type, `i16` each. Type
-/// 0 is an abort marker, type 1 a commit marker.
+/// Returns whether the control batch in `bytes` is an abort marker. The key of a control record consists of two `i16`
+/// values: a version and a type. Type 0 is an abort marker, type 1 a commit marker.
 fn is_abort_marker(bytes: Bytes, decompressed_bytes_max: usize) -> std::result::Result<bool, BatchError> {
     let Some(record) = records(bytes, decompressed_bytes_max)?.next() else { return Ok(false) };
     Ok(record?.key.is_some_and(|key| key.get(2..4) == Some(&[0, 0])))

@@ -50,8 +50,8 @@ pub enum StopAt {
     Timestamp(i64),
 }
 
-/// What a consumer does if its position cannot be read, because the records were deleted or the position is after the
-/// end.
+/// What a consumer does if its position is outside the partition's log: the records there were deleted, or the position
+/// is beyond the log's end.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum OnOutOfRange {
@@ -185,9 +185,9 @@ impl ConsumerBuilder {
         self
     }
 
-    /// Sets how many bytes a broker may send before the program reads them, up to 32 MiB; 8 MiB by default. This limits
-    /// the consumer's memory per broker, in addition to the current batch. If the program stops reading, the broker
-    /// stops sending. One record batch is always sent, whatever its size.
+    /// Sets how many bytes each broker may send ahead of what the program has read; 8 MiB by default, at most 32 MiB.
+    /// The consumer holds at most this much per broker, plus the batch that is being read. If the program stops
+    /// reading, the broker stops sending. A single record batch above the limit is still sent.
     pub fn prefetch_bytes(mut self, bytes: usize) -> Self {
         self.prefetch_bytes = bytes;
         self
@@ -201,7 +201,7 @@ impl ConsumerBuilder {
 
     /// Sets the rack in which this program runs. Partitions are then read from a replica in the same rack, up to the
     /// offset that this replica knows to be committed. Without such a replica, or without a rack, partitions are read
-    /// from the leader. The program gets the same records either way, a little later from a follower.
+    /// from the leader. A follower delivers the same records as the leader, only a little later.
     pub fn rack(mut self, rack: impl AsRef<str>) -> Self {
         self.rack = Arc::from(rack.as_ref());
         self

@@ -21,7 +21,8 @@ use crate::retry::FOREVER;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Assignor {
-    /// Moves only the partitions that must move, one member after the other. All other members continue reading.
+    /// Behaves the same as `Sticky`: moves as few partitions as possible. Members keep reading the partitions that do
+    /// not move.
     #[default]
     Cooperative,
     /// Distributes partitions as evenly as possible, and keeps existing assignments where it can.

@@ -1,7 +1,10 @@
 //! Queues a group member's offset commits, retries them, and delivers the results to waiting callers.
 //!
+//! The queue holds the commits oldest first. A commit stays queued until it succeeds or fails for good. A new commit is
+//! merged into the last one if that has not been sent yet:
+//!
 //! ```text
-//!   oldest first:  | in flight | in flight | refused for now | waiting: takes later commits |
+//!   | sent | sent | refused, will be sent again | not sent yet |  <- new commits
 //! ```
 //!
 //! The committed offset of a partition must not move back. So a commit that is sent again omits the partitions that a
@@ -49,8 +52,8 @@ struct Commit {
     replies: Vec<Arc<Reply>>,
 }
 
-/// Whether an offset commit is waiting to be sent, was sent, or must be sent again. Refers to the current stream to the
-/// coordinator.
+/// Whether an offset commit is waiting to be sent, was sent, or must be sent again. Every commit returns to `Waiting`
+/// when the member opens a new stream to the coordinator.
 #[derive(Clone, Copy, Debug, Default)]
 enum Attempt {
     /// Not sent yet, because too many commits are in flight or the coordinator is not connected.
@@ -63,9 +66,9 @@ enum Attempt {
     Stale { epoch: i32 },
 }
 
-/// The pending reply to a caller that waits for an offset commit. A later commit may carry newer offsets for some of
-/// the caller's partitions. The reply then waits for both commits. The reply is an error if one of the caller's
-/// partitions fails in either commit.
+/// The pending reply to a caller that waits for an offset commit. If that commit must be resent, a later commit with
+/// newer offsets may take over some of its partitions. The reply then waits for both commits, and is an error if one of
+/// the caller's partitions fails in either.
 #[derive(Debug)]
 struct Reply {
     sender: ReplySender,

@@ -460,7 +460,8 @@ impl GroupConsumer {
         self.shared.state().membership.group().to_owned()
     }
 
-    /// Replaces the member's subscription with these topics and this pattern of topic names.
+    /// Replaces the member's subscription. The member then reads `topics`, and every topic whose whole name matches the
+    /// regular expression `pattern`. Pass an empty string for no pattern.
     pub fn subscribe(&self, topics: impl IntoIterator<Item = impl Into<String>>, pattern: impl Into<String>) {
         let now = Instant::now();
         let topics = topics.into_iter().map(Into::into).collect();

@@ -64,7 +64,7 @@ impl Drop for LeaveWhenDropped {
 
 /// Time that this process has spent waiting for unresponsive coordinators while its consumers leave their groups.
 /// Consumers that leave right after one another share one timeout, so a dead cluster delays the program's exit only
-/// once. The timeout starts afresh after a pause between two departures, or when a coordinator responds.
+/// once. A consumer gets the full timeout again if the last failed attempt to leave ended at least `TOGETHER` ago.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct LeaveWait {
     spent: Duration,
@@ -72,8 +72,8 @@ struct LeaveWait {
     at: Option<Instant>,
 }
 
-/// Maximum time between two consumers leaving their groups for both to share one timeout. That timeout limits the wait
-/// for unresponsive coordinators.
+/// Interval within which leaving consumers share one timeout for unresponsive coordinators. A consumer that starts to
+/// leave its group this soon after another consumer's attempt failed gets only the rest of that timeout.
 const TOGETHER: Duration = Duration::from_millis(100);
 
 impl LeaveWait {

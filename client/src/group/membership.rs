@@ -1,5 +1,7 @@
-//! One member's view of its group, as a state machine: the partitions that it owns, the partitions that it must
-//! release, and its next message. Pure: time is an argument, and messages and other actions are returned.
+//! State machine of one consumer group member. It tracks which partitions the member owns, which it must release, and
+//! what to send to the coordinator next. It does no I/O: callers pass in the time and carry out the returned actions.
+//!
+//! In this example, the coordinator replaces partition `a` with partition `d` in the member's assignment:
 //!
 //! ```text
 //!   assigned:  [a b c] -> [b c d]
@@ -242,7 +244,8 @@ impl Membership {
         }))
     }
 
-    /// Changes the member's subscription.
+    /// Changes the member's subscription. Returns the heartbeat that reports the change to the coordinator. Returns
+    /// `None` if the member has not joined yet; the subscription is then sent with or after the join request.
     pub(crate) fn subscribe(&mut self, topics: Vec<String>, pattern: String, now: Instant) -> Option<Step> {
         (self.join.topics, self.join.topic_pattern) = (topics, pattern);
         if !self.is_member() {

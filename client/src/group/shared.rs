@@ -1,12 +1,16 @@
 //! State shared by a group consumer and the background task that talks to the group coordinator. It holds the
 //! membership, each partition's processed and committed offsets, and the messages between consumer and task.
 //!
-//! ```text
-//!   consumer: returns records,            --- MemberState (one short lock) ---   task: stream, heartbeats, commits
-//!             marks them as processed   <- changes: begin, end       requests ->
+//! The consumer returns records to the application and marks them as processed. The task sends heartbeats and offset
+//! commits to the coordinator. Both work on one `MemberState`, which is locked only briefly. That state holds the
+//! assignment changes that the consumer must apply, and the requests that the task must send.
 //!
-//!   a partition that is revoked:  revoking -> processed, no guards -> leaving: its commits are answered -> released
-//! ```
+//! A revoked partition goes through these steps:
+//!
+//! 1. The consumer stops returning the partition's records.
+//! 2. The application finishes the records that it has received, and drops every `Revocation` for the partition.
+//! 3. The member waits until the coordinator has answered the partition's last offset commits.
+//! 4. The member tells the coordinator that it has released the partition.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -67,7 +71,7 @@ pub(crate) struct OwnedPartition {
     /// Offset of the application's last seek, while it is unknown whether the log reaches that offset.
     ///
     /// The member commits the offset only after a fetched record or the leader has confirmed that the log reaches it.
-    /// An earlier commit could make the group skip records that are later written below the offset.
+    /// Committing an offset beyond the log's end would make the group skip the records later written below it.
     unseen: Option<i64>,
     /// Whether the partition is being revoked. Its records are then no longer returned. The partition is released once
     /// the application has processed the records it received, and has dropped every `Revocation` for the partition.
@@ -333,8 +337,9 @@ impl SharedMember {
         })
     }
 
-    /// Continues handing the revoked partitions in `parts` back to the coordinator. The application delays this by
-    /// holding a `Revocation` guard. Dropping the guard calls this function.
+    /// Handles the drop of a `Revocation` guard, with which the application delayed the release of revoked partitions.
+    /// Starts releasing each partition in `parts` that nothing else holds back. `parts` pairs each partition with the
+    /// serial number of its assignment; a partition that was assigned anew since then is skipped.
     fn unguard(self: &Arc<Self>, parts: &[(Part, u64)], now: Instant) {
         self.update(|state| {
             let mut free = Vec::new();
@@ -351,8 +356,8 @@ impl SharedMember {
 
     /// Waits until this group member has no pending offset commit for the partition.
     ///
-    /// If the application commits the partition's offsets in transactions, the member makes no further commits of its
-    /// own. In that case no new commit starts during the wait.
+    /// The wait also covers commits that are queued after the call. If transactions commit the partition's offsets, the
+    /// member starts no further commits of its own, so the wait is not prolonged.
     pub(crate) async fn commits_answered(&self, part: &Part) {
         loop {
             let answered = self.answered.notified();
@@ -531,8 +536,8 @@ impl MemberState {
         self.forfeited.take()
     }
 
-    /// Tells the coordinator that this member has released revoked partitions. The request lists the partitions in
-    /// `done`. It also lists every partition that is being given up and whose offset commits have all been answered.
+    /// Releases revoked partitions, and queues a heartbeat that tells the coordinator. Releases the partitions in
+    /// `done`, and also each partition in `leaving` whose final offset commits have all been answered.
     fn give_up(&mut self, mut done: Vec<Part>, now: Instant) {
         let answered: Vec<Part> = self.leaving.iter().filter(|part| !self.commits.has(part)).cloned().collect();
         for part in answered {
@@ -745,8 +750,9 @@ impl MemberState {
         }
     }
 
-    /// Marks control records or aborted records as processed, although the application never receives them. Does
-    /// nothing while the application is still processing earlier records of the partition.
+    /// Advances the partition's processed position to `place`, past control records or aborted records, which the
+    /// application never receives. Does nothing while the application is still processing earlier records of the
+    /// partition.
     pub(crate) fn passed_over(&mut self, part: &Part, place: LogPosition) {
         if self.processing.as_ref() == Some(part) || self.changes.contains_key(part) {
             return;
@@ -757,7 +763,7 @@ impl MemberState {
     }
 
     /// Sets the partition's position to `offset` after a seek. Set `is_seen` only if you know that `offset` is at most
-    /// the log end offset.
+    /// the log end offset. If `is_seen` is false, the offset is not committed until it has been validated.
     pub(crate) fn moved_to(&mut self, part: &Part, offset: i64, is_seen: bool) {
         self.processing.take_if(|known| known == part);
         if let Some(held) = self.held.get_mut(part) {
