@@ -1,8 +1,9 @@
-//! Generic coordinator: runs a pure state machine behind the partition of an internal topic.
+//! Generic coordinator: runs a state machine whose changes are stored in one partition of an internal topic. The state
+//! machine itself does no I/O.
 //!
 //! The state machine turns a command into records and a reply. The records are appended to the partition's log. The
-//! leader applies them at once, so that the next command sees them. The reply is sent when all records up to then are
-//! committed.
+//! leader applies them at once to its live state, so that the next command sees them. The reply is sent when these
+//! records and all earlier ones are committed.
 //!
 //! ```text
 //!   command --decide--> records --append--> live state (leader only, ahead)
@@ -10,8 +11,8 @@
 //!                       commit ----------> committed state (every replica, published to readers)
 //! ```
 //!
-//! There are two states, because readers must never see changes that may still be lost. Checkpoints contain only
-//! committed state, and a leader that steps down just drops `live`.
+//! The live and the committed state are separate, because readers must never see changes that may still be lost.
+//! Checkpoints contain only committed state, and a leader that steps down just drops its live state.
 
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -184,7 +185,8 @@ impl<S: StateMachine> Coordinator<S> {
     /// is replaced without a restart of the process.
     ///
     /// While the new coordinator replays the log, `view` keeps the state that was last published. Readers therefore see
-    /// the state go backwards only after a forced recovery.
+    /// the state go backwards only after a forced recovery, which restores the log from one replica and may lose
+    /// records.
     pub fn behind(view: &Published<S>) -> Self {
         Self { committed: view.clone(), live: None, replayed: None, broken: None }
     }

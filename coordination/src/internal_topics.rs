@@ -11,7 +11,8 @@ pub const METADATA_TOPIC: &str = "__cluster_metadata";
 /// Name of the internal topic that stores the audit log. It has one partition, and no coordinator.
 pub const AUDIT_TOPIC: &str = "__audit";
 
-/// Segment size of internal topics. It is small because the active segment is never compacted.
+/// Segment size of internal topics, in bytes. Compaction never touches the active segment, so a small size limits how
+/// much of the log stays uncompacted.
 const SEGMENT_BYTES: &str = "33554432";
 
 /// An internal topic that stores coordinator state. The leader of each partition is a coordinator.
@@ -47,8 +48,8 @@ impl InternalTopic {
         }
     }
 
-    /// Maps a group id or transactional id to one of the internal topic's `partitions`. That partition's leader is the
-    /// key's coordinator.
+    /// Maps `key`, a group id or transactional id, to a partition of an internal topic that has `partitions`
+    /// partitions. That partition's leader is the key's coordinator.
     pub fn partition_of(key: &str, partitions: usize) -> PartitionId {
         partition_for_key(key.as_bytes(), i32::try_from(partitions.max(1)).unwrap_or(i32::MAX))
     }

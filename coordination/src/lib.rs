@@ -1,13 +1,15 @@
 //! Replicated state machines for cluster metadata, consumer groups, transactions, and the producer state of each
 //! partition.
 //!
-//! Each state machine runs behind the log of a partition. A command goes to the partition's leader, which turns it into
-//! records and a reply. Once the records are committed, every replica applies them, and the reply is sent.
+//! Each state machine stores its changes in the log of a partition. A command goes to the partition's leader, which
+//! turns it into records and a reply. Once the records are committed, every replica applies them, and the reply is
+//! sent.
 //!
-//! - [`metadata`], [`groups`], [`transactions`]: the three coordinators.
-//! - [`coordinator`]: runs such a state machine behind a replica's log.
+//! - [`metadata`], [`groups`], [`transactions`]: the state machines of the controller, the group coordinator and the
+//!   transaction coordinator.
+//! - [`coordinator`]: runs one of these state machines on a replica, and applies the replica's log to it.
 //! - [`producers`]: detects duplicate batches and tracks open transactions, in partitions with users' records.
-//! - [`partition_machine`]: one type for all these state machines, for the replicas of a broker.
+//! - [`partition_machine`]: wraps all these state machines in one type, so that a broker can treat its replicas alike.
 //! - [`access`]: users, roles, ACLs and quotas, which are a part of the metadata.
 //! - [`config`]: settings of topics and of the cluster.
 //!

@@ -69,7 +69,7 @@ fn plain_host(host: &str) -> &str {
 }
 
 impl Model {
-    /// Returns whether the matching ACLs allow the operation; `None` if no ACL matches.
+    /// Returns whether the ACLs of the principals in `names` allow the operation from `host`; `None` if no ACL matches.
     fn by_acls(&self, names: &[String], host: &str, operation: Operation, resource: Resource<'_>) -> Option<bool> {
         use AclOperation::{All, Alter, AlterConfigs, Delete, Describe, DescribeConfigs, Read, Write};
 

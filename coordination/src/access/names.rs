@@ -47,7 +47,8 @@ pub(super) fn check_name(what: &str, name: &str, bytes_max: usize) -> Result<(),
     Ok(())
 }
 
-/// Checks the name of one user, role or group.
+/// Checks the name of a user, role or group. Besides the checks of `check_name`, refuses the name `*` and names that
+/// begin or end with whitespace. `what` is the kind of name, such as `role`, for error messages.
 fn check_member_name(what: &str, name: &str, bytes_max: usize) -> Result<(), Error> {
     check_name(what, name, bytes_max)?;
     if name.trim() != name {

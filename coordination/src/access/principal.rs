@@ -24,8 +24,8 @@ pub struct Principal {
     /// Sorted names of the roles granted to this principal, without the prefix `Role:`.
     pub roles: Vec<String>,
     pub disabled: bool,
-    /// Version of the user's credentials: 0 at first, and a new number whenever `keys` or `disabled` change. The
-    /// versions of a deleted user are not used again.
+    /// Version of the user's credentials: 0 at first, and a new number whenever `keys` or `disabled` change. A user
+    /// that is deleted and created again does not reuse its earlier version numbers.
     pub credential_version: u64,
 }
 

@@ -54,16 +54,17 @@ impl AccessRules {
     /// Decides whether a client may perform an operation. Ignores the setting `security.access`, which says whether the
     /// decision is enforced. Does not allocate.
     ///
-    /// `principals` are the client's user and its groups; their roles are added here. Without a `host`, only ACLs for
-    /// all hosts apply. The first of these rules that applies decides:
+    /// `principals` lists the client's user, then the user's groups. This function looks up their roles itself. `host`
+    /// is the client's address; if it is `None`, only ACLs for all hosts apply. The first of these rules that applies
+    /// decides; if none applies, the operation is denied:
     ///
     /// 1. A disabled user may do nothing.
     /// 2. An administrator may do everything.
     /// 3. Nobody else may read the metadata log.
-    /// 4. An ACL denies the operation.
-    /// 5. An ACL allows the operation.
+    /// 4. If a matching ACL denies the operation, it is denied.
+    /// 5. If a matching ACL allows the operation, it is allowed.
     /// 6. A viewer may describe everything.
-    /// 7. A client that may create on the cluster may create every topic.
+    /// 7. A client with the permission `Create` on the cluster may create every topic that is not internal.
     pub fn authorize(
         &self,
         principals: &[String],

@@ -70,7 +70,8 @@ impl Cluster {
         self.run(MetadataCommand::Access(AccessCommand::Quotas(request)))
     }
 
-    /// Sets `security.access`; `None` unsets it.
+    /// Sets the cluster setting `security.access` to `mode`, or unsets it if `mode` is `None`. `authority` is the
+    /// privilege level of the requesting client. Returns the number of records written.
     pub(crate) fn set_mode(&mut self, authority: Authority, mode: Option<&str>) -> Result<usize, Error> {
         self.run(MetadataCommand::AlterClusterConfig(AlterClusterConfig {
             set: Vec::from_iter(mode.map(|mode| (SECURITY_ACCESS.to_owned(), mode.to_owned()))),

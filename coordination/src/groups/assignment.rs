@@ -79,8 +79,8 @@ pub fn assign(assignor: Assignor, topics: &[WantedTopic], members: &[Candidate])
     assign_counted(assignor, topics, members).0
 }
 
-/// Computes the partitions that each member should own. Unlike [`assign`], also returns the number of steps that the
-/// computation took.
+/// Computes the partitions that each member should own. Unlike [`assign`], also returns a count of the computation's
+/// steps, as a measure of its cost.
 fn assign_counted(
     assignor: Assignor,
     topics: &[WantedTopic],
@@ -262,7 +262,8 @@ impl<'a> Balance<'a> {
         }
     }
 
-    /// Assigns unowned partitions to the members with the fewest partitions.
+    /// Assigns unowned partitions to the members with the fewest partitions. `by_name` lists the indexes of all topics,
+    /// sorted by topic name.
     fn hand_out(&mut self, by_name: &[usize]) {
         let mut taken: Vec<Vec<bool>> =
             self.topics.iter().map(|topic| vec![false; topic.partitions as usize]).collect();

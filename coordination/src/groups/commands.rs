@@ -1,8 +1,9 @@
 //! Commands that change consumer groups. [`decide`] turns a command and the current state into records and a reply.
 //!
-//! Each member has a target, the partitions that it should own, and reaches it partition by partition. A member is
-//! asked to give up partitions outside its target. Once it reports that it has given one up, the partition goes to the
-//! member that has it in its target, and that member's epoch grows.
+//! Each member has a target: the partitions that it should own. The member reaches its target one partition at a time.
+//! The coordinator asks it to give up partitions outside its target. Once the member reports that it has given one up,
+//! the partition goes to the member whose target contains it, and the new owner's member epoch grows. In this example,
+//! partition 2 moves from member `a` to member `b`:
 //!
 //! ```text
 //!   member a   owned 0 1 2   target 0 1    -> owned 0 1, revoking 2
@@ -41,7 +42,7 @@ pub const METADATA_BYTES_MAX: usize = 4096;
 /// A command that changes consumer groups in one partition of `__consumer_offsets`.
 #[derive(Clone, Debug)]
 pub enum GroupCommand {
-    /// Adds a member to a group, or resumes a membership.
+    /// Adds a member to a group, or lets an existing member rejoin after it has reconnected or restarted.
     Join(Join),
     /// Adds a member that gets its assignment in heartbeat responses instead of on a stream (see [`Member::given_at`]).
     /// Requires the cluster to be at feature level 2 or higher.
@@ -325,7 +326,7 @@ fn join(table: &GroupTable, wanted: Join, polls: bool, now: Timestamp) -> Result
 }
 
 /// Adds a new member to a consumer group and bumps the group epoch. The member starts with that epoch as its member
-/// epoch.
+/// epoch. `polls` is true if the member gets its assignment by polling with heartbeats.
 fn begin(mut draft: Draft<'_>, wanted: Join, polls: bool) -> Result<Decided, Error> {
     draft.grow_past_displaced();
     draft.grow();
@@ -340,7 +341,8 @@ fn begin(mut draft: Draft<'_>, wanted: Join, polls: bool) -> Result<Decided, Err
 }
 
 /// Replaces a static group member by a joining member that has the same instance id. The argument `place` is the old
-/// member's id. The new member inherits the old member's partitions.
+/// member's id. The new member inherits the old member's partitions. `polls` is true if the new member gets its
+/// assignment by polling with heartbeats.
 fn take_over(mut draft: Draft<'_>, place: &Arc<str>, wanted: Join, polls: bool) -> Result<Decided, Error> {
     let Some(before) = draft.member(place).cloned() else { return begin(draft, wanted, polls) };
     draft.put(place, None);
@@ -373,7 +375,8 @@ fn changes_pattern_matches(known: &Member, wanted: &Join) -> bool {
     !known.pattern.is_empty() && (known.identity != wanted.identity || has_moved)
 }
 
-/// Returns the id and the state of a new member, without partitions.
+/// Builds a group member without partitions from the join request `wanted`, and returns its id and state. `epoch` is
+/// its member epoch. `polls` is true if the member gets its assignment by polling with heartbeats.
 fn newcomer(wanted: Join, epoch: i32, polls: bool) -> (Arc<str>, Member) {
     let member = Member {
         instance: wanted.instance,

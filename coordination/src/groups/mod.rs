@@ -6,8 +6,13 @@
 //!        +---- what changed ---- committed view <---- driver: silence, deadlines, new topics, targets
 //! ```
 //!
-//! [`state`] holds the groups, and [`commands`] decides how they change. [`assignment`] and [`plan`] compute the
-//! members' targets. These modules are pure.
+//! In the diagram, "sessions" are the members' open streams, and "calls" are other client requests. Both submit
+//! commands to `GroupTable`, the state machine. The "committed view" is its committed state. The "driver" is a
+//! background task of the broker. It removes members that time out, computes target assignments (the partitions that
+//! each member should own) when members or topics change, and notifies the sessions of changes.
+//!
+//! [`state`] holds the groups, and [`commands`] decides how they change. [`assignment`] and [`plan`] compute the target
+//! assignments. These modules are pure.
 //!
 //! Members of [`classic`] groups assign the partitions themselves. The state machine only stores the result.
 //!

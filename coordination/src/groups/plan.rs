@@ -70,7 +70,8 @@ impl AssignmentInput {
     /// Computes a consumer group's target assignment: the partitions that each member should own. Returns `None` if the
     /// group's stored target assignment is up to date.
     ///
-    /// A member's pattern matches only topics that `rules` let the member read.
+    /// A member that subscribes by regular expression gets only the matching topics that the access `rules` let it
+    /// read.
     pub fn plan(&self, topics: &[WantedTopic], patterns: &mut Patterns, rules: &AccessRules) -> Option<Install> {
         let anonymous = Identity::anonymous();
         let candidates: Vec<Candidate> = self

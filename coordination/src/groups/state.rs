@@ -124,7 +124,8 @@ impl Member {
         self.owned.binary_search(&tp).is_ok() || self.revoking.binary_search(&tp).is_ok()
     }
 
-    /// Returns whether the member gets its assignment by polling with heartbeats, rather than over a session stream.
+    /// Returns whether the member polls for its assignment with heartbeats. Otherwise the coordinator pushes
+    /// assignments to the member over an open stream.
     pub fn polls(&self) -> bool {
         self.given_at.is_some()
     }

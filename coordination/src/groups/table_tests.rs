@@ -742,7 +742,7 @@ fn unknown_record_kind_is_refused() {
 }
 
 /// A simulated group member. It processes the partitions in the last assignment that it has applied. Its stream to the
-/// coordinator may be slow, break and be replaced.
+/// coordinator may delay messages, or may break and be replaced by a new stream.
 #[derive(Clone, Debug, Default)]
 struct Believer {
     epoch: i32,

@@ -55,8 +55,8 @@ pub struct Plan {
     /// Planned partition reassignments: first those that copy a replica to another broker, then those that only change
     /// the preferred leader.
     pub moves: Vec<PlannedMove>,
-    /// Planned leadership transfers, as pairs of a partition and its preferred leader. Lists each partition that its
-    /// preferred leader does not lead.
+    /// Planned leadership transfers, as pairs of a partition and its preferred leader. There is one pair for each
+    /// partition whose current leader is not the preferred one.
     pub transfers: Vec<(TopicPartition, BrokerId)>,
     /// Whether more moves are needed than the plan contains, because the planner stopped at the caller's limit
     /// `moves_max`.
@@ -76,7 +76,7 @@ struct Planned {
 /// Plans moves that spread replicas and preferred leaders evenly over the brokers that accept replicas.
 ///
 /// The plan first puts each partition's replicas into different racks, then evens out the brokers' replica counts. The
-/// smallest partitions move first.
+/// smallest partitions move first; `bytes` holds the size of each partition.
 ///
 /// - Skips partitions whose replicas are being changed, or that have a replica on a broker that is down.
 /// - Plans at most `moves_max` moves that copy data, and no such moves if `leaders_only` is true.

@@ -1,5 +1,6 @@
-//! Replica assignment of a partition, and the steps of a reassignment. The table shows the fields of an assignment
-//! while replica `d` replaces replica `a`:
+//! Replica assignment of a partition, and the steps of a reassignment. The table shows a reassignment in which replica
+//! `d` replaces replica `a`. Each row is a step, and each column is a field of `Assignment`: the target replicas, the
+//! replicas to remove, the replicas before the reassignment, and whether the removal may begin.
 //!
 //! ```text
 //!             replicas  leaving  before   may_remove
@@ -62,9 +63,10 @@ pub struct Assignment {
     /// Target replicas, the preferred leader first.
     pub replicas: Vec<ReplicaLocation>,
     pub initial_voters: InitialVoters,
-    /// Replicas that the current reassignment removes from the partition.
+    /// Replicas that a reassignment in progress removes from the partition; empty if none is in progress.
     pub leaving: Vec<ReplicaLocation>,
-    /// Replicas before the current reassignment, in their original order; empty if none is in progress.
+    /// Replicas that the partition had before a reassignment in progress, in their original order; empty if none is in
+    /// progress.
     pub before: Vec<ReplicaId>,
     /// Whether the leader may remove the replicas in the field `leaving`. Once this flag is true, the reassignment
     /// cannot be cancelled.
@@ -124,12 +126,14 @@ impl PartitionEntry {
         &self.replicas
     }
 
-    /// Returns the replicas that the current reassignment removes from the partition's Raft group.
+    /// Returns the replicas that a reassignment in progress removes from the partition's Raft group. The list is empty
+    /// if the partition is not being reassigned.
     pub fn leaving(&self) -> &[ReplicaLocation] {
         self.unsettled.as_ref().map_or(&[], |unsettled| &unsettled.leaving)
     }
 
-    /// Returns every replica that may be a member of the Raft group: target replicas and leaving ones.
+    /// Returns every replica that may be a member of the Raft group: the partition's target replicas, and the replicas
+    /// that a reassignment in progress has yet to remove.
     pub fn places(&self) -> impl Iterator<Item = &ReplicaLocation> {
         self.replicas.iter().chain(self.leaving())
     }
@@ -179,7 +183,7 @@ impl PartitionEntry {
         }
     }
 
-    /// Returns the replicas that the current reassignment adds.
+    /// Returns the replicas that a reassignment in progress adds; none if the partition is not being reassigned.
     pub fn joining(&self) -> impl Iterator<Item = &ReplicaLocation> {
         let before = self.before();
         self.replicas.iter().filter(|place| !before.is_empty() && !before.contains(&place.replica))
@@ -314,7 +318,8 @@ impl Assignment {
     /// Returns the assignment in which the new replica `fresh` replaces `lost`, a replica that has lost data.
     ///
     /// If `lost` was a voter, the leader may remove `lost` immediately, before `fresh` becomes a voter. If `lost` was a
-    /// learner, it did not count toward the majority, and the current reassignment continues as before.
+    /// learner that a reassignment was still adding, it did not count toward the majority. That reassignment then
+    /// continues as before.
     #[must_use]
     pub fn replaced(entry: &PartitionEntry, lost: ReplicaLocation, fresh: ReplicaLocation) -> Self {
         let was_joining = entry.joining().any(|place| *place == lost);
@@ -330,9 +335,9 @@ impl Assignment {
         next.normal()
     }
 
-    /// Returns the replica assignment that recovers a partition which has lost its majority. The replica `survivor`
-    /// takes over the log of the replica `from`, and becomes the only voter. `others` are new replicas that copy the
-    /// survivor's log.
+    /// Returns the replica assignment that recovers a partition which has lost its majority. `from` is the id of the
+    /// surviving replica, and `survivor` is the same replica under a new id. It keeps its log and becomes the only
+    /// voter. `others` are new replicas that copy this log.
     #[must_use]
     pub fn recovered(survivor: ReplicaLocation, from: ReplicaId, others: Vec<ReplicaLocation>) -> Self {
         let mut replicas = vec![survivor];

@@ -32,9 +32,11 @@ pub use replica_count::{REPLICATION_FACTOR_DEFAULT, default_replicas};
 /// random values or a seed for them.
 #[derive(Clone, Debug)]
 pub enum MetadataCommand {
-    /// Bootstraps the cluster. Succeeds without a change if the cluster exists.
+    /// Bootstraps the cluster, with `voters` as the initial voters of the metadata log. Succeeds without a change if
+    /// the cluster exists.
     Found { cluster: ClusterId, voters: Vec<ReplicaLocation>, feature_level: i32 },
-    /// Raises the feature level to the newest one that every registered broker knows.
+    /// Raises the cluster's feature level (version of the storage formats) to the newest one that every registered
+    /// broker supports.
     RaiseFeatureLevel,
     /// Registers a broker that started.
     RegisterBroker(Registration),
@@ -44,8 +46,8 @@ pub enum MetadataCommand {
     /// Unfences a broker that is sending heartbeats again. `incarnation` identifies the broker's process. The command
     /// is ignored if the broker has restarted and has another incarnation.
     UnfenceBroker { broker: BrokerId, incarnation: u64 },
-    /// Drains a broker: moves all its replicas to other brokers. With `undo`, stops the draining.
-    /// [`upkeep`](super::upkeep) starts the moves, a few at a time; the reply lists the planned moves.
+    /// Marks a broker as draining, so that all its replicas move to other brokers. With `undo`, removes the mark. The
+    /// reply lists the planned moves, but [`upkeep`](super::upkeep) starts them later, a few at a time.
     DrainBroker { broker: BrokerId, undo: bool, seed: u64, validate_only: bool },
     /// Removes a broker that holds no replicas.
     DecommissionBroker { broker: BrokerId, validate_only: bool },
@@ -76,8 +78,8 @@ pub enum MetadataCommand {
     MovePartition(MovePartition),
     /// Cancels a move: the replicas return to the brokers where they were.
     CancelMove { topic: String, partition: i32 },
-    /// Replaces a replica that may no longer vote, for example after losing data. The new replica is on the same broker
-    /// and has a new id.
+    /// Replaces a replica that is no longer allowed to vote, for example because it lost data. The new replica is on
+    /// the same broker and has a new id.
     ReplaceReplica { tp: TopicPartition, replica: ReplicaId, seed: u64 },
     /// Reports the progress of a change to a partition's replicas. The partition's leader sends the report. The
     /// controller ignores outdated reports.
@@ -102,7 +104,7 @@ pub struct Registration {
     /// Incarnation (random process id) of the broker's earlier registration, which this registration may replace;
     /// `None` if there was none. The controller has checked that the earlier process no longer runs at its address.
     pub replaces: Option<u64>,
-    /// The newest feature level that the broker's release knows.
+    /// The newest feature level (version of the storage formats) that the broker's release supports.
     pub feature_level: i32,
     /// Listeners that the broker advertises to Kafka clients.
     pub kafka_listeners: Vec<KafkaListener>,
@@ -244,8 +246,8 @@ pub enum MetadataReply {
     /// Partition reassignments that the command has started or planned.
     Moves {
         moves: Vec<PlannedMove>,
-        /// Whether the command reached its limit on the number of partitions and left some unhandled. If so, a
-        /// `ReplaceBroker` command must be submitted again.
+        /// Whether the command reached its limit on the number of partitions, so that `moves` is incomplete. If the
+        /// command was `ReplaceBroker`, the caller must submit it again to move the remaining partitions.
         more: bool,
     },
     /// A partition that had lost its majority was recovered from one surviving replica. `given_up` lists the replicas

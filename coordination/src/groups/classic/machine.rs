@@ -62,12 +62,12 @@ struct FirstRound {
 
 /// Kind of member that a join request comes from.
 enum JoiningMember {
-    /// A new member.
+    /// A new member, with the member id that it gets.
     New(Arc<str>),
     /// A new member that must first learn its member id. The coordinator sends it the enclosed id in a
     /// `MEMBER_ID_REQUIRED` response, and the member must repeat `JoinGroup` with that id.
     Promised(Arc<str>),
-    /// A member that is in the group.
+    /// A member that is already in the group, with its member id.
     Known(Arc<str>),
     /// A restarted static member. Its new member id `id` replaces the old one, `before`.
     Successor { before: Arc<str>, id: Arc<str> },
@@ -91,7 +91,7 @@ pub struct ClassicGroup<J, S> {
     promised: BTreeMap<Arc<str>, Instant>,
     /// Deadline for `SyncGroup` in the current generation. Members that miss it are removed.
     sync_until: Option<Instant>,
-    /// Whether the group is stable and has changes that are not stored yet.
+    /// Whether writing the stable group's state to the coordinator's log has failed, and must be retried.
     is_unsaved: bool,
     effects: Effects<J, S>,
 }
@@ -366,7 +366,8 @@ impl<J, S> ClassicGroup<J, S> {
         std::mem::take(&mut self.effects)
     }
 
-    /// Checks that a member is in the group.
+    /// Checks that the member `id` is in the group. If the request has an instance id (`instance` is not empty), also
+    /// checks that this instance id still belongs to that member.
     fn check_member(&self, id: &str, instance: &str) -> Result<(), Refusal> {
         if !instance.is_empty() {
             let known = self.members.instance(instance).ok_or(Refusal::UnknownMember)?;

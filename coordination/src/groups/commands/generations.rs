@@ -14,8 +14,8 @@ use crate::groups::state::{Group, GroupTable, Member};
 /// without members switches to the classic protocol.
 ///
 /// # Errors
-/// - `INVALID_GROUP` if the group has members to which Flowstone assigns partitions;
-/// - `GROUP_FULL` if the members' metadata and assignments do not fit into one command.
+/// - `INVALID_GROUP` if the group has members and uses server-side assignment instead of the classic protocol;
+/// - `GROUP_FULL` if the members' metadata and assignments exceed the size limit for the log records of one command.
 pub(super) fn store(table: &GroupTable, finished: FinishedGeneration, now: Timestamp) -> Result<Decided, Error> {
     let FinishedGeneration { group: name, generation, members } = finished;
     let base = table.group(&name);

@@ -22,8 +22,8 @@ const ENDED_KEPT: Duration = Duration::from_secs(86_400);
 /// How long a consumer group that has neither members nor offsets is kept, in case its members are only restarting.
 const EMPTY_KEPT: Duration = Duration::from_secs(600);
 
-/// The records that one command writes, and their size. A change larger than [`PIECE_BYTES`] is split over several
-/// commands.
+/// Log records that one command writes, and their total size. A state change larger than [`PIECE_BYTES`] is split over
+/// several commands, each of which writes one such piece.
 #[derive(Default)]
 struct Piece {
     records: Vec<GroupLogRecord>,
@@ -193,8 +193,8 @@ fn too_many(table: &GroupTable) -> Error {
     Error::new(ErrorCode::GroupFull, what)
 }
 
-/// Refuses offsets of a transaction that has ended. Also refuses offsets of a new transaction while the producer's
-/// previous one still has pending offsets.
+/// Checks that a producer's transaction may commit consumer offsets. Fails if the transaction has ended, or if the
+/// producer's previous transaction still has pending offsets.
 fn check_transaction(table: &GroupTable, (producer, epoch, number): Owner) -> Result<(), Error> {
     let fenced = || {
         let what = format!(

@@ -16,8 +16,8 @@ use super::partitions::{can_replace, fresh_place, planned};
 use super::{Decided, MetadataReply, Registration, ReplaceBroker, unknown_broker};
 use crate::config::cluster::ClusterConfig;
 
-/// Maximum number of partitions that one command changes, and that one reply lists. All records of a command must fit
-/// into one batch.
+/// Maximum number of partitions that one command changes, and that one reply lists. The limit exists because all
+/// metadata records of a command must fit into one batch.
 const PARTITIONS_MAX: usize = 500;
 
 pub(super) fn found(
