@@ -17,7 +17,7 @@ pub(crate) const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), " (", env!("
 /// Broker address to use if none is set on the command line, in the environment or in a profile.
 pub(crate) const DEFAULT_SERVER: &str = "127.0.0.1:7070";
 
-/// Beginning of an address that is the path of a broker's local socket.
+/// Prefix that marks a broker address as the path of the broker's Unix socket.
 pub(crate) const SOCKET_PREFIX: &str = "unix:";
 
 /// Flags of every command.

@@ -126,7 +126,8 @@ async fn check_health(config: &Config, common: &Common) -> Outcome {
     Ok(())
 }
 
-/// Makes the system kill this process when its parent process ends, even if the parent crashes.
+/// Makes the system kill this process when its parent process ends, even if the parent crashes. `parent` is the
+/// parent's process id. Fails if that process has already ended.
 fn end_with_parent(parent: i32) -> Outcome {
     let kill = Some(rustix::process::Signal::KILL);
     rustix::process::set_parent_process_death_signal(kill)

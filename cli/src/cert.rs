@@ -88,7 +88,7 @@ pub(crate) struct Folder {
 }
 
 impl Folder {
-    /// Returns the paths of the certificate and the key with this name.
+    /// Returns the paths of the certificate file `STEM.crt` and the key file `STEM.key`, where `STEM` is `stem`.
     fn pair(&self, stem: &str) -> [PathBuf; 2] {
         ["crt", "key"].map(|ending| self.dir.as_deref().unwrap_or(Path::new("")).join(format!("{stem}.{ending}")))
     }

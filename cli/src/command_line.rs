@@ -109,7 +109,7 @@ impl Command {
     }
 }
 
-/// Builds the clap definition of all commands, including aliases familiar from Kafka's tools and others.
+/// Builds the clap definition of all commands, including aliases known from other tools, such as `ls` for `list`.
 pub(crate) fn model() -> clap::Command {
     completion::with_names(tips::with_usual_names(Cli::command()))
 }

@@ -41,8 +41,8 @@ fn elsewhere(origin: &Origin) -> String {
     }
 }
 
-/// Creates a client without connecting to a broker. Used for brokers that have lost their metadata and so cannot
-/// describe their cluster.
+/// Creates a client that connects on first use. A normal connect asks a broker to describe its cluster, which a broker
+/// that has lost its metadata cannot do. Use this function to reach such a broker.
 pub(crate) fn connect_lazy(common: &Common) -> Outcome<Client> {
     Ok(builder(common)?.connect_lazy()?)
 }

@@ -79,7 +79,8 @@ pub(crate) struct DevArgs {
 }
 
 impl DevArgs {
-    /// Returns the host to which clients connect, if it differs from the address on which the broker listens.
+    /// Returns the host name that the broker gives to clients: that of `--advertise`, or else `localhost` if `--listen`
+    /// is not a loopback address. `None` means that clients are given the listen address.
     fn advertised(&self) -> Option<&str> {
         self.advertise
             .as_deref()

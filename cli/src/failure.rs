@@ -54,7 +54,8 @@ impl Failure {
         Failure::new(Exit::Usage, message)
     }
 
-    /// Converts an error from writing to stdout into a failure. A closed pipe is not an error.
+    /// Converts an error from writing to stdout into a failure. A closed pipe becomes `OutputClosed`, which ends the
+    /// command without a message and with exit code 0.
     pub(crate) fn from_stdout(error: io::Error) -> Self {
         if error.kind() == io::ErrorKind::BrokenPipe {
             Failure::OutputClosed

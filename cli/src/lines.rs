@@ -12,8 +12,8 @@ pub(crate) enum LineEnds {
     Newline,
     /// Both `\n` and `\r\n` end a line.
     Any,
-    /// `\n` always ends a line. `\r\n` also ends a line if the input's first line ends with `\r\n`. Later lines are not
-    /// considered, so the result does not depend on how much input has arrived.
+    /// `\n` always ends a line. `\r\n` also ends a line if the input's first line ends with `\r\n`. Only the first line
+    /// decides this, so the result does not depend on how much input has arrived.
     LikeFirst,
 }
 
@@ -45,8 +45,8 @@ impl Chunk {
         )
     }
 
-    /// Counts the lines of this chunk that lose a trailing `\r` because of a guess. The reader may guess from the
-    /// input's first line that all lines end in `\r\n`. Returns 0 if the reader made no such guess.
+    /// Counts the lines of this chunk whose trailing `\r` is stripped only because the input's first line ended in
+    /// `\r\n` (`LineEnds::LikeFirst`). Returns 0 if the line ending was not guessed in this way.
     pub(crate) fn removed_like_first(&self) -> u64 {
         if !(self.carriage_returns && self.like_first) {
             return 0;

@@ -101,8 +101,10 @@ fn password_of(user: &str, credentials: &Credentials, asking: Asking) -> Outcome
     }
 }
 
-/// Returns the password or token that is stored at `path`. If `path` is a regular file, the client reads it again for
-/// each login, so a long-running command picks up a renewed token. A pipe is read only once, by this call.
+/// Returns the password or token that is stored at `path`. `what` names that secret in error messages.
+///
+/// If `path` is a regular file, the client reads it again for each login, so a long-running command picks up a renewed
+/// token. A pipe is read only once, by this call, and is an error if `asking` forbids waiting.
 fn secret_in(what: &str, path: &Path, asking: Asking) -> Outcome<Secret> {
     if path.is_file() {
         return password::read(what, path).map(|_| Secret::file(path));

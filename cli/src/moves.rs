@@ -142,8 +142,8 @@ async fn left_on(admin: &Admin, id: i32) -> Outcome<i32> {
     )))
 }
 
-/// Counts the reassigned partitions whose new replicas are not in sync yet. The status of a reassignment does not show
-/// this: if it only adds replicas, it is reported as finished before they have caught up.
+/// Counts the reassigned partitions whose new replicas are not in sync yet. The reassignment status is not enough for
+/// that: a reassignment that only adds replicas is reported as finished before the new replicas have caught up.
 ///
 /// # Errors
 /// Fails if a partition is not on the planned brokers.

@@ -32,8 +32,8 @@ fn compile(pattern: &str) -> Result<Regex, String> {
     })
 }
 
-/// Converts a shell glob such as `orders*` into the intended regular expression, `orders.*`. Returns `None` if
-/// `pattern` does not look like a glob. As a regular expression, `orders*` would match `order` and `orderss`.
+/// Converts a shell glob such as `orders*` into the intended regular expression, `orders.*`. Unconverted, `orders*`
+/// would match `order` and `orderss`. Returns `None` if `pattern` does not look like a glob.
 fn from_shell_pattern(pattern: &str) -> Option<String> {
     let mut meant = String::new();
     let mut before = None;

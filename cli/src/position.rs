@@ -11,7 +11,7 @@ pub(crate) enum From {
     End,
     /// Begins at this offset in every partition.
     Offset(i64),
-    /// Begins this number of records before the end of every partition. Control records do not count.
+    /// Begins this many records before the end of each partition, not counting control records.
     Last(u64),
     /// Begins at the first record of each partition whose timestamp, in milliseconds since 1970, is at least this
     /// value.

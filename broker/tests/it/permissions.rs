@@ -30,8 +30,8 @@ struct Case {
     path: &'static str,
     request: Bytes,
     needs: Vec<Permission>,
-    /// Text that the broker omits from its response if the caller lacks a permission. `None` if a missing permission
-    /// makes the whole call fail.
+    /// Text that a full response contains, and that the broker omits if the caller lacks a permission. `None` if the
+    /// broker reports a missing permission as an error instead.
     hides: Option<&'static str>,
 }
 

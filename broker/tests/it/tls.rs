@@ -1,5 +1,5 @@
-//! Tests of TLS on the listeners for clients, of the limits on connections without a login, of the Unix socket, and of
-//! who may use the admin listener.
+//! Tests of connection security: TLS on the client listeners, limits on connections that have not logged in, the Unix
+//! socket, and access to the admin listener.
 
 use std::sync::Arc;
 

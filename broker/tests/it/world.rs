@@ -38,6 +38,7 @@ pub(crate) async fn soon<T>(what: &str, future: impl Future<Output = T>) -> T {
 }
 
 /// Calls `look` repeatedly until it returns a value. Panics if the tests' time limit, [`PATIENCE`], expires first.
+/// `what` names the awaited event in the panic message.
 pub(crate) async fn until<T>(what: &str, mut look: impl AsyncFnMut() -> Option<T>) -> T {
     soon(what, async {
         loop {
@@ -84,8 +85,8 @@ impl World {
         World::at(tempfile::tempdir().expect("a temporary folder"), sets).await
     }
 
-    /// Starts a broker that acts like an older release: `release` is the highest feature level that it supports. A
-    /// restart upgrades the broker.
+    /// Starts a broker that acts like an older release: `release` is the highest feature level that it supports. After
+    /// `restart`, the broker acts like the current release.
     pub(crate) async fn of_release(release: i32) -> World {
         let dir = tempfile::tempdir().expect("a temporary folder");
         let config = config(&dir, &[]);
@@ -297,8 +298,8 @@ impl Producer {
         self.requests.try_send(request).is_ok()
     }
 
-    /// Returns the next answer, with the id of its request. Answers may arrive in another order than the requests were
-    /// sent.
+    /// Returns the next answer to a produce request: the request's id, and the batch's offset or the error. Answers may
+    /// arrive in a different order than the requests were sent.
     pub(crate) async fn answer(&mut self) -> (u64, Result<i64, Error>) {
         let result = self.result().await.expect("the stream goes on").expect("an answer");
         let outcome = match &result.error {
@@ -379,7 +380,7 @@ pub(crate) fn now() -> i64 {
     since.as_millis() as i64
 }
 
-/// Builds a batch that contains these values, with the current time.
+/// Builds a record batch that contains these values, with the current time as their timestamp.
 pub(crate) fn batch(values: &[&str]) -> Bytes {
     batch_at(values, now())
 }

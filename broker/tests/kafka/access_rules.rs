@@ -151,7 +151,7 @@ async fn alter(client: &mut Client, entry: AlterableQuotas, validate_only: bool)
 }
 
 /// Sends `DescribeClientQuotas` and returns the values of the matching quotas. `filter`, if given, holds the quota
-/// entity to look for and the request's `match_type` code.
+/// entity to look for and the request's `match_type` code. `strict` is the request's field of that name.
 async fn values(client: &mut Client, filter: Option<(Entity, i8)>, strict: bool) -> Vec<f64> {
     let components = filter.map(|((kind, name), match_type)| QuotaFilter {
         entity_type: kind.into(),

@@ -21,7 +21,7 @@ pub(crate) async fn start(sets: &[(&str, &str)]) -> World {
     World::with(&[&SETTINGS, sets].concat()).await
 }
 
-/// Prepares brokers 1 to `brokers` without starting them.
+/// Prepares a test cluster of `brokers` brokers, with ids from 1, without starting them.
 pub(crate) async fn prepare_cluster(brokers: i32) -> cluster::World {
     let mut world = cluster::World::places(brokers).await;
     for id in 1..=brokers {
@@ -32,7 +32,7 @@ pub(crate) async fn prepare_cluster(brokers: i32) -> cluster::World {
     world
 }
 
-/// Starts brokers 1 to `brokers`.
+/// Starts a test cluster of `brokers` brokers, with ids from 1.
 pub(crate) async fn start_cluster(brokers: i32) -> cluster::World {
     let mut world = prepare_cluster(brokers).await;
     world.start_all(&(1..=brokers).collect::<Vec<_>>()).await;

@@ -347,8 +347,8 @@ async fn batches_before_damage_are_returned_and_then_an_error() {
     world.stop().await;
 }
 
-/// Repeats a fetch from `broker` until `is_expected` accepts the response. Makes broker 1 the leader before each
-/// attempt, because a busy machine may cause an election.
+/// Repeats a fetch from `broker` until `is_expected` accepts the response. Before each attempt, makes broker 1 the
+/// leader of partition 0 of `orders`, because an election on a busy machine may have moved the leadership.
 async fn expect_from(
     world: &cluster::World,
     (broker, version): (i32, i16),

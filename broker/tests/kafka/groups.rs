@@ -13,7 +13,7 @@ use crate::membership::{
 };
 use crate::world::{batch, channel, error_of, get, until};
 
-/// Member id and generation of a client that is not a member.
+/// Member id and generation that a client sends if it is not a member of the consumer group.
 const OUTSIDER: (&str, i32) = ("", -1);
 
 fn commit_request((member, generation): (&str, i32), topic: &str, offsets: &[(i32, i64)]) -> OffsetCommitRequest {
@@ -40,7 +40,8 @@ fn codes(response: &OffsetCommitResponse) -> Vec<Code> {
     response.topics[0].partitions.iter().map(|partition| partition.error_code).collect()
 }
 
-/// Commits an offset of partition 0.
+/// Commits `offset` for partition 0 of `topic`, and returns the error code. `sender` is the member id and generation to
+/// send.
 async fn commit(client: &mut Client, sender: (&str, i32), topic: &str, offset: i64) -> Code {
     codes(&client.call(9, &commit_request(sender, topic, &[(0, offset)])).await)[0]
 }
@@ -58,7 +59,7 @@ fn fetch_request(topic: &str, topic_id: Uuid, partitions: &[i32]) -> OffsetFetch
     }
 }
 
-/// Returns the offset and the error code of each partition in the response.
+/// Sends an `OffsetFetch` request. Returns the committed offset and the error code of each partition in the response.
 async fn fetch(client: &mut Client, version: i16, request: &OffsetFetchRequest) -> Vec<(i64, Code)> {
     let response = client.call(version, request).await;
     let old = response.topics.iter().flat_map(|topic| &topic.partitions).map(|it| (it.committed_offset, it.error_code));

@@ -21,7 +21,8 @@ pub(crate) fn list_request(timestamp: i64) -> ListOffsetsRequest {
     ListOffsetsRequest { replica_id: -1, topics, ..Default::default() }
 }
 
-/// Looks up an offset in partition 0 of the topic `orders`, as soon as the broker leads it.
+/// Looks up the offset for `timestamp` in partition 0 of the topic `orders`. Retries on any error, because the broker
+/// may not lead the partition yet.
 pub(crate) async fn list(client: &mut Client, timestamp: i64) -> ListOffsetsPartitionResponse {
     until("an offset", async || {
         let found = client.call(11, &list_request(timestamp)).await.topics.remove(0).partitions.remove(0);

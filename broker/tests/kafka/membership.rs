@@ -393,8 +393,8 @@ async fn protocol_of_16_mb_is_stored_and_more_is_refused() {
     assert_eq!(client.call(5, &sync(&leader, &[])).await.assignment, &b"all"[..]);
 }
 
-/// Sends the heartbeat `request`, followed by further heartbeats without changes, until the member is assigned `count`
-/// partitions of one topic.
+/// Sends the heartbeat `request`, then keeps sending heartbeats that report no changes. Returns the first response that
+/// assigns the member `count` partitions of one topic.
 pub(crate) async fn owning(
     client: &mut Client,
     mut request: ConsumerGroupHeartbeatRequest,

@@ -38,7 +38,7 @@ async fn reassign(client: &mut Client, brokers: Option<&[i32]>) -> Code {
 }
 
 /// Returns three broker lists for each partition being reassigned: all replicas, those being added, and those being
-/// removed.
+/// removed. If `only` is given, asks only about that partition of the topic `orders`.
 async fn moves(client: &mut Client, only: Option<i32>) -> Vec<[Vec<i32>; 3]> {
     let topics = only
         .map(|only| vec![ListPartitionReassignmentsTopics { name: "orders".into(), partition_indexes: vec![only] }]);

@@ -16,7 +16,8 @@ use crate::client::{Client, SETTINGS};
 use crate::secured::{Secured, change_of, connect_tls};
 use crate::world::{soon, until};
 
-/// The administrator of every broker from [`start_secured`]. It has a certificate and no password.
+/// User name of the administrator on each broker that [`start_secured`] starts. This user logs in with a certificate
+/// and has no password.
 pub(crate) const ROOT: &str = "root";
 
 pub(crate) async fn start_secured(sets: &[(&str, &str)]) -> Secured {

@@ -171,13 +171,13 @@ impl Selection {
     }
 
     /// Returns an ACL for each combination of the selected operations and resources, even if the operation does not
-    /// apply to that type of resource.
+    /// apply to that type of resource. The ACLs deny if `denies` is true, and allow otherwise.
     pub(super) fn acls(&self, denies: bool) -> Outcome<Vec<Acl>> {
         self.combine(denies, |_, _| true)
     }
 
     /// Returns one ACL for each pair of a selected operation and a selected resource. Skips a pair if the operation
-    /// does not apply to that type of resource.
+    /// does not apply to that type of resource. The ACLs deny if `denies` is true, and allow otherwise.
     ///
     /// # Errors
     /// Fails if an operation applies to none of the resources, or if no operation applies to one of the resources.

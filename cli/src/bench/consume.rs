@@ -71,7 +71,7 @@ async fn shares(client: &Client, topic: &Topic, wanted: u64, consumers: i32) -> 
     Ok(shares)
 }
 
-/// Consumes as many records as the argument `wanted` says, and measures the wait for each batch.
+/// Consumes up to `wanted` records, and measures the wait for each batch. Fails if one wait exceeds `timeout`.
 async fn read(mut consumer: Consumer, wanted: u64, timeout: std::time::Duration) -> Outcome<Measured> {
     let began = Instant::now();
     let mut measured = Measured { records: 0, bytes: 0, took: began.elapsed(), latencies: Latencies::new(), errors: 0 };

@@ -165,7 +165,8 @@ async fn measure(
     }
 }
 
-/// Adds the advice to use `--topic` to `failure`, if the user may not create the benchmark's temporary topic.
+/// Handles a failure to create the benchmark's temporary topic. If permission was denied, extends the message with the
+/// advice to use `--topic`.
 fn suggest_topic(failure: Failure) -> Failure {
     match failure {
         Failure::Error { exit: Exit::Denied, message } => {

@@ -151,8 +151,9 @@ impl Row for ProblemGroup<'_> {
     const HEADINGS: &'static [&'static str] = PartitionHealth::HEADINGS;
     const NARROW: usize = PartitionHealth::NARROW;
 
-    /// Returns one table row for this group of partitions with the same health problem. The row shows how many
-    /// partitions there are. After the topic and partition columns, a column in which their values differ shows `-`.
+    /// Returns one table row for this group of partitions with the same health problem. For several partitions, the
+    /// partition column shows their number, and the topic column shows the number of topics if there are several. Any
+    /// other column shows `-` if the partitions have different values in it.
     fn cells(&self) -> Vec<String> {
         let [first, others @ ..] = &self.0[..] else { return Vec::new() };
         let mut cells = first.cells();

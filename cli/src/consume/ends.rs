@@ -22,8 +22,8 @@ pub(super) enum Goal {
     /// Stops before the first record whose timestamp, in milliseconds since 1970, is at least this value. If there is
     /// no such record, stops at the current end of the partition.
     Time(i64),
-    /// Stops reading each partition before this offset. Waits until at least one partition has reached the offset.
-    /// Reading of shorter partitions then stops at their current end.
+    /// Stops reading each partition before this offset. If no partition has reached the offset yet, the command waits
+    /// until one has. Partitions that are still shorter at that moment are read to their end.
     Offset(i64),
     /// Stops before this offset or at the partition's current end, whichever comes first. Never waits for new records.
     OffsetOrEnd(i64),

@@ -269,9 +269,11 @@ impl Reading {
         is_done
     }
 
-    /// Commits this member's positions if `--from OFFSET` was given. A partition may have no records after that offset,
-    /// and a start offset is not committed automatically. Without this commit, the other members would keep waiting for
-    /// progress in that partition.
+    /// Commits this member's positions if `--from OFFSET` was given. `ends` lists the partitions to consider; those of
+    /// other members are skipped.
+    ///
+    /// A partition may have no records after the `--from` offset, and a start offset is not committed automatically.
+    /// Without this commit, the other members would keep waiting for progress in that partition.
     async fn commit_start(&mut self, ends: &[Position]) {
         let own = |end: &Position| {
             let position = self.group.position(&end.topic, end.partition).ok()?;

@@ -68,7 +68,7 @@ impl Greeting {
     }
 
     /// Prints the startup message of `flowstone dev`. If the cluster is secure, first creates its admin user and a
-    /// connection profile, which is deleted when the returned value is dropped. Ignores print errors, so that a closed
+    /// connection profile. Dropping the returned value deletes the profile. Ignores print errors, so that a closed
     /// stdout does not stop the brokers.
     pub(super) async fn set_up_and_say(&self, brokers: &[Address], secure: Option<&Secure>) -> Outcome<Option<Access>> {
         let server = brokers.iter().map(|broker| broker.client.as_str()).collect::<Vec<_>>().join(",");

@@ -9,8 +9,9 @@ const KAFKA_PORT: u16 = 9092;
 
 /// Returns the Kafka port for broker `number`, counted from 0. A result of 0 means any free port.
 ///
-/// `given` is the first broker's port, from `--kafka-port`. Without that flag, the ports start at 9092 if
-/// `has_default_ports` is true. If such a default port is in use, the result is 0.
+/// `given` is the first broker's port, from `--kafka-port`. Without that flag, the ports start at 9092, and the result
+/// is 0 if the computed port is in use. It is also 0 without the flag if `has_default_ports` is false, which means that
+/// the first broker does not have the default client port.
 pub(super) fn choose(listen: IpAddr, given: Option<u16>, has_default_ports: bool, number: u16) -> Outcome<u16> {
     let first = given.unwrap_or(if has_default_ports { KAFKA_PORT } else { 0 });
     if first == 0 {

@@ -6,12 +6,12 @@ use super::{Finding, Verdict};
 use crate::{moment, output};
 use std::collections::BTreeMap;
 
-/// Tolerated difference between two clocks, in milliseconds. Retention, lookups by time and transaction timeouts depend
-/// on the clocks.
+/// Tolerated difference between a broker's clock and this machine's clock, in milliseconds. Clocks must agree because
+/// retention, lookups by time and transaction timeouts depend on them.
 const CLOCK_AHEAD_MAX: i64 = 1_000;
 /// Minimum share of a disk that should be free.
 const DISK_FREE_MIN: f64 = 0.1;
-/// Maximum share of its open files limit that a broker should use.
+/// Maximum fraction of the operating system's limit on open files that a broker should use.
 const FILES_MAX: f64 = 0.8;
 /// A broker whose uptime is below this many milliseconds is reported as recently restarted, since it may have crashed.
 /// The report is made only if another broker has been up for a long time ([`LONG`]).
@@ -62,7 +62,8 @@ impl Findings {
         self.add(check, Verdict::Unknown, broker, what, remedy);
     }
 
-    /// Records that the check named `check` has passed, unless a result was already recorded for that check.
+    /// Records that the check named `check` has passed, with `what` as the text for the user. Does nothing if that
+    /// check already has a finding.
     fn ok_unless_found(&mut self, check: &'static str, what: String) {
         if self.0.iter().all(|finding| finding.check != check) {
             self.add(check, Verdict::Ok, None, what, "");
@@ -339,7 +340,8 @@ fn readiness(facts: &Facts, findings: &mut Findings) {
     findings.ok_unless_found(CHECK, count(ready, "broker is ready", "brokers are ready"));
 }
 
-/// Records that `check` has no result for the brokers in `unknown`, because their admin listeners did not respond.
+/// Records that `check` has no result for some brokers, because their admin listeners did not answer or refused the
+/// request. Each entry of `unknown` names one such broker and the reason.
 fn not_asked(check: &'static str, unknown: &[String], findings: &mut Findings) {
     if !unknown.is_empty() {
         let remedy = if unknown.iter().all(|reason| reason.ends_with(METRICS_REFUSED)) {

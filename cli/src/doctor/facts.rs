@@ -79,7 +79,8 @@ pub(crate) struct Probe {
 pub(crate) enum Locality {
     /// A loopback address, which other machines cannot use to reach this one.
     Loopback,
-    /// A non-loopback address of the machine that runs `flowstone doctor`. Other machines can use this address too.
+    /// A non-loopback address of the machine that runs `flowstone doctor`. Unlike a loopback address, it lets other
+    /// machines connect to this one.
     Here,
     /// The address belongs to a machine other than the one that runs `flowstone doctor`, or to no machine.
     Elsewhere,
@@ -161,7 +162,8 @@ impl Facts {
         self.servers.iter().find_map(|server| Some(server.told.as_ref().ok()?.cluster.as_str()))
     }
 
-    /// Returns whether the controller receives heartbeats from a broker. `None` if there is no controller.
+    /// Returns whether the controller receives heartbeats from broker `id`. Returns `None` if the controller's view of
+    /// the cluster is unavailable or does not list that broker.
     pub(crate) fn is_heard(&self, id: i32) -> Option<bool> {
         let health = self.health.as_ref().ok()?;
         health.brokers.iter().find(|broker| broker.id == id).map(|broker| broker.is_alive)
