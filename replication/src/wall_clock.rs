@@ -16,7 +16,8 @@ const JUMP_MIN: Duration = Duration::from_secs(60 * 60);
 /// How long time-based retention is paused after the wall clock jumps ahead.
 const DOUBTED_FOR: Duration = Duration::from_secs(60 * 60);
 
-/// Last readings of the wall clock, and whether the clock may be wrong.
+/// Detects forward jumps of the wall clock. Holds the last readings of the wall clock and the monotonic clock, and the
+/// time until which the wall clock is not trusted.
 #[derive(Debug, Default)]
 pub struct WallClock {
     seen: Option<(Instant, Timestamp)>,

@@ -1,4 +1,5 @@
-//! Interface between a shard and its thread pools and clock. The simulator has its own implementation.
+//! Interface through which a shard (an event loop that runs replicas) submits background jobs and reads the clock. The
+//! simulator has its own implementation.
 
 use std::fmt::Debug;
 use std::io::Write as _;

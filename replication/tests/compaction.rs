@@ -1,4 +1,5 @@
-//! Compaction and scrubbing of a shard, which run in the background. The tests use one thread and a manual clock.
+//! Tests of two background tasks of a shard: log compaction, and scrubbing (checking stored data for damage). The tests
+//! use one thread and a manual clock.
 
 mod ledger;
 mod manual;

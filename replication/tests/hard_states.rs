@@ -53,7 +53,8 @@ fn message(from: u64, term: u64, body: PeerBody) -> Event<Ledger> {
     Event::Peer(PeerMessage { from, to, term: Term::new(term), body })
 }
 
-/// Returns a Raft append message with one entry. That entry is a no-op if it is the first of its term.
+/// Returns a Raft append message with one entry, which has the given `index` and `term`. `previous_term` is the term of
+/// the entry before it. The entry is a no-op if it is the first of its term, and a data batch otherwise.
 fn append(index: u64, term: u64, previous_term: u64) -> Event<Ledger> {
     let previous_term = Term::new(if index == 2 { 1 } else { previous_term });
     let body = if index == 2 || term != previous_term.get() {
@@ -333,10 +334,11 @@ fn replica_opened_during_hard_state_failure_can_vote() {
     drop(opened);
 }
 
-/// A replica must serve a request for entries that the requester knows to be committed, even if the serving replica
-/// does not know that. This matters if the leader dies during a snapshot transfer to the requester. The serving replica
-/// could learn the commit index only from a new leader, but no leader can be elected until the requester has the
-/// entries.
+/// A replica must serve entries that the requester knows to be committed, even if the serving replica does not know
+/// that they are.
+///
+/// This matters if the leader dies during a snapshot transfer to the requester. The serving replica could learn the
+/// commit index only from a new leader, but no leader can be elected until the requester has the entries.
 #[test]
 fn entries_are_copied_to_requester_that_knows_their_commit() {
     let sim = SimDisk::new(1);

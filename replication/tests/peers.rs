@@ -132,8 +132,8 @@ fn refused_entries_reserve_no_disk_space() {
     assert_eq!(place.shell.replica.log().last_index(), RaftIndex::new(2));
 }
 
-/// Makes the replica under test the leader of `term`, by sending it another voter's vote. Then commits the new leader's
-/// no-op, which is the entry at `index`.
+/// Makes the replica under test the leader of `term`. The event `begin` starts the election, and another voter grants
+/// its vote. Then commits the new leader's no-op, which is the entry at `index`.
 fn elected(place: &mut Place, term: u64, index: u64, begin: Event<Ledger>) {
     place.shell.step([begin]);
     for pre in [true, false] {

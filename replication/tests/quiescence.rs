@@ -70,7 +70,8 @@ struct World {
     /// Pairs of sender and receiver between which messages are lost.
     cut: HashSet<(usize, usize)>,
     paused: HashSet<usize>,
-    /// Messages that wait for a paused broker.
+    /// Messages that have not been delivered yet, for example because the receiver is paused. The key is the receiving
+    /// broker's index. Each list of messages is paired with the sending broker's index.
     held: BTreeMap<usize, Vec<(usize, Vec<GroupMessage>)>>,
     sent: Sent,
     sequence: i32,
@@ -225,7 +226,8 @@ impl World {
         self.deliver();
     }
 
-    /// Advances the clock until `is_so` returns true. Returns the number of ticks.
+    /// Advances the clock until `is_so` returns true, and returns the number of ticks that this took. On timeout,
+    /// panics with the text `what`.
     #[track_caller]
     fn until(&mut self, what: &str, is_so: impl Fn(&Self) -> bool) -> usize {
         for ticks in 0..PATIENCE {

@@ -10,7 +10,8 @@ use shell::{Place, Shell, answered, config, reply};
 
 const SECOND: std::time::Duration = std::time::Duration::from_secs(1);
 
-/// Opens a test replica with a retention time of one second, and makes it the leader.
+/// Opens a test replica with a retention time of one second, and makes it the leader. To simulate a restart, pass the
+/// previous test harness as `before`: the replica then keeps its hard state and its clock time.
 fn leads(place: &Place<Ledger>, before: Option<Shell<Ledger>>) -> Shell<Ledger> {
     let (hard_state, now) = before.map_or((None, None), |before| (before.hard_state, Some(before.now)));
     let mut config = config(1);

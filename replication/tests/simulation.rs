@@ -253,7 +253,7 @@ impl World {
         self.check_all(life)
     }
 
-    /// Runs all waiting jobs.
+    /// Runs the replica's pending background jobs (log flushes, checkpoints and writes of votes) until none are left.
     fn settle(&mut self, life: &mut Life) -> Result<(), Over> {
         while life.flush.is_some()
             || life.checkpoint.is_some()

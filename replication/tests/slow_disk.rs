@@ -30,7 +30,7 @@ const PARTITIONS: i32 = 2;
 /// Index of the broker with the slow disk.
 const SICK: usize = 0;
 
-/// Blocks the flushes of a disk while the disk is slow.
+/// Switch with which a test makes a disk slow. While the switch is on, the disk's flushes block.
 #[derive(Debug, Default)]
 struct Gate {
     slow: Mutex<bool>,

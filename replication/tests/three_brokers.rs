@@ -395,8 +395,11 @@ impl Cluster {
         all
     }
 
-    /// Changes the Raft group's members by performing the steps that `membership_plan` returns, until the change is
-    /// complete. Returns the removed replicas.
+    /// Changes the Raft group's members step by step, until the replicas in `wanted` are voters and those in `leaving`
+    /// are removed. Returns the removed replicas.
+    ///
+    /// `may_remove` is whether the controller's permission to remove replicas is given from the start. Otherwise the
+    /// test gives it when the leader asks for it.
     fn drive(&mut self, wanted: &[u64], leaving: &[u64], may_remove: bool) -> Vec<ReplicaId> {
         let ids = |ids: &[u64]| ids.iter().copied().map(replica_id).collect::<Vec<_>>();
         let (wanted, leaving) = (ids(wanted), ids(leaving));
@@ -696,8 +699,9 @@ fn follower_behind_log_start_copies_whole_log() {
     cluster.write();
 }
 
-/// Runs a scenario in which the leader dies while one voter is receiving a full snapshot. The third replica needs that
-/// voter's vote to become leader and to learn which entries are committed.
+/// Runs a scenario with three voters, in which the leader dies while a second voter is receiving a full snapshot. The
+/// third voter needs the second one's vote to become leader and to learn which entries are committed. If `is_restarted`
+/// is set, the second voter restarts during the snapshot transfer.
 fn a_vote_is_needed_during_a_copy(is_restarted: bool) {
     let config =
         ShardsConfig { checkpoint_entries: 200, snapshot_after_bytes: 64 << 10, pull_bytes: 1 << 10, ..config() };

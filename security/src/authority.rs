@@ -101,8 +101,8 @@ impl Authority {
         &self.key
     }
 
-    /// Issues a certificate for a broker's DNS names and IP addresses. It has client usage too, because brokers connect
-    /// to each other.
+    /// Issues a certificate for a broker whose DNS names and IP addresses are `hosts`. The certificate is valid for
+    /// both a TLS server and a TLS client, because brokers connect to each other.
     pub fn broker(&self, hosts: &[impl AsRef<str>], validity: Validity) -> Result<Issued, String> {
         let first = hosts.first().ok_or("a broker's certificate needs at least one host")?.as_ref();
         let names = hosts.iter().map(|host| alternative_name(host.as_ref())).collect::<Result<_, _>>()?;
@@ -113,8 +113,8 @@ impl Authority {
         self.issue(params)
     }
 
-    /// Issues a certificate with the common name `name`. It names no host and has only client usage, so it cannot be
-    /// used as a broker's.
+    /// Issues a client certificate with the common name `name`. The certificate names no host and is valid only for a
+    /// TLS client, so a broker cannot use it as its own.
     pub fn client(&self, name: &str, validity: Validity) -> Result<Issued, String> {
         let mut params = base_params(name, validity)?;
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];

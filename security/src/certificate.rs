@@ -71,9 +71,11 @@ pub struct Certificate {
     pub not_after_ms: i64,
     /// Whether the certificate may sign other certificates.
     pub is_ca: bool,
-    /// Whether a TLS server may use the certificate. True if it lists no usages.
+    /// Whether a TLS server may use the certificate. True if the certificate's extended key usage includes server
+    /// authentication, or if the certificate has no such extension.
     pub has_server_usage: bool,
-    /// Whether a TLS client may use the certificate. True if it lists no usages.
+    /// Whether a TLS client may use the certificate. True if the certificate's extended key usage includes client
+    /// authentication, or if the certificate has no such extension.
     pub has_client_usage: bool,
     /// The serial number, as hexadecimal bytes with colons.
     pub serial: String,
@@ -153,8 +155,8 @@ impl Certificate {
         Ok(())
     }
 
-    /// Returns the user name that this certificate has in `field`, such as its common name. The result does not have
-    /// the prefix `User:`.
+    /// Reads the user name from the certificate field that `field` selects, such as the common name. The result does
+    /// not have the prefix `User:`.
     pub fn principal(&self, field: PrincipalField) -> Result<String, String> {
         let (name, description) = match field {
             // Programs disagree about which of several common names counts, so the CA may have checked another one.

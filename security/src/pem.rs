@@ -56,6 +56,9 @@ pub(crate) fn encode_certificate(der: &[u8]) -> String {
 
 /// Normalizes a PEM file for parsing: removes byte order marks and indentation, and starts each `-----BEGIN` block on a
 /// new line.
+///
+/// Fails if the file is empty or is recognized as another format. For a DER file, the error suggests converting it with
+/// the shell command `der_command`.
 fn normalize(file: &[u8], der_command: &str) -> Result<Zeroizing<Vec<u8>>, String> {
     if file.trim_ascii().is_empty() {
         return Err("the file is empty".into());

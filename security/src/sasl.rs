@@ -50,7 +50,8 @@ pub(crate) fn check_user(user: &str) -> Result<(), SaslError> {
     Ok(())
 }
 
-/// Refuses a client that logs in as `user` but wants to act as a different user.
+/// Refuses a client that logs in as `user` but asks to act as a different user. `id` is the SASL authorization id: the
+/// user to act as, or empty if the client names none.
 pub(crate) fn check_authorization_id(id: &str, user: &str) -> Result<(), SaslError> {
     if !id.is_empty() && id != user {
         return Err(SaslError::Unsupported("a user cannot act as another user; leave the authorization id empty"));

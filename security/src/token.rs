@@ -50,7 +50,8 @@ pub struct Claims {
     pub key_id: u64,
     /// The user who logged in.
     pub user: String,
-    /// The version of the user's credentials at the login.
+    /// Version of the user's credentials at the time of the login. The version changes when the password is changed or
+    /// the user is disabled, and brokers then refuse the token.
     pub credential_version: u64,
     /// The first time at which the token is invalid, in milliseconds since 1970.
     pub expires_ms: i64,

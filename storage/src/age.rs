@@ -17,9 +17,9 @@ use crate::disk::Disk;
 use crate::log::Log;
 use crate::segment::Sealed;
 
-/// Maximum time that one call of [`Log::note_time`] counts as elapsed. A longer gap between two calls means that the
-/// clock was changed or the machine slept. The elapsed time is added to the age of records whose timestamps are missing
-/// or in the future.
+/// Upper limit on the time that one call of [`Log::note_time`] adds to the age of records whose timestamps are missing
+/// or in the future. Each call adds the time since the previous call. A gap above this limit means that the clock was
+/// changed or the machine slept.
 const PASSED_MAX: Duration = Duration::from_secs(600);
 
 /// Returns the time between two timestamps; zero if `to` is earlier.

@@ -1,8 +1,8 @@
-//! Index of a segment, with one slot per batch. A batch's slot number is the batch's Raft index minus the segment's
-//! first Raft index.
+//! Index of a segment, with one entry (slot) per batch. A batch's slot number is the batch's Raft index minus the
+//! segment's first Raft index.
 //!
-//! The active segment's slots are in memory. Full blocks of them are written to `.index` without a flush: the file only
-//! makes opening faster. A missing or wrong block is rebuilt from the log.
+//! The active segment's slots are in memory. Each full block of slots is written to the segment's `.index` file. The
+//! write is not flushed, because the file only makes opening faster. A missing or wrong block is rebuilt from the log.
 //!
 //! ```text
 //! file:  | block 0, 4096 bytes | block 1 | ...            all integers little-endian
@@ -56,8 +56,8 @@ pub struct Slot {
     flags: u16,
 }
 
-/// Flag in `Slot::flags` for a control batch that occupies no offset. The index stores the next batch's relative offset
-/// for such a batch.
+/// Flag in `Slot::flags` for a control batch that occupies no offset. The index entry of such a batch holds the
+/// relative offset of the next batch.
 const TAKES_NO_OFFSET: u16 = 1;
 
 impl Slot {

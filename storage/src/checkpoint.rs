@@ -19,9 +19,10 @@ use crate::small_file::{self, Fields, FrameError};
 /// Name of the manifest, the file that stores a replica's identity.
 pub(crate) const MANIFEST_NAME: &str = "replica";
 const MANIFEST_MAGIC: [u8; 8] = *b"FLOWREPL";
-/// Newest format version of a replica's directory: its manifest, segments and index files. Version 2 is written only
-/// for logs whose control batches take no offset ([`ControlFormat::WithoutOffset`]), so that an older release refuses
-/// to open them.
+/// Newest format version of a replica's directory: its manifest, segments and index files.
+///
+/// Version 2 is written only for logs whose control batches take no offset ([`ControlFormat::WithoutOffset`]). The
+/// higher version makes an older release refuse such a log. All other logs have version 1.
 pub const LOG_FORMAT_VERSION: u32 = 2;
 
 const CHECKPOINT_MAGIC: [u8; 8] = *b"FLOWSTAT";

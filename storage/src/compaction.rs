@@ -1,13 +1,14 @@
 //! Compaction of a log: keeps only the last record of each key. Only sealed, committed segments below the newest
-//! checkpoint are compacted. Records keep their offsets. Offsets without a record are covered by batches without
-//! records.
+//! checkpoint are compacted. Records keep their offsets. Where whole batches are removed, empty batches fill the gap
+//! in the offsets.
 //!
 //! ```text
 //!   | cleaned ............ | dirty, sealed ........ | too new to be cleaned | active |
 //!   ^ log start            ^ clean to               ^ newest checkpoint, last stable offset, minimum age
 //! ```
-//! A segment is cleaned if a compaction pass has removed its outdated records, and dirty before that. The steps of a
-//! pass are:
+//! A segment is cleaned if a compaction pass has removed its outdated records, and dirty before that. "Clean to" is the
+//! offset up to which the log is compacted. The dirty part ends at the earliest of the three limits on the right. The
+//! steps of a pass are:
 //!
 //! 1. Collect the newest offset of each key in the dirty part, for as many keys as fit in memory.
 //! 2. Copy all segments, beginning with the first, without their outdated records. Several segments may go into one new
@@ -281,8 +282,9 @@ impl Log {
         self.due(last_stable, limits).is_some()
     }
 
-    /// Returns whether compaction is blocked only because the newest checkpoint is too old. The caller should then
-    /// write a checkpoint, because a log with little traffic does not reach the usual threshold for one.
+    /// Returns whether a compaction pass would be due if the log had a newer checkpoint. Compaction covers only entries
+    /// up to the newest checkpoint. If the result is true, the caller should write a checkpoint, because a log with
+    /// little traffic does not reach the usual threshold for one.
     pub fn awaits_checkpoint(&self, last_stable: Offset, limits: &CompactionLimits) -> bool {
         self.checkpoint.applied < self.committed
             && self.due(last_stable, limits).is_none()
@@ -657,8 +659,11 @@ impl Compaction {
     /// |                                     | seen it                                                               |
     /// | record without a key                | always: no other record replaces it                                   |
     /// ```
-    /// The horizon is the time from which a tombstone or marker may be removed. The pass collects keys only up to some
-    /// offset. A record beyond that offset is kept unless the pass has collected a later record with the same key.
+    /// The horizon is the time from which a tombstone or marker may be removed. `control` is the batch's type if it is
+    /// one of the log's own control batches.
+    ///
+    /// The pass collects the newest offset of each key, but may stop early if its key map fills up. Records after that
+    /// point are kept.
     fn fate_of(&mut self, header: &BatchHeader, control: Option<i16>, batch: &[u8]) -> Result<Fate, BatchError> {
         if let Some(ctype) = control {
             return Ok(if ctype == ControlType::NoOp.id() { Fate::Stays } else { Fate::Goes });

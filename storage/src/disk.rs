@@ -191,7 +191,7 @@ struct OpenFiles {
     /// Number of files that currently have an open descriptor.
     open: AtomicUsize,
     /// Number of open files that triggers closing the least recently used files. It normally equals `open_files_max`.
-    /// It is higher if the last attempt could close only a few files.
+    /// It is raised if too few files could be closed last time, so that not every opening repeats the futile search.
     close_files_at: AtomicUsize,
     /// Logical clock for LRU eviction, incremented at each use of a file.
     clock: AtomicU64,

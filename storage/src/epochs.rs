@@ -6,8 +6,8 @@ use flowstone_protocol::{LeaderEpoch, Offset, RaftIndex};
 
 use crate::checkpoint::{CREATION_INDEX, CREATION_TERM, EpochStart};
 
-/// Start position of each leader epoch of a log, oldest first. The list reaches back to the entry just before the
-/// oldest stored entry.
+/// Start position of each leader epoch of a log, oldest first. The list also covers the epoch of the entry just before
+/// the log's oldest stored entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Epochs(Vec<EpochStart>);
 
@@ -45,8 +45,9 @@ impl Epochs {
         Self::at(self, before).map(|start| start.epoch)
     }
 
-    /// Returns the end offset of `epoch`, or of the closest earlier epoch in the log. `end` is the log end offset.
-    /// Returns `None` if `epoch` is older or newer than all known epochs.
+    /// Returns the offset at which the leader epoch `epoch` ends. If the log has no such epoch, uses the closest
+    /// earlier one. The newest epoch ends at `end`, the log end offset. Returns `None` if `epoch` is older or newer
+    /// than all known epochs.
     pub(crate) fn end_of(&self, epoch: LeaderEpoch, end: Offset) -> Option<Offset> {
         let after = self.partition_point(|start| start.epoch <= epoch);
         match (after, self.get(after)) {

@@ -168,8 +168,8 @@ impl Machine for Ledger {
     }
 }
 
-/// A small coordinator whose state is one number. A command sees the effect of earlier commands that are not committed
-/// yet.
+/// Test state machine whose state is one number, to which commands add. A command sees the effect of earlier commands,
+/// even if they are not committed yet.
 #[derive(Debug, Default)]
 pub struct Counter {
     total: i64,

@@ -46,7 +46,8 @@ pub fn wait<T>(answer: oneshot::Receiver<T>) -> T {
     answer.blocking_recv().expect("every request is answered")
 }
 
-/// Sends a request. Returns the receiver of its answer.
+/// Calls `send` with a new reply handle, which `send` should attach to a request. Returns the channel on which the
+/// answer will arrive.
 pub fn ask<T>(send: impl FnOnce(Reply<T>)) -> oneshot::Receiver<T> {
     let (sender, answer) = oneshot::channel();
     send(Reply::from(sender));
@@ -74,7 +75,7 @@ impl Random {
     }
 }
 
-/// Creates the directory of a replica whose Raft group has these voters.
+/// Creates the directory `dir` for a new replica with the id `replica`. `voters` are the voters of its Raft group.
 pub fn create(disk: &Arc<dyn Disk>, dir: &Path, replica: u64, voters: &[u64]) {
     let identity = ReplicaIdentity {
         replica: ReplicaId::new(replica),

@@ -18,7 +18,8 @@ pub struct KeySet {
 }
 
 impl KeySet {
-    /// Parses a JWKS document. Skips keys of other types and keys for encryption. Fails if no key is left.
+    /// Parses a JWKS document. Skips encryption keys, and keys that cannot verify RS256, ES256 or EdDSA signatures.
+    /// Fails if no key is left.
     pub fn parse(document: &[u8]) -> Result<KeySet, String> {
         let document = document.strip_prefix(b"\xef\xbb\xbf").unwrap_or(document);
         let document: Value =

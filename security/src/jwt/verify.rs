@@ -75,7 +75,7 @@ pub fn verify(token: &str, keys: &KeySet, expected: &Expected, now_ms: i64) -> R
 struct Parts<'a> {
     header: Value,
     claims: Value,
-    /// The text that the signature covers.
+    /// The part of the JWT that the signature covers: the encoded header and claims, joined by a dot.
     signed: &'a str,
     signature: Vec<u8>,
 }

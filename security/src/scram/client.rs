@@ -36,7 +36,8 @@ impl ClientLogin {
         (ClientLogin { hash, password: password.clone(), nonce: nonce.to_owned(), first_message }, message)
     }
 
-    /// Returns the answer to the server's challenge. Hashing the password takes from milliseconds to about a second.
+    /// Answers the server's SCRAM challenge. Returns the login's next state and the message with the client's proof.
+    /// The call hashes the password, which takes from milliseconds to about a second.
     pub fn prove(self, challenge: &[u8]) -> Result<(ClientProof, Vec<u8>), SaslError> {
         self.prove_cached(challenge, &mut SaltedPassword::default())
     }

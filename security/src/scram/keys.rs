@@ -24,7 +24,7 @@ const MAX_SALT_BYTES: usize = 1024;
 pub enum Hash {
     /// SHA-256, the hash function of `SCRAM-SHA-256`.
     Sha256,
-    /// For `SCRAM-SHA-512`.
+    /// SHA-512, the hash function of `SCRAM-SHA-512`.
     Sha512,
 }
 
@@ -119,9 +119,10 @@ impl Keys {
         Keys { hash, salt: salt.to_vec(), iterations, stored_key, server_key: hash.hmac(salted, b"Server Key") }
     }
 
-    /// Returns keys for a user that does not exist. No password matches them.
+    /// Returns fake SCRAM keys for a user that does not exist. No password matches them.
     ///
-    /// The salt looks like a real one and is always the same, so a client cannot tell whether the user exists.
+    /// The salt is derived from the secret `decoy_key` and the user name. It looks like a real salt and stays the same
+    /// between login attempts, so a client cannot tell whether the user exists.
     pub fn decoy(hash: Hash, decoy_key: &[u8], user: &str) -> Keys {
         let mut salt = hash.hmac(decoy_key, user.as_bytes());
         salt.truncate(SALT_BYTES);

@@ -88,9 +88,11 @@ impl Challenge {
         Ok(format!("v={}", encode(self.keys.server_signature(&transcript))).into_bytes())
     }
 
-    /// Returns whether the nonce in the client's last message is the one that the server sent. It must match exactly
-    /// (CVE-2024-56128), with one exception. librdkafka before 2.6.1 puts the client's nonce in front once more
-    /// (librdkafka#4895). That form still contains the server's nonce, so it cannot be replayed.
+    /// Returns whether the nonce in the client's last message is the one that the server sent.
+    ///
+    /// The nonces must match exactly (CVE-2024-56128), with one exception: librdkafka before 2.6.1 prepends the
+    /// client's nonce a second time (librdkafka#4895). Accepting that form allows no replay, because it still contains
+    /// the server's nonce.
     fn accepts_nonce(&self, nonce: &str) -> bool {
         nonce == self.nonce || nonce.strip_prefix(&self.first.nonce) == Some(&self.nonce)
     }

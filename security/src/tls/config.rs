@@ -23,13 +23,15 @@ const VERSIONS: &[&SupportedProtocolVersion] = &[&TLS13, &TLS12];
 pub enum ClientCertificates<'a> {
     /// The server does not ask clients for a certificate.
     Ignored,
-    /// The handshake succeeds without a certificate, but fails with an invalid one.
+    /// The server asks for a client certificate, and checks it against these CAs. The handshake succeeds without a
+    /// certificate, but fails with an invalid one.
     Optional(&'a Roots),
-    /// The handshake succeeds only with a valid certificate.
+    /// The handshake succeeds only if the client presents a valid certificate from one of these CAs.
     Required(&'a Roots),
 }
 
-/// Returns the configuration of a client that trusts `roots`. It sends `identity` if the server asks for a certificate.
+/// Builds the rustls configuration of a TLS client that trusts the CAs in `roots`. The client presents `identity` if
+/// the server asks for a certificate. `alpn` lists the application protocols that the client offers.
 pub fn client_config(roots: &Roots, identity: Option<&Identity>, alpn: &[&[u8]]) -> Arc<ClientConfig> {
     let builder = ClientConfig::builder_with_provider(provider())
         .with_protocol_versions(VERSIONS)
@@ -65,7 +67,8 @@ pub fn server_config(identity: &Identity, clients: ClientCertificates<'_>, alpn:
     Arc::new(config)
 }
 
-/// Returns the name that a server's certificate must contain. `host` has no port. An IPv6 address may have brackets.
+/// Converts `host` to the name that a TLS client expects in the server's certificate. `host` is a host name or an IP
+/// address, without a port. An IPv6 address may be in brackets.
 pub fn server_name(host: &str) -> Result<ServerName<'static>, String> {
     let bare = host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(host);
     ServerName::try_from(bare.to_owned()).map_err(|_| format!("`{host}` is neither a host name nor an IP address"))

@@ -10,6 +10,9 @@
 //!   the source:     | batch | no records left, in a larger range | batch |
 //!                                             ^ the copy continues here; the range is shortened
 //! ```
+//! In the diagram, "no records left" is an empty batch that covers the offsets of removed records. The source's empty
+//! batch covers more offsets than the copied one, so it is shortened to begin where the copy stopped.
+//!
 //! Two parts of a log must not be combined if one still has a deleted record and the other has already dropped the
 //! record's tombstone. The deleted record would come back. Each replica compacts by its own clock, so this is checked
 //! by offsets instead of times: see [`Cleanness`].
@@ -76,7 +79,7 @@ impl EpochCheck {
 
 /// Splits bytes received from another replica into batches and validates them. The batches must be consecutive, begin
 /// at the start of the offset range `wanted`, and stay within that range. `epoch` is the leader epoch of the batch
-/// before the range.
+/// before the range. `epochs` selects how the batches' leader epochs are checked.
 ///
 /// # Errors
 /// A description of the first invalid batch.
@@ -163,8 +166,8 @@ impl Log {
     /// Returns whether another replica can safely copy the offsets `from..to` from this compacted log. Copying is
     /// unsafe if that replica would end up with a deleted record but without the record's tombstone.
     ///
-    /// `held` is the other replica's compaction progress outside `from..to`. It consists of two offsets. Below one,
-    /// superseded records are gone. Below the other, tombstones may be gone.
+    /// `held` describes the data that the other replica has outside `from..to`. In that data, superseded records are
+    /// gone below `held.clean_to`, and tombstones may be gone below `held.dropped_to`.
     pub fn is_compatible_with(&self, held: Cleanness, from: Offset, to: Offset) -> bool {
         let own = self.cleanness();
         // What was removed here before `from` does not matter: the other replica copied that part as it is here.
@@ -249,7 +252,8 @@ impl Outputs {
         given(bytes, self.next..self.end, self.epoch, &self.epochs).map_err(refused)
     }
 
-    /// Appends a batch. If the current segment is full, rolls first and returns the finished segment.
+    /// Appends a batch that was received from another replica. If the current segment is full, first closes it and
+    /// starts a new one. Returns the closed segment, if any.
     fn put(&mut self, Given { header, batch, control }: &Given) -> Result<Option<CleanedSegment>, StorageError> {
         let is_full = self.writer.as_ref().is_some_and(|writer| {
             writer.bytes() + batch.len() as u64 > self.segments_max.bytes

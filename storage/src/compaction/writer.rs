@@ -155,8 +155,8 @@ impl Writer {
         Ok(())
     }
 
-    /// Writes the remaining data of the compacted segment to its file. The caller must then validate the file with
-    /// [`Written::verify`], and flush it.
+    /// Writes the remaining data of the compacted segment to its file. `end_index` is the index after the last Raft
+    /// entry that the segment replaces. The caller must then validate the file with [`Written::verify`], and flush it.
     pub(crate) fn end(mut self, end_index: RaftIndex) -> Result<Written, StorageError> {
         self.close_gap()?;
         self.write()?;
