@@ -1,4 +1,5 @@
-//! Codecs of record batches. They are compatible with Kafka's clients, and limit the size of decompressed data.
+//! Compression codecs of record batches. The codecs are compatible with Kafka's clients, and limit the size of
+//! decompressed data.
 //!
 //! | codec | form written | also read |
 //! |---|---|---|
@@ -147,7 +148,7 @@ impl Compression {
 
     /// Calls the closure `read` with a stream that decompresses `input`. The stream ends with an error if `input` has
     /// bytes left after the compressed data. Snappy blocks larger than `bytes_max` are refused. For the other codecs,
-    /// the caller must enforce that limit.
+    /// the caller must limit the decompressed size to `bytes_max` itself.
     pub(crate) fn with_reader<T>(
         self,
         mut input: &[u8],

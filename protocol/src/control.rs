@@ -2,8 +2,9 @@
 //! skip them.
 //!
 //! A control batch depends only on (type, term, index, offset, payload, format version), so every replica writes the
-//! same bytes. The batch stores these values in its record, which the CRC covers. So a flipped bit is detected even in
-//! the header's offset and epoch, which the CRC does not cover. Unmodified Kafka clients skip this format:
+//! same bytes. The batch stores these values in its record, which the CRC covers. The CRC does not cover the header's
+//! offset and epoch, so a decoder compares them with the record to detect a flipped bit. Unmodified Kafka clients skip
+//! batches of this format:
 //!
 //! ```text
 //! attributes: control bit alone; no timestamps (-1), no producer (-1); last offset delta by its [`ControlFormat`]
@@ -32,6 +33,9 @@ use crate::varint::{varint_bytes, write_varint};
 
 /// Format of a log's internal control batches, such as Raft no-ops: whether each occupies an offset. A topic's format
 /// never changes, because the offsets of all records after a control batch depend on the format.
+///
+/// The diagram shows the same log in both formats. `C` is a control batch, with its type above it. `x` is a data
+/// record. The numbers are offsets.
 ///
 /// ```text
 ///                  no-op                no-op   log start
@@ -88,7 +92,8 @@ pub enum ControlType {
     NoOp = 100,
     /// Change of the Raft group's members. The replication module encodes the payload.
     Membership = 101,
-    /// New log start: records before this offset cannot be read any more. Payload: [`log_start_payload`].
+    /// Control record that moves the log start offset. Records before the new log start cannot be read any more.
+    /// Payload: [`log_start_payload`].
     LogStart = 102,
     /// Deletion of the state of idle producers. The broker encodes the payload.
     ProducerExpiry = 103,
@@ -264,7 +269,8 @@ pub struct Marker {
 const ABORT: i16 = 0;
 const COMMIT: i16 = 1;
 
-/// Encodes a marker as a control batch. Storage sets its base offset and leader epoch.
+/// Encodes a marker as a control batch. `now` becomes the batch's timestamp. The base offset and leader epoch are set
+/// later, when the batch is appended to a log.
 pub fn encode_marker(marker: &Marker, now: Timestamp) -> Bytes {
     let mut key = [0; KEY_BYTES];
     key[2..].copy_from_slice(&(if marker.commit { COMMIT } else { ABORT }).to_be_bytes());

@@ -297,9 +297,9 @@ impl Error {
     /// Converts the error into a gRPC status: the matching status code, the message, and details. As gRPC libraries
     /// expect, the details are a `google.rpc.Status` with the same code and message and a [`pb::ErrorDetail`].
     ///
-    /// A status is sent in HTTP/2 headers, and a peer closes the whole connection if they are too large. So texts
-    /// longer than [`STATUS_MESSAGE_BYTES_MAX`] and [`STATUS_NAME_BYTES_MAX`] are truncated. Texts can be that long
-    /// because they may quote what the client sent.
+    /// A status is sent in HTTP/2 headers, and a peer closes the whole connection if they are too large. So the message
+    /// is truncated to [`STATUS_MESSAGE_BYTES_MAX`], and a topic name or address to [`STATUS_NAME_BYTES_MAX`]. These
+    /// texts can be longer because they may quote what the client sent.
     pub fn to_status(&self) -> Status {
         let mut detail = self.to_detail();
         cut(&mut detail.message, STATUS_MESSAGE_BYTES_MAX);

@@ -4,8 +4,8 @@
 //! 256` bytes adds `256 - n` to a counter of the connection. Once the counter exceeds half of the connection's
 //! flow-control window, `h2` closes the connection with `too_many_data_frames`.
 //!
-//! Flow control must stop a fast sender before that happens. It stops the sender after `window / n` frames. The counter
-//! for these frames stays below half of the window if `256 - n <= n / 2`.
+//! Flow control must stop a fast sender before that happens. With frames of `n` bytes, flow control stops the sender
+//! after `window / n` unread frames. The counter then stays below half of the window if `256 - n <= n / 2`.
 //!
 //! Frames that are too small for this condition are padded. The frame's last message gets an extra protobuf field that
 //! no message type defines, so readers skip it.

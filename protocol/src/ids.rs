@@ -175,7 +175,8 @@ uuid_id! {
 }
 
 /// Sequence number that distinguishes a producer's transactions when the producer epoch is not bumped between them. The
-/// coordinator counts from 1 for each transactional id. On the wire, 0 means that the transaction has no number.
+/// transaction coordinator assigns these numbers, counting from 1 for each transactional id. On the wire, 0 means that
+/// the transaction has no number.
 pub type TransactionNumber = std::num::NonZeroU64;
 
 impl Offset {

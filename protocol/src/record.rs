@@ -258,7 +258,7 @@ impl RecordBatchBuilder {
         self.record_count == 0
     }
 
-    /// Returns the maximum size that a record with these parts adds to a batch before compression.
+    /// Returns the maximum size that a record with this key, value and headers adds to a batch before compression.
     pub fn record_bytes_max<'h>(
         key: Option<&[u8]>,
         value: Option<&[u8]>,
@@ -531,7 +531,8 @@ fn nullable(source: &mut impl Source, end: usize) -> Result<Option<Span>, Source
     Ok(Some(Span { at, bytes }))
 }
 
-/// Reads one record header (a key-value pair), and returns the position and length of its key and of its value.
+/// Reads one record header (a key-value pair), and returns the position and length of its key and of its value. The
+/// header must not extend past the position `end`, where its record ends.
 #[inline(always)]
 fn header(source: &mut impl Source, end: usize) -> Result<(Span, Option<Span>), SourceError> {
     let key = nullable(source, end)?.ok_or(RecordError::Length)?;

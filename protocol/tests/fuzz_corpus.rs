@@ -52,8 +52,8 @@ fn messages_target_decodes_requests_of_all_services() {
     assert_eq!(decoded, asked, "left: the requests that the target `messages` decodes; right: all requests");
 }
 
-/// Writes the seed inputs of the fuzzing corpus; the fuzzer adds more later. Run this ignored test with
-/// `cargo test -p flowstone-protocol --test fuzz_corpus -- --ignored`.
+/// Writes the seed inputs of the fuzzing corpus; the fuzzer adds more later. This test is ignored by default. Run it
+/// with `cargo test -p flowstone-protocol --test fuzz_corpus -- --ignored`.
 #[test]
 #[ignore = "writes into fuzz/corpus"]
 fn write_seeds() {

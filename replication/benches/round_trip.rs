@@ -1,6 +1,6 @@
-//! Measures how long single records take through a shard, and how long the start of a thousand replicas takes. Compares
-//! both with a baseline: the best time that the disk and two threads allow. The measurements alternate in one run, so
-//! that their ratios are valid on a shared machine.
+//! Measures the latency of single records through a shard (a thread that runs replicas), and the time to start a
+//! thousand replicas. Compares both with a baseline: the best time that the disk and two threads allow. The
+//! measurements alternate within one run, so that other load on the machine affects them equally.
 //!
 //! The baseline is a thread that takes a message from a queue, overwrites existing zeros with it, calls `fdatasync`,
 //! and answers.
@@ -208,7 +208,7 @@ fn idle(path: &Path) {
 }
 
 /// Measures the total produce throughput of `partitions` partitions, in bytes per second. Batches are `bytes` long, and
-/// each partition has `in_flight` of them outstanding.
+/// each partition has `in_flight` of them outstanding. The benchmark produces `total` bytes in all.
 fn bulk(path: &Path, partitions: i32, bytes: usize, in_flight: usize, total: usize) -> f64 {
     let disk: Arc<dyn Disk> = Arc::new(RealDisk::with_process_limit());
     let data_dir = Arc::new(DataDir::open_or_create(disk, path, DirectoryId::new(1), 4).expect("a data directory"));
@@ -249,8 +249,8 @@ fn bulk(path: &Path, partitions: i32, bytes: usize, in_flight: usize, total: usi
     rate
 }
 
-/// Measures the baseline disk throughput in bytes per second: a plain loop writes to `files` files in turn and flushes
-/// after each write.
+/// Measures the baseline disk throughput in bytes per second. A plain loop writes `total` bytes, in chunks of `bytes`,
+/// to `files` files in turn. It flushes after each write.
 fn bare(path: &Path, files: usize, bytes: usize, total: usize) -> f64 {
     std::fs::create_dir_all(path).expect("a folder");
     let files: Vec<_> = (0..files).map(|number| File::create(path.join(number.to_string())).expect("a file")).collect();

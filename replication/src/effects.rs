@@ -91,9 +91,10 @@ pub enum Event<M: Machine> {
     },
     /// The listed peer replicas are on a broker that is currently unreachable. Messages sent to them are lost.
     Unreachable(Vec<ReplicaId>),
-    /// The leader's process is gone, so an election should begin soon.
+    /// The process of the leader's broker has exited. This follower should start an election without waiting for the
+    /// full election timeout.
     LeaderGone,
-    /// Entries for a follower, read from the disk as [`Effects::fetches`] requested.
+    /// Result of a disk read that [`Effects::fetches`] requested: log entries that the leader must send to a follower.
     Fetched(Fetched),
     /// Result of a background count of the log's records.
     Counted(Counted),
@@ -116,7 +117,8 @@ pub enum Event<M: Machine> {
     /// The disk seems to have free space again, so the replica should retry writes that were refused because the disk
     /// was full.
     DiskSpaceAvailable,
-    /// Flush entries that are written but not flushed yet ([`crate::FlushMode::Relaxed`]).
+    /// Flush the log entries that are written but not flushed yet. Needed with [`crate::FlushMode::Relaxed`], where
+    /// entries are acknowledged before they are flushed.
     FlushNow,
     /// Write a checkpoint even if no checkpoint is due.
     CheckpointNow,
@@ -164,8 +166,8 @@ impl<M: Machine> Event<M> {
     }
 }
 
-/// Sequence number of a write of a replica's hard state (term and vote). The replica is told this number when the write
-/// is flushed. Numbering restarts whenever the replica is opened.
+/// Sequence number of a write of a replica's hard state (term and vote). Once the write is flushed, the replica
+/// receives this number in `Event::HardStateFlushed`. Numbering restarts whenever the replica is opened.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct HardStateNumber(pub(crate) u64);
 
@@ -186,9 +188,9 @@ pub struct Effects<M: Machine> {
     /// Term and vote that the caller must append to the hard-state file and flush. The caller must then pass
     /// [`Event::HardStateFlushed`] to the replica.
     pub hard_state: Option<(HardStateNumber, HardState)>,
-    /// Raft hard state to store because the log's flushed index, which is part of the hard state, has changed. The
-    /// caller must append the state to the hard-state file, and flush that file within a second. No other effect waits
-    /// for this write.
+    /// Hard state to store because the log's flushed index has changed. Besides term and vote, the hard state records
+    /// the index up to which the log is flushed. The caller must append the state to the hard-state file, and flush
+    /// that file within a second. No other effect waits for this write.
     pub flushed: Option<HardState>,
     /// Job that flushes every log entry written so far. The caller must run it, and then pass [`Event::Flushed`] to the
     /// replica. At most one flush of a log is in progress.

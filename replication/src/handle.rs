@@ -120,6 +120,7 @@ impl<M: Machine> ReplicaHandle<M> {
     }
 
     /// Appends a client's batch, which the caller must have validated. One caller's batches are appended in call order.
+    /// `permit` is the batch's share of the memory budget, from `reserve` or `try_reserve`.
     pub fn produce(
         &self,
         batch: Bytes,
@@ -131,8 +132,9 @@ impl<M: Machine> ReplicaHandle<M> {
         self.append(Produce { batch, header, number: None, acks, permit, reply });
     }
 
-    /// Appends a client's validated batch. Unlike [`Self::produce`], this also accepts a transaction serial number. The
-    /// coordinator uses that number to distinguish transactions with the same producer epoch.
+    /// Appends a client's validated batch. Unlike [`Self::produce`], this also accepts the number of the batch's
+    /// transaction (`Produce::number`). The transaction coordinator uses that number to distinguish transactions with
+    /// the same producer epoch.
     pub fn append(&self, produce: Produce) {
         self.send(Event::Produce(produce));
     }
@@ -174,8 +176,8 @@ impl<M: Machine> ReplicaHandle<M> {
         self.send(Event::Trim { to, reply });
     }
 
-    /// Tells this replica which brokers host the other replicas of its Raft group. If messages from one of those
-    /// replicas have arrived from a different broker, that broker overrides the entry in `peers`.
+    /// Tells this replica which brokers host the other replicas of its Raft group. If a replica's messages have come
+    /// from a different broker than `peers` names, the broker that sent the messages is used instead.
     pub fn set_peers(&self, peers: Arc<[(ReplicaId, BrokerId)]>) {
         // If the shard has stopped, the next start gets them from the metadata.
         drop(self.port.inbox.report(Message::SetPeers { slot: self.slot, peers }));

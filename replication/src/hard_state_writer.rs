@@ -29,8 +29,8 @@ pub(crate) struct HardStateWriter {
     /// progress are in `in_flight` instead.
     waiting: Vec<Waiter>,
     in_flight: Option<Vec<Waiter>>,
-    /// Time of the oldest update of a flushed index that is not yet durable in the hard-state file. A flushed index
-    /// records how far a log is flushed. `None` if there is no such update.
+    /// Time since which a log's new flushed index has been waiting to become durable in the hard-state file; `None` if
+    /// none is waiting. If several are waiting, the oldest counts. A flushed index records how far a log is flushed.
     unflushed_since: Option<Instant>,
     /// Error of a failed write or flush. While it is set, nothing is written to the hard-state file.
     failed: Option<String>,
@@ -94,8 +94,9 @@ impl HardStateWriter {
         self.failed.as_deref()
     }
 
-    /// Queues a replica's new term or vote, and registers the replica as waiting for the flush. Returns false if no
-    /// flush will follow because of an earlier I/O error.
+    /// Queues a replica's new term or vote, and registers the replica as waiting for the flush. `slot` (the replica's
+    /// key in its shard) and `number` (the write's sequence number) are what `flushed` later returns for this write.
+    /// Returns false if no flush will follow because of an earlier I/O error.
     #[must_use]
     pub(crate) fn put(&mut self, slot: SlotKey, number: HardStateNumber, replica: ReplicaId, state: HardState) -> bool {
         self.to_append.push((replica, state));

@@ -1,5 +1,5 @@
-//! [`Inbox`]: queue of messages to a shard. Many threads send, and the shard's thread takes all waiting messages at
-//! once.
+//! [`Inbox`]: queue of messages to a shard (a thread that runs replicas). Many threads send, and the shard's thread
+//! takes all waiting messages at once.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
@@ -92,7 +92,8 @@ impl<T> Inbox<T> {
         self.waiting.load(Ordering::Relaxed)
     }
 
-    /// Moves all waiting items into `taken`, which must be empty. Sleeps until there is an item or until `deadline`.
+    /// Moves all waiting items into `taken`, which must be empty. If the queue is empty, first sleeps until an item
+    /// arrives or `deadline` passes.
     pub(crate) fn take(&self, taken: &mut Vec<T>, deadline: Option<Instant>) {
         debug_assert!(taken.is_empty());
         let mut state = self.lock();

@@ -1,8 +1,9 @@
 //! Decides how a leader changes the members of its Raft group. The leader changes one replica at a time, removes dead
 //! replicas first and itself last, and always keeps a group that can elect a leader.
 //!
-//! [`next_step`] is a pure function of the group's status and its target. The leader calls it again after every step.
-//! It has no state, so a new leader continues where the last one stopped. See `docs/internals/replication.md`.
+//! [`next_step`] is a pure function of the group's status and the target membership. The leader calls it again after
+//! every step. The function keeps no state, so a new leader continues where the last one stopped. See
+//! `docs/internals/replication.md`.
 
 use flowstone_protocol::ReplicaId;
 use flowstone_storage::injected_bugs::{Bug, is_injected};
@@ -22,8 +23,8 @@ pub enum PlanStep {
     Remove(ReplicaId),
     /// Transfer leadership to the given replica, because the current leader must leave the Raft group.
     TransferAway(ReplicaId),
-    /// Report to the controller that every new replica has caught up, so that the controller can permit the removal of
-    /// the old replicas.
+    /// Report to the controller that every replica of the target membership is a voter and has caught up. The
+    /// controller can then permit the removal of the replicas that are to leave the group.
     ReportMayRemove,
     /// Report to the controller that the membership change is complete: the old replicas have left the group for good.
     Done {

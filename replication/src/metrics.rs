@@ -32,7 +32,7 @@ pub struct ShardMetrics {
     pub steps: u64,
     /// Number of log flushes.
     pub flushes: u64,
-    /// Number of log flushes that ran on the shard's own thread.
+    /// Number of log flushes that ran on the shard's own thread instead of on a thread pool.
     pub flushes_inline: u64,
     /// Total duration of all log flushes. Flushes that run in parallel each count in full.
     pub flush_time: Duration,
@@ -106,8 +106,9 @@ impl Counters {
         *self.slow_until.lock().unwrap_or_else(PoisonError::into_inner) = Some(now + SLOW_FOR);
     }
 
-    /// Sets the time from which other threads treat the disk as slow. The shard's thread sets this deadline before it
-    /// blocks on a flush. After the flush, it passes `None` to clear the deadline.
+    /// Announces that the shard's thread is about to block on a flush. If the flush is still running at the time
+    /// `slow_from`, other threads treat the disk as slow. After the flush, the shard's thread calls this again with
+    /// `None`.
     pub(crate) fn waits_for_flush(&self, slow_from: Option<Instant>) {
         *self.slow_from.lock().unwrap_or_else(PoisonError::into_inner) = slow_from;
     }

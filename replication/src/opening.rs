@@ -1,7 +1,8 @@
 //! Opens a replica from its files, closes its log, and notes on the disk that a broker is running.
 //!
-//! The outcome of opening depends on the replica's directory, on its hard state, and on its [`Start`] mode (first
-//! voter, learner or recovered):
+//! The outcome of opening depends on the replica's directory, on its hard state, and on its [`Start`] mode: initial
+//! ("first") voter, learner, or recovered after a loss of the majority. The last three columns give the outcome for
+//! each mode:
 //!
 //! | directory has a log of | hard state | first voter | learner | recovered |
 //! |---|---|---|---|---|
@@ -12,8 +13,9 @@
 //!
 //! If a log is opened and acknowledged entries are missing, the replica is also lost.
 //!
-//! A lost replica cannot continue under its id. If the Raft group has other replicas, the lost one must be replaced. If
-//! the group has one voter, that replica is quarantined.
+//! A lost replica is missing data or votes that it once had, so it cannot continue under its id. If the Raft group has
+//! other replicas, the lost one must be replaced. If the group has one voter, that replica is quarantined: it stays
+//! offline until an operator intervenes.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -48,9 +50,10 @@ const RUNNING_BYTES: usize = 64;
 const RELAXED_FILE: &str = "relaxed";
 /// Amount by which the term is raised when a partition that lost its majority is recovered from one surviving replica.
 ///
-/// The lost replicas cannot have reached the new term: they would need about twelve days at one election per second.
-/// Their data may turn up later, at a consumer or on a disk that comes back. The lower term then identifies that data
-/// as a diverged history. The range of terms allows about two thousand recoveries.
+/// The step is so large that the lost replicas cannot have reached the new term: they would need about twelve days at
+/// one election per second. Their data may turn up later, at a consumer or on a disk that comes back. Its lower term
+/// then identifies that data as a diverged history. Terms must fit into an `i32`, which allows about two thousand
+/// recoveries.
 const RECOVERED_TERMS: u64 = 1 << 20;
 
 /// Result of opening a replica.
@@ -544,7 +547,8 @@ pub(crate) fn mark_stopped(data_dir: &DataDir, boot_id: &str) {
 }
 
 /// Returns whether all replicas that may have lost unflushed data in a host crash have been checked. Each replica is
-/// checked for lost data when it is opened. Returns true if the host did not crash.
+/// checked for lost data when it is opened. Also returns true if the host did not crash. `running` is the path of the
+/// file `RUNNING_FILE`, which reveals such a crash.
 fn are_all_checked(data_dir: &DataDir, running: &Path, boot_id: &str) -> std::io::Result<bool> {
     let disk = &**data_dir.disk();
     if read_note(disk, running)? == boot_id.as_bytes() {

@@ -134,8 +134,8 @@ type WaitingRead = (ReadRequest, Reply<Result<ReadAnswer, Error>>);
 pub(crate) struct ParkedReads {
     reads: Vec<WaitingRead>,
     reads_max: usize,
-    /// Tick at which reads began to wait on this replica without the replica hearing from a leader. Reset to `None`
-    /// when the replica hears from a leader.
+    /// Clock tick since which reads have been waiting while this replica has had no contact with a leader. Reset to
+    /// `None` when the replica hears from a leader.
     unheard_since: Option<u64>,
 }
 
@@ -148,8 +148,8 @@ impl ParkedReads {
         self.reads.is_empty()
     }
 
-    /// Resets the timer for waiting reads. The timer measures how long they have waited while the replica has no
-    /// contact with a leader.
+    /// Records that the replica has heard from a leader. This resets the timer that measures how long reads have waited
+    /// without contact with a leader.
     pub(crate) fn heard(&mut self) {
         self.unheard_since = None;
     }

@@ -115,12 +115,14 @@ pub enum PeerBody {
         /// Commit index of the follower.
         commit: RaftIndex,
         /// Number of the shard (thread) that runs the follower, counted from 1; 0 if the follower does not consider the
-        /// Raft group idle. The leader sends each such shard one heartbeat that covers all idle groups with a follower
-        /// there.
+        /// Raft group idle. The leader needs the number to combine the heartbeats of idle groups: it sends one
+        /// heartbeat per remote shard instead of one per group.
         lane: u32,
     },
-    /// A single heartbeat for all idle Raft groups that have their leader in the sending shard and a follower in the
-    /// receiving shard. For routing, it is addressed to one of those followers.
+    /// A single heartbeat that replaces those of many idle Raft groups. One shard (a thread that runs replicas) sends
+    /// it to a shard of another broker. It covers the idle groups that have their leader in the sending shard and a
+    /// follower in the receiving shard. A `PeerMessage` needs a recipient, so it is addressed to one of those
+    /// followers.
     GroupHeartbeat(Box<GroupHeartbeat>),
     /// Response to a `GroupHeartbeat`, the message that combines the heartbeats of many idle Raft groups.
     GroupHeartbeatAnswer(Box<GroupHeartbeatAnswer>),
@@ -161,7 +163,7 @@ pub enum PeerBody {
         refused: bool,
     },
     /// Notice that the sender has closed or is reopening its replica. Earlier messages to that replica will get no
-    /// response.
+    /// response. If the sender was the leader, its followers start an election early.
     Ended,
 }
 
@@ -183,9 +185,9 @@ pub struct HeartbeatEntry {
 /// receiving shard.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GroupHeartbeat {
-    /// Id of the session (an unbroken series of combined heartbeats from one shard to another) that this heartbeat
-    /// belongs to. A new session with a larger id begins when a broker restarts, or when the two shards disagree on
-    /// which Raft groups the heartbeats cover.
+    /// Id of the session that this heartbeat belongs to. A session is an unbroken series of `GroupHeartbeat` messages
+    /// from one shard (a thread that runs replicas) to another. A new session with a larger id begins when a broker
+    /// restarts, or when the two shards disagree on which Raft groups the heartbeats cover.
     pub session: u64,
     /// Sequence number of this heartbeat, counted from 1 within its session. A session is an unbroken series of
     /// heartbeats from one shard (a thread that runs replicas) to a shard of another broker.
@@ -213,11 +215,11 @@ pub struct GroupHeartbeatAnswer {
     pub number: u64,
     /// Number of the answering shard (a thread that runs replicas), counted from 1.
     pub lane: u32,
-    /// Whether the responding shard knows the heartbeat's session. Both the session id and the checksum must match. The
-    /// checksum identifies the set of Raft groups that the heartbeat covers. If false, the heartbeat session between
-    /// the two shards ends.
+    /// Whether the responding shard agrees with the heartbeat's sender on the session (their unbroken series of
+    /// heartbeats). Both the session id and the checksum of the covered Raft groups must match. If false, the session
+    /// ends.
     pub is_known: bool,
-    /// Raft groups that have a new leader or are no longer idle. The receiver should stop including them in its
-    /// combined heartbeat for idle groups.
+    /// Raft groups that the responding shard wants removed from the `GroupHeartbeat`, the single heartbeat for many
+    /// idle groups. These groups have a new leader or are no longer idle.
     pub left: Vec<HeartbeatEntry>,
 }

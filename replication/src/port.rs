@@ -42,8 +42,9 @@ impl<M: Machine> Port<M> {
     }
 }
 
-/// Index of a replica in its shard's table, plus a generation that increases when the entry is reused. Messages with an
-/// old generation are refused.
+/// Key by which messages address a replica in its shard (the thread that runs the replica). It consists of an index
+/// into the shard's table of replicas, and a generation (`life`) that increases when that table entry is reused.
+/// Messages with an old generation are refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) struct SlotKey {
     pub(crate) index: u32,
@@ -133,8 +134,8 @@ pub(crate) enum Message<M: Machine> {
     },
     Repaired {
         slot: SlotKey,
-        /// Sequence number of the log repair step that produced this result. A step is a request or a background job.
-        /// Results of outdated steps are ignored.
+        /// Sequence number of the repair step that produced this result. A repair of a damaged log consists of steps,
+        /// each a request to another broker or a background job. Results of outdated steps are ignored.
         number: u64,
         outcome: Repaired,
     },

@@ -1,15 +1,16 @@
 //! Adapter for the `raft` crate 0.7. It works around these properties of the crate:
 //!
-//! - It draws election timeouts from the thread's random numbers. The adapter instead derives the timeout from seed,
-//!   replica and term, and sets it again after every call that may have reset it.
-//! - It logs through `slog`. The messages are passed to `tracing` one level lower, as thousands of groups share a
-//!   process.
+//! - The crate draws election timeouts from the thread's random numbers. The adapter instead derives the timeout from a
+//!   seed, the replica id and the term. It sets the timeout again after every call that may have reset it.
+//! - It logs through `slog`. The adapter passes the messages to `tracing` and lowers the severity of all but errors,
+//!   because thousands of groups share one process and its log output.
 //! - It panics on states that it considers impossible. The panic is caught here, and the replica is reopened.
 //! - Its `propose` copies the data. The adapter instead passes proposals to the crate's `step`, as `Bytes`.
 //! - It would forward a proposal to the leader. The adapter passes a proposal to the crate only on the leader.
 //! - Its wire format is rust-protobuf. Messages are converted from and to our own types here.
-//! - Its leader builds messages for every heartbeat. Here the leader's clock is kept by the adapter, and the messages
-//!   of idle groups do not need a whole step ([`RaftAdapter::quick_ticks`], [`RaftAdapter::quick_message`]).
+//! - Its leader builds messages for every heartbeat. The adapter instead keeps the leader's clock itself, and handles
+//!   the heartbeats of idle groups without a full `Replica::step` ([`RaftAdapter::quick_ticks`],
+//!   [`RaftAdapter::quick_message`]).
 //! - It sends a snapshot once and waits forever. The adapter repeats the snapshot offer.
 
 use std::cell::Ref;
@@ -80,8 +81,8 @@ pub(crate) struct RaftAdapter {
     offered_at: u64,
     /// Ids of the voters, in ascending order.
     voters: Vec<u64>,
-    /// Current election timeout, in ticks. It is computed from three inputs: the term, the leader, and whether the
-    /// leader's process is known to have exited. The field `timeout_of` stores the inputs that were last used.
+    /// Current election timeout, in ticks. It is recomputed when one of these changes: the term, the leader, or whether
+    /// the leader's process is known to have exited. The field `timeout_of` stores the values that were last used.
     timeout: usize,
     timeout_of: Option<(u64, u64, bool)>,
     /// Raft term in which the leader's process is known to have exited, if any. While this is the current term, an
@@ -93,7 +94,8 @@ pub(crate) struct RaftAdapter {
     campaigns_first: bool,
 }
 
-/// Maximum number of followers that a Raft group may have and still be quiesced, which means treated as idle.
+/// Maximum number of followers in a Raft group that can be quiesced. A quiesced group is idle, and its heartbeats are
+/// handled without calling its replicas.
 pub(crate) const QUIESCED_FOLLOWERS_MAX: usize = 4;
 
 /// Summary of an idle replica's Raft state. The shard (the thread that runs the replica) uses the summary to handle
@@ -105,7 +107,7 @@ pub(crate) struct QuiescedGroup {
     pub(crate) others: [ReplicaId; QUIESCED_FOLLOWERS_MAX],
     pub(crate) term: Term,
     pub(crate) commit: RaftIndex,
-    /// Election timeout of the idle (quiesced) replica, in ticks.
+    /// Election timeout of the idle (quiesced) follower, in ticks; 0 if the replica is the leader.
     pub(crate) timeout: u64,
 }
 
@@ -391,7 +393,8 @@ impl RaftAdapter {
     }
 
     /// Handles the clock ticks of an idle leader or follower without the slower `Replica::step`. Adds any heartbeats
-    /// that are due to `out`. Returns `None` if the ticks need `Replica::step`; they are then not counted.
+    /// that are due to `out`. Returns `None`, without advancing the clock, if `Replica::step` must handle the ticks
+    /// instead.
     pub(crate) fn quick_ticks(&mut self, ticks: u64, out: &mut Vec<PeerMessage>) -> Result<Option<Ticked>, Panicked> {
         let raft = &self.node.raft;
         if ticks == 0 || self.node.has_ready() {
@@ -579,8 +582,8 @@ impl RaftAdapter {
         waiting.map(|(id, _)| offer(id)).collect()
     }
 
-    /// Returns the reminders that are due at this tick. Each reminder tells a lagging follower again to copy a
-    /// snapshot.
+    /// Returns the repeated snapshot offers that are due at this tick. Each offer tells a lagging follower again to
+    /// copy a snapshot, in case the earlier offer was lost.
     pub(crate) fn offers_due(&mut self) -> Vec<PeerMessage> {
         self.offers()
     }

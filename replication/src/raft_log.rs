@@ -1,9 +1,10 @@
 //! [`RaftLog`]: the Raft crate's view of a partition's log. The partition's log *is* the Raft log of its group.
 //!
 //! When Raft requests entries to send to a follower, it gets them with their payload. When Raft requests committed
-//! entries to apply, it gets only index, term and type, because the replica reads the payload from the log itself. The
-//! creation of a log counts as an entry with index 1 and term 1, as if a checkpoint covered it. No log contains that
-//! entry.
+//! entries to apply, it gets only index, term and type, because the replica reads the payload from the log itself.
+//!
+//! Index 1, with term 1, stands for the creation of the log. No log stores an entry there: Raft treats the index as
+//! already covered by a snapshot.
 
 use std::cell::RefCell;
 

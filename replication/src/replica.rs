@@ -1,8 +1,9 @@
 //! [`Replica`]: a log with its Raft state and its state machine. A replica has no threads and no clock.
 //!
 //! [`Replica::step`] takes events and returns effects. Log entries are written inside a step, into the page cache and
-//! through the [`flowstone_storage::Disk`] interface. Flushing, sending and answering are effects. One queue keeps the
-//! order in which acknowledgements are safe:
+//! through the [`flowstone_storage::Disk`] interface. Flushing, sending and answering are effects, which the caller
+//! performs. Each `Ready` (the Raft crate's numbered batch of work) passes through one queue, so that it is
+//! acknowledged in order and only after its flush:
 //!
 //! ```text
 //!  proposals -> entries of `Ready` n are written -> n waits in the queue until its entries and hard state are flushed
@@ -10,8 +11,8 @@
 //!            -> entries are committed -> applied -> answered
 //! ```
 //!
-//! One flush of a log is in progress at a time, and the next one covers everything that is written meanwhile. Group
-//! commit needs no other mechanism.
+//! One flush of a log is in progress at a time, and the next one covers everything that is written meanwhile. So many
+//! writes share one flush (group commit) without any further mechanism.
 
 mod appends;
 mod committed;
@@ -219,8 +220,9 @@ impl<M: Machine> Replica<M> {
         self.raft.damaged_tail().map_or(Ok(()), |error| Err(Ended::Storage(error)))
     }
 
-    /// Makes any pending write in `fx` store the current Raft hard state. `fx` lists the actions that the replica's
-    /// caller will perform. The last write wins on disk, so a stale hard state could undo a vote or a log truncation.
+    /// Replaces any hard state that `fx` asks the caller to write with the replica's current hard state. `fx` lists the
+    /// actions that the replica's caller will perform. The last write wins on disk, so a stale hard state could undo a
+    /// vote or a log truncation.
     fn keep_newest_hard_state(&self, fx: &mut Effects<M>) {
         if self.has_ended {
             return;
@@ -234,7 +236,8 @@ impl<M: Machine> Replica<M> {
         }
     }
 
-    /// Sets the cluster's feature level. A new replica begins with level 1.
+    /// Sets the cluster's feature level, which determines the storage formats that may be written. A new replica begins
+    /// with level 1.
     pub fn set_feature_level(&mut self, level: u32) {
         self.feature_level = level;
         self.raft.log_mut().set_feature_level(level);

@@ -30,7 +30,8 @@ pub enum Cleaned {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Horizon {
     /// Use this time as the delete horizon, after which the batch's tombstones may be removed. Applies only if the
-    /// batch still contains tombstones and has no delete horizon yet.
+    /// batch still contains tombstones and has no delete horizon yet. If no tombstones remain, the batch loses any
+    /// delete horizon that it had.
     OfTombstones(Timestamp),
     /// Set the batch's delete horizon (the time after which its transaction marker may be removed) to this time, unless
     /// the batch already has one.
@@ -40,7 +41,8 @@ pub enum Horizon {
 }
 
 /// Compacts a stored batch: removes the records for which `keep` returns false. The remaining records keep their
-/// offsets and timestamps.
+/// offsets and timestamps. `horizon` says how to set the batch's delete horizon, the time after which its tombstones or
+/// transaction marker may be removed.
 ///
 /// Returns an error if the batch is invalid or decompresses to more than `max_decompressed` bytes. CRCs are not
 /// checked.
