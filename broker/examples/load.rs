@@ -4,15 +4,16 @@
 //! cargo run --release -p flowstone-broker --example load -- [quorum|relaxed] [server threads]
 //! ```
 //!
-//! To measure very many partitions and a start after a crash, run these two in the same folder, one after the other:
+//! To measure a broker with very many partitions, and its start after a crash, run these two commands one after the
+//! other, with the same `LOAD_DIR`:
 //!
 //! ```text
 //! LOAD_DIR=folder cargo run --release -p flowstone-broker --example load -- fill 1000
 //! LOAD_DIR=folder cargo run --release -p flowstone-broker --example load -- open
 //! ```
 //!
-//! Prints the produce throughput of 8 partitions with 1000 B records in batches of about 1 MiB, the throughput of one
-//! fetch stream, and the latency of one record at a time.
+//! Without `fill` or `open`, the program prints three results: the produce throughput of 8 partitions with 1000 B
+//! records in batches of about 1 MiB, the throughput of one fetch stream, and the latency of one record at a time.
 
 #![allow(clippy::print_stdout, reason = "its figures are what it is for")]
 
@@ -54,8 +55,8 @@ async fn channel(address: std::net::SocketAddr) -> Channel {
         .unwrap_or_else(|error| panic!("{error}"))
 }
 
-/// Returns the processor time of this process so far, in seconds. On a busy machine, it is a better measure than
-/// elapsed time.
+/// Returns the processor time that this process has used so far, in seconds. On a busy machine, processor time measures
+/// the work done better than elapsed time does.
 fn processor_seconds() -> f64 {
     let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
     let fields: Vec<&str> = stat.rsplit_once(')').map_or("", |(_, rest)| rest).split_whitespace().collect();

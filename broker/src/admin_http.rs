@@ -27,7 +27,8 @@ use crate::tls::Service;
 
 /// Maximum duration of one HTTP request from a probe or a metrics scraper.
 const REQUEST_MAX: Duration = Duration::from_secs(30);
-/// Tells browsers that a response may load nothing from other sites, and may not be shown in their frames.
+/// Value of the HTTP header `Content-Security-Policy`. It tells browsers that a page from this broker must not load
+/// anything from other sites, and that other sites must not show the page in a frame.
 const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; \
                                        connect-src 'self'; frame-ancestors 'none'";
 

@@ -113,13 +113,14 @@ impl Audit {
         self.report(&Event::Change { client, action, detail }, 1);
     }
 
-    /// Returns the most recent requests that lacked a permission, even if served, oldest first and without duplicates.
+    /// Returns the most recent requests that lacked a permission, oldest first and without duplicates. Includes
+    /// requests that were served anyway, because permissions were not enforced.
     pub(crate) fn denials(&self) -> Vec<pb::Denial> {
         self.recent_denials.lock().to_pb()
     }
 
-    /// Writes an event to the audit log, unless an identical one was written recently. Such repeats are counted and
-    /// logged together later.
+    /// Writes an event to the audit log, unless an identical one was written recently. `repeats` tracks the recent
+    /// events and counts their repeats, which are logged together later.
     fn merge(&self, repeats: &Mutex<Repeats>, event: &Event) {
         let occurrence = repeats.lock().note(event, Instant::now());
         match occurrence {

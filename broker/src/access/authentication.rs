@@ -56,8 +56,8 @@ pub(super) struct Attempt {
 }
 
 impl Access {
-    /// Creates the authenticator of broker `me`. Until [`Self::follow`] loads the cluster's access rules, `has_tls`
-    /// decides whether permissions are enforced.
+    /// Creates the authenticator of broker `me`. If `has_tls` is true, permissions are enforced on all connections as a
+    /// precaution, until [`Self::follow`] has loaded the cluster's access rules.
     pub(crate) fn new(me: BrokerId, has_tls: bool, oidc: Option<Arc<Oidc>>) -> Arc<Self> {
         let audit = Arc::new(Audit::new(me));
         Arc::new(Self {
@@ -73,7 +73,8 @@ impl Access {
     }
 
     /// Loads the users, ACLs and quotas from the cluster metadata `table`, which must be up to date. The returned
-    /// future reloads them whenever the metadata changes.
+    /// future reloads them whenever the metadata changes. From now on, `keys` is used to fetch the keys with which
+    /// other brokers sign login tokens.
     pub(crate) fn follow(
         self: &Arc<Self>,
         table: Published<MetadataTable>,
@@ -112,8 +113,9 @@ impl Access {
         Hash::ALL.iter().map(|hash| hash.mechanism()).chain(plain).chain(oauth).collect()
     }
 
-    /// Returns whether bearer tokens are verified on the connection `origin`. A cluster without any security ignores
-    /// them, because a proxy in front of it may pass its own tokens on.
+    /// Returns whether bearer tokens are verified on the connection `origin`. Tokens are ignored on the local socket.
+    /// They are also ignored in a cluster without any security, because a proxy in front of the cluster may forward
+    /// tokens that are meant for the proxy.
     pub(crate) fn expects_tokens(&self, origin: &Origin) -> bool {
         let rules = self.policy.rules();
         let is_secured =
@@ -208,8 +210,8 @@ impl Access {
         self.finish(origin, "PLAIN", attempt, is_right).await
     }
 
-    /// Begins a password login, and returns the keys to verify the password with. An unknown user gets decoy keys, so
-    /// that its login looks like any other until it fails.
+    /// Begins a password login. Returns the SCRAM keys to verify the password with, and the login attempt to pass to
+    /// `finish`. An unknown user gets fake keys, so that the client cannot tell whether the user exists.
     pub(super) fn begin(&self, user: &str, hash: Hash) -> (Keys, Attempt) {
         let rules = self.policy.rules();
         let keys = stored_keys(&rules, user, hash);

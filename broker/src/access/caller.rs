@@ -62,8 +62,8 @@ impl Client {
         (!decision.is_allowed()).then_some(decision)
     }
 
-    /// Refuses client operations that change an internal topic, and reads of the metadata log by non-administrators.
-    /// This check applies even if ACLs are not enforced.
+    /// Refuses an operation that changes an internal topic. Also refuses to let a client read the metadata log, unless
+    /// the client is an administrator. This check applies even if ACLs are not enforced.
     fn check_internal(&self, rules: &AccessRules, operation: Operation, resource: Resource<'_>) -> Result<(), Error> {
         use Operation::{Alter, AlterConfigs, Create, Delete, Read, Write};
 
@@ -125,7 +125,8 @@ impl Caller {
         }
     }
 
-    /// Checks whether the caller may perform `operation` on `resource`, and writes a denial to the audit log.
+    /// Checks whether the caller may perform `operation` on `resource`. If the ACLs do not allow the operation, records
+    /// the denial in the audit log.
     ///
     /// # Errors
     /// - `INTERNAL_TOPIC` if a client tries to change an internal topic, or to read the metadata log without being an
@@ -278,7 +279,7 @@ impl Caller {
         })
     }
 
-    /// Builds the response to `WhoAmI`, which tells a client its principal, its memberships and how it logged in.
+    /// Builds the response to `WhoAmI`, which tells a client its principal, its groups and roles, and how it logged in.
     pub(crate) fn describe(&self) -> pb::WhoAmIResponse {
         let Some(client) = self.as_client() else { return pb::WhoAmIResponse::default() };
         let rules = client.policy.rules();

@@ -6,6 +6,9 @@
 //!          certificate, password, token, JWT      audit log, quotas
 //! ```
 //!
+//! In the diagram, `Origin` describes the client's connection, and `Caller` is the authenticated client. "core" is the
+//! code that executes the request. The bottom row shows what `Access` verifies, and what else `Caller` uses.
+//!
 //! The code that accepts a request gets a [`Caller`] from [`Access`], and passes it to every function that reads,
 //! writes or changes something for this request. The [`Caller`] is the only place for permission checks.
 

@@ -15,12 +15,12 @@ use tokio::sync::Semaphore;
 
 /// Maximum number of login passwords that the broker hashes concurrently.
 const MAX_HASHING: usize = 2;
-/// Maximum number of logins whose password is being hashed or waits to be hashed. At 4 ms for each hash, the last login
-/// waits 8 s.
+/// Maximum number of logins whose password is being hashed or waits to be hashed. With two hashes at a time and 4 ms
+/// for each, the last login in a full queue waits about 8 s.
 const MAX_WAITING: usize = 4096;
 const MAX_CACHED: usize = 16_384;
 
-/// Number of failed logins after which logins are delayed.
+/// Number of failed logins with one client address and user name after which further logins with that pair are delayed.
 const FREE_FAILURES: u32 = 3;
 const FIRST_DELAY: Duration = Duration::from_millis(200);
 const MAX_DELAY: Duration = Duration::from_secs(10);

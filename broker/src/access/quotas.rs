@@ -229,8 +229,9 @@ impl<K: Hash + Eq> Accounts<K> {
         bucket.insert(Bucket::charged(*bucket, rate, amount, now)).wait(now)
     }
 
-    /// Counts a new connection of `owner`, a user or an IP address. Fails if the connection would exceed a quota; it
-    /// then does not count against any quota.
+    /// Counts a new connection of `owner`, a user or an IP address. `limit` returns the owner's limit for a kind of
+    /// quota, if one is set. Fails if the connection would exceed a quota. A refused connection does not count against
+    /// any quota.
     fn connect<Q>(&mut self, owner: &Q, limit: impl Fn(QuotaKey) -> Option<u64>, now: Instant) -> Result<(), Exceeded>
     where
         K: Borrow<Q>,

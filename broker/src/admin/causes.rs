@@ -106,14 +106,14 @@ pub(super) struct Causes {
 }
 
 impl Causes {
-    /// Records a reason why the cluster is unhealthy. Does not increase the number of partitions that this reason
-    /// affects.
+    /// Records a reason why the cluster is unhealthy, without adding to that reason's count of affected partitions.
     pub(super) fn holds(&mut self, cause: Cause) {
         self.found.entry(cause).or_default();
     }
 
     /// Records why one partition is leaderless or under-replicated: adds 1 to the count of affected partitions for each
-    /// cause. Each element of `causes` pairs a cause with a detail text for the operator.
+    /// cause. Each element of `causes` pairs a cause with a detail text for the operator. If `is_leaderless` is set,
+    /// only causes that can explain a missing leader count; if there is none, `Cause::NoLeader` counts instead.
     pub(super) fn concern(&mut self, causes: impl IntoIterator<Item = (Cause, String)>, is_leaderless: bool) {
         // A map, because one cause may affect two replicas of the partition and must be counted only once.
         let mut causes: BTreeMap<Cause, String> = causes.into_iter().collect();

@@ -129,7 +129,8 @@ fn epoch_of(term: u64) -> LeaderEpoch {
     LeaderEpoch::from_term(Term::new(term)).unwrap_or(LeaderEpoch::NONE)
 }
 
-/// Returns the error that marks a partition's description as possibly out of date.
+/// Returns an error to attach to a partition's description. It tells the client that the description may be out of
+/// date, for the reason `why`.
 fn stale(why: String) -> pb::ErrorDetail {
     Error::new(ErrorCode::NoLeader, format!("{why}, and may be old; ask again, or see flowstone cluster health"))
         .to_detail()

@@ -222,8 +222,8 @@ pub(crate) async fn transfer_leader(
     Ok(pb::TransferLeaderResponse { leader_id: leader.map_or(-1, BrokerId::get) })
 }
 
-/// Asks the leader of a partition to transfer its leadership, to the replica `to` or to any other. Returns the new
-/// leader, as far as this broker knows.
+/// Asks the leader of a partition to transfer its leadership to the replica `to`, or to any other replica if `to` is
+/// `None`. Returns the new leader, as far as this broker knows.
 pub(super) async fn transfer(
     node: &Node,
     tp: TopicPartition,

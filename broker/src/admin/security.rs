@@ -165,8 +165,8 @@ pub(crate) async fn test_access(
     })
 }
 
-/// Lists the requests that lacked a permission, even if they were served. Asks all brokers, and merges duplicate
-/// entries.
+/// Lists the requests that lacked a permission, including those that were served because permissions were not enforced.
+/// Asks all brokers, and merges duplicate entries.
 pub(crate) async fn list_denials(
     node: &Node,
     caller: &Caller,

@@ -22,7 +22,8 @@ pub(super) async fn spread_rules(node: &Node) {
     drop(tokio::join!(others, tokio::time::timeout(ANSWER_MAX, apply_rules(node))));
 }
 
-/// Returns the id of each other broker, and whether the controller receives its heartbeats.
+/// Returns the id of every broker except this one, each with a flag that is true if the controller receives that
+/// broker's heartbeats.
 pub(super) fn other_brokers(node: &Node) -> Vec<(BrokerId, bool)> {
     node.table.with(|table| {
         table.brokers().filter(|broker| broker.id != node.id).map(|broker| (broker.id, !broker.fenced)).collect()

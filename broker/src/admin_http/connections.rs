@@ -85,8 +85,8 @@ pub(super) async fn serve(
     Ok(())
 }
 
-/// Serves one HTTP request on a connection. Closes the connection early if a new connection needs its place, or after
-/// [`CONNECTION_AGE_MAX`].
+/// Serves one HTTP request on a connection. Closes the connection early if the listener evicts it to admit a new one,
+/// or after [`CONNECTION_AGE_MAX`].
 async fn answer(
     socket: TcpStream,
     address: SocketAddr,
@@ -154,7 +154,7 @@ struct OpenConnection {
     _evict: oneshot::Sender<()>,
 }
 
-/// Counts one connection against the listener's limit until it is dropped.
+/// Guard that counts one connection against the listener's connection limit, until the guard is dropped.
 #[derive(Debug)]
 struct ConnectionPermit {
     open_connections: Arc<OpenConnections>,

@@ -101,7 +101,8 @@ impl Guard {
         })
     }
 
-    /// Returns whether the request may see why the broker is not ready. The reasons name topics and brokers.
+    /// Returns whether the sender of an HTTP request may see the reasons why the broker is not ready. Access to them is
+    /// restricted because they reveal topic names and broker ids.
     pub(super) async fn shows_reasons(&self, origin: &Origin, headers: &HeaderMap) -> bool {
         self.access.mode(origin) != Mode::Enforce
             || (!self.lacks_tls(origin)
@@ -115,8 +116,8 @@ impl Guard {
         origin.channel == Channel::Plain && self.tls.as_ref().is_some_and(Acceptor::requires_tls)
     }
 
-    /// Authenticates an HTTP request by its `Authorization` header. If the request has no such header, returns the user
-    /// of the connection on which the request arrived.
+    /// Authenticates an HTTP request by its `Authorization` header. Without that header, the caller is identified by
+    /// the connection `origin`: by its client certificate, or else as an anonymous client.
     async fn caller(&self, origin: &Origin, headers: &HeaderMap) -> Result<Caller, Error> {
         let Some(value) = headers.get(header::AUTHORIZATION) else { return self.access.caller(origin) };
         let (scheme, credentials) = value.to_str().ok().and_then(|value| value.split_once(' ')).unwrap_or_default();

@@ -17,8 +17,8 @@ use crate::peer::{PeerBook, PeerEntry, PeerIdentity, PeerNetwork};
 /// Interval at which the seed brokers are asked for the addresses of other brokers.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Adds a broker that is known from the cluster identity to the address book. That broker's connections are then
-/// accepted even before it has registered with the controller.
+/// Adds `member`, a broker listed in this broker's persisted cluster identity, to the address book. Connections from
+/// `member` are then accepted even before it has registered with the controller.
 pub(crate) fn enter(book: &PeerBook, member: &MetadataMember) {
     let entry = PeerEntry { address: member.peer_address.clone(), directory: Some(member.directory) };
     book.set(member.broker, entry);
@@ -36,7 +36,8 @@ enum Probe {
 }
 
 /// Polls the seed brokers for the other brokers' addresses and stores them in `book`, until the task is aborted. A
-/// broker needs this when it cannot reach the controller at any known address.
+/// broker needs this when it cannot reach the controller at any known address. The closure `hello` sends a `Hello`
+/// request to an address.
 pub(crate) async fn discover_addresses<H, A>(
     seeds: Vec<String>,
     own_address: String,

@@ -29,11 +29,12 @@ use std::time::{Duration, Instant};
 
 use flowstone_protocol::{BrokerId, ClusterId, DirectoryId, ReplicaId, peer};
 
-/// Number of initial voters in a cluster with fewer than five seeds.
+/// Maximum number of initial voters of the metadata log's Raft group, if there are fewer than five seed brokers.
 const VOTERS: usize = 3;
 /// Number of initial voters of the metadata log's Raft group, if there are five or more seed brokers.
 const VOTERS_OF_MANY: usize = 5;
-/// Interval at which each seed is asked. A seed that has answered is asked again, because its answer may change.
+/// Interval at which a starting broker asks each seed broker which cluster it belongs to. A seed that has answered is
+/// asked again, because its answer may change.
 const ASK_EVERY: Duration = Duration::from_millis(200);
 /// Maximum age of the seeds' responses when a new cluster is bootstrapped. The limit ensures that all seeds are running
 /// at about the same time.
@@ -300,8 +301,8 @@ impl Discovery {
         }
     }
 
-    /// Returns an error if another broker uses this broker's identity: it runs on a copy of the data directory, or has
-    /// the same broker id in the same cluster.
+    /// Returns an error message if a seed's response shows that another broker uses this broker's identity. That is the
+    /// case if the other broker runs on a copy of this data directory, or has the same broker id in the same cluster.
     pub(crate) fn duplicate_identity(&self) -> Option<String> {
         for (address, response, _) in self.answers().filter(|(_, response, _)| !self.is_me(response)) {
             if response.directory == self.me.directory {
@@ -460,7 +461,9 @@ impl Discovery {
     }
 }
 
-/// Returns the error for a broker whose release is too old to read the cluster's metadata.
+/// Returns the error message for a broker whose release is too old to read the cluster's metadata. `needed` is the
+/// cluster's feature level, as reported by the broker at `address`. `known` is the newest level that this release
+/// supports.
 pub(crate) fn too_old(address: &str, needed: i32, known: i32) -> String {
     format!(
         "the broker at {address} reports that the cluster's feature level is {needed}, but this broker's release knows \

@@ -251,8 +251,8 @@ pub(crate) async fn send_for<C: BrokerCall>(
     pass_on(peers, to, ForwardRequest { client: caller.to_forwarded(), ..call.to_message() }, deadline).await
 }
 
-/// Forwards a message that this broker received from another one. Unlike [`send`], this does not encode the message
-/// again, because it may have fields that this release does not know.
+/// Forwards to broker `to` a message that this broker received from another broker. Unlike [`send`], passes the encoded
+/// request on unchanged. Decoding and encoding it again would drop fields that this release does not know.
 pub(crate) async fn pass_on<R: Response>(
     peers: &PeerClient,
     to: BrokerId,

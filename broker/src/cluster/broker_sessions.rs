@@ -198,8 +198,8 @@ fn metadata_replicas(table: &MetadataTable) -> Vec<MetadataMember> {
 /// address looks like a copy, so it must wait until its earlier session ends.
 ///
 /// On success, returns the incarnation id of the broker's earlier registration, if any.
-/// [`MetadataCommand::RegisterBroker`] may replace only that registration. It does not replace one that another process
-/// makes before the command is committed.
+/// [`MetadataCommand::RegisterBroker`] carries that id, and may replace only that registration. So if another process
+/// registers between this check and the commit, the command does not overwrite the newer registration.
 async fn check_not_a_copy(
     control: &ControllerClient,
     from: &PeerIdentity,

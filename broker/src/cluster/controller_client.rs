@@ -114,8 +114,9 @@ impl ControllerClient {
         *self.metadata.write() = (id, replica);
     }
 
-    /// Returns the next broker to ask for the controller's id, in round-robin order. This broker cannot rely on its own
-    /// metadata replica for that id. A replica stops receiving updates once it is removed from its Raft group.
+    /// Returns the next broker to ask for the controller's id, in round-robin order. Asking other brokers is necessary
+    /// because this broker's metadata replica may have been removed from its Raft group. Such a replica no longer
+    /// learns of new controllers.
     fn next_candidate(&self) -> Option<BrokerId> {
         let known = self.book.all();
         if known.is_empty() {
@@ -156,7 +157,8 @@ impl ControllerClient {
         *self.answered.lock() = Instant::now();
     }
 
-    /// Returns whether no controller has answered this broker for longer than an election takes.
+    /// Returns whether this broker has had no response from any controller for longer than `LOOK_FOR_CONTROLLER_MAX`,
+    /// which is about the time of two elections.
     fn is_unanswered(&self) -> bool {
         self.answered.lock().elapsed() > LOOK_FOR_CONTROLLER_MAX
     }

@@ -15,7 +15,8 @@ use super::recovery;
 /// Interval at which the controller checks for expired broker sessions, lost replicas and pending moves.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Does the controller's background work whenever this broker is the controller. Runs until aborted.
+/// Does the controller's background work whenever this broker is the controller. Runs until aborted. `incarnation`
+/// identifies this broker's process.
 pub(crate) async fn run(control: Arc<ControllerClient>, incarnation: u64) {
     let mut ticks = tokio::time::interval(CHECK_INTERVAL);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);

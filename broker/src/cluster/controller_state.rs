@@ -165,8 +165,9 @@ impl ControllerState {
         meant.map(|(broker, _)| *broker).collect()
     }
 
-    /// Restarts the session timeout of all brokers if this process was suspended between the times `rested` and `now`.
-    /// The process could not receive heartbeats in that time, so missing ones do not mean that a broker is dead.
+    /// Restarts the session timeout of all brokers if the controller's background task, which slept from `rested` to
+    /// `now`, slept for more than half a session timeout. The process was then probably suspended and could not receive
+    /// heartbeats, so missing ones do not mean that a broker is dead.
     pub(super) fn woke(&self, rested: Instant, now: Instant) {
         if now.saturating_duration_since(rested) > self.session_timeout / 2 {
             tracing::warn!(

@@ -251,7 +251,8 @@ impl Heartbeats {
         self.control.at_controller(Again::Harmless, register).await
     }
 
-    /// Registers this broker again after a metadata recovery that lost its registration.
+    /// Registers this broker again after a forced recovery of the metadata log has lost its registration. `recovery` is
+    /// the id of that recovery.
     async fn register_again(&self, reported: &mut Reported, recovery: i64) {
         tracing::warn!("the metadata was recovered without this broker's registration: registering again");
         match self.register().await {

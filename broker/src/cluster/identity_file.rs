@@ -83,7 +83,8 @@ impl ClusterIdentity {
     }
 
     /// Returns the identity of a single-broker cluster, or `None` if the data directory has no cluster id. Only the
-    /// cluster id is persisted for such a cluster. The other fields are derived from the id of the data directory.
+    /// cluster id is persisted for such a cluster. The id of the metadata replica is derived from the id of the data
+    /// directory. `level` becomes the cluster's initial feature level.
     pub(crate) fn alone(data_dir: &DataDir, broker: BrokerId, peer_address: &str, level: i32) -> Option<Self> {
         let replica = single_broker_replica(data_dir);
         let me = MetadataMember { broker, directory: data_dir.id(), replica, peer_address: peer_address.to_owned() };

@@ -21,8 +21,9 @@ const LOG_EVERY: Duration = Duration::from_secs(60);
 /// Minimum time before a starting broker logs again why it is waiting for the seed brokers, if the reason has changed.
 const LOG_NEWS_EVERY: Duration = Duration::from_secs(5);
 
-/// Finds this broker's cluster through the seed brokers, or bootstraps a new cluster. Returns the cluster's bootstrap
-/// record (id, initial voters and feature level). The caller must make it durable before doing anything else.
+/// Finds this broker's cluster through the seed brokers, or bootstraps a new cluster. The closure `hello` sends a
+/// `Hello` request to an address. Returns the cluster's bootstrap record (id, initial voters and feature level). The
+/// caller must make the record durable before doing anything else.
 ///
 /// # Errors
 /// Fails if this broker's configuration prevents it from ever joining the cluster. The error message says what to do.

@@ -12,8 +12,8 @@
 //! An interrupted recovery is completed as follows:
 //!
 //! - A starting broker opens the replica under the persisted id.
-//! - If a broker leads the metadata alone, under an id that the metadata does not contain, it commits the missing
-//!   record before anything else.
+//! - A broker may find that it leads the metadata log as the only voter, under an id that the metadata does not
+//!   contain. It then commits the missing `PartitionRecovered` record before anything else.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -16,8 +16,9 @@ const LOG_AFTER: Duration = Duration::from_secs(3);
 /// Interval between log messages saying that this broker is still not registered.
 const LOG_EVERY: Duration = Duration::from_secs(30);
 
-/// Registers this broker with the controller. Tries the brokers that `contacts` returns, one of which is the
-/// controller, until the registration is accepted.
+/// Registers this broker with the controller. The closure `contacts` returns the brokers that may be the controller.
+/// The closure `register` sends `request` to one of them. Tries these brokers in turn until the registration is
+/// accepted.
 ///
 /// # Errors
 /// The controller's error, if the controller keeps refusing the registration for the duration `patience`. The wait

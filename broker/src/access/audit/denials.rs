@@ -17,7 +17,7 @@ type Key = Arc<(Client, Action)>;
 /// the same operation again, the existing entry becomes the newest one.
 #[derive(Debug, Default)]
 pub(super) struct RecentDenials {
-    /// Key of each denial in `by_age`, indexed by client and action.
+    /// Maps a client and its denied action to the key under which `by_age` stores that denial.
     positions: HashMap<Key, u64>,
     by_age: BTreeMap<u64, Denial>,
     next_position: u64,
