@@ -1,9 +1,13 @@
 //! The Flowstone broker: listeners, gRPC services, the coordinators behind them, configuration and metrics.
 //!
 //! A program builds a [`Config`], calls [`Broker::start`], and later [`RunningBroker::shutdown`]. The broker
-//! acknowledges a batch only after its replica has appended, flushed and committed it.
+//! acknowledges a batch only after the partition's replica on this broker has appended, flushed and committed the
+//! batch.
 //!
 //! This crate must not depend on how clients batch records, or on how bytes are stored on disk.
+//!
+//! The table lists the layers of this crate on the left, and their modules or tasks on the right. The "caller" is the
+//! user who sent a request.
 //!
 //! ```text
 //!   start, running    start and stop everything below

@@ -2,8 +2,8 @@
 
 use flowstone_protocol::TopicName;
 
-/// Truncates a client-supplied name to the maximum length of a topic name, so that an error message can repeat it. A
-/// very long name would not fit into the response headers.
+/// Truncates a client-supplied name to the maximum length of a topic name, so that an error message can repeat it. gRPC
+/// sends error messages in the response headers, where a very long name would not fit.
 pub(crate) fn repeated(name: &str) -> &str {
     match name.char_indices().nth(TopicName::BYTES_MAX) {
         Some((cut, _)) => &name[..cut],

@@ -326,8 +326,8 @@ impl Connection {
     /// Sends a response. The client normally has `limits.idle_timeout` to read the response, because a consumer may
     /// process records for minutes between two reads.
     ///
-    /// If `holds_space` is true, the client has only `limits.message_timeout`. In that case its next request already
-    /// occupies buffer space, which other clients may be waiting for.
+    /// If `holds_space` is true, the client has only `limits.message_timeout`. The flag means that the client's next
+    /// request already occupies buffer space, which other clients may be waiting for.
     async fn send(
         &mut self,
         write: &mut (impl AsyncWrite + Unpin),
@@ -362,8 +362,9 @@ impl Connection {
         Ok(())
     }
 
-    /// Passes already received batches to their shards after the client has disconnected. A producer with `acks=0` may
-    /// close the connection right after sending its last batch.
+    /// Passes the batches that a disconnected client has already sent to the shards (threads) that run their
+    /// partitions. This is needed because a producer with `acks=0` may close the connection right after sending its
+    /// last batch.
     async fn finish_writes(mut self) {
         self.open.clear();
         poll_fn(|cx| {
@@ -390,9 +391,9 @@ async fn write_part(write: &mut (impl AsyncWrite + Unpin), response: &mut impl B
     write.flush().await.map(|()| true)
 }
 
-/// Waits for the result of the oldest request in `open`. Meanwhile, it keeps writing the connection's queued `Produce`
-/// batches. Returns `None` early when that queue of batches becomes empty, so that the connection can start its next
-/// request.
+/// Waits for the result of the oldest request in `open`. Meanwhile, passes the connection's queued `Produce` batches on
+/// to their partitions. Returns `None` early when that queue of batches becomes empty, so that the connection can start
+/// its next request.
 async fn next_handled(producing: &mut Producing, open: &mut VecDeque<Open>) -> Option<Handled> {
     let was_backed_up = producing.is_backed_up();
     poll_fn(|cx| {

@@ -54,7 +54,7 @@ pub(super) struct Received {
     pub(super) at: std::time::Instant,
 }
 
-/// Which request frames the broker currently reads from a Kafka client's connection.
+/// Size restriction on the request frames that the broker currently reads from a Kafka client's connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Accept {
     All,

@@ -1,8 +1,11 @@
 //! Serves clients that speak Kafka's protocol.
 //!
-//! Like `grpc`, this module decodes requests, calls the broker's typed functions and encodes their results. It decides
-//! nothing about records, groups or transactions, so both protocols see the same state. The bytes of the protocol are
-//! in the crate `flowstone-kafka`.
+//! This module decodes requests, calls the broker's protocol-independent functions and encodes their results. The
+//! module `grpc` does the same for Flowstone's own protocol. Neither decides anything about records, groups or
+//! transactions, so clients of both protocols see the same state. The crate `flowstone-kafka` defines the wire format.
+//!
+//! The diagram shows the submodules that a request passes through. Each arrow is labelled with what is passed on. The
+//! "caller" is the user on whose behalf the connection's requests run.
 //!
 //! ```text
 //!   listener --socket--> connection --frames--> dispatch --request--> records, cluster, admin, groups, membership,
@@ -12,7 +15,7 @@
 //! ```
 //!
 //! Responses leave in the order of their requests, as clients expect. To add an API, write its handler and add it to
-//! the table in the `mod.rs` of its family.
+//! the `handlers!` list in the `mod.rs` of the matching submodule, such as `records`.
 
 #[macro_use]
 mod dispatch;

@@ -1,5 +1,9 @@
 //! Carries the messages of a SASL login in Kafka's protocol.
 //!
+//! Each row below shows what a client sends, from left to right. It first names a mechanism in `SaslHandshake`. After
+//! version 1 of that request, each SASL message is wrapped in a `SaslAuthenticate` request. After version 0, each
+//! message has only a length prefix.
+//!
 //! ```text
 //!   SaslHandshake 1 (mechanism)   SaslAuthenticate (message)   SaslAuthenticate (message) ...
 //!   SaslHandshake 0 (mechanism)   length, message              length, message ...

@@ -30,8 +30,8 @@ pub(crate) struct Server {
 }
 
 impl Server {
-    /// Logs why a connection has ended, and counts it if the client is at fault. Kafka's protocol cannot give the
-    /// reason to the client.
+    /// Logs why a connection has ended, because Kafka's protocol cannot give the reason to the client. If the client is
+    /// at fault, also increments the metric of closed connections.
     pub(super) fn report_closed(&self, address: SocketAddr, client_id: &str, reason: &Closed) {
         let client = repeated(client_id);
         match reason {

@@ -14,7 +14,8 @@ use crate::access::{Caller, Usage};
 pub(super) struct Throttle(Option<Instant>);
 
 impl Throttle {
-    /// Charges `amount` bytes or requests to the caller's quotas, and returns the resulting pause.
+    /// Charges `amount` to the caller's quotas, and returns how long the client has to pause as a result. `usage` says
+    /// what `amount` counts, such as bytes or requests.
     pub(super) fn charge(caller: &Caller, usage: Usage, amount: usize) -> Self {
         Self::lasting(caller.throttle(usage, amount))
     }

@@ -107,8 +107,9 @@ impl Acceptor {
         Ok((ByteStream::tls(stream), Remote { is_tls: true, certificate, user }))
     }
 
-    /// Runs the TLS handshake step by step. It counts against the limit on concurrent handshakes only while it computes
-    /// a step, never while it waits for the client. So clients that stall do not keep others waiting.
+    /// Runs the TLS handshake step by step. The handshake counts against the limit on concurrent handshakes only while
+    /// the broker computes a step, never while the broker waits for the client. So clients that stall do not keep
+    /// others waiting.
     async fn handshake(&self, socket: TcpStream) -> io::Result<TlsStream<ReadAhead>> {
         let config = self.certificates().server_config(self.service);
         let mut accept = TlsAcceptor::from(config).accept(ReadAhead::new(socket));

@@ -1,15 +1,15 @@
 //! Buffer space for requests that are being received. All clients share one budget, whatever protocol they use.
 //!
-//! A message reserves space for all of its bytes before they are read. It waits until there is enough space for the
-//! whole message, and holds no space meanwhile. So messages cannot deadlock.
+//! The broker reserves space for a whole message before it reads the message. If too little space is free, the message
+//! waits, and is not read in part. So half-received messages cannot deadlock by waiting for each other's space.
 
 use std::sync::Arc;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// Maximum size of a request message that the broker receives without reserving space in its shared memory budget.
-/// Small requests thus get through even while large, unfinished ones use up that budget. The limit on open calls bounds
-/// the memory of the small messages.
+/// Small requests thus get through even while large, unfinished ones use up that budget. The memory for small messages
+/// is bounded separately, by the limit on concurrent requests.
 pub(crate) const FREE_BYTES_MAX: u32 = 64 << 10;
 
 /// Memory budget, shared by all clients, for requests that the broker is receiving.
@@ -40,8 +40,8 @@ impl BufferSpace {
         Self { permits: Arc::new(Semaphore::new(bytes_max as usize)), bytes_max, free_bytes_max: FREE_BYTES_MAX }
     }
 
-    /// Creates a memory budget of `bytes_max` bytes for incoming messages. Every message counts against this budget. A
-    /// normal budget does not count small messages.
+    /// Creates a memory budget of `bytes_max` bytes for tests. Unlike in a normal budget, even small messages must
+    /// reserve space.
     #[cfg(test)]
     pub(super) fn counting_all(bytes_max: usize) -> Self {
         Self { free_bytes_max: 0, ..Self::new(bytes_max) }

@@ -1,8 +1,8 @@
 //! Accepts connections from clients. Limits the number of connections, the time for the handshake, and the idle time.
 //!
-//! The HTTP/2 server has no such limits. So the accepted socket is wrapped here, and reading from it fails after a
-//! deadline. TLS is inside this wrapper, so the deadline covers its handshake. This module does not depend on the
-//! protocol that a client speaks.
+//! The HTTP/2 server has no such limits. So this module wraps each accepted socket, and reading from the wrapper fails
+//! once the handshake timeout or the idle timeout has expired. The wrapper also runs TLS, so the handshake timeout
+//! covers the TLS handshake too. This module does not depend on the protocol that a client speaks.
 
 use std::future::Future;
 use std::io;
@@ -41,8 +41,8 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// Minimum interval between two log messages about refused connections.
 const LOG_EVERY_MS: u64 = 1_000;
 
-/// Maximum number of users for which one connection counts towards a quota. A connection has several users only if it
-/// comes from a proxy.
+/// Maximum number of users against whose connection quotas a single connection is counted. A connection has several
+/// users only if it comes from a proxy.
 const USERS_PER_CONNECTION_MAX: usize = 64;
 
 /// Placeholder address (`0.0.0.0:0`) for clients on the Unix socket, which have no IP address.
@@ -324,7 +324,8 @@ impl ConnectionCalls {
         self.state.accepted.address.unwrap_or(NO_ADDRESS)
     }
 
-    /// Returns how the client is connected. Until a byte has been read, a TLS connection looks like a plain one.
+    /// Returns how the client is connected, such as its address and whether it uses TLS. A TLS connection is reported
+    /// as plaintext until its TLS handshake is complete.
     pub(crate) fn origin(&self) -> Origin {
         let accepted = self.state.accepted.clone();
         match self.tls() {
@@ -385,14 +386,14 @@ impl ConnectionCalls {
         Ok(())
     }
 
-    /// Counts a call as open until the returned guard is dropped.
+    /// Counts a request as in progress until the returned guard is dropped. Meanwhile, the connection is not idle.
     pub(crate) fn begin(&self) -> CallGuard {
         self.state.open.fetch_add(1, Ordering::Relaxed);
         CallGuard { state: Arc::clone(&self.state) }
     }
 }
 
-/// Marks a call as open until this is dropped.
+/// Guard that counts a request as in progress, so that its connection is not closed as idle.
 #[derive(Debug)]
 pub(crate) struct CallGuard {
     state: Arc<CallsState>,
@@ -415,16 +416,18 @@ enum Phase {
     Failed,
 }
 
-/// Socket of a client. Reading from it fails if the client misses a deadline.
+/// Socket of a client, with timeouts. Reading from it fails if the client does not complete its handshake in time, or
+/// stays idle for too long.
 ///
-/// The first read or write runs the TLS handshake, so one task must do both. Written bytes may stay in a buffer until
-/// the socket is flushed.
+/// The same task must both read and write the socket. The reason is that either operation drives the TLS handshake, and
+/// a waiting handshake wakes only one task. Written bytes may stay in a buffer until the socket is flushed.
 pub(crate) struct GuardedSocket {
     phase: Phase,
     place: ConnectionPermit,
     calls: ConnectionCalls,
     handshake: Handshake,
-    /// Number of bytes received on this connection. Counting stops once the client has completed its handshake.
+    /// Number of bytes received on this connection. Counting stops once the handshake that the listener expects has
+    /// arrived, such as the HTTP/2 preface.
     handshake_bytes: usize,
     /// Timer that closes the connection: first the handshake timeout, and after the handshake the idle timeout.
     deadline: Pin<Box<Sleep>>,
@@ -493,8 +496,8 @@ impl GuardedSocket {
         })
     }
 
-    /// Returns an error if this connection has missed its deadline. Otherwise makes sure that the task wakes up at the
-    /// deadline.
+    /// Returns an error if this connection's handshake timeout or idle timeout has expired, or if the broker has
+    /// stopped. Otherwise makes sure that the task wakes up when the timeout expires.
     fn check(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
         if self.cut.as_mut().poll(cx).is_ready() {
             return Err(io::Error::new(io::ErrorKind::ConnectionAborted, "the broker has stopped"));

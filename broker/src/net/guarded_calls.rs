@@ -58,7 +58,7 @@ where
     }
 }
 
-/// Body of a response. The call counts as ended when this is dropped.
+/// Body of a gRPC response. Until it is dropped, the call counts as open and keeps the connection from being idle.
 #[derive(Debug)]
 pub(crate) struct CountedBody {
     inner: Body,

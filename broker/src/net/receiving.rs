@@ -5,7 +5,7 @@
 //! could make the broker keep a whole message for each call. Request bodies are therefore metered:
 //!
 //! - A message reserves [`BufferSpace`] for all of its bytes before its first byte is passed on. The space is released
-//!   once the call has taken the message.
+//!   once the call's handler has consumed the message.
 //! - A call ends if its client stops in the middle of a message. A call for a single message also ends if the message
 //!   does not arrive in time.
 //!
@@ -132,8 +132,8 @@ struct MeteredBody {
     waiting: Option<(BoxFuture<'static, Reserved>, usize)>,
     /// Number of bytes received since `deadline` was set.
     progress_bytes: usize,
-    /// Time at which the gRPC call fails if the client sends nothing more. `None` while the broker is not waiting for
-    /// bytes from the client.
+    /// Time at which the gRPC call fails if the client has stalled. `None` while the broker is not waiting for bytes
+    /// from the client.
     deadline: Option<Pin<Box<Sleep>>>,
 }
 
@@ -188,7 +188,8 @@ impl MeteredBody {
         data
     }
 
-    /// Clears the receive deadline. It is set again when the broker next waits for bytes from the client.
+    /// Clears the deadline by which the client must send more of its message. The deadline is set again when the broker
+    /// next waits for bytes from the client.
     fn begin_anew(&mut self) {
         self.progress_bytes = 0;
         self.deadline = None;

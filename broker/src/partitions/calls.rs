@@ -51,7 +51,8 @@ pub(crate) async fn open_handle(
     receiver.await.map_err(|_| shutting_down())?
 }
 
-/// Closes the replica of a partition if it is open, and waits until it is closed.
+/// Closes the replica of a partition if it is open, and waits until it is closed. If `delete_files` is true, also
+/// deletes the replica's files.
 pub(crate) async fn close(shards: &Weak<Shards<PartitionMachine>>, tp: TopicPartition, delete_files: bool) {
     let (sender, receiver) = oneshot::channel();
     if let Some(shards) = shards.upgrade() {
@@ -61,8 +62,8 @@ pub(crate) async fn close(shards: &Weak<Shards<PartitionMachine>>, tp: TopicPart
     drop(receiver.await);
 }
 
-/// Waits until a replica knows its role in its Raft group, or has failed. If the partition has no other replicas, waits
-/// until this one has become the leader.
+/// Waits until a replica knows its role in its Raft group, or has failed. If the partition has no other replicas
+/// (`has_peers` is false), waits until this one has become the leader.
 pub(crate) async fn settled(replica: &Replica, has_peers: bool) -> Result<(), Error> {
     let mut status = replica.status();
     loop {

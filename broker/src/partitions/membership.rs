@@ -1,5 +1,5 @@
-//! Changes the members of the Raft groups that are led on this broker until they match the metadata. It changes one
-//! member at a time and reports the progress to the controller.
+//! Changes the members of each Raft group that this broker leads until they match the replicas that the cluster
+//! metadata assigns. Changes one member at a time and reports the progress to the controller.
 //!
 //! [`GroupGoal::next`] decides each step from the group's status and the metadata alone. There is no other state, so a
 //! new leader continues where the earlier one stopped. This module carries out the steps.
@@ -52,8 +52,8 @@ pub(crate) struct MembershipDriver {
     exchange: Arc<MembershipExchange>,
     /// Whether leadership returns to the preferred leaders automatically.
     restores_preferred: bool,
-    /// For each partition that waits to return to its preferred leader: the time since which that replica has been in
-    /// sync.
+    /// Time since which a partition's preferred leader has been in sync. Has an entry for each partition whose
+    /// leadership is to return to its preferred leader.
     in_sync_since: HashMap<TopicPartition, Instant>,
     /// Partitions whose Raft members differed from the replicas assigned in the metadata, as of the last periodic
     /// check.
@@ -66,7 +66,7 @@ pub(crate) struct MembershipDriver {
     steps: JoinSet<()>,
     /// Maps each partition whose Raft members are being changed to the id of the task that changes them.
     stepping: HashMap<TopicPartition, task::Id>,
-    /// Transfers of leadership to preferred leaders that are in progress.
+    /// Leadership transfers in progress, either to a preferred leader or away from a full disk.
     transfers: JoinSet<()>,
 }
 
@@ -211,7 +211,8 @@ impl MembershipDriver {
     }
 
     /// Transfers leadership from replicas on a full disk to replicas with disk space, so that clients can still write
-    /// to the partitions.
+    /// to the partitions. `views` describes Raft groups that this broker leads. `full` holds the brokers with a full
+    /// disk.
     fn leave_full_disk(&mut self, views: &[(Replica, GroupGoal, GroupStatus)], full: &HashSet<BrokerId>) {
         let is_full_here = full.contains(&self.control.me);
         // The metadata can still be written on a full disk, because space is reserved for it.
@@ -233,7 +234,8 @@ impl MembershipDriver {
         }
     }
 
-    /// Transfers leadership back to preferred leaders that have been in sync for long enough.
+    /// Transfers leadership back to preferred leaders that have been in sync for long enough. `views` describes Raft
+    /// groups that this broker leads. Brokers in `unfit` have a full or slow disk, and get no leadership.
     fn restore_preferred_leaders(&mut self, views: &[(Replica, GroupGoal, GroupStatus)], unfit: &HashSet<BrokerId>) {
         let now = Instant::now();
         let mut due = Vec::new();

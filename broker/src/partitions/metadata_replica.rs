@@ -26,7 +26,7 @@ const REPLACE_RETRY_EVERY: Duration = Duration::from_secs(1);
 const METADATA_BATCH_BYTES_MAX: usize = 64 << 20;
 /// Retention size of the metadata log, in bytes. Older records are deleted; their effect is preserved in checkpoints.
 const METADATA_LOG_BYTES: u64 = 128 << 20;
-/// Size at which a segment of the metadata's log is closed and a new one begins.
+/// Size in bytes at which a segment of the metadata log is closed and a new one begins.
 const METADATA_SEGMENT_BYTES: u64 = 64 << 20;
 
 /// Replaces this broker's replica of the metadata log while the broker runs.

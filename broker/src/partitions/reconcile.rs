@@ -54,7 +54,8 @@ pub(crate) struct Reconciler {
     /// Tasks that open replicas. When a task ends, its replica is compared with the metadata again, because metadata
     /// changes cannot be applied while a replica is being opened.
     openings: JoinSet<(TopicPartition, LocalReplica)>,
-    /// Handle of the task that opens the replica of each partition. Removing the replica aborts the task.
+    /// For each replica that is being opened, the handle of the task that opens it. The reconciler aborts the task if
+    /// it removes the replica.
     opening: HashMap<TopicPartition, AbortHandle>,
     /// Tasks that close replicas which are no longer assigned to this broker. A new replica of the same partition is
     /// not opened until the old one is closed.
@@ -65,7 +66,7 @@ pub(crate) struct Reconciler {
     /// State needed to replace this broker's replica of the metadata log when the controller assigns a new one. `None`
     /// if the reconciler does not manage the metadata replica.
     replacement: Option<MetadataReplacement>,
-    /// Whether the controller assigned a new metadata replica to this broker while the previous one was still being
+    /// Whether the controller assigned a new metadata replica to this broker while the previous replica was still being
     /// opened.
     replacement_pending: bool,
     recoveries: Option<mpsc::Receiver<MetadataRecovery>>,
@@ -321,8 +322,9 @@ impl Reconciler {
         AssignedTopic { topic: Arc::clone(topic), inherited: table.inherited(topic), replicas: replicas.collect() }
     }
 
-    /// Compares the cluster metadata with the replicas on this broker. Returns the replicas assigned to this broker for
-    /// each topic that changed since the last reconciliation, and the local replicas that are no longer assigned to it.
+    /// Compares the cluster metadata with the replicas on this broker. For each topic that changed since the last
+    /// reconciliation, returns the replicas assigned to this broker. Also returns the local replicas that are no longer
+    /// assigned to this broker.
     fn compare(&self) -> Differences {
         self.table.with(|table| {
             self.update_metadata_peers(table);

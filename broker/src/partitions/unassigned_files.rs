@@ -21,9 +21,9 @@ pub(crate) const SET_ASIDE: &str = "set-aside";
 /// Removes folders of replicas that the metadata does not assign to this data directory. Such folders remain if the
 /// broker crashed during a deletion, or if the replica was removed while the broker was down.
 ///
-/// If the metadata log was force-recovered since the last check, it may have lost the topic or the assignment. The
-/// folders are then moved to `set-aside` instead of being deleted. After such a recovery, a folder is also moved if it
-/// belongs to a different replica than the one assigned here.
+/// If the metadata log was force-recovered since this cleanup last completed, the metadata may have lost a replica's
+/// topic or assignment. The folders are then moved to `set-aside` instead of being deleted. After such a recovery, a
+/// folder is also moved if it belongs to a different replica than the one assigned here.
 pub(super) async fn remove_unassigned(
     table: &Published<MetadataTable>,
     data_dir: &Arc<DataDir>,

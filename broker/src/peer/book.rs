@@ -20,7 +20,7 @@ pub struct PeerEntry {
 }
 
 /// Address book of all brokers to which this broker may connect. The entries come from the cluster metadata, from the
-/// seed brokers, and from the listed brokers themselves.
+/// seed brokers, and from brokers that announce their own address.
 ///
 /// The peer network applies every change immediately. If a broker's address changes, the network connects to the new
 /// address. If a broker's registered data directory changes, the network ends that broker's streams.

@@ -6,8 +6,9 @@ use flowstone_replication::{GroupMessage, Machine, PullAnswer, PullRequest, Repl
 
 use super::identity::PeerIdentity;
 
-/// Handlers for calls from other brokers. The network verifies the caller's identity first; each method says what it
-/// may assume. Errors reach the calling [`super::PeerClient`] unchanged, including their code and leader hint.
+/// Handlers for calls from other brokers. The network verifies the caller's identity first; each method's comment says
+/// what has been verified. Errors reach the calling [`super::PeerClient`] unchanged, including their code and leader
+/// hint.
 #[tonic::async_trait]
 pub trait PeerCalls: Send + Sync + 'static {
     /// Returns this broker's identity and the cluster that it belongs to. The calling broker may belong to a different

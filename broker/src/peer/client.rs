@@ -161,8 +161,8 @@ impl PeerClient {
     /// Checks whether a call meant for broker `to` reached the wrong broker. `answer` is the result of that call.
     ///
     /// A `PERMISSION_DENIED` error may indicate the wrong broker. On that error, this function drops the connection,
-    /// and the next call opens a new one. If a different broker now listens at `address`, it returns a retriable error.
-    /// In all other cases it returns `answer` unchanged.
+    /// and the next call opens a new one. If a different broker now listens at `address`, the function returns a
+    /// retriable error. In all other cases it returns `answer` unchanged.
     async fn heard<T>(&self, to: BrokerId, lane: Lane, address: &str, answer: Result<T, Error>) -> Result<T, Error> {
         if !answer.as_ref().is_err_and(|error| error.code == ErrorCode::PermissionDenied) {
             return answer;

@@ -24,18 +24,19 @@ pub struct PeerConfig {
     pub hello_timeout: Duration,
     /// Interval between HTTP/2 pings on a connection.
     pub keepalive_interval: Duration,
-    /// How long an HTTP/2 ping may go unanswered before the connection is closed. Without this, TCP would back off for
-    /// minutes and resume long after the network has recovered.
+    /// How long an HTTP/2 ping may go unanswered before the connection is closed. Without this timeout, TCP would back
+    /// off for minutes during a network outage, and resume long after the network has recovered.
     pub keepalive_timeout: Duration,
     /// Pause after the first failed attempt to connect. It doubles with each further failure.
     pub backoff_min: Duration,
     /// Maximum pause between two attempts to connect.
     pub backoff_max: Duration,
-    /// Timeout for fetching one log range of a snapshot transfer. Time spent in the queue does not count.
+    /// Timeout for fetching one log range of a snapshot transfer. The time that the request waits for its turn on this
+    /// broker does not count.
     pub pull_timeout: Duration,
     /// Maximum number of concurrent snapshot transfer requests that this broker sends.
     pub pulls_asked_max: usize,
-    /// Maximum number of snapshot transfer requests that are queued on this broker.
+    /// Maximum number of this broker's own snapshot transfer requests that wait for their turn to be sent.
     pub pulls_waiting_max: usize,
     /// TLS settings for connections between brokers; `None` if this broker has no certificate.
     pub(crate) tls: Option<Arc<PeerTls>>,
@@ -53,8 +54,8 @@ pub struct QueueLimits {
 /// Maximum size of a response from another broker. It must be enough for the metadata checkpoint of a huge cluster, a
 /// log range with one very large batch, or the status of very many replicas.
 pub(crate) const RESPONSE_BYTES_MAX: usize = 256 << 20;
-/// Maximum number of connections from other brokers. If the connection limit for clients is higher, that limit applies
-/// instead. Each other broker opens four connections, two of them for Raft streams.
+/// Limit on the number of connections from other brokers, unless `limits.connections` is higher and applies instead.
+/// Each other broker opens four connections, two of them for Raft streams.
 const CONNECTIONS_MAX: usize = 4096;
 /// Maximum number of concurrent gRPC calls on one connection between brokers.
 const STREAMS_PER_CONNECTION: u32 = 64;

@@ -159,7 +159,8 @@ pub(crate) fn check_directory(book: &PeerBook, from: &PeerIdentity) -> Result<()
     }
 }
 
-/// Checks whether a call reached the intended broker.
+/// Checks that a call sent to `address` reached the intended broker `to`, and returns that broker's identity.
+/// `answerer` is the identity in the response. `own` is the identity of the local broker.
 ///
 /// # Errors
 /// The broker that answered has a different id, cluster or data directory.

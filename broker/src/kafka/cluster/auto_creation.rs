@@ -20,8 +20,10 @@ const AT_ONCE: usize = 16;
 const CREATE_MAX: Duration = Duration::from_secs(15);
 
 /// Creates the topics that the client has named and that do not exist, with the default number of partitions and
-/// replicas. Waits until their partitions have leaders. Returns `None` if no topic was missing, and otherwise
-/// the names of the missing topics that the client may not create.
+/// replicas. Waits until their partitions have leaders.
+///
+/// Returns the names of the missing topics that the client has no permission to create. Returns `None` if no topic was
+/// missing, or if auto-creation is turned off.
 pub(super) async fn create_missing(
     call: &Call,
     view: &ClientView<'_>,

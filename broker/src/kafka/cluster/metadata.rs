@@ -1,4 +1,4 @@
-//! `Metadata`: the brokers, the topics, and the leaders of their partitions.
+//! Handles Kafka's `Metadata` request, which returns the brokers, the topics, and the leaders of their partitions.
 
 use std::collections::HashSet;
 

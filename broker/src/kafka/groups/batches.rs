@@ -19,8 +19,8 @@ const AT_ONCE: usize = 16;
 /// Maximum time to wait for this broker's cluster metadata to catch up when a request names an unknown topic.
 const CATCH_UP_MAX: Duration = Duration::from_secs(2);
 
-/// Handles the groups of a request, and returns the results in the request's order. A repeated group is handled once,
-/// so that a small request cannot cause a huge response.
+/// Calls `handle` for each consumer group that a request lists, and returns the results in the request's order. `name`
+/// returns a group's id. A repeated group is handled once, so that a small request cannot cause a huge response.
 pub(super) async fn each_group<T, F: Future>(
     mut groups: Vec<T>,
     name: fn(&T) -> ByteString,

@@ -80,7 +80,8 @@ fn to_group(call: &Call, group: &Group, activity: GroupActivity) -> DescribedGro
     }
 }
 
-/// Encodes a member's subscription and assignment in version 0, which every client can decode.
+/// Returns a group member's subscription and assignment, encoded as in Kafka's classic consumer protocol. Uses version
+/// 0 of that format, which every client can decode.
 fn in_consumer_format(call: &Call, member: &Member) -> (Bytes, Bytes) {
     let held = by_topic(&call.node, member.held()).into_iter();
     let held = held.filter(|topic| !topic.name.is_empty() && call.may_describe(&topic.name));

@@ -38,7 +38,8 @@ pub(super) fn assignor(name: &str) -> &str {
     if matches!(Assignor::named(name), Some(Assignor::Sticky | Assignor::Cooperative)) { "uniform" } else { name }
 }
 
-/// Formats a member's host with a leading `/`, as Kafka does. Some tools always strip the first character.
+/// Formats a member's host with a leading `/`, as Kafka does. The `/` is needed because some tools always strip the
+/// first character.
 pub(super) fn client_host(host: &str) -> ByteString {
     format!("/{host}").into()
 }

@@ -39,7 +39,8 @@ pub(super) async fn join_group(call: &Call, request: JoinGroupRequest) -> JoinGr
     }
 }
 
-/// Returns the `client.id`, truncated and with control characters replaced. Kafka accepts any id, so none is rejected.
+/// Returns the request's `client.id`, truncated and with control characters replaced. An unsuitable id is cleaned up
+/// instead of being rejected, because Kafka accepts any id.
 pub(super) fn client_id(call: &Call) -> String {
     call.client_id[..call.client_id.floor_char_boundary(NAME_BYTES_MAX)].replace(char::is_control, "_")
 }

@@ -1,4 +1,4 @@
-//! `LeaveGroup`: removes members from a classic group, so that the others get their partitions at once.
+//! `LeaveGroup`: removes members from a classic group, so that their partitions go to the remaining members at once.
 
 use flowstone_coordination::groups::classic::Refusal;
 use flowstone_kafka::ErrorCode;

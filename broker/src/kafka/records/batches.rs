@@ -1,8 +1,9 @@
 //! Prepares stored batches for a `Fetch` response.
 //!
 //! Nearly all batches are sent as they are stored, without a copy. The exceptions are two kinds of batches that occupy
-//! offsets but have no record for the client. One kind is Flowstone's own control batches, in topics where they occupy
-//! an offset. The other kind is batches that compaction has emptied. Each kind causes trouble for some clients:
+//! offsets but have no record for the client. One kind is Flowstone's own control batches, such as Raft no-ops, in
+//! topics where they occupy an offset. The other kind is batches that compaction has emptied. Each kind causes trouble
+//! for some clients, so the broker converts one kind into the other, depending on the `Fetch` version:
 //!
 //! - kafkajs never moves past a response that has only empty batches. librdkafka concludes from such a response that
 //!   its fetch size is too small. Both clients skip control batches.

@@ -128,8 +128,9 @@ fn positions(call: &Call, request: &FetchRequest) -> Vec<Result<PollFrom, Error>
     positions
 }
 
-/// Builds the response from `answers`, one per requested partition. The Java consumer discards a response whose
-/// partitions differ from those it requested.
+/// Builds the `Fetch` response from `answers`, which must have one entry per requested partition, in the request's
+/// order. No partition may be left out, because the Java consumer discards a response whose partitions differ from
+/// those it requested.
 fn response(request: &FetchRequest, mut answers: impl Iterator<Item = FetchablePartitionResponse>) -> FetchResponse {
     let topics = request.topics.iter().map(|topic| {
         let pairs = topic.partitions.iter().zip(&mut answers);

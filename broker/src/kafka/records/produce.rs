@@ -1,8 +1,8 @@
 //! `Produce`: writes the batches of a connection, in the order in which they arrive.
 //!
-//! A request may have batches for many partitions. They go to the connection's [`Writer`] one after another, and the
-//! response follows when all of them are answered. Meanwhile the next request's batches are appended, so a client with
-//! several open requests does not wait for each commit.
+//! A request may have batches for many partitions. The connection's [`Writer`] passes the batches to their partitions
+//! one after another. The response is sent when every batch has a result. Meanwhile the next request's batches are
+//! appended, so a client with several open requests does not wait for each commit.
 
 mod refusals;
 
@@ -51,8 +51,9 @@ pub(in crate::kafka) struct Producing {
     /// Memory reservation of a `Produce` request, held while one of its batches is being validated or waits for buffer
     /// space in a shard. `None` if no batch is at that stage.
     preparing: Option<Arc<Reserved>>,
-    /// Retriable errors that the broker recently returned on this connection, by partition. The connection's unanswered
-    /// `Produce` requests share this list, and complete in order.
+    /// Retriable errors that the broker recently returned on this connection, by partition. A sequence error that
+    /// follows such an error is replaced by it. The connection's unanswered `Produce` requests share this list, and use
+    /// it in the order of their arrival.
     refusals: Arc<Mutex<Refusals>>,
 }
 
@@ -62,7 +63,7 @@ pub(in crate::kafka) struct Sender {
     at: usize,
 }
 
-/// The batches of one request.
+/// Collects the results of the batches of one `Produce` request.
 struct Batches {
     state: Mutex<BatchResults>,
     /// Signal that every batch of the produce request has a result.
@@ -144,8 +145,8 @@ impl Producing {
         self.waiting.is_empty() && !self.writer.is_preparing() && !self.writer.is_adding()
     }
 
-    /// Queues the batches of a request. The returned future completes when all of them are answered, or after the
-    /// request's timeout.
+    /// Queues the batches of a `Produce` request for writing. The returned future completes when every batch has a
+    /// result, or after the request's timeout.
     pub(in crate::kafka) fn begin(
         &mut self,
         call: Call,
@@ -241,7 +242,8 @@ fn batch(call: &Call, records: Option<Bytes>) -> Result<Bytes, Error> {
 type Topic = (TopicName, Vec<(i32, Option<TopicPartition>)>);
 
 /// Builds a `Produce` response from the results of the request's batches. If the whole request was refused,
-/// `common_code` is the error code to report for every batch.
+/// `common_code` is the error code to report for every batch. `refusals` holds the connection's recent retriable
+/// errors, which replace the sequence errors that they caused.
 fn written(
     call: &Call,
     topics: Vec<Topic>,
@@ -304,7 +306,8 @@ fn not_in_time() -> Error {
     Error::new(Problem::TimedOut, message)
 }
 
-/// Returns the partition's leader, if the client has to send the batch to another broker.
+/// Returns the leader of partition `tp` for a `Produce` response, if the batch's error `code` means that the client has
+/// to send the batch to another broker.
 fn leader(call: &Call, tp: Option<TopicPartition>, code: ErrorCode) -> LeaderIdAndEpoch {
     match tp {
         Some(tp) if code == ErrorCode::NOT_LEADER_OR_FOLLOWER => {

@@ -20,7 +20,7 @@ pub(super) fn partition_of(topic: &Result<TopicId, Error>, partition: i32) -> Re
 }
 
 /// Returns whether a request has more than `limit` partitions. If so, logs a warning that tells the operator to raise
-/// the setting `key`. The Kafka response has no field for such a message.
+/// the setting `key`. This advice goes to the log because the Kafka response has no field for it.
 pub(super) fn exceeds(call: &Call, partitions: usize, limit: usize, key: &str) -> bool {
     if partitions > limit {
         let (api, client) = (call.api, crate::names::repeated(&call.client_id));
