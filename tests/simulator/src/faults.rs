@@ -405,7 +405,8 @@ impl World {
         self.schedule(STRIKES_FOR, Event::Undo(Undo::NoStrikes));
     }
 
-    /// Applies the fault `CrashVoter` to a broker's outgoing Raft messages. Returns true if the messages are delayed.
+    /// Applies the fault `CrashVoter`, which crashes a broker right after it has voted, to the Raft messages from
+    /// broker `from` to broker `to`. Returns true if the messages are delayed.
     ///
     /// If a message requests or grants a vote, the sender may be crashed right afterwards. If a message requests a
     /// vote, all of `messages` are scheduled for delayed delivery.

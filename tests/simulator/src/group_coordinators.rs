@@ -14,8 +14,8 @@ use super::outbox::{Answer, Commanded, Out};
 use super::transactions::{ADD_MAX, Ask, Errand, Purpose, nobody_there};
 use super::world::World;
 
-/// If a broker is the group coordinator: the term in which it became the coordinator, and the coordinator's in-memory
-/// state. `None` on other brokers.
+/// State of a simulated broker as group coordinator: the term in which it became the coordinator, and the coordinator's
+/// in-memory state. `None` if the broker is not the coordinator.
 pub(crate) type Grouping = Option<(Term, GroupUpkeep)>;
 
 /// An offset commit that a client has sent to the coordinator of a consumer group.

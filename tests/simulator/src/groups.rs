@@ -208,9 +208,9 @@ impl World {
         self.after(broker);
     }
 
-    /// Handles a broker's committed metadata, `view`. If `view` is the newest metadata seen on any broker, updates the
-    /// simulator's record of replica assignments. In either case, tells the broker to open and close replicas to match
-    /// its metadata.
+    /// Handles the committed metadata `view` that a broker has applied. If no broker has applied newer metadata,
+    /// updates the simulator's record of replica assignments. In either case, tells the broker to open and close
+    /// replicas to match `view`.
     pub(crate) fn on_metadata(&mut self, broker: usize, view: &MetadataView) {
         if view.applied() > self.table_at {
             self.table_at = view.applied();
@@ -489,7 +489,7 @@ impl World {
     }
 
     /// Transfers the leadership of a partition from this broker to the replica `to`. If `to` is `None`, the leader
-    /// chooses the best replica.
+    /// chooses the best replica. Returns false if the broker has no open replica of the partition.
     pub(crate) fn transfer_to(&mut self, group: usize, broker: usize, to: Option<ReplicaId>) -> bool {
         let it = &self.brokers[broker];
         let (Some(running), Some(handle)) = (&it.running, it.handle(self.groups[group].tp)) else { return false };

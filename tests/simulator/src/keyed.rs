@@ -18,8 +18,8 @@ use super::world::World;
 
 /// How long a tombstone is kept after the first compaction pass over it.
 pub(crate) const TOMBSTONES_KEPT: Duration = Duration::from_secs(4);
-/// Maximum duration of a scan of the compacted topic for which the scan must see every tombstone. This limit is shorter
-/// than the tombstone retention ([`TOMBSTONES_KEPT`]), because broker clocks may be inaccurate.
+/// A scan of the compacted topic must see every tombstone if it takes less than this time. The time is shorter than the
+/// tombstone retention ([`TOMBSTONES_KEPT`]), because broker clocks may be inaccurate.
 const TOLD_WITHIN: Duration = Duration::from_secs(3);
 /// Number of keys that the two writers of the compacted topic share and keep overwriting. Each writer also has keys of
 /// its own, which are written only a few times.

@@ -1,5 +1,5 @@
-//! Simulates whole clusters in a single thread. Replicas, logs and shards are the real ones. Time, network, disks and
-//! crashes are simulated, and depend only on a seed.
+//! Simulates whole clusters in a single thread. The simulation runs the real code of replicas, logs and shards (the
+//! event loops that drive replicas). Time, network, disks and crashes are simulated, and depend only on a seed.
 //!
 //! A run never uses the machine's clock, other threads, or random numbers that do not come from the seed. So running a
 //! seed again finds the same bug again.

@@ -94,7 +94,8 @@ impl Ears {
     }
 }
 
-/// State machine of a simulated replica. It records everything that it receives.
+/// State machine of a simulated replica. It wraps a real state machine, and records the applied entries for the
+/// invariant checks.
 #[derive(Debug)]
 pub(crate) struct SimMachine {
     inner: LogMachine,

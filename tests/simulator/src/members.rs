@@ -107,8 +107,9 @@ struct Made {
     request: Request,
     is_written: bool,
     may_be_committed: bool,
-    /// The anomaly checker's token for the member's first attempt to commit this transaction. Once that attempt has
-    /// begun, the group's committed offset may change at any time.
+    /// Token with which the anomaly checker verifies that committing this transaction does not lower the group's
+    /// committed offset. The token is taken at the first commit attempt, because the offset may change at any time from
+    /// then on.
     asked: Option<Asked>,
 }
 
@@ -281,8 +282,8 @@ impl World {
         None
     }
 
-    /// Occasionally makes an idle member pause, leave, restart, or try to commit an offset for another member's
-    /// partition.
+    /// Occasionally makes an idle group member pause, leave, restart, or try to commit an offset for another member's
+    /// partition. Returns the time until the member continues if it has paused or restarted, otherwise `None`.
     fn live(&mut self, client: usize, it: &mut Member) -> Option<Duration> {
         match self.random.below(240) {
             0 | 1 => {
@@ -377,8 +378,8 @@ impl World {
     }
 
     /// Winds down a consumer group member at the end of a run. The member reads no more records. If the member has
-    /// requested a commit, it repeats the request until it knows the outcome. Otherwise the member aborts its
-    /// transaction.
+    /// requested the commit of its transaction, it repeats the request until it knows the outcome. Otherwise the member
+    /// aborts the transaction.
     fn finish_member(&mut self, client: usize, it: &mut Member) -> Option<Duration> {
         let may_be_committed =
             it.work.as_ref().and_then(|work| work.made.as_ref()).is_some_and(|made| made.may_be_committed);

@@ -13,7 +13,7 @@ use flowstone_replication::{
 use super::machine::SimMachine;
 
 /// Result of a command that was submitted to a coordinator. The outer error means that the coordinator did not process
-/// the command.
+/// the command. The inner result is the coordinator's answer.
 pub(crate) type Commanded = Result<Result<CoordinatorAnswer, Error>, Error>;
 
 /// An output of a simulated broker: something to send over the network, or the result of a local operation.

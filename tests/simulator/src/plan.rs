@@ -60,8 +60,8 @@ pub enum Fault {
     /// Crashes a Raft voter right after it has voted. To provoke an election, the simulator restarts a leader. The
     /// simulator also delays and duplicates the vote requests.
     CrashVoter,
-    /// Disconnects broker A, reassigns one of its replicas to another broker, and restarts broker B. Then lets A and B
-    /// reach each other, but no other broker.
+    /// Tests a replica move that one broker misses. Disconnects a broker A and moves one of A's replicas elsewhere.
+    /// Then restarts a broker B that has a replica of the same partition, and lets A and B reach only each other.
     MoveBehind,
     /// Destroys the data of a majority of the replicas of a partition.
     LoseMajority,

@@ -132,8 +132,9 @@ impl World {
         (batch, header)
     }
 
-    /// Writes one record in a transaction. The partition's leader first adds the partition to the transaction, as it
-    /// does for a real client.
+    /// Writes one record in the transaction of the transactional id `id`. `owner` is the producer's id and epoch, and
+    /// `sequence` the record's sequence number. The partition's leader first adds the partition to the transaction, as
+    /// it does for a real client.
     ///
     /// # Errors
     /// The error code that the producer receives.

@@ -132,8 +132,8 @@ pub(crate) struct Transacting {
     /// have not answered yet.
     turns: BTreeMap<u64, (EndTurn, BTreeSet<TopicPartition>)>,
     /// The broker's cache of the partitions that were added to transactions. Maps (partition, producer id) to the
-    /// transaction's producer epoch and number. The simulator sometimes keeps an entry after its transaction has ended,
-    /// to test writes with an outdated transaction number.
+    /// producer epoch and the transaction number, which tells transactions of the same epoch apart. The simulator
+    /// sometimes keeps an entry after its transaction has ended, to test writes with an outdated transaction number.
     added: BTreeMap<(TopicPartition, ProducerId), (ProducerEpoch, Option<TransactionNumber>)>,
     /// Time at which this broker is scheduled to run `coordinate`, its background work as transaction coordinator.
     /// `None` if no run is scheduled.

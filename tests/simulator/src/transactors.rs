@@ -21,11 +21,10 @@ use super::outbox::Answer;
 use super::transactions::{Ask, ends_epoch, may_pass};
 use super::world::{Event, World};
 
-/// Special value for the field `Operation::sequence`, which marks the operation as a request to the transaction
-/// coordinator. For a write, that field holds the write's index within its transaction.
+/// Special value of the field `Operation::sequence`. It marks the operation as a request to the transaction
+/// coordinator. For a write, the field instead holds the write's index within its transaction.
 const OF_COORDINATOR: i32 = -1;
-/// Special value for the field `Operation::sequence`, which marks a simulated request whose response the producer
-/// ignores.
+/// Special value of the field `Operation::sequence`. It marks a simulated request whose response the producer ignores.
 const OF_NOBODY: i32 = -2;
 
 /// A simulated transactional producer.

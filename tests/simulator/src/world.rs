@@ -632,9 +632,9 @@ impl World {
         may_fail && panic.contains(UNREADABLE)
     }
 
-    /// Reports the log entries that a forced recovery has lost to the invariant checks and to the clients. Looks at
-    /// each replica on this broker that has just opened after such a recovery. All entries after the last surviving
-    /// committed entry count as lost.
+    /// Tells the invariant checks and the clients which log entries were lost when a partition was force-recovered from
+    /// a single replica. Does so for each replica on this broker that has just opened after such a recovery. All
+    /// entries after the last surviving committed entry count as lost.
     fn look_for_recovered(&mut self, running: &Running) {
         for replica in running.shards.replicas() {
             let who = Listener { tp: replica.config().tp, replica: replica.config().replica };

@@ -185,8 +185,8 @@ fn lost_leader_does_not_stop_membership_change() {
     }
 }
 
-/// A replica is removed while its broker is cut off, and another broker is killed at the same time. Two of the old
-/// replicas then do not answer, but the partition must still change to its new replicas (nats-server #7545).
+/// A replica is moved away while its broker is cut off, and another broker is killed at the same time. Although these
+/// two brokers do not answer for a while, the move must complete (nats-server #7545).
 #[test]
 fn removal_of_cut_off_replica_completes_while_other_broker_is_down() {
     for seed in seeds(10) {

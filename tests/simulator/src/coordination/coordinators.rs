@@ -226,7 +226,8 @@ impl Command {
         Self::transactions(TransactionCommand::End { id: id.to_owned(), producer, epoch, commit, version, fresh })
     }
 
-    /// Returns the command with which an operator aborts the open transaction of a transactional id.
+    /// Returns the command with which an operator aborts the open transaction of a transactional id. The coordinator
+    /// uses the new producer id `fresh` if the current id's epoch cannot be bumped any further.
     pub(crate) fn abort_transaction(id: &str, fresh: ProducerId) -> Self {
         Self::transactions(TransactionCommand::Abort { id: id.to_owned(), fresh })
     }
@@ -264,8 +265,8 @@ impl Command {
         Self::groups(GroupCommand::Leave { group: group.into(), member: member.into(), keep_place })
     }
 
-    /// Returns the command that commits offsets of a consumer group. A member commits them under its member epoch. If
-    /// `transaction` is set, the offsets take effect when that transaction commits.
+    /// Returns the command that commits offsets of a consumer group. `member` holds the id and epoch of the committing
+    /// member, if a member commits. If `transaction` is set, the offsets take effect when that transaction commits.
     pub(crate) fn commit_offsets(
         group: &str,
         member: Option<(&str, i32)>,
@@ -339,8 +340,8 @@ impl Default for TransactionUpkeep {
 }
 
 impl TransactionUpkeep {
-    /// Returns the commands that the coordinator must submit now, for example to abort transactions that have timed
-    /// out.
+    /// Returns the commands that abort timed-out transactions. If `forgets` is true, also returns commands that delete
+    /// expired transactional ids. `fresh` generates a new producer id when one is needed.
     pub(crate) fn due(
         view: &TransactionsView,
         now: Timestamp,
@@ -352,7 +353,8 @@ impl TransactionUpkeep {
     }
 
     /// Starts writing markers for transactions whose commit or abort is decided. Returns the first write attempt for
-    /// each of them. The coordinator writes markers for at most `ENDING_MAX` transactions at a time.
+    /// each of them. The coordinator writes markers for at most `ENDING_MAX` transactions at a time. `tp` and `epoch`
+    /// are the coordinator's own partition and leader epoch.
     pub(crate) fn begin(&mut self, tp: TopicPartition, epoch: LeaderEpoch, view: &TransactionsView) -> Vec<EndTurn> {
         let (turns, _) = view.0.with(|table| begin_decided(&mut self.0, (tp, epoch), table));
         turns.into_iter().map(EndTurn).collect()

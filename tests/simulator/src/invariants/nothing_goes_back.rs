@@ -1,4 +1,4 @@
-//! Invariant: the term, commit index, high watermark, last stable offset and log start of an open replica never
+//! Invariant: the term, applied index, high watermark, last stable offset and log start of an open replica never
 //! decrease. When a replica is opened again, it still has all entries that it had flushed, unless its disk was damaged.
 
 use std::collections::BTreeMap;

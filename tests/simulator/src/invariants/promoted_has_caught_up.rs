@@ -8,8 +8,8 @@ use flowstone_protocol::{RaftIndex, ReplicaId, TopicPartition};
 use super::super::machine::Listener;
 use super::{Held, Invariant, Sight};
 
-/// Number of log entries by which a newly promoted voter may lag behind its leader. It allows for the entries that the
-/// leader appends while the promotion is in progress.
+/// Number of log entries by which a newly promoted voter may lag behind its leader, in addition to the lag that counts
+/// as in sync. This margin allows for the entries that the leader appends while the promotion is in progress.
 const UNDER_WAY_MAX: u64 = 600;
 /// Number of entries by which a replica may lag behind its leader and still count as in sync.
 const IN_SYNC_MAX: u64 = 4_096;

@@ -207,7 +207,8 @@ async fn produce(client: &Client, topic: &str, delivery: Delivery, until: Until)
     Ok(Produced { records, transactions, took: began.elapsed() })
 }
 
-/// Measures reading with each isolation level. All records in the log were written in transactions.
+/// Measures read throughput with each isolation level, `pairs` times each. All records in the log were written in
+/// transactions. Returns the lines to print.
 async fn reading(client: &Client, pairs: u32) -> Result<Vec<String>, Failure> {
     let topic = "deliveries-read";
     create(client, topic, PARTITIONS).await?;

@@ -117,7 +117,8 @@ impl Broker {
         ]))
     }
 
-    /// Runs `flowstone bench` with a new topic, which is deleted afterwards. Returns the command's JSON output.
+    /// Runs `flowstone bench` with a new topic, which is deleted afterwards. `what` is the subcommand, `size` the
+    /// record size in bytes, and `flush` the topic's `flowstone.flush` setting. Returns the command's JSON output.
     pub(crate) fn bench(
         &self,
         what: &str,
