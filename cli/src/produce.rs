@@ -33,7 +33,8 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(5);
 const MARKERS_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the command waits for its first input before it prints a "waiting for lines" message.
 const PATIENCE: Duration = Duration::from_secs(1);
-/// Timeout for looking up the topic's `max.message.bytes`. The lookup contacts every partition leader of the topic.
+/// Timeout for looking up the topic's `max.message.bytes`. The lookup can be slow because it contacts every partition
+/// leader of the topic.
 const LIMITS_WITHIN: Duration = Duration::from_secs(1);
 /// Minimum size of the producer's buffer. A larger one is used if the topic's `max.message.bytes` requires it.
 const BUFFER_BYTES: usize = 64 << 20;
@@ -265,8 +266,8 @@ async fn message_bytes_max(client: &Client, topic: &str) -> Option<usize> {
     described.configs.iter().find(|config| config.key == "max.message.bytes")?.value.parse().ok()
 }
 
-/// Raises the producer's size limits, so that the broker decides whether a record is too large. `message_bytes_max` is
-/// the topic's size limit. A record above that limit may still fit after compression.
+/// Raises the producer's size limits, so that the broker, not the producer, decides whether a record is too large. A
+/// record above the topic's limit, `message_bytes_max`, may still fit after compression.
 fn with_size_limits(producer: ProducerBuilder, message_bytes_max: usize) -> ProducerBuilder {
     // The buffer has space for two of the largest records, so that one can be sent while the next is read.
     let buffer_bytes = BUFFER_BYTES.max(message_bytes_max.saturating_mul(2)).min(u32::MAX as usize);

@@ -4,8 +4,8 @@ use crate::failure::{Failure, Outcome};
 use std::time::Duration;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-/// A stop signal that follows the first within this time is ignored as a duplicate. The `timeout` command and some
-/// shells signal both the process and its process group.
+/// Time after the first stop signal during which further ones are ignored as duplicates. Duplicates occur because the
+/// `timeout` command and some shells signal both the process and its process group.
 const SIGNALS_APART: Duration = Duration::from_millis(300);
 
 /// Listens for the signals that stop a command: SIGINT (Ctrl-C), SIGTERM and SIGHUP. Listening starts on creation.
@@ -48,8 +48,8 @@ impl StopSignals {
         }
     }
 
-    /// Waits for a second stop signal. Signals during the initial [`SIGNALS_APART`] are ignored as duplicates of the
-    /// first.
+    /// Waits for a second stop signal. Signals that arrive within [`SIGNALS_APART`] after this call are ignored as
+    /// duplicates of the first signal.
     pub(crate) async fn again(&mut self) {
         let apart = tokio::time::sleep(SIGNALS_APART);
         let mut apart = std::pin::pin!(apart);

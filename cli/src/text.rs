@@ -137,7 +137,7 @@ impl<R: Read> Text<R> {
     }
 
     /// Converts UTF-16 bytes to UTF-8, and appends the result to the output buffer `ready`. An incomplete character at
-    /// the end is kept for the next call.
+    /// the end is kept for the next call, unless `last` says that the input ends with these bytes.
     fn decode(&mut self, mut bytes: &[u8], last: bool) {
         let Some(decoder) = &mut self.decoder else { return };
         loop {
@@ -205,8 +205,8 @@ impl<R: Read> Read for Text<R> {
     }
 }
 
-/// Returns whether a file uses `\r` alone as its line ending. A single `\r` in the middle of the file is treated as
-/// data.
+/// Returns whether a file uses `\r` alone as its line ending. That requires a beginning without any `\n`, and either
+/// several `\r` or one that ends the file. A single `\r` in the middle of the file is treated as data.
 ///
 /// `begin` holds the first `SAMPLE_BYTES + 1` bytes of the file, or all of a shorter file.
 fn only_carriage_returns_end_lines(begin: &[u8]) -> bool {

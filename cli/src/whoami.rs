@@ -26,7 +26,8 @@ struct Known {
     /// How the broker recognized the client, such as `password`.
     method: String,
     tls: bool,
-    /// Whether permissions are checked on this connection: `open`, `observe` or `enforce`.
+    /// How permissions are checked on this connection: `open` (not at all), `observe` (requests without permission
+    /// succeed but are recorded) or `enforce` (they fail).
     access: &'static str,
 }
 

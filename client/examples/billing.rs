@@ -17,7 +17,8 @@ struct Order {
     apples: u32,
 }
 
-/// Returns the bill for an order. The error type is not the client's: within a transaction `?` accepts any error.
+/// Returns the bill for an order. The error is a JSON error, not a client error: inside a transaction, `?` accepts any
+/// error type.
 fn enrich(order: RecordRef<'_>) -> Result<String, serde_json::Error> {
     let order: Order = serde_json::from_slice(order.value_bytes().unwrap_or_default())?;
     println!("billed: {order:?}");

@@ -1,5 +1,5 @@
 //! Copies one topic to another and keeps the order within each partition. Reads whole batches, and sends their records
-//! without copying the bytes. Ends at the offsets where the source topic ended at the start.
+//! without copying the bytes. Stops at the end offsets that the source topic had when the program started.
 //!
 //! `cargo run -p flowstone-client --example copy_topic -- SERVER FROM TO`
 

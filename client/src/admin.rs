@@ -341,8 +341,9 @@ impl Admin {
         }
     }
 
-    /// Returns the topic if an earlier attempt created it but the response was lost. An existing topic counts as
-    /// created by that attempt if it matches `request` and its id differs from `before`.
+    /// Checks whether an earlier attempt of `request` created the topic although its response was lost, and returns the
+    /// topic if so. An existing topic counts as created by that attempt if it matches `request` and its id differs from
+    /// `before`.
     ///
     /// `before` is the id of the topic that had this name before the first attempt, if there was one.
     async fn created_before(

@@ -55,9 +55,10 @@ impl Client {
     /// brackets. Separate several servers with commas. One reachable server is enough: the client gets the other
     /// brokers' addresses from it.
     ///
-    /// `unix:PATH` names a broker's local socket, whose users are administrators without TLS or a login. The broker
-    /// forwards calls about topics, the cluster and [`Security`]. Records, offsets, groups and transactions work only
-    /// if that broker is their leader or coordinator. Otherwise they fail with `UNSUPPORTED`.
+    /// `unix:PATH` names a broker's local socket. A client on that socket is an administrator, and needs neither TLS
+    /// nor a login. The broker forwards calls about topics, the cluster and [`Security`]. Calls about records, offsets,
+    /// groups and transactions work only if that broker is their leader or coordinator. Otherwise they fail with
+    /// `UNSUPPORTED`.
     pub fn builder(servers: impl Into<String>) -> ClientBuilder {
         ClientBuilder {
             servers: servers.into(),
@@ -143,8 +144,9 @@ impl ClientBuilder {
         self
     }
 
-    /// Sets the client's user. The client logs in at each broker that it uses, and again when a login expires or the
-    /// broker restarts. Without [`tls`](Self::tls), it logs in only at `localhost` and loopback addresses.
+    /// Sets the credentials with which the client logs in. The client logs in at each broker that it uses, and again
+    /// when a login expires or the broker restarts. Without [`tls`](Self::tls), it logs in only at `localhost` and
+    /// loopback addresses.
     pub fn login(mut self, login: Login) -> Self {
         self.login = Some(login);
         self

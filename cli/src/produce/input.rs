@@ -50,8 +50,9 @@ impl Input {
         Ok(Input { name, again: SecondReader::of(&file), is_terminal: file.is_terminal(), reader: Box::new(file) })
     }
 
-    /// Starts a thread that reads the input's lines. A separate thread is needed because a read from a terminal or a
-    /// pipe may block forever and cannot be cancelled.
+    /// Starts a thread that reads the input's lines. With `raw`, the bytes are not converted and only `\n` ends a line.
+    ///
+    /// A separate thread is needed because a read from a terminal or a pipe may block forever and cannot be cancelled.
     pub(super) fn read_ahead(self, raw: bool, line_bytes_max: usize) -> ReadAhead {
         let (chunks, receiver) = mpsc::channel(CHUNKS_AHEAD);
         let ahead = ReadAhead { from: self.name.clone(), is_typed: self.is_terminal, chunks: receiver };

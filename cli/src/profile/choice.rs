@@ -1,5 +1,6 @@
 //! Chooses the cluster that a command connects to, and how the command logs in. Flags override environment variables,
-//! which override the profile, which overrides the defaults.
+//! which override the profile, which overrides the defaults. One exception: a profile named with `--profile` overrides
+//! the environment variables.
 
 use super::store::Profiles;
 use crate::args::{Common, FlagSource, Origin};

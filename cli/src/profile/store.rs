@@ -278,8 +278,9 @@ fn put(table: &mut dyn TableLike, key: &str, text: &str) {
     }
 }
 
-/// Returns the path of `profiles.toml` under `config_home`, or else under `.config` in `home`. Relative directories are
-/// ignored, as the XDG specification requires.
+/// Returns the path of `flowstone/profiles.toml` in the user's configuration directory. That directory is `config_home`
+/// (the value of `XDG_CONFIG_HOME`), or else `.config` in `home`. An argument that is a relative path is ignored, as
+/// the XDG specification requires.
 fn path(config_home: Option<OsString>, home: Option<PathBuf>) -> Option<PathBuf> {
     let config = config_home.map(PathBuf::from).filter(|folder| folder.is_absolute());
     let config = config.or_else(|| home.filter(|home| home.is_absolute()).map(|home| home.join(".config")));

@@ -17,7 +17,8 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 const PAUSE: Duration = Duration::from_millis(200);
 
 /// Ends a run of `flowstone verify`. Waits until all producers and readers have stopped, writes a final record to each
-/// partition, and then reads all records. Returns the offset of each final record.
+/// partition, and then reads all records. Returns the offset of each final record. `heal` is the time that the cluster
+/// gets to recover from faults.
 pub(super) async fn wait_and_read_all(
     bench: &Arc<Workbench>,
     heal: Duration,

@@ -222,7 +222,8 @@ impl Dice {
     }
 }
 
-/// Repeatedly joins the consumer group as a new member with a random lifetime, until `stop` is signalled.
+/// Repeatedly joins the consumer group as a new member with a random lifetime, until `stop` is signalled. `number`
+/// gives each task that runs this function its own sequence of random numbers.
 async fn be_members(group: Arc<Group>, client: Client, number: u64, mut stop: Stop) {
     let mut dice = Dice(group.bench.run.0 ^ number.wrapping_mul(0x9e37_79b9_7f4a_7c15));
     while !*stop.borrow() {
@@ -294,7 +295,8 @@ impl Current {
     }
 }
 
-/// Reads records as a member of the group, until the membership ends permanently.
+/// Reads records as a member of the consumer group, and adds them to the history that `flowstone verify` checks.
+/// Returns when the consumer's stream of batches ends; errors only cause a pause.
 async fn read(group: &Group, consumer: &mut GroupConsumer) {
     let mut events = consumer.events();
     let reader = group.bench.history().reader(Isolation::ReadCommitted);

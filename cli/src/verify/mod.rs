@@ -351,7 +351,8 @@ struct Report {
     unknown: u64,
     longest_gap_ms: u64,
     anomalies: Vec<Found>,
-    /// Total number of anomalies. `anomalies` contains only the first anomalies of each kind.
+    /// Total number of anomalies found. It can exceed the length of `anomalies`, which lists only a limited number of
+    /// each kind.
     #[serde(skip)]
     anomalies_in_all: u64,
 }

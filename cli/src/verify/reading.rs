@@ -13,8 +13,8 @@ use tokio::task::JoinSet;
 
 /// Isolation levels of the readers that follow the end of the topic. There is one reader for each level.
 const FOLLOWERS: [Isolation; 2] = [Isolation::ReadCommitted, Isolation::ReadUncommitted];
-/// Number of records after which a reader jumps to a new random offset. Applies to the one reader of `flowstone verify`
-/// that rereads the topic.
+/// One reader of `flowstone verify` rereads the topic from random offsets. It picks a new offset once it has read this
+/// many records.
 const REREAD_MAX: usize = 20_000;
 /// One reader of `flowstone verify` rereads the topic from random offsets. It picks a new offset after at most this
 /// time.
@@ -102,8 +102,8 @@ impl Reading {
         history.told(asked, Offset::new(batch.high_watermark()));
     }
 
-    /// Handles an error of the consumer. Reports it as an anomaly if it shows that the log lost records. Whatever the
-    /// error, the consumer then resumes the partition at the same position.
+    /// Handles an error of the consumer. Reports an anomaly if the error shows that the log lost records. In any case,
+    /// the consumer then resumes the affected partition at the same position.
     fn note_error(&mut self, error: &flowstone_client::Error) {
         let bench = self.bench.clone();
         let Some(log) = error.partition().and_then(|partition| bench.log(partition)) else { return };

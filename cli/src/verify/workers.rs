@@ -151,8 +151,8 @@ impl Pipe {
     }
 }
 
-/// Runs one worker after another, all with the same transactional id. A worker copies records in transactions. After
-/// any error, the next worker continues from the consumer group's committed offsets.
+/// Runs one worker after another, all with the same transactional id, which contains `number`. A worker copies records
+/// in transactions. After any error, the next worker continues from the consumer group's committed offsets.
 async fn be_workers(pipe: Arc<Pipe>, client: Client, number: usize, mut stop: Stop) {
     let id = format!("verify-{:016x}-{number}", pipe.out.run.0);
     let mut dice = Dice(pipe.out.run.0 ^ (number as u64 + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15));
@@ -211,7 +211,8 @@ type Sent = Vec<(ValueId, Ack)>;
 
 impl Worker<'_> {
     /// Copies batches from the input topic to the output topic. Stops when something fails, or after a random number of
-    /// batches. Returns whether the next worker with the same transactional id should fence this worker's producer.
+    /// batches. Returns whether the caller should now test fencing on this worker's producer. That is decided at
+    /// random, and is false after a failure.
     async fn work(&mut self, dice: &mut Dice) -> bool {
         let mut events = self.consumer.events();
         let mut current = Current::default();
@@ -266,8 +267,10 @@ impl Worker<'_> {
     }
 
     /// Tests fencing: starts a second producer with the same transactional id in the middle of a transaction. The first
-    /// producer then tries to continue and commit, which must fail. Returns the second producer's id in the event
-    /// history that `flowstone verify` checks.
+    /// producer then tries to continue and commit, which must fail.
+    ///
+    /// Returns the id under which the event history of `flowstone verify` knows the second producer. Returns `None` if
+    /// the test could not get as far as starting that producer.
     async fn be_fenced(mut self) -> Option<SenderId> {
         let batch = tokio::time::timeout(PAUSE * 5, self.consumer.next_batch()).await.ok()??.ok()?;
         let transaction = self.producer.begin().await.ok()?;

@@ -99,7 +99,7 @@ impl Setup {
         self.start_heard(|_| {})
     }
 
-    /// Starts the broker and waits until it is ready, passing each earlier log line to `hear`.
+    /// Starts the broker and waits until it is ready. Calls `hear` with each line that the broker logs before `ready`.
     #[track_caller]
     pub(crate) fn start_heard(&self, mut hear: impl FnMut(&str)) -> Daemon {
         let began = Instant::now();

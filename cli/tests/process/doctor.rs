@@ -6,7 +6,8 @@ use crate::running::flowstone;
 use rustix::process::Signal;
 use serde_json::Value;
 
-/// Runs `flowstone doctor` and checks its exit code. Returns the findings of all checks.
+/// Runs `flowstone doctor` against `server`, and checks that it exits with `code`. Returns each finding as the check's
+/// name, its result, and its description followed by the remedy.
 fn examined(server: &str, code: i32) -> Vec<(String, String, String)> {
     let ended = flowstone(&["doctor", "--server", server, "-o", "json"]);
     assert_eq!(ended.status.code(), Some(code), "{}{}", String::from_utf8_lossy(&ended.stdout), ended.stderr);

@@ -11,7 +11,8 @@ use tempfile::TempDir;
 /// Time after which a step of a test counts as hanging, even on a slow machine.
 const HANG: Duration = Duration::from_secs(120);
 
-/// Starts a broker with few internal partitions, and creates a topic `t`.
+/// Starts a broker whose internal topics have only two partitions each. Creates a topic `t` with `partitions`
+/// partitions.
 fn start(partitions: &str) -> (TempDir, Daemon) {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let broker = Setup::new(&folder.path().join("data")).set("cluster.internal_partitions=2").start();

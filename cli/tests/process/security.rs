@@ -263,7 +263,8 @@ fn broker_checks_certificates_and_reloads_them() {
     });
 }
 
-/// Starts `flowstone dev --secure`, and returns it with the lines of its greeting.
+/// Starts `flowstone dev --secure` with the additional `flags`. Returns the process and the lines of its startup
+/// message.
 fn secure_dev(home: &Home, flags: &str) -> (Running, Vec<String>) {
     for starts_left in (0..3).rev() {
         let mut dev = home.begin(&format!("exec flowstone dev --secure --port 0 {flags}"));

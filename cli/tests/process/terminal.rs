@@ -10,8 +10,8 @@ use std::fs::File;
 use std::io::{Read, Write};
 use std::process::Command;
 
-/// Runs a shell script on a new terminal, and returns everything that was drawn there. Types `password` as soon as the
-/// terminal hides what is typed.
+/// Runs a shell script on a new pseudo-terminal, and returns everything that was drawn there. If `password` is given,
+/// types it as soon as the terminal's echo is turned off, as it is for a password prompt.
 pub(crate) fn on_a_terminal(script: &str, arguments: &[&str], password: Option<&str>) -> String {
     let terminal = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY).expect("a terminal");
     grantpt(&terminal).and_then(|()| unlockpt(&terminal)).expect("a terminal");

@@ -28,14 +28,15 @@ pub struct BrokerAnswer {
 }
 
 impl Admin {
-    /// Asks the broker at `address` (`HOST:PORT`) to describe the cluster. Uses a new connection, and never falls back
-    /// to another broker. A client of a local socket uses the network for this call.
+    /// Asks the broker at `address` (`HOST:PORT` or `unix:PATH`) to describe the cluster. Uses a new connection, and
+    /// never falls back to another broker. The call goes directly to `address`, even if this client otherwise sends its
+    /// requests through a broker's local socket.
     ///
     /// All other calls use any broker that answers. This call shows whether an address leads to the expected broker and
     /// cluster. It also works on a client made by [`connect_lazy`](crate::ClientBuilder::connect_lazy).
     ///
     /// # Errors
-    /// `INVALID_REQUEST` for an address that is not `HOST:PORT`; an [unreachable](Error::is_unreachable) error if there
+    /// `INVALID_REQUEST` for an address that cannot be parsed; an [unreachable](Error::is_unreachable) error if there
     /// is no answer within the client's request timeout; `LEADER_NOT_READY` from a broker that is starting.
     pub async fn ask_broker(&self, address: &str) -> Result<BrokerAnswer> {
         let address = ServerAddress::parse_given(address)?;

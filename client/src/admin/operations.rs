@@ -389,8 +389,8 @@ impl Admin {
         Ok(answer.moves.into_iter().map(MoveDescription::from_pb).collect())
     }
 
-    /// Moves the leadership of a partition to the broker `to`, or to the best replica if `to` is `None`. Returns the
-    /// new leader, or `None` if the broker that answered does not know it yet.
+    /// Moves the leadership of a partition to the broker `to`. If `to` is `None`, the active follower with the longest
+    /// log takes over. Returns the new leader's broker id, or `None` if the broker that answered does not know it yet.
     ///
     /// # Errors
     /// `UNKNOWN_TOPIC`, `UNKNOWN_PARTITION`; `INVALID_REQUEST` if the broker `to` has no replica; `TIMED_OUT` if its

@@ -42,7 +42,7 @@ pub struct TransactionSummary {
     pub producer_id: i64,
     /// Epoch of the producer, which grows with each transaction.
     pub producer_epoch: i32,
-    /// State of the transactional id.
+    /// State of the latest transaction with this transactional id.
     pub state: TransactionState,
     /// Start of the open transaction, in milliseconds since 1970; `None` if no transaction is open.
     pub started_at: Option<i64>,
