@@ -1,8 +1,9 @@
-//! Producers and transactions of one partition: the state machine behind every topic's log.
+//! State machine that tracks the producers and transactions of one partition of an ordinary (not internal) topic.
 //!
 //! For each producer id, it keeps the epoch, the last five batches, and whether a transaction is open. This state is
 //! derived from committed entries alone, so it is the same on every replica and after every restart. The leader also
-//! keeps an overlay: the producer state including uncommitted entries, which it needs to validate the next batch.
+//! keeps an overlay: the producer state including uncommitted entries, which it needs to validate the next batch. The
+//! diagram shows one producer's batches, each as its range of sequence numbers:
 //!
 //! ```text
 //!   committed:  .. [5..7] [8..9]                    from the log, in checkpoints
@@ -10,21 +11,22 @@
 //!                                                ^ next: 16
 //! ```
 //!
-//! A transaction is open from its first batch here to its marker. The marker has the epoch after the transaction's own.
-//! Every later batch under a lower epoch is refused. A late batch can therefore neither join the next transaction nor
-//! open one that never ends.
+//! A transaction is open from its first batch in this partition until its commit or abort marker. The marker carries
+//! the transaction's producer epoch plus one. Every later batch with an epoch below the marker's is refused. A late
+//! batch can therefore neither join the next transaction nor open one that never ends.
 //!
-//! Producers of Kafka's older protocol keep their epoch, and their sequences continue after a marker. The coordinator
-//! numbers their transactions. Batches and markers arrive with that number, and are appended only if it is above the
-//! number of the last marker.
+//! Under Kafka's transaction protocol version 1, a producer keeps its epoch across transactions, and its sequence
+//! numbers continue after a marker. The coordinator numbers such transactions to tell them apart. Batches and markers
+//! arrive with their transaction's number, and are appended only if that number is above the last marker's.
 //!
 //! State is removed in two ways, both determined by the log:
 //!
 //! - The leader writes an entry that removes producers which have been idle for long ([`ControlType::ProducerExpiry`]).
 //! - Beyond `PRODUCERS_MAX` producers, the one that wrote least recently is removed.
 //!
-//! A producer with an open transaction is never removed. After removing a producer, the partition remembers enough to
-//! answer that the producer's state has expired, or to let the producer continue if its transactions are numbered.
+//! A producer with an open transaction is never removed. The partition keeps a short summary of each removed producer.
+//! With it, the partition can tell the producer that its state has expired, or let a producer with numbered
+//! transactions continue.
 
 mod checkpoint;
 mod forgotten;

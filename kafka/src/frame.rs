@@ -62,7 +62,7 @@ pub struct Frame {
 
 impl Frame {
     /// Builds a frame by splicing large values into `buffer` without copying them. `larges` holds each value with its
-    /// byte position in `buffer`, in ascending order.
+    /// byte position in `buffer`, in ascending order. `first_error` is the first error code in the encoded message.
     pub(crate) fn new(mut buffer: Bytes, larges: Vec<(usize, Bytes)>, first_error: ErrorCode) -> Self {
         let mut frame = Self { parts: VecDeque::with_capacity(2 * larges.len() + 1), remaining: 0, first_error };
         let mut start = 0;

@@ -4,9 +4,9 @@
 //! message ([`RequestBody::decode`]). [`encode_response`] creates the frame of the response. There are also the
 //! functions that a client needs: [`encode_request`] and [`decode_response`].
 //!
-//! [`ApiKey`] lists the supported APIs and versions. [`messages`] has one table per family of APIs; field names are
-//! Kafka's, in snake case. A message has the fields of all versions. A field that a version lacks gets its default
-//! value when decoding, and is left out when encoding.
+//! [`ApiKey`] lists the supported APIs and versions. [`messages`] defines the messages, grouped by family of APIs;
+//! field names are Kafka's, in snake case. A message's struct has the fields of all versions. A field that a version
+//! lacks gets its default value when decoding, and is left out when encoding.
 //!
 //! No input causes a panic. A decoded message takes at most eight times the memory of its frame, plus [`FREE_BYTES`].
 //! Strings and records are slices of the frame, so each of them keeps the whole frame in memory: copy data that you

@@ -1,4 +1,5 @@
-//! Messages of Kafka's protocol, in one table for each family of APIs.
+//! Defines the messages of Kafka's protocol. Each family of APIs has one table of definitions, from which a macro
+//! generates the structs with their encoders and decoders.
 //!
 //! Each line of a table describes a field: the versions that have it, its name, its type, and its default value unless
 //! that is zero, empty or null.

@@ -49,8 +49,8 @@ pub enum RequestError {
         /// The client's `client.id`.
         client_id: Option<ByteString>,
     },
-    /// The API is supported, but not in this version. If the API is [`ApiKey::ApiVersions`], the broker must respond in
-    /// version 0.
+    /// The API is supported, but not in the request's version. If the API is [`ApiKey::ApiVersions`], the broker must
+    /// still respond, using version 0 of the response.
     #[error("{}", unknown_version(.0))]
     UnknownVersion(RequestHeader),
     /// The frame does not begin with a request's header.
@@ -115,7 +115,7 @@ impl RequestBody {
 /// Encodes a request for a broker.
 ///
 /// # Errors
-/// If the API does not have the version, or the version cannot express a value of the request.
+/// If `version` is not a supported version of the API, or a field's value cannot be encoded in that version.
 pub fn encode_request<R: Request>(
     version: i16,
     correlation_id: i32,

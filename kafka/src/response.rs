@@ -23,10 +23,10 @@ fn header_is_flexible(api: ApiKey, version: i16) -> bool {
     api != ApiKey::ApiVersions && api.is_flexible(version)
 }
 
-/// Encodes the response to a request of this version with this correlation id.
+/// Encodes `response` as a frame. `version` and `correlation_id` are those of the request that it answers.
 ///
 /// # Errors
-/// If the API does not have the version, or the version cannot express a value of the response.
+/// If `version` is not a supported version of the API, or a field's value cannot be encoded in that version.
 pub fn encode_response<R: Response>(version: i16, correlation_id: i32, response: &R) -> Result<Frame, EncodeError> {
     if !R::API.versions().contains(&version) {
         return Err(EncodeError { field: VERSION, reason: EncodeReason::UnsupportedVersion(version) });
@@ -40,11 +40,11 @@ pub fn encode_response<R: Response>(version: i16, correlation_id: i32, response:
     writer.finish()
 }
 
-/// Decodes the response to a request of this version, and returns its correlation id and message. `frame` must not
-/// contain the frame's length.
+/// Decodes a response, and returns its correlation id and message. `version` is the version of the request that it
+/// answers. `frame` must not include the frame's length prefix.
 ///
 /// # Errors
-/// If the API does not have the version, or the frame is malformed.
+/// If `version` is not a supported version of the API, or the frame is malformed.
 pub fn decode_response<R: Response>(version: i16, frame: Bytes) -> Result<(i32, R), DecodeError> {
     if !R::API.versions().contains(&version) {
         return Err(DecodeError { field: VERSION, reason: DecodeReason::UnsupportedVersion(version) });

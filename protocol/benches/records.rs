@@ -17,8 +17,8 @@ use flowstone_protocol::{RaftIndex, Term, Timestamp, control};
 
 const NOW: Timestamp = Timestamp::new(1_700_000_000_000);
 
-/// Returns a batch of about `batch_bytes` bytes, whose records have values of `value_bytes` bytes. Half of each value
-/// is random, so that compression roughly halves the batch.
+/// Returns a batch of about `batch_bytes` bytes, and its number of records. The records have values of `value_bytes`
+/// bytes. Half of each value is random, so that compression roughly halves the batch.
 fn batch(codec: Compression, value_bytes: usize, batch_bytes: usize) -> (Bytes, u64) {
     let mut builder = RecordBatchBuilder::with_capacity(codec, batch_bytes + value_bytes);
     let mut value = vec![b'x'; value_bytes];

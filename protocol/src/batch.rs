@@ -8,7 +8,8 @@
 //!  |<- stamped by storage when appended ->|     |<------------------- covered by the CRC-32C -------------------------------->|
 //!            |         |<------------------------------- batch length -------------------------------------------------------->|
 //! ```
-//! All integers are big-endian. (The batch length lies in the stamped prefix but never changes.)
+//! All integers are big-endian. "Stamped" means that storage overwrites the first 16 bytes when it appends the batch.
+//! This sets the base offset and the leader epoch; the batch length between them keeps its value.
 
 use std::fmt;
 use std::time::Duration;

@@ -50,7 +50,7 @@ impl GroupGoal {
         }
     }
 
-    /// Returns the target replicas, the preferred leader first.
+    /// Returns the replicas that the partition should have according to the metadata, the preferred leader first.
     pub fn replicas(&self) -> &[ReplicaId] {
         &self.wanted
     }
@@ -123,7 +123,8 @@ impl GroupGoal {
         self.wanted.iter().any(|replica| !view.membership.voters.contains(replica))
     }
 
-    /// Returns how many of the target replicas are in-sync voters.
+    /// Returns how many of the replicas that the partition should have are in-sync voters. `view` is the Raft group's
+    /// current status.
     pub fn in_sync(&self, view: &GroupStatus) -> usize {
         let counts = |replica: &&ReplicaId| {
             **replica == view.replica

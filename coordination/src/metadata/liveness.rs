@@ -14,8 +14,8 @@ use super::table::MetadataTable;
 #[derive(Clone, Debug)]
 pub struct Liveness {
     session_timeout: Duration,
-    /// When this controller became the leader. Every broker gets a full session timeout from then on, so that a
-    /// controller failover does not fence them all.
+    /// When this controller became the leader. Every broker gets a full session timeout from then on, so that the new
+    /// controller does not fence all brokers right after a failover.
     began: Instant,
     heard: HashMap<BrokerId, Heard>,
 }
@@ -32,7 +32,8 @@ impl Liveness {
         Self { session_timeout, began: now, heard: HashMap::new() }
     }
 
-    /// Records a broker's heartbeat. `stopping` is set if the broker is shutting down.
+    /// Records a broker's heartbeat. `incarnation` is the random id of the broker's process. `stopping` is set if the
+    /// broker is shutting down.
     pub fn heard(&mut self, broker: BrokerId, incarnation: u64, stopping: bool, now: Instant) {
         let heard = Heard { at: now, incarnation, stopping };
         let known = self.heard.entry(broker).or_insert(heard);

@@ -7,16 +7,18 @@
 //! | all voters, and only entries in memory were lost | recovers on its own from the best log |
 //! | a majority in any other case | waits for the other reports, or for an operator, who may choose an intact replica |
 //!
-//! After a power failure of all brokers, the first broker that is back looks like a minority, but may have the best log
-//! of all. A replica that lost only entries in memory is therefore replaced only if one of these holds:
+//! After a power failure of all brokers, the first broker to restart reports its loss alone. Its replica then looks
+//! like a lost minority, but may have the most up-to-date log. A replica that lost only entries in memory is therefore
+//! replaced only if one of these holds:
 //!
 //! - The partition has elected another leader since the report.
 //! - The other replicas' brokers have been up for one session timeout without reporting a loss.
 //!
-//! A replica counts as reported if it has replaced a lost one and has no entries yet: waiting for its report gains
-//! nothing.
+//! If a lost replica was already replaced and its replacement has no entries yet, the controller does not wait for a
+//! report on that replica: neither of the two has a log to recover from.
 //!
-//! Reports are kept in memory only: brokers repeat them with every heartbeat until the loss is settled.
+//! Reports are kept in memory only: brokers repeat them with every heartbeat until the replica is replaced or the
+//! partition is recovered.
 
 use std::collections::{BTreeMap, HashMap};
 use std::time::{Duration, Instant};
@@ -123,7 +125,8 @@ fn led_in(entry: &PartitionEntry) -> LeaderEpoch {
     entry.leader().map_or(LeaderEpoch::NONE, |leader| leader.epoch)
 }
 
-/// Returns the commands that replace or recover the lost replicas of one partition.
+/// Returns the commands that replace the lost replicas of partition `tp`, or recover the partition. `told` holds the
+/// loss reports by replica. `patience` is how long to wait for other restarted brokers to report losses too.
 fn settle(
     table: &MetadataTable,
     tp: TopicPartition,

@@ -1,12 +1,12 @@
-//! The cluster's metadata, and the decisions of the controller, which changes them.
+//! The cluster's metadata, and the controller's logic for changing it.
 //!
 //! - [`commands`]: the changes that can be requested.
 //! - [`table`]: the state.
 //! - [`placement`] and [`balance`]: which brokers hold and lead which replicas.
 //! - [`change`]: the steps in which a partition's replicas change.
 //! - [`liveness`], [`upkeep`] and [`lost`]: commands that the controller issues on its own.
-//! - [`wanted_replica`] and [`group_goal`]: the replicas that the metadata require of each data directory and of each
-//!   partition.
+//! - [`wanted_replica`] and [`group_goal`]: derive from the metadata which replicas a data directory should hold, and
+//!   which members a partition's Raft group should have.
 //!
 //! All modules are pure: time and random seeds are arguments.
 

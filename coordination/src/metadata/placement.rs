@@ -73,7 +73,7 @@ pub struct Candidate {
 #[derive(Clone, Debug)]
 pub struct Placement {
     candidates: Vec<Candidate>,
-    /// Racks of all brokers, including those that accept no replicas.
+    /// Rack of each broker, including brokers that accept no replicas. Each rack name is represented by a number.
     racks: HashMap<BrokerId, usize>,
 }
 
@@ -144,9 +144,10 @@ impl Placement {
         }
     }
 
-    /// Places the replicas of one more partition, each on a different broker, the preferred leader first.
+    /// Chooses the locations of one new partition's `replicas` replicas, each on a different broker. Returns them with
+    /// the preferred leader first.
     ///
-    /// The caller has checked that there are at least `replicas` candidates.
+    /// The caller must ensure that at least `replicas` brokers are candidates for new replicas.
     pub fn partition(&mut self, replicas: u32, draws: &mut SeededRandom) -> Vec<ReplicaLocation> {
         assert!(self.len() >= replicas as usize, "{} candidates for {replicas} replicas", self.len());
         let mut places: Vec<ReplicaLocation> = Vec::with_capacity(replicas as usize);

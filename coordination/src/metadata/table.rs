@@ -25,7 +25,7 @@ pub const METADATA_TOPIC_ID: TopicId = TopicId::new(1);
 /// The only partition of the metadata topic.
 pub const METADATA_PARTITION: TopicPartition =
     TopicPartition { topic: METADATA_TOPIC_ID, partition: PartitionId::new(0) };
-/// Newest feature level that this release can write and read.
+/// Newest feature level (version of the storage formats) that this release can write and read.
 pub const FEATURE_LEVEL: i32 = flowstone_storage::feature_level::NEWEST.cast_signed();
 /// Number of recent topic deletions that the metadata table remembers. Code that follows the table's changes must
 /// reread the whole table if it has missed more deletions than this.
@@ -62,7 +62,7 @@ pub struct BrokerEntry {
     pub metadata_replica: ReplicaId,
     /// Random id of the broker's current process. It changes with every restart.
     pub incarnation: u64,
-    /// The newest feature level that the broker's release knows.
+    /// The newest feature level (version of the storage formats) that the broker's release supports.
     pub feature_level: i32,
     /// Addresses advertised to Kafka clients. Empty if the broker has no Kafka listener, or registered while some
     /// brokers were still too old to read this field.
@@ -161,7 +161,7 @@ pub struct MetadataRules {
 #[derive(Clone, Debug)]
 pub struct MetadataTable {
     rules: Arc<MetadataRules>,
-    /// The newest feature level that this release knows.
+    /// The newest feature level (version of the storage formats) that this release supports.
     supports: i32,
     bootstrap_record: Option<BootstrapEntry>,
     config: ClusterConfig,
@@ -356,8 +356,9 @@ impl MetadataTable {
 
     /// Returns the id of the last forced recovery of the metadata partition; 0 if there was none.
     ///
-    /// A broker whose metadata dates from before this recovery must apply the whole table again. The recovery may have
-    /// lost metadata records, so that broker may host replicas that this table does not list.
+    /// A forced recovery restores the log from one replica, and may lose metadata records. A broker that applied its
+    /// metadata before the recovery may therefore host replicas that this table does not list. Such a broker must apply
+    /// the whole table again.
     pub fn recovery(&self) -> i64 {
         self.recovery
     }

@@ -74,8 +74,8 @@ pub struct ActiveProducer {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Producer {
     pub(super) epoch: ProducerEpoch,
-    /// The producer's last batches in its current epoch, oldest first, at most [`BATCHES_MAX`]. The list is empty from
-    /// a transaction marker until the next transaction writes.
+    /// The producer's last batches in its current epoch, oldest first, at most [`BATCHES_MAX`]. A commit or abort
+    /// marker clears the list.
     pub(super) batches: VecDeque<Batch>,
     /// Whether the producer writes only in transactions.
     pub(super) transactional: bool,

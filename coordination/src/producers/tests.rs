@@ -62,8 +62,8 @@ fn header(id: i64, epoch: i16, first: i32, records: i32) -> BatchHeader {
 }
 
 impl Partition {
-    /// Sends a batch. Returns `Ok(offset)` if it was appended, `Err(Ok(offset))` for a duplicate, and `Err(Err(code))`
-    /// if it was refused.
+    /// Sends a batch of `records` records from producer `id`, starting at sequence number `first`. Returns `Ok(offset)`
+    /// if it was appended, `Err(Ok(offset))` for a duplicate, and `Err(Err(code))` if it was refused.
     fn send(&mut self, id: i64, epoch: i16, first: i32, records: i32) -> Sent {
         self.take(header(id, epoch, first, records))
     }

@@ -16,7 +16,8 @@ pub(super) struct Aborted {
     pub(super) stable: Offset,
 }
 
-/// Committed state of a partition's transactions.
+/// Committed state of a partition's transactions: the open ones and the aborted ones. In the example, the producers A,
+/// B and C write transactional records at offsets 4 to 9, and `A!` is the abort marker of A's transaction:
 ///
 /// ```text
 ///   offsets   ..  4   5   6   7   8   9

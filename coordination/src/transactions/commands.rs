@@ -19,8 +19,8 @@ const ID_BYTES_MAX: usize = 249;
 /// Maximum number of bytes that one partition adds to the log record that stores a transaction's state.
 const PARTITION_BYTES: usize = 32;
 
-/// Command to the transaction coordinator. Decisions must be deterministic, so the caller draws a random producer id,
-/// `fresh`, for commands that may need a new one.
+/// Command to the transaction coordinator. The coordinator must be deterministic, so it draws no random numbers.
+/// Commands that may need a new producer id therefore carry a random one from the caller, in the field `fresh`.
 #[derive(Clone, Debug)]
 pub enum TransactionCommand {
     /// Assigns a producer id and epoch to a new producer of the transactional id, and fences the previous producer.
@@ -533,14 +533,17 @@ fn end(
     }
 }
 
-/// Returns the state after `EndTxn` under transaction protocol version 1. `known` is the state before the request.
+/// Returns a transaction's state after an `EndTxn` request under transaction protocol version 1, which keeps the
+/// producer epoch. `known` is the state before the request.
 ///
-/// A repeated request writes the unchanged state again, so that a majority confirms the answer. Without that write,
-/// this could happen:
+/// A repeated request writes the unchanged state to the log again, so that a majority confirms that this coordinator
+/// still leads. Without that write, this could happen:
 ///
-/// 1. A coordinator commits a transaction, and is replaced without noticing.
-/// 2. The producer begins its next transaction at the new coordinator, and sends the commit to the old one.
-/// 3. The old one takes the request for a repetition and reports success, although nothing commits the transaction.
+/// 1. A coordinator commits a transaction, and then loses its leadership without noticing.
+/// 2. The producer begins its next transaction at the new coordinator, but sends that transaction's commit to the old
+///    coordinator.
+/// 3. The old coordinator mistakes the request for a retry of the first commit and reports success. The second
+///    transaction is not committed.
 fn end_keeping_epoch(id: &str, known: &Transaction, commit: bool) -> Result<Transaction, Error> {
     match known.stage {
         Stage::Ongoing => Ok(decided_with(known, commit, ForcedEnd::None, (known.producer, known.epoch))),

@@ -1,8 +1,9 @@
 //! Queue of transactions whose commit or abort is decided, but whose markers must still be written.
 //!
-//! Only a limited number of transactions write their markers at a time; the diagram says that each of them "has a
-//! place". A transaction with an unreachable partition gives up its place after each attempt, and gets one again after
-//! a pause. One unreachable partition therefore delays no other transaction.
+//! Only a limited number of transactions write their markers at a time. Each of them occupies one slot, called a
+//! "place". A transaction with an unreachable partition gives up its place after each attempt, and gets one again after
+//! a pause. One unreachable partition therefore delays no other transaction. The diagram shows the states of a
+//! transaction in the queue; the arrows are methods of `Endings`:
 //!
 //! ```text
 //!   decided --begin--> has a place --ended--> gone

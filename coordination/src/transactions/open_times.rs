@@ -1,15 +1,16 @@
-//! How long the transactions of one coordinator have been open, measured so that changes of the wall clock do no harm.
+//! Measures how long the transactions of one coordinator have been open, in a way that tolerates jumps of the wall
+//! clock.
 //!
-//! The log has the start of a transaction by the wall clock of its coordinator. That clock may be changed while the
-//! transaction is open. A coordinator therefore uses the monotonic clock from the moment when it first sees the
-//! transaction. It uses the wall clock only for the time before, which is zero for a transaction that began under this
-//! coordinator:
+//! The log stores a transaction's start as a wall-clock time. The wall clock may be changed while the transaction is
+//! open. A coordinator therefore uses the monotonic clock from the moment when it first sees the transaction. It uses
+//! the wall clock only for the time between the start and that moment. This time is zero for a transaction that began
+//! under this coordinator:
 //! ```text
 //!   began (log) ---- wall clock, never less than zero ---- first seen here ---- monotonic clock ---- now
 //! ```
 //!
-//! The next coordinator starts measuring again. Whatever the clocks show, it aborts a transaction at most one timeout
-//! after it took over.
+//! After a failover, the new coordinator starts measuring again. Whatever the clocks show, it aborts an open
+//! transaction at most one transaction timeout after the failover.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;

@@ -1,7 +1,11 @@
 //! State of one transaction coordinator: a table of transactional ids.
 //!
 //! Each transaction has its own producer epoch. The decision to commit or abort also assigns the next epoch. A delayed
-//! write, commit or abort is therefore never mistaken for part of the next transaction:
+//! write, commit or abort is therefore never mistaken for part of the next transaction.
+//!
+//! The diagram shows the states of a transaction that begins with epoch 4. The arrows are events: `add` adds a
+//! partition, `init` initializes a new producer, and `end` is the producer's commit or abort. `timeout`, `operator` and
+//! `takeover` (by a new producer) are forced aborts. `all markers` means that every partition has its marker.
 //! ```text
 //!   Empty --add--> Ongoing --end, timeout, operator, takeover--> Prepare{Commit,Abort} --all markers--> Complete{..}
 //!    ^   epoch 4             epoch 4                              epoch 5 from here on                       |
@@ -177,7 +181,7 @@ pub struct Transaction {
 /// version 1, a serial number that distinguishes transactions with the same epoch.
 pub type Owner = (ProducerId, ProducerEpoch, Option<TransactionNumber>);
 
-/// Content of the markers that end a decided transaction.
+/// Content of the commit or abort markers for a transaction whose outcome the coordinator has decided.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Decision {
     pub producer: ProducerId,

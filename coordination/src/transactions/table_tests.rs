@@ -37,7 +37,8 @@ pub(super) fn table() -> TransactionTable {
 }
 
 /// Returns a transaction table with one transactional id, used by producer 7 with epoch 5. `stage` is the state of the
-/// transaction. The transaction contains partition 0 if it is open or its markers are being written.
+/// transaction, and `cut` the stored reason for a forced abort, if any. The transaction contains partition 0 if it is
+/// open or its markers are being written.
 fn at(stage: Stage, cut: ForcedEnd) -> TransactionTable {
     let commit = matches!(stage, Stage::Ongoing | Stage::PrepareCommit | Stage::CompleteCommit);
     let has_partitions = stage == Stage::Ongoing || stage.is_preparing();

@@ -31,8 +31,9 @@ pub fn due(
     due_of(table, &mut OpenTimes::default(), (wall, Instant::now()), forgets.then_some(wall), fresh)
 }
 
-/// Returns commands that abort timed-out transactions. If `forget_by` holds a time, also returns a command that removes
-/// transactional ids that had expired by then.
+/// Returns commands that abort timed-out transactions. `times` tracks how long each transaction has been open; `wall`
+/// and `now` are the current wall-clock and monotonic time. If `forget_by` holds a time, also returns a command that
+/// removes transactional ids that had expired by then.
 ///
 /// The closure `fresh` generates a random producer id. A producer gets such an id if its epoch cannot be bumped any
 /// further.
@@ -60,11 +61,12 @@ pub fn due_of(
     due
 }
 
-/// Starts writing markers for the transactions in `table` that were newly committed or aborted. `endings` tracks the
-/// transactions whose markers are being written, and limits their number.
+/// Starts the first attempt to write markers for each transaction in `table` whose commit or abort was newly decided.
+/// `endings` tracks the transactions whose markers are being written, and limits their number. `tp` and `epoch` are the
+/// coordinator's partition and leader epoch.
 ///
-/// Returns a pending attempt to write the markers of each transaction that is now being ended. Also returns whether the
-/// limit makes any transaction wait.
+/// Returns the started attempts, which the caller must carry out. Also returns whether the limit makes any transaction
+/// wait.
 pub fn begin_decided(
     endings: &mut Endings,
     (tp, epoch): (TopicPartition, LeaderEpoch),
@@ -80,7 +82,8 @@ pub fn begin_decided(
     (decided.into_iter().filter_map(|(key, partitions)| endings.begin(key, partitions)).collect(), is_short)
 }
 
-/// Builds the commit or abort marker that ends a transaction in a partition of a non-internal topic.
+/// Builds the commit or abort marker that ends a transaction in a partition of a non-internal topic. `coordinator` is
+/// the leader epoch of the transaction coordinator that writes the marker.
 pub fn marker_of(decision: Decision, coordinator: LeaderEpoch) -> Marker {
     Marker {
         producer_id: decision.producer,

@@ -48,7 +48,7 @@ impl ConsumerProtocolSubscription {
         decode(bytes)
     }
 
-    /// Encodes a member's metadata.
+    /// Encodes the subscription that a consumer group member sends as its metadata in JoinGroup.
     ///
     /// # Errors
     /// If a name or an array is longer than the protocol allows.

@@ -41,7 +41,9 @@ pub enum EncodeReason {
     UnsupportedVersion(i16),
 }
 
-/// Writes the values of a message into a new frame.
+/// Encodes the fields of a Kafka message into a new frame. Small values are copied into the field `buffer`. Large
+/// values, such as records, are not copied: they are kept in the field `parts`, each with the position in `buffer` at
+/// which it belongs (`^` in the diagram).
 ///
 /// ```text
 /// buffer  | length | header | fields | fields | fields |
@@ -100,7 +102,8 @@ impl Writer {
         }
     }
 
-    /// Begins the tagged fields at the end of a structure. Returns the position of their count, for [`Writer::tag`].
+    /// Begins the tagged fields at the end of a structure, by writing their count as 0. Returns the count's position in
+    /// the buffer, which [`Writer::tag`] needs to increment the count.
     pub fn begin_tags(&mut self) -> usize {
         let count = self.buffer.len();
         if self.flexible {
@@ -109,8 +112,8 @@ impl Writer {
         count
     }
 
-    /// Writes a tagged field, unless it has its default value or the version lacks it. Tags must be below 128, and be
-    /// written in ascending order.
+    /// Writes a tagged field, unless `value` equals `default` or the message version lacks the field. `count` is the
+    /// buffer position that `begin_tags` returned. Tags must be below 128, and be written in ascending order.
     pub fn tag<T: Value + PartialEq>(&mut self, count: usize, tag: u8, value: &T, default: &T, field: &'static Field) {
         if !self.flexible || !field.versions.contains(self.version) || value == default {
             return;
@@ -189,7 +192,8 @@ impl Writer {
         }
     }
 
-    /// Stores an error if the current field may not be null in this version.
+    /// Called when null is written. Stores an encoding error if the field being written must not be null in this
+    /// version.
     pub(super) fn check_null(&mut self) {
         if !self.field.nullable.contains(self.version) {
             self.fail(EncodeReason::Null(self.version));
