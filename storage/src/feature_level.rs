@@ -9,11 +9,11 @@
 /// Highest feature level that this release supports.
 pub const NEWEST: u32 = 2;
 
-/// Minimum feature level at which the log stores [`LogStart::records_end`](crate::LogStart::records_end), the offset
-/// after the last deleted record. Each log entry that advances the log start then contains this offset.
+/// Minimum feature level at which each log entry that advances the log start also stores
+/// [`LogStart::records_end`](crate::LogStart::records_end), the offset after the last deleted record.
 ///
-/// At lower levels, deleting all records would put a caught-up consumer's position out of range. To prevent that,
-/// retention at those levels does not roll or empty an expired active segment.
+/// Without this offset, a consumer that has read every record would get an out-of-range error once all records are
+/// deleted. So at lower levels, retention does not roll or empty an expired active segment.
 pub const RECORDS_END: u32 = 2;
 
 /// Minimum feature level for creating user topics whose control batches do not use up an offset

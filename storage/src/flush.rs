@@ -1,9 +1,11 @@
 //! Thread pools for work that waits for the disk, so that shard threads do not wait: flushes, reads of old data,
 //! checkpoints.
 //!
-//! Group commit needs no extra mechanism: a log has one flush in flight, and the next flush covers everything written
-//! meanwhile. Use one pool for flushes and another for reads, so that a reader far behind cannot delay
-//! acknowledgements.
+//! Many writes share one flush (group commit) without any extra mechanism: a log has at most one flush in progress, and
+//! the next flush covers everything written meanwhile.
+//!
+//! Use one pool for flushes and another for reads, so that a consumer that reads old data cannot delay the
+//! acknowledgement of writes.
 
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};

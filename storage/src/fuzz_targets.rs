@@ -45,8 +45,9 @@ fn identity() -> ReplicaIdentity {
     }
 }
 
-/// Opens a log whose only segment holds arbitrary, unflushed bytes. Checks that recovery truncates invalid data, that
-/// the rest is readable, and that reopening gives the same log.
+/// Opens a log whose only segment holds arbitrary, unflushed bytes. The last quarter of `bytes` becomes the segment's
+/// index file, and the rest its log file. Checks that recovery truncates invalid data, that the remaining data is
+/// readable, and that reopening gives the same log.
 pub fn recover_log(bytes: &[u8]) {
     let sim = SimDisk::new(1);
     let disk: Arc<dyn Disk> = Arc::new(sim.clone());

@@ -54,8 +54,8 @@ const FILE_GROWTH: u64 = 16;
 /// Maximum size of a hard-state file in bytes. A longer file is damaged.
 const FILE_BYTES_MAX: u64 = 256 << 20;
 
-/// A hard-state file counts as almost full, and is replaced by a new file, when its free fraction falls below
-/// `1 / SPARE_PART`. The space that is still free takes the writes that arrive before the replacement starts.
+/// A hard-state file is replaced by a new one when less than `1 / SPARE_PART` of it is free. The remaining space is for
+/// hard states that are written before the replacement starts.
 const SPARE_PART: u64 = 4;
 
 /// Special hard state, with term 0, that is written to mark a replica as removed. No live replica has term 0, since a
@@ -279,9 +279,10 @@ impl HardStateFile {
         Ok(entries.flat_map(|(_, entries)| entries).map(|(replica, _)| replica).collect())
     }
 
-    /// Rewrites and flushes every sector of the hard-state file that is not known to be durable. `bytes` is the file's
-    /// content. After a failed flush such sectors may exist only in the page cache, and the kernel does not retry
-    /// writing them. Zeroed sectors are rewritten as valid sectors without entries.
+    /// Rewrites and flushes every sector of the hard-state file that is not known to be durable. After a failed flush,
+    /// such sectors may exist only in the page cache, and the kernel does not retry writing them.
+    ///
+    /// `bytes` is the file's content. Zeroed sectors are rewritten as valid sectors without entries.
     fn write_again(&mut self, bytes: &[u8]) -> io::Result<()> {
         let Some(file) = &self.file else { return Ok(()) };
         for number in self.durable..self.closed {
@@ -489,8 +490,8 @@ fn sector_checksum(sector: &[u8]) -> u32 {
     hasher.finalize()
 }
 
-/// Decodes a sector of a hard-state file. Returns the number of sectors that were already flushed when this one was
-/// written, and this sector's entries. Returns `None` if the sector is not valid.
+/// Decodes `sector`, the bytes of the hard-state file's sector with the index `number`. Returns how many sectors were
+/// already flushed when this one was written, and this sector's entries. Returns `None` if the sector is not valid.
 fn decode_sector(number: u64, sector: &[u8]) -> Option<(u64, Vec<(ReplicaId, HardState)>)> {
     let crc = u32::from_le_bytes(*sector[CRC_AT..].first_chunk()?);
     if crc != sector_checksum(sector) {
@@ -524,8 +525,8 @@ pub(crate) struct Found {
     pub(crate) sectors_max: u64,
     /// Index of the sector after the last written sector of the hard-state file.
     pub(crate) written: u64,
-    /// Number of sectors of the hard-state file that are known to be flushed. The number dates from when the file's
-    /// newest sector was written.
+    /// Number of sectors of the hard-state file that were known to be flushed when the file's newest sector was
+    /// written.
     pub(crate) durable: u64,
     pub(crate) rot: Option<HardStateDamage>,
 }

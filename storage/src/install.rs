@@ -419,8 +419,9 @@ fn not_installable(dir: &Path, detail: String) -> StorageError {
     StorageError::NotInstallable { path: dir.to_owned(), detail }
 }
 
-/// Checks that a log fits the checkpoint `target`. `first` is the log's first entry. That entry must be consistent with
-/// the checkpoint, and no entries may be missing between the checkpoint and the log.
+/// Checks that a log that begins at the entry `first` can be installed together with the checkpoint `target`. The
+/// entry's index and offset must be consistent with the checkpoint, and no entries may be missing between the
+/// checkpoint and the log.
 fn check_start(target: &Checkpoint, first: EntryStart) -> Result<(), String> {
     let Checkpoint { applied, log_start, end_offset_at_applied, epochs, .. } = target;
     let EntryStart { index, offset } = first;

@@ -8,6 +8,8 @@
 //!  |------------------ read from files ---|------ served from memory -----|
 //!  |------------------------------- flushed ----|-- written, not flushed --|
 //! ```
+//! The two bars divide the same entries: the upper one by where they are read from, the lower one by durability.
+//!
 //! One thread owns a log. Work that waits for the disk becomes a job that another thread runs: [`FlushJob`],
 //! `CheckpointJob`, [`ReadTicket`](crate::ReadTicket). Opening is in `open.rs`, reading in `lookup.rs`, retention in
 //! `retention.rs`. See `docs/internals/storage.md`.
@@ -49,8 +51,8 @@ use crate::incoming;
 use crate::segment::{Active, Sealed};
 use crate::segment_name::SegmentName;
 
-/// Size limit for shrinking the in-memory index of the active segment, in entries. An idle log frees the unused part of
-/// the index only if the index's capacity is within this limit.
+/// Largest capacity, in entries, at which an idle log still shrinks the active segment's in-memory index to fit. A
+/// larger index is not shrunk, because the next write would have to reallocate it.
 const SLOTS_SHED_MAX: usize = BLOCK_SLOTS;
 
 /// The log of one replica, in its own directory.

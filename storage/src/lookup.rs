@@ -455,7 +455,8 @@ impl Log {
         until.saturating_sub(self.bytes_before(first))
     }
 
-    /// Returns the total size in bytes of the log's entries before the Raft index `index`.
+    /// Returns the total size in bytes of the log's entries before the Raft index `index`. The result is an estimate if
+    /// the segment's index would have to be read from the disk.
     fn bytes_before(&mut self, index: RaftIndex) -> u64 {
         let index = index.max(self.first_index());
         let Ok((which, number)) = self.segment_of_index(index) else { return self.size_bytes() };

@@ -7,6 +7,9 @@
 //!  |<- not read ------->|<- read, CRCs checked --------->|<- truncated if not all zeros
 //!                                    |<- written again ->|
 //! ```
+//! The diagram shows what opening does with each part of the log. "Checkpoint" is the last entry that the checkpoint
+//! covers, and "flushed" is the last entry that is known to be flushed. Later entries are written again, because they
+//! may exist only in the page cache.
 
 use std::collections::VecDeque;
 use std::io;
@@ -49,9 +52,11 @@ impl Log {
     /// - Entries above the flushed index in the hard state are rewritten and flushed, so that all entries are flushed.
     /// - Committed and applied index are set to the checkpoint's index. The leader then reports the real commit index.
     ///
-    /// Fails with [`OpenError::Quarantine`] if a required entry is missing or unreadable. Required entries are those
-    /// that the flushed index or the checkpoint covers, and any others that the replica has acknowledged (see
-    /// [`Answered`]). No file is changed in that case. The time `now` does not influence which entries are kept.
+    /// `answered` (see [`Answered`]) gives the flushed index, and whether the replica has also acknowledged unflushed
+    /// entries. The time `now` does not influence which entries are kept.
+    ///
+    /// Fails with [`OpenError::Quarantine`] if a required entry is missing or unreadable. An entry is required if it
+    /// was flushed or acknowledged, or if the checkpoint covers it. No file is changed after such a failure.
     pub fn open(
         disk: Arc<dyn Disk>,
         dir: &Path,
@@ -406,7 +411,7 @@ struct WalkedSegment {
     end_index: RaftIndex,
     /// Length of the segment's log file.
     file_bytes: u64,
-    /// Number of entries in the segment's index file. 0 if any entry in that file is wrong.
+    /// Number of valid entries in the segment's index file. 0 if any of them disagrees with the segment's batches.
     index_slots: usize,
     /// Number of blocks in the index file, including a partial one.
     index_blocks: usize,
@@ -649,8 +654,9 @@ impl LogWalk<'_> {
         }))
     }
 
-    /// Scans a segment's batches during log recovery, skipping ahead as far as the segment's index file can be trusted.
-    /// Returns the scanned segment, the reason why the scan ended, and a description for error messages.
+    /// Scans the batches of the segment `name` during log recovery, skipping ahead as far as the segment's index file
+    /// can be trusted. `next` is the following segment, if any. Returns the scanned segment, the reason why the scan
+    /// ended, and a description for error messages.
     fn walk_segment(
         &mut self,
         name: SegmentName,

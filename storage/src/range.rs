@@ -157,7 +157,8 @@ impl RangeTicket {
 }
 
 impl Range {
-    /// Checks that every batch is complete and has the expected offset and epoch. The error has the byte position and
+    /// Checks that every batch of this range is complete and has the expected offset and leader epoch. The first batch
+    /// must begin at `first_offset`, and `epochs` lists where each epoch begins. The error has the byte position and
     /// offset of the first wrong batch, and a description of the problem.
     fn check(&self, epochs: &[EpochStart], first_offset: Offset) -> Result<(), (usize, Offset, String)> {
         let (mut at, mut offset, mut index) = (0, first_offset, self.first);

@@ -407,7 +407,7 @@ fn latest_first(record: &FoundRecord) -> (Reverse<Timestamp>, Offset) {
 
 impl Span {
     /// Starts a timestamp search in this part of a segment, at the first batch that may have a record at or after
-    /// `timestamp`. Returns `None` if there is no such batch.
+    /// `timestamp`. The search ignores records below the offset `from`. Returns `None` if there is no such batch.
     fn scan(self, timestamp: Timestamp, from: Offset) -> Result<Option<Scan>, ReadError> {
         let (source, position, offset, end) = match self {
             Self::Active { source, position, offset, end } => (source, position, offset, end),

@@ -53,7 +53,8 @@ pub enum CheckpointDecision {
     QuarantineGap(RaftIndex),
 }
 
-/// Chooses the checkpoint from which a log is opened.
+/// Chooses the checkpoint from which a log is opened. `found` lists the checkpoint files. `log_first` is the log's
+/// first Raft index, or `None` if the log has no segments.
 ///
 /// | valid checkpoints | first index of the log | decision |
 /// |---|---|---|
@@ -128,8 +129,8 @@ pub struct SegmentFacts {
     pub written: bool,
     /// Whether the recovery scan reached the end of the segment's data or stopped at invalid bytes.
     pub end: WalkEnd,
-    /// Whether the next segment begins with the index and offset after the last valid entry. `None` if this is the last
-    /// segment.
+    /// Whether the next segment continues this one without a gap: it begins at the Raft index and the offset that
+    /// follow the last valid entry. `None` if this is the last segment.
     pub next_continues: Option<bool>,
 }
 
@@ -147,13 +148,13 @@ pub enum SegmentDecision {
 
 /// Decides what to do with a segment when its log is opened.
 ///
-/// | the valid entries of the segment end | next segment | acknowledged entries missing | decision |
+/// | where the segment's valid entries end | next segment | acknowledged entries missing | decision |
 /// |---|---|---|---|
-/// | at the first index and offset of the next segment | exists | | [`SegmentDecision::Keep`] |
-/// | at the end of the file, or before zeros | none | no | [`SegmentDecision::Keep`] |
-/// | before other bytes | none | no | [`SegmentDecision::Cut`] |
-/// | elsewhere | exists | no | [`SegmentDecision::Cut`] |
-/// | anywhere else | | yes | [`SegmentDecision::Quarantine`] |
+/// | where the next segment begins | exists | not checked | [`SegmentDecision::Keep`] |
+/// | at the end of the file, or before trailing zeros | none | no | [`SegmentDecision::Keep`] |
+/// | before invalid bytes | none | no | [`SegmentDecision::Cut`] |
+/// | not where the next segment begins | exists | no | [`SegmentDecision::Cut`] |
+/// | any case but the first row | either | yes | [`SegmentDecision::Quarantine`] |
 ///
 /// If the replica also acknowledged unflushed entries (`written` is set), any gap between a segment and the next one
 /// means that acknowledged entries are missing.

@@ -1,5 +1,5 @@
-//! Repairs a sealed segment. The damaged batches are copied from another replica and the others from the old file. Then
-//! the new file replaces the old one.
+//! Repairs a damaged sealed segment by writing a new file that then replaces the old one. The damaged batches are
+//! fetched from another replica, and the valid ones are copied from the old file.
 //!
 //! ```text
 //! old file   | valid           | damaged            | valid           |    <segment>.log
@@ -48,7 +48,8 @@ pub struct Repair {
     next_index: RaftIndex,
     offset: Offset,
     epoch: Option<LeaderEpoch>,
-    /// Guard that marks the log as being repaired until it is dropped.
+    /// Guard that keeps the log marked as being repaired, so that no second repair can begin. Dropping the guard
+    /// removes the mark.
     _alone: Arc<()>,
 }
 

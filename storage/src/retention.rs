@@ -36,9 +36,9 @@ impl Log {
     /// The log start is not moved just to delete control batches. Each move writes another control batch, so the moves
     /// would never end.
     ///
-    /// A segment may have only control batches left above the log start. Such a segment is deleted merely for having no
-    /// records left only if the cluster's feature level is at least [`RECORDS_END`]. At lower levels, every reader that
-    /// has read all records would get [`ReadError::OutOfRange`] after the deletion.
+    /// From the cluster's feature level [`RECORDS_END`] on, a segment whose records are all below the log start is
+    /// deleted regardless of its age and size. At lower levels it is not, because every reader that has read all
+    /// records would get [`ReadError::OutOfRange`] after the deletion.
     ///
     /// [`ReadError::OutOfRange`]: crate::ReadError::OutOfRange
     pub fn retention_target(&mut self, retention: &RetentionConfig, now: Timestamp) -> Option<Offset> {
@@ -72,8 +72,8 @@ impl Log {
     /// Returns whether retention may have work to do: the log has sealed segments, or its active segment may be due to
     /// roll or expire.
     ///
-    /// This check ignores the cluster's feature level (the version that enables newer behavior). An idle log may have
-    /// an outdated level, because it learns the current level only when retention runs.
+    /// This check ignores the cluster's feature level, although the level limits what retention may delete. The log's
+    /// copy of the level may be outdated, because an idle log learns the current level only when retention runs.
     pub fn may_retain(&self, retention: &RetentionConfig, now: Timestamp) -> bool {
         let is_due = |born: Timestamp| {
             // If the clock was ahead, closing the segment corrects `born`.
@@ -108,11 +108,11 @@ impl Log {
         self.log_start = self.log_start.max(offset.min(self.high_watermark));
     }
 
-    /// Deletes old segments and returns how many were deleted. A segment is deleted if it lies below two positions in
-    /// the newest durable checkpoint: the log start offset and the applied index.
+    /// Deletes the old segments that the newest durable checkpoint no longer needs, and returns how many were deleted.
+    /// A segment is deleted if it lies below both the checkpoint's log start offset and its applied index.
     ///
-    /// An older checkpoint is kept as a fallback. That checkpoint is deleted too if it needs one of these segments. If
-    /// the call fails, the next call deletes the remaining segments.
+    /// The log may keep an older checkpoint as a fallback. The fallback is deleted too if it needs one of the deleted
+    /// segments. If the call fails, the next call deletes the remaining segments.
     pub fn delete_segments_below_checkpoint(&mut self) -> Result<usize, StorageError> {
         let mut removed = 0;
         while let Some(segment) = self.sealed.front() {

@@ -2,12 +2,14 @@
 //! the data. It also determines which batches are damaged, so that `repair.rs` can replace them.
 //!
 //! ```text
-//! a sealed segment:  | good | good | rotten | rotten | good | good |
-//!                                   ^ position         ^ position + bytes
-//!                                   first_index, last_index
+//! a sealed segment:  | good | good | damaged | damaged | good | good |
+//!                                  ^ position          ^ position + bytes
+//!                                  first_index ..= last_index
 //! ```
-//! If the index is damaged as well, the start of the next good batch is unknown. Then everything up to the segment's
-//! end counts as damaged.
+//! Each cell is a batch. The labels are fields of the `DamagedRange` that scrubbing reports.
+//!
+//! If the segment's index is damaged as well, the start of the next good batch is unknown. Then everything up to the
+//! segment's end counts as damaged.
 
 use std::io;
 use std::sync::Arc;

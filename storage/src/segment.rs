@@ -58,7 +58,8 @@ pub(crate) struct Active {
     /// Time at which records were last appended, or at which the log was opened if none were appended since.
     pub(crate) written_at: Timestamp,
     /// File position at which the current process began to append to this segment. Only bytes from this position on may
-    /// be read through a memory map.
+    /// be read through a memory map. Older bytes may lie on a bad sector, which would kill the process if it were read
+    /// through a map.
     pub(crate) own_from: u64,
     pub(crate) map: Option<SegmentMap>,
 }
@@ -77,6 +78,7 @@ impl Active {
     }
 
     /// Returns the offset after the segment's last record; `None` if it has no records. Control records do not count.
+    /// `end_offset` is the offset after the segment's last batch.
     pub(crate) fn records_end(&self, end_offset: Offset) -> Option<Offset> {
         let records = self.slots.last().map(|slot| slot.records).filter(|records| *records > 0)?;
         let last = self.slots.partition_point(|slot| slot.records < records);
@@ -116,7 +118,8 @@ pub(crate) struct Sealed {
     /// The segment's files, which are opened at first use.
     pub(crate) files: Arc<SealedFiles>,
     /// File position at which the current process began to append to this segment. Only bytes from this position on may
-    /// be read through a memory map.
+    /// be read through a memory map. Older bytes may lie on a bad sector, which would kill the process if it were read
+    /// through a map.
     pub(crate) own_from: u64,
     /// Memory map of the segment's file. Only the newest sealed segment has one.
     pub(crate) map: Option<SegmentMap>,

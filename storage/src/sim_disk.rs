@@ -123,7 +123,7 @@ struct DiskState {
     bytes_max: Option<u64>,
     /// Pending injected faults: the kind of operation to fail, and how many of that kind succeed first.
     faults: Vec<(Operation, u64)>,
-    /// Unreadable byte ranges of files. Reading them fails with EIO.
+    /// Unreadable byte ranges of files, each with the file's inode number. Reading them fails with EIO.
     unreadable: Vec<(u64, Range<u64>)>,
     /// Whether non-blocking reads return no data, as if the page cache were empty.
     cold: bool,

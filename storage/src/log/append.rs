@@ -189,8 +189,8 @@ impl Log {
         Ok(())
     }
 
-    /// Returns the position up to which the active segment file should be pre-filled with zeros, after a write that
-    /// ends at byte `end`. Returns `end` if no zeros are needed.
+    /// Returns the position up to which the active segment file should be pre-filled with zeros, after a write of
+    /// `run_bytes` bytes that ends at byte `end`. Returns `end` if no zeros are needed.
     fn zeros_wanted(&mut self, end: u64, run_bytes: u64) -> u64 {
         let is_large = self.flushes.active_bytes() + run_bytes >= LARGE_GROUP_BYTES;
         if end <= self.active.zeroed_to || is_large || self.config.zero_ahead_bytes == 0 {

@@ -30,11 +30,10 @@ impl Log {
         self.assert_boundaries();
     }
 
-    /// Returns the Raft index and the end offset of the log entry at `index`. The end offset is the offset after the
-    /// entry.
+    /// Returns `index` together with the offset after the log entry at `index`.
     ///
-    /// If the index file of the entry's segment cannot be read, returns both values for the last entry of an earlier
-    /// segment instead.
+    /// If the index file of the entry's segment cannot be read, falls back to the last entry of the preceding segment:
+    /// returns that entry's Raft index and the offset after it. Returns `None` if there is no preceding segment.
     fn end_offset_of(&mut self, index: RaftIndex) -> Option<(RaftIndex, Offset)> {
         if index == self.last_index() {
             return Some((index, self.end_offset));

@@ -30,7 +30,8 @@ pub struct LogConfig {
 }
 
 impl LogConfig {
-    /// Maximum size of a segment in bytes, as positions in a segment are 32 bits wide.
+    /// Upper limit for the size of a segment in bytes. The limit exists because byte positions within a segment are
+    /// stored in 32 bits.
     pub const SEGMENT_BYTES_MAX: u64 = 1 << 31;
 
     /// Returns how many bytes to leave free on `disk`. The amount grows with the number of open logs, because each log
