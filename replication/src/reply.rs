@@ -83,8 +83,8 @@ pub struct Permit {
 }
 
 impl Permit {
-    /// Creates a permit that occupies no memory budget, for data that the broker itself appends. Such data is limited
-    /// elsewhere.
+    /// Creates a permit that reserves nothing from the memory budget. Used for data that the broker itself appends,
+    /// whose size is limited elsewhere.
     pub const fn unbounded() -> Self {
         Self { _held: None }
     }

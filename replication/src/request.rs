@@ -182,8 +182,8 @@ pub enum OffsetQuery {
     /// The offset of the nth record from the end of the log. Records of aborted transactions are counted, because a
     /// `read_uncommitted` consumer receives them.
     UncommittedFromEnd(u64),
-    /// Counts the records from the given offset to the high watermark, and returns the count with the offset unchanged.
-    /// Control records and records of aborted transactions are not counted.
+    /// Counts the records from the given offset to the high watermark, and returns the count together with that same
+    /// offset. Control records and records of aborted transactions are not counted.
     RecordsFrom(Offset),
 }
 
@@ -324,9 +324,9 @@ pub struct GroupStatus {
     pub membership: Membership,
     /// Status of each member, the leader included. Empty if this replica does not lead.
     pub members: Vec<MemberStatus>,
-    /// Whether a majority of the voters knows that the latest Raft membership change is committed. A no-op membership
-    /// entry follows the change, and a voter that stores the no-op knows that the change is committed. So this flag
-    /// becomes true once the no-op is committed.
+    /// Whether a majority of the voters knows that the latest Raft membership change is committed. Once a change is
+    /// committed, the leader appends a no-op membership entry. A voter that stores the no-op therefore knows that the
+    /// change is committed. So this flag becomes true once the no-op is committed.
     ///
     /// A removed replica's files may be deleted only after this flag is true. Until then, a restarted voter may not
     /// know about the removal, and may still request the removed replica's vote.

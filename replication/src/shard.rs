@@ -1,5 +1,5 @@
-//! [`Shard`]: one thread with its replicas, and the queues, thread pools and clocks around them. Replicas have no I/O
-//! of their own.
+//! [`Shard`]: one thread that runs many replicas, with its queues, thread pools and clocks. The shard performs the
+//! flushes, background reads and network sends that its replicas request.
 //!
 //! Each shard has one thread, which owns its replicas and their hard-state files. In each round the thread takes all
 //! messages from the inbox, calls `Replica::step` for every replica that has new events, starts flushes, and sends the
@@ -12,7 +12,7 @@
 //!                                     -> reads from the disk: on another thread pool, which sends the answers
 //! ```
 //!
-//! Queues and their limits:
+//! Queues, the settings that limit them, and what happens at each limit:
 //!
 //! - Requests in the inbox: `inbox_requests_max`, then `OVERLOADED`.
 //! - Bytes of produce requests in progress: `inbox_bytes_max`, then [`ReplicaHandle::reserve`] waits.
@@ -65,8 +65,9 @@ use crate::state_machine::Machine;
 use crate::transport::{GroupMessage, PeerTransport};
 use crate::workers::Workers;
 
-/// Minimum number of log entries between two checkpoints of a replica. Each checkpoint requires disk flushes, so more
-/// frequent checkpoints would cost more than they save. The minimum applies even in a shard with many replicas.
+/// Minimum number of log entries in a replica's share of `replay_entries_max`, which a shard divides among its
+/// replicas. A replica takes a checkpoint when it has applied its share. Each checkpoint requires disk flushes, so more
+/// frequent checkpoints would cost more than they save.
 const REPLAY_ENTRIES_MIN: u64 = 1_000;
 /// Maximum capacity, in messages, that a shard's buffer for inbox messages retains between iterations of the event
 /// loop. If a burst has grown the buffer beyond this, the excess memory is freed.

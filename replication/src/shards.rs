@@ -36,7 +36,7 @@ pub struct Shards<M: Machine> {
     /// Boot id of the operating system, which changes with every reboot.
     boot_id: String,
     peer_bytes_max: usize,
-    /// Feature level of the cluster. A replica reads it when it is created.
+    /// Feature level of the cluster, which determines the storage formats that replicas may write.
     feature_level: Arc<AtomicU32>,
     /// Counter that is incremented to wake watchers when the role, term, leader or health of any replica changes.
     changes: Arc<watch::Sender<u64>>,

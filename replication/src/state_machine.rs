@@ -18,12 +18,14 @@ use flowstone_storage::AbortedTransaction;
 /// A machine has two separate parts of state. [`Machine::committed`] changes the committed state, on every replica.
 /// [`Machine::appended`] changes what the machine knows about entries that are not committed yet, on the leader only.
 /// So a checkpoint can be taken at any time, and a leader that steps down only has to discard the uncommitted part.
+///
 /// There are two kinds of machines:
 ///
 /// - Machines of user topics, which track producers and need only the batches' headers.
 /// - Coordinators, which execute commands. A command sees the effect of earlier commands that are not committed yet.
 pub trait Machine: Debug + Send + 'static {
-    /// Command that a coordinator executes; an empty type if the machine has no commands.
+    /// Type of the commands that the machine executes, such as a coordinator's offset commit. An empty type if the
+    /// machine has no commands.
     type Command: Debug + Send + 'static;
     /// Answer to a command.
     type Reply: Debug + Send + 'static;
@@ -77,8 +79,9 @@ pub trait Machine: Debug + Send + 'static {
     }
 
     /// Returns the aborted transactions that have a batch or an abort marker between the offsets `from` and `to`.
-    /// Consumers must filter out their records. If there are more than `count_max`, returns the most recently aborted
-    /// ones. Compaction may drop the records of these transactions but must keep their markers.
+    /// Consumers must filter out their records. If there are more than `count_max` such transactions, returns only the
+    /// `count_max` most recently aborted ones. Compaction may drop the records of these transactions but must keep
+    /// their markers.
     fn aborted_transactions(&self, from: Offset, to: Offset, count_max: usize) -> Vec<AbortedTransaction> {
         let _ = (from, to, count_max);
         Vec::new()

@@ -58,9 +58,9 @@ pub enum PullWhat {
         last: RaftIndex,
         /// Maximum number of bytes to return. The first batch is returned whole even if it is longer.
         max_bytes: u32,
-        /// Index and term of an entry that the requesting replica knows to be committed. If the serving replica has
-        /// this entry, it may send all entries up to this index. This matters after a restart of the serving replica,
-        /// which does not know the commit index until a leader is elected.
+        /// Index and term of an entry that the requesting replica knows to be committed. If the source replica has this
+        /// entry, it may treat all entries up to this index as committed, and send them. A restarted source needs this
+        /// information, because it does not know the commit index until a leader is elected.
         committed: Option<(RaftIndex, Term)>,
     },
     /// Requests the committed batches in a range of offsets, which may be compacted. The response has as many whole

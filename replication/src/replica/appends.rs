@@ -255,7 +255,8 @@ impl<M: Machine> Replica<M> {
     }
 
     /// Reserves disk space for a control batch or a transaction marker. These writes may use the emergency disk
-    /// reserve. Without them, a full disk could not be freed and readers would stay blocked.
+    /// reserve. A full disk must not stop them: control batches delete records to free space, and markers unblock
+    /// `read_committed` consumers.
     fn reserve_cure(&mut self, bytes: usize) -> Result<(), Error> {
         self.raft.log_mut().reserve_privileged(bytes).map_err(|error| {
             let code = if error.is_disk_full() { ErrorCode::DiskFull } else { ErrorCode::StorageFailed };

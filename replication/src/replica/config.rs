@@ -21,7 +21,7 @@ pub struct ReplicaConfig {
     pub internal: bool,
     /// Largest batch that a client may send, in bytes.
     pub max_message_bytes: usize,
-    /// Number of applied bytes after which a checkpoint is due.
+    /// Number of bytes of log entries that the replica applies before its next checkpoint is due.
     pub checkpoint_bytes: u64,
     /// Number of applied entries after which a checkpoint is due. This and `checkpoint_bytes` limit how much a restart
     /// replays.

@@ -1,4 +1,4 @@
-//! Flushes of the log and checkpoints: when they begin, and what the replica does when they are done.
+//! Starts a replica's log flushes and checkpoints, and handles their completion.
 
 use flowstone_protocol::RaftIndex;
 use flowstone_storage::injected_bugs::{Bug, is_injected};

@@ -101,8 +101,8 @@ impl<M: Machine> Replica<M> {
     /// Prepares a search for the last `n` records before `end`, not counting aborted records. Returns the search's
     /// start offset, and the aborted transactions between that offset and `end`.
     ///
-    /// Returns `None` if no search is needed: no aborted transaction lies between those offsets, or the log has at most
-    /// `n` records.
+    /// Returns `None` if aborted records cannot affect the result: no aborted transaction lies in the searched range,
+    /// or the log has at most `n` records before `end`.
     fn aborted_near_end(&mut self, n: u64, end: Offset) -> Option<(Offset, Vec<AbortedTransaction>)> {
         let log = self.raft.log_mut();
         let log_start = log.log_start();

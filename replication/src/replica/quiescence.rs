@@ -78,9 +78,9 @@ impl<M: Machine> Replica<M> {
 
     /// Returns a summary of the Raft state, or `None` if the Raft group is not idle.
     ///
-    /// With the summary, the replica's thread handles heartbeats without calling the replica. The thread must report
-    /// these heartbeats before it calls `Replica::step` again. It reports them through [`Replica::heard_leader`] and
-    /// [`Replica::heard_follower`].
+    /// With the summary, the shard (the thread that runs the replica) handles heartbeats without calling the replica.
+    /// Before the shard calls `Replica::step` again, it must tell the replica about these heartbeats through
+    /// [`Replica::heard_leader`] and [`Replica::heard_follower`].
     pub(crate) fn rest(&self) -> Option<QuiescedGroup> {
         if self.is_idle() { self.raft.rest() } else { None }
     }

@@ -176,7 +176,8 @@ impl<M: Machine> Replica<M> {
     }
 
     /// Returns the offset at which a read starts, given the requested offset `from`. The result is normally `from`. If
-    /// `from` is below the log start and the gap held only control batches, the result is the log start.
+    /// `from` is below the log start and the deleted offsets between the two held only control batches, the result is
+    /// the log start.
     ///
     /// Such a gap can occur even for a consumer that has read every record. Retention and elections append control
     /// batches after the last record, and the log start can move past these batches.

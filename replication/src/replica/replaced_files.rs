@@ -1,4 +1,4 @@
-//! Compaction and repair of the replica's log, which replace some of its files.
+//! Handles compaction and repair of a replica's log. Both replace some of the log's files.
 
 use flowstone_protocol::{ControlFormat, Offset, RaftIndex, Timestamp};
 use flowstone_storage::{Compaction, CompactionLimits, OffsetCopy, RepairDone, Settled, StorageError};
@@ -8,9 +8,10 @@ use crate::state_machine::Machine;
 
 impl<M: Machine> Replica<M> {
     /// Starts a compaction pass if one is due; see `Log::begin_compaction`. If a missing checkpoint is all that
-    /// prevents compaction, requests a checkpoint instead ([`Replica::wants_checkpoint`]).
+    /// prevents compaction, requests a checkpoint instead ([`Replica::wants_checkpoint`]). `memory_bytes` limits the
+    /// memory in which the pass holds record keys, and `seed` seeds the hash of these keys.
     ///
-    /// Compaction leaves out the entries that an active follower still lacks. If they were compacted, the follower
+    /// Compaction does not touch the entries that an active follower still lacks. If they were compacted, the follower
     /// would have to copy the compacted log instead of receiving the entries.
     pub fn begin_compaction(&mut self, memory_bytes: u64, seed: u64, now: Timestamp) -> Option<Compaction> {
         self.log().config().compaction?;
@@ -38,8 +39,9 @@ impl<M: Machine> Replica<M> {
         self.raft.log_mut().begin_compaction(settled, limits)
     }
 
-    /// Requests compaction of this log up to `offset`. Called when another replica can copy from this log only after
-    /// that compaction. Seals the active segment if necessary, because only sealed segments are compacted.
+    /// Requests compaction of this log up to `offset`. Called when another replica wants to copy from this log, but
+    /// cannot until the log is compacted that far. Seals the active segment if necessary, because only sealed segments
+    /// are compacted.
     pub fn want_clean_to(&mut self, offset: Offset) {
         let log = self.log();
         let is_due = log.config().compaction.is_some() && offset > log.cleanness().clean_to;

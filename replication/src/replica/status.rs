@@ -1,4 +1,4 @@
-//! Status of a replica, for its shard and for callers.
+//! Reports a replica's status to its shard (the thread that runs the replica) and to other callers.
 
 use std::cell::Ref;
 

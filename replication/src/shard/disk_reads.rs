@@ -28,7 +28,8 @@ impl<M: Machine> Shard<M> {
         Ok(Arc::clone(waiting))
     }
 
-    /// Reads entries for a follower, on a thread pool.
+    /// Reads log entries that a follower needs, on a thread pool. `index` is the leader's position in the shard's
+    /// replica table.
     pub(super) fn fetch_from_disk(&mut self, index: u32, order: FetchOrder) {
         let key = self.key(index);
         let slot = &mut self.slots[index as usize];
@@ -66,7 +67,8 @@ impl<M: Machine> Shard<M> {
         }
     }
 
-    /// Counts the records of a log, on a thread pool.
+    /// Counts the records of a replica's log, on a thread pool. `index` is the replica's position in the shard's
+    /// replica table.
     pub(super) fn count_on_disk(&mut self, index: u32, order: CountOrder) {
         let key = self.key(index);
         self.slots[index as usize].jobs += 1;

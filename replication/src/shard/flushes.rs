@@ -11,7 +11,8 @@ use crate::replica::SLOW_FLUSH_TICKS;
 use crate::state_machine::Machine;
 use crate::workers::JobKind;
 
-/// Average flush time above which every log flush runs on the thread pool.
+/// Average flush time above which a shard stops flushing logs on its own thread, and runs every log flush on the thread
+/// pool.
 const INLINE_FLUSH_TIME_MAX: Duration = Duration::from_micros(250);
 
 impl<M: Machine> Shard<M> {
@@ -63,8 +64,8 @@ impl<M: Machine> Shard<M> {
     /// the disk is fast: passing the flush to a pool would take longer than the flush.
     ///
     /// If the disk suddenly hangs, this flush blocks the whole shard. The shard then sends no heartbeats, so other
-    /// brokers take over its partitions after an election timeout. The next flushes run on the pool, because the
-    /// average flush time stays far above [`INLINE_FLUSH_TIME_MAX`] even after dozens of fast flushes.
+    /// brokers take over its partitions after an election timeout. Later flushes run on the pool, because one hung
+    /// flush keeps the average flush time far above [`INLINE_FLUSH_TIME_MAX`] even after dozens of fast flushes.
     fn flush_inline(&mut self) {
         let Some((key, order)) = self.flushes.pop() else { return };
         self.port.counters.flushes_inline.fetch_add(1, Ordering::Relaxed);

@@ -69,7 +69,8 @@ impl<M: Machine> Shard<M> {
     /// Notifies the replicas in `waited` that their hard states are durable.
     ///
     /// A failed replica must not be reopened before this call. If it were reopened earlier, it could vote based on an
-    /// unflushed hard state. It could also wrongly conclude from this notification that a newer write was flushed.
+    /// unflushed hard state. Write numbers restart at reopening, so it could also mistake this notification for the
+    /// flush of a newer write.
     fn notify_durable(&mut self, waited: Vec<Waiter>) {
         for (key, number) in waited {
             let index = key.index;
@@ -98,8 +99,8 @@ impl<M: Machine> Shard<M> {
         }
     }
 
-    /// Handles the failure of a hard-state file. All replicas with states in that file stop, and are reopened once the
-    /// file has been reopened.
+    /// Handles the failure of the hard-state file `number`. All replicas with states in that file stop. They are
+    /// reopened once the file has been reopened.
     fn fail_hard_states(&mut self, number: u32, why: &str) {
         tracing::error!(stripe = number, why, "a hard-state file failed: its replicas are reopened");
         let waited = self.hard_states.get_mut(&number).map_or(Vec::new(), |writer| writer.fail(why.to_owned()));

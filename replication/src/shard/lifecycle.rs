@@ -94,7 +94,8 @@ impl<M: Machine> Shard<M> {
         self.open_slot(index, machine);
     }
 
-    /// Opens the replica and recovers its log, on a thread pool.
+    /// Opens a replica and recovers its log, on a thread pool. `index` is the replica's position in the shard's replica
+    /// table.
     pub(super) fn open_slot(&mut self, index: u32, machine: M) {
         let key = self.key(index);
         // The hard-state file may have failed because of another replica. States written to it now would not become

@@ -1,4 +1,4 @@
-//! Sends and receives a shard's messages to other brokers, and handles the clock ticks of all replicas.
+//! Exchanges a shard's messages with other brokers, and handles the clock ticks of all the shard's replicas.
 //!
 //! An idle Raft group costs only its heartbeats and one comparison per tick. `Replica::step` is called for such a group
 //! only when a heartbeat changes its state or a timer expires. Groups that stay idle share a heartbeat, see
@@ -113,8 +113,8 @@ impl<M: Machine> Shard<M> {
 
     // ---- messages --------------------------------------------------------------------------------------------------
 
-    /// Queues a message for another replica. The shard sends the queued messages at the end of the current event-loop
-    /// iteration.
+    /// Queues a message from the replica at `index` in the shard's replica table to another replica of its Raft group.
+    /// The shard sends the queued messages at the end of the current event-loop iteration.
     pub(super) fn send(&mut self, index: u32, tp: TopicPartition, message: PeerMessage) {
         match self.slots[index as usize].places.broker_of(message.to) {
             Some(broker) => {

@@ -1,9 +1,9 @@
 //! Quiesced Raft groups, and the group heartbeats that cover them.
 //!
 //! A Raft group is quiesced if no operation is in progress in it, and every follower has all entries and knows that
-//! they are committed. Its replicas would then only exchange heartbeats. Instead, one shard sends a single group
-//! heartbeat to another shard. It covers all quiesced groups with their leader in the first shard and a follower in the
-//! second:
+//! they are committed. Its replicas would then only exchange heartbeats. Instead, one shard (a thread that runs
+//! replicas) sends a single group heartbeat to a shard of another broker. That message covers all quiesced groups with
+//! their leader in the first shard and a follower in the second:
 //!
 //! ```text
 //!   shard with the leader                                          shard with the follower
@@ -24,12 +24,12 @@
 //! - the checksums differ,
 //! - a group heartbeat is missing,
 //! - the follower does not know the session, because either side has restarted,
-//! - either side received nothing for [`ELECTION_TICKS`], or the stream broke.
+//! - either side received nothing for [`ELECTION_TICKS`], or the stream between the two brokers broke.
 //!
 //! The clock of each replica then continues from the last group heartbeat. Followers start elections one after the
 //! other as usual, and a leader that does not hear from a majority steps down.
 //!
-//! No guarantee depends on this: a group heartbeat has the same meaning as the heartbeats that it replaces. Votes,
+//! Quiescing weakens no guarantee: a group heartbeat has the same meaning as the heartbeats that it replaces. Votes,
 //! appends and confirmations of linearizable reads are always sent.
 
 use std::sync::atomic::Ordering;
@@ -204,9 +204,9 @@ impl<M: Machine> Shard<M> {
         }
     }
 
-    /// Marks the replica as quiesced (idle) in its published status, and frees its spare memory. Called when a
-    /// heartbeat shared by many idle groups replaces the Raft group's own heartbeats. Called again after each event
-    /// that leaves the group idle.
+    /// Marks the replica as quiesced (idle) in its published status, and frees its spare memory. Called when the Raft
+    /// group stops sending its own heartbeats, because one heartbeat for many idle groups now covers it. Called again
+    /// after each event that leaves the group idle.
     pub(super) fn publish_quiesced(&mut self, index: u32) {
         let slot = &mut self.slots[index as usize];
         slot.status.rests(Some(self.ticks));
@@ -316,7 +316,7 @@ impl<M: Machine> Shard<M> {
 
     /// Picks the Raft group whose partition is used to route a combined heartbeat to the remote shard `lane`. A
     /// combined heartbeat covers many idle groups. It must still name the partition of one group, because all messages
-    /// are routed by partition.
+    /// are routed by partition. `told` is the state of the heartbeats to `lane`. Returns `None` if they cover no group.
     fn carrier(&self, lane: Lane, told: &mut HeartbeatSender) -> Option<HeartbeatEntry> {
         if told.groups == 0 {
             return None;

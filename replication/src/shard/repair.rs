@@ -40,7 +40,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(5);
 /// Retry delay for the repair of a damaged segment that can be replaced only after a new checkpoint is written.
 const CHECKPOINT_PAUSE: Duration = Duration::from_secs(1);
 /// Maximum number of consecutive failed attempts to repair a replica's log. At this limit, the shard gives up and marks
-/// the replica as lost. The limit applies if the damage keeps the replica from running. All attempts together take
+/// the replica as lost. The limit applies only if the damage keeps the replica from running. All attempts together take
 /// about three minutes.
 const MENDING_FAILURES_MAX: u32 = 38;
 /// Retry delay of a repair after another replica did not have the requested data.
@@ -363,8 +363,8 @@ impl<M: Machine> Shard<M> {
         self.next_repair(index);
     }
 
-    /// Starts repairing the next damaged range in the replica's repair queue. The segment that held the range may no
-    /// longer exist.
+    /// Starts repairing the next damaged range in the replica's repair queue. The segment that held the range may have
+    /// disappeared since the range was queued. If the queue is empty, ends the replica's repair.
     fn next_repair(&mut self, index: u32) {
         let slot = &mut self.slots[index as usize];
         let Some(repairing) = &mut slot.repair else { return };

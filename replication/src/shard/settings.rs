@@ -41,7 +41,8 @@ impl<M: Machine> Shard<M> {
     }
 
     /// Submits a background job that creates or removes a replica's marker file. The file shows that the replica may
-    /// acknowledge unflushed data.
+    /// acknowledge unflushed data. `change` creates or removes the file, and `then` is the file's state once `change`
+    /// has succeeded.
     pub(super) fn note_relaxed(
         &mut self,
         index: u32,

@@ -10,10 +10,11 @@
 //! Each replica has one request in progress at a time. The data that it already has shows where to continue. If another
 //! replica does not have the requested data or returns something else, the next replica is asked after a growing pause.
 //!
-//! A voter does not vote while its whole log is being copied. This could block the Raft group as follows:
+//! A voter does not vote while it is installing a copy of the whole log. This could block the Raft group as follows:
 //!
 //! 1. The leader is lost during the copy, and the other voters need this replica's vote.
-//! 2. Until one of them leads, they do not know that the requested entries are committed, and refuse to send them.
+//! 2. Until one of them leads, they do not know that the entries which this replica requests are committed. So they
+//!    refuse to send the entries, and the copy never ends.
 //!
 //! So a voter whose requests are refused for the time [`REFUSED_MAX`] stops copying and continues with the log that it
 //! had before.
@@ -69,7 +70,8 @@ const COPY_MISSES_MAX: u32 = 16;
 /// need not be fetched from other brokers. Stops after [`COPY_BYTES_MAX`] bytes.
 ///
 /// `kept` is the old log, which was already in the replica's directory. `misses` is the number of preceding calls in a
-/// row that found no usable entry.
+/// row that found no usable entry. The higher it is, the more entries are fetched from other brokers before the old log
+/// is searched again.
 fn copy_kept(mut install: Box<Install>, mut kept: Box<KeptLog>, misses: u32) -> Result<Copied, StorageError> {
     let target = install.target().applied;
     let mut bytes_max = COPY_PIECE_BYTES;
@@ -247,7 +249,8 @@ impl<M: Machine> Shard<M> {
     }
 
     /// Starts or resumes a snapshot transfer that fetches a replica's whole log from other brokers. `index` is the
-    /// replica's position in this shard's list of replicas.
+    /// replica's position in this shard's list of replicas. `install` is the partial copy to resume, if any. `kept` is
+    /// an old local log whose valid entries need not be fetched.
     pub(super) fn begin_install(&mut self, index: u32, install: Option<Box<Install>>, kept: Option<Box<KeptLog>>) {
         let slot = &self.slots[index as usize];
         let says = self.hard_states[&self.data_dir.hard_state_file_of(slot.spec.tp)].state(slot.spec.replica);

@@ -35,7 +35,7 @@ pub(crate) struct CheckpointState {
     pub(crate) log_start: Offset,
     pub(crate) membership: Bytes,
     pub(crate) machine: Bytes,
-    /// Sequence number of a write to the log. The log must be flushed up to this write before the checkpoint is saved.
+    /// Sequence number of the log write that must be flushed before this checkpoint is saved.
     pub(crate) write: WriteNumber,
 }
 
@@ -89,7 +89,8 @@ impl Checkpoints {
     }
 
     /// Returns the content of the pending checkpoint, and marks the checkpoint as being written. Returns `None` if none
-    /// is pending, or if the log entries that it covers are not all flushed yet.
+    /// is pending, or if the log entries that it covers are not all flushed yet. `flushed` is the sequence number of
+    /// the last flushed log write.
     pub(crate) fn take_flushed(&mut self, flushed: WriteNumber) -> Option<CheckpointState> {
         match &self.progress {
             Progress::Taken(state) if state.write <= flushed => {}

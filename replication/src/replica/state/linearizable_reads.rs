@@ -80,7 +80,8 @@ impl LinearizableReads {
         }
     }
 
-    /// Sends the responses whose read index is confirmed and applied.
+    /// Adds to `answers` the held-back responses that may now be sent: a majority has confirmed the leadership, and the
+    /// commit index of that confirmation is at most `applied`. Reads are answered with `high_watermark`.
     pub(crate) fn answer<M: Machine>(
         &mut self,
         applied: RaftIndex,

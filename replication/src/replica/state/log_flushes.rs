@@ -158,7 +158,7 @@ impl LogFlushes {
     }
 
     /// Records the start of a flush that covers all writes so far. Returns the total size in bytes of the batches that
-    /// it flushes.
+    /// it flushes. `ticks` is the current clock tick, from which the flush is timed.
     pub(crate) fn begin(&mut self, ticks: u64) -> u64 {
         debug_assert!(self.in_flight.is_none(), "one flush at a time");
         let bytes = std::mem::take(&mut self.bytes_waiting);
@@ -180,12 +180,12 @@ impl LogFlushes {
         }
     }
 
-    /// Returns whether the flush in progress takes too long.
+    /// Returns whether the flush in progress has taken too long by the current clock tick, `ticks`.
     pub(crate) fn is_slow(&self, ticks: u64) -> bool {
         self.in_flight.as_ref().is_some_and(|flush| ticks >= flush.slow_at)
     }
 
-    /// Restarts the timer after which the flush in progress counts as slow.
+    /// Restarts the timer after which the flush in progress counts as slow. `ticks` is the current clock tick.
     pub(crate) fn defer_slow(&mut self, ticks: u64) {
         if let Some(flush) = &mut self.in_flight {
             flush.slow_at = ticks + u64::from(SLOW_FLUSH_TICKS);

@@ -16,8 +16,9 @@ pub(crate) struct Members {
     /// Whether the log itself proves that the last membership change is committed, so that the replica still knows this
     /// after a restart.
     ///
-    /// True if the last applied membership entry was a no-op. A leader proposes such an entry only after it has applied
-    /// the previous change. See [`Members::open`].
+    /// True if the last applied membership entry was a no-op, which leaves the members as they are. A leader proposes
+    /// such an entry only after it has applied the previous change, so the no-op proves that this change is committed.
+    /// See [`Members::open`].
     is_change_known: bool,
 }
 
@@ -39,7 +40,7 @@ impl Members {
     /// adds all later membership changes in the log except the last one.
     ///
     /// A replica whose membership is more than one change out of date could help elect a second leader. The commit
-    /// index is not stored, so it cannot show which changes are committed. But a leader proposes a change only after
+    /// index would show which changes are committed, but it is not stored. But a leader proposes a change only after
     /// applying the previous one, so all changes except the last are committed.
     pub(crate) fn open(log: &mut Log, applied: Membership) -> Result<Self, StorageError> {
         let mut members = Self::of_checkpoint(applied);

@@ -50,8 +50,9 @@ impl Truncation {
         matches!(self, Self::Waiting(_))
     }
 
-    /// Takes the `Ready` (the `raft` crate's pending work) that truncates the log. The truncation must wait for earlier
-    /// flushes. Returns `None` if those flushes are not done yet, or if no truncation is waiting.
+    /// Takes the `Ready` (the `raft` crate's pending work) whose entries overwrite the end of the log, once the log may
+    /// be truncated. Returns `None` if no truncation is waiting, if a log flush is running, or if the lowered flushed
+    /// index is not yet durable in the hard state.
     pub(crate) fn take_ready(&mut self, hard_states: &HardStates, is_flush_in_flight: bool) -> Option<Ready> {
         match std::mem::replace(self, Self::None) {
             Self::Waiting(waiting) if !is_flush_in_flight && hard_states.is_flushed(waiting.number) => {

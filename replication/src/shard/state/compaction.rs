@@ -23,8 +23,8 @@ pub(crate) struct Compacting {
     pub(crate) at: Option<Instant>,
     pub(crate) round_began: Instant,
     pub(crate) slot: u32,
-    /// Whether a log needs a checkpoint before it can be compacted. Covers only the logs that the shard has visited in
-    /// its current search for compaction work.
+    /// Whether the shard's current search for logs to compact has found a log that cannot be compacted until it has a
+    /// new checkpoint.
     pub(crate) awaits_checkpoint: bool,
     /// Compaction pass in progress, with the key of the replica whose log is being compacted. `self.at` says when the
     /// pass resumes.

@@ -84,7 +84,8 @@ impl HeartbeatSessions {
     /// Creates a shard's table of heartbeat sessions, initially empty. A session is a series of combined heartbeats
     /// between two shards. One combined heartbeat covers many idle Raft groups.
     ///
-    /// Session ids are derived from `start`, which must increase with every broker restart.
+    /// `shard` is the local shard's index, counted from 0. Session ids are derived from `start`, which must increase
+    /// with every broker restart.
     pub(crate) fn new(shard: usize, start: u64) -> Self {
         let own = u32::try_from(shard + 1).unwrap_or(u32::MAX);
         Self { own, next_session: start << 20, told: BTreeMap::new(), heard: BTreeMap::new() }
@@ -149,12 +150,12 @@ pub(crate) struct Heard {
     pub(crate) number: u64,
     pub(crate) heard_at: u64,
     pub(crate) groups: usize,
-    /// Checksum of the idle Raft groups that the remote shard's next combined heartbeat (one message for many idle
-    /// groups) should cover. It includes the groups in `left`: this shard has removed them from the heartbeat, but the
-    /// remote shard has not yet.
+    /// Checksum of the idle Raft groups that the remote shard covers with its combined heartbeat (one message for many
+    /// idle groups). The checksum still includes the groups in `left`, which this shard has removed from the heartbeat
+    /// but the remote shard has not removed yet.
     pub(crate) sum: u64,
-    /// Removals from the combined heartbeat that the remote shard has not confirmed yet. The remote shard sends this
-    /// one heartbeat for many idle Raft groups. Each entry is a group that the local shard has removed.
+    /// Raft groups that this shard has removed from the remote shard's combined heartbeat (one message for many idle
+    /// groups). A group stays listed until the remote shard confirms the removal.
     pub(crate) left: Vec<HeartbeatEntry>,
 }
 
