@@ -21,8 +21,8 @@ use scram::ScramUser;
 const TOKEN_RENEWED_AFTER: Duration = Duration::from_secs(15 * 60);
 /// Age at which a JWT is read from its file again, so that a new JWT is used before the old one expires.
 const JWT_READ_AFTER: Duration = Duration::from_secs(10);
-/// How long the client waits before it retries a password that a broker has refused. The wait matters because brokers
-/// delay the logins of a user with many failed attempts.
+/// How long the client waits before it retries a password that a broker has refused. Retrying sooner would add failed
+/// attempts, and brokers delay the logins of a user who has many of those.
 const REFUSAL_KEPT: Duration = Duration::from_secs(1);
 /// Maximum time that a call waits while the client retries a password that the broker has refused. After this time, the
 /// call fails with the error from the earlier login attempt.
@@ -30,8 +30,9 @@ const RETRY_WAIT_MAX: Duration = Duration::from_secs(2);
 /// Timeout of one login attempt. It is longer than the longest delay that a broker imposes after failed logins.
 const LOGIN_MAX: Duration = Duration::from_secs(30);
 
-/// How a client proves who it is; see [`ClientBuilder::login`](crate::ClientBuilder::login). A client with a
-/// [certificate](crate::Tls::with_certificate) needs no login.
+/// Credentials with which a client logs in: a password or a JWT; see
+/// [`ClientBuilder::login`](crate::ClientBuilder::login). A client with a [certificate](crate::Tls::with_certificate)
+/// needs no login.
 #[derive(Clone, Debug)]
 pub struct Login {
     /// Name of the user who logs in with a password; `None` if the client logs in with a JWT.
@@ -41,8 +42,8 @@ pub struct Login {
 }
 
 impl Login {
-    /// Logs in with a password, by SCRAM-SHA-256. The password is never sent, and each broker must prove that it knows
-    /// the user.
+    /// Creates a login with a password, using SCRAM-SHA-256. The password is never sent, and each broker must prove
+    /// that it has the user's SCRAM credentials.
     pub fn password(user: impl Into<String>, password: Secret) -> Self {
         Self { user: Some(user.into()), secret: password, hash: Hash::Sha256 }
     }
@@ -185,7 +186,8 @@ impl BrokerLogin {
         }
     }
 
-    /// Logs in, or returns the result of a login that another call has just made.
+    /// Logs in at this broker with a password, and returns the `authorization` header. Only one login runs at a time.
+    /// If another call has just logged in or was just refused, returns that call's result instead.
     async fn log_in(
         self: Arc<Self>,
         user: Arc<ScramUser>,

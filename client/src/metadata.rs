@@ -143,7 +143,9 @@ impl Snapshot {
         there.get(number % there.len().max(1)).copied()
     }
 
-    /// Applies an update from a broker's metadata stream. If `whole` is true, the update replaces all known topics.
+    /// Applies an update from a broker's metadata stream, and removes the topics whose ids are in `deleted`. If `whole`
+    /// is true, the update replaces all known topics, except those for which a separate request has returned newer
+    /// metadata.
     ///
     /// If the update is older than the metadata in `self`, only its partition leaders with a higher leader epoch are
     /// applied.
@@ -299,9 +301,9 @@ impl Snapshot {
     }
 }
 
-/// Returns a key that sorts metadata responses from oldest to newest. The first part is the number of the metadata
-/// log's last forced recovery. The second part is the offset in that log. The offset alone is not enough, because a
-/// forced recovery may discard records.
+/// Returns a key that sorts metadata responses from oldest to newest: (recovery number, offset in the metadata log).
+/// The recovery number increases with each forced recovery of that log. It comes first because such a recovery may
+/// discard records, so that the offset goes back.
 fn reach(told: &pb::MetadataResponse) -> (i64, i64) {
     (told.metadata_recovery, told.metadata_offset)
 }

@@ -97,7 +97,7 @@ pub(crate) fn known_partition(topic: &TopicInfo, partition: i32) -> Result<()> {
 }
 
 /// Looks up offsets at the partitions' leaders. Repeats queries if a leader changed or is not ready, until the request
-/// timeout.
+/// timeout. If `linearizable` is true, each leader first confirms its leadership with a majority.
 pub(crate) async fn list_offsets(
     cluster: &Arc<Cluster>,
     queries: &[(&str, i32, OffsetSpec)],
@@ -107,7 +107,8 @@ pub(crate) async fn list_offsets(
     query_offsets(cluster, &queries, linearizable).await
 }
 
-/// Looks up offsets for a consumer: [`OffsetSpec::FromEnd`] counts only the records visible at its isolation level.
+/// Like `list_offsets`, but for a consumer with this `isolation` level: [`OffsetSpec::FromEnd`] counts only the records
+/// that are visible at that level.
 pub(crate) async fn list_offsets_for(
     isolation: pb::IsolationLevel,
     cluster: &Arc<Cluster>,

@@ -178,8 +178,8 @@ impl ProducerBuilder {
         self
     }
 
-    /// Sets the maximum number of batches in flight per partition, 1 to 5. The default is 5 with idempotence, and 1
-    /// without it, because retries could then reorder batches.
+    /// Sets the maximum number of batches in flight per partition, 1 to 5. The default is 5 with idempotence. Without
+    /// idempotence it is 1, because a retry could reorder batches if several were in flight.
     pub fn in_flight(mut self, batches: usize) -> Self {
         self.in_flight = Some(batches);
         self

@@ -1,10 +1,11 @@
-//! Kinds of quota. Administration sets them, and producers and consumers report which one slows them down.
+//! The kinds of quota. Admin calls use them to set quotas, and producers and consumers use them to report which quota
+//! slows them down.
 
 use std::fmt;
 
 use serde::{Serialize, Serializer};
 
-/// What a quota limits. Each broker applies the limit by itself.
+/// What a quota limits. Each broker enforces the limit separately, on its own traffic and connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[non_exhaustive]
 pub enum QuotaKind {

@@ -167,9 +167,9 @@ impl TransactionalId {
     }
 }
 
-/// The error type for the closure of [`TransactionalProducer::transaction`]. `?` converts any error or string into it,
-/// as [`Error::other`] does. An [`Error`] keeps its kind even when wrapped in another error, so wrapping does not
-/// prevent the transaction from being retried.
+/// The error type for the closure of [`TransactionalProducer::transaction`]. `?` converts any error or string into this
+/// type, as [`Error::other`] does. If the closure wraps a client [`Error`] in an error of its own, the inner error's
+/// kind still decides whether the transaction is retried.
 #[derive(Debug)]
 pub struct BodyError(Error);
 
@@ -203,9 +203,9 @@ impl<E: Into<Box<dyn std::error::Error + Send + Sync>>> From<E> for BodyError {
 /// # }
 /// ```
 ///
-/// With `async move` the closure owns its data, and the loop may run in a separate task (`tokio::spawn`). If the
-/// closure borrows from its environment, the compiler cannot prove that its future is `Send`. Share such data in an
-/// `Arc`.
+/// The example uses `async move` so that the closure owns its data. The loop can then run in a separate task
+/// (`tokio::spawn`). If the closure borrowed from its environment, the compiler could not prove that its future is
+/// `Send`. Put data that the closure must share in an `Arc`.
 #[derive(Debug)]
 pub struct TransactionalProducer {
     producer: Producer,
@@ -226,10 +226,10 @@ impl TransactionalProducer {
     /// Runs `body` in a transaction and commits the transaction.
     ///
     /// If `body` or the commit fails with an abortable error ([`ErrorKind::Abortable`]), the transaction is aborted and
-    /// `body` runs again. The same happens after a temporary error before the commit was decided. `body` runs again
-    /// only while the group member still owns the partitions of the batches that the transaction
-    /// [consumed](Transaction::consumed). After any other error the transaction is aborted and the error returned.
-    /// Errors of `body` can have any type: [`Error::other`] converts them.
+    /// `body` runs again. The same happens after a retriable error that occurs before the commit is decided. If the
+    /// transaction has [consumed](Transaction::consumed) batches of a consumer group, `body` runs again only while the
+    /// group member that read them still owns their partitions. After any other error the transaction is aborted and
+    /// the error returned. Errors of `body` can have any type: [`Error::other`] converts them.
     ///
     /// # Errors
     /// - The error that `body` returns.
@@ -239,9 +239,10 @@ impl TransactionalProducer {
     ///   transaction.
     /// - `MESSAGE_TOO_LARGE` and similar fatal errors for a record that no attempt can store.
     ///
-    /// After an error the consumed batches do not count as consumed. If the program continued with the next batches, it
-    /// would skip them. So run the transaction again, seek back to the start of the batches, or stop and restart from
-    /// the group's position. After `NOT_ASSIGNED` this is not necessary: another member reads them.
+    /// A failed transaction does not advance the group's offsets past the batches passed to `consumed`. If the program
+    /// went on with the next batches, it would skip the failed ones. So run the transaction again, seek back to the
+    /// start of the failed batches, or stop and restart from the group's position. After `NOT_ASSIGNED` none of this is
+    /// necessary, because another member reads the failed batches.
     ///
     /// Two kinds of error leave it unknown whether the transaction was committed:
     /// - `TIMED_OUT`: the coordinator did not answer the commit within the [time limit for

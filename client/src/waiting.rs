@@ -1,8 +1,8 @@
 //! Tracks what a client is blocked on, and notifies the application of each wait that lasts at least one second.
 //!
-//! Each operation that may block on something external holds a [`Waiting`] handle, and records in it what it waits for.
-//! A background task checks the recorded waits as long as there are any. A wait of less than a second does not wake
-//! that task.
+//! Each operation that may block on something external holds a [`Waiting`] handle, and uses the handle to record the
+//! reason for its wait. A background task runs as long as any wait is recorded, and checks the waits on a timer. A wait
+//! that starts or ends does not wake that task, so short waits are cheap.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -357,8 +357,8 @@ impl Waiting {
         }
     }
 
-    /// Stops reporting this wait to the application if `is_set_aside` is true, and resumes if it is false. Pass true
-    /// while the application has records to process, because the wait does not block the application then.
+    /// Records whether the application has other records to process, so that this wait does not block it. Once
+    /// `is_set_aside` has been true for a second, the wait is no longer reported. Passing false resumes the reports.
     pub(crate) fn set_aside(&self, is_set_aside: bool) {
         let Some(id) = self.id else { return };
         if let Some(entry) = locked(&self.waits.noted).entries.get_mut(&id) {

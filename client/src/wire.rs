@@ -1,15 +1,18 @@
 //! gRPC framing for the produce and fetch streams, without copying payloads.
 //!
-//! The generated client encodes each message into one buffer and collects each answer in another. That makes two copies
-//! of every record. With this module HTTP/2 sends a batch from the buffer in which it was built, after a short head. A
-//! fetched payload is a slice of the HTTP/2 frame that carried it, if it came in a single frame.
+//! The client that tonic generates copies every record twice: into one buffer to encode a request, and into another to
+//! collect a response. This module avoids both copies. HTTP/2 sends a batch (the payload) directly from the buffer in
+//! which it was built. A fetched payload is a slice of the HTTP/2 frame that carried it, if it came in a single frame.
+//!
+//! An outgoing gRPC message consists of a short head and the payload. Each is sent in an HTTP/2 DATA frame of its own:
 //!
 //! ```text
-//! message: | 0 | length, u32 | protobuf fields | tag and length of the payload | payload |
-//!          |<----------------------- head, one DATA frame -------------------->|<- its ->|
+//! | compression flag (0) | length (u32) | other protobuf fields | payload's tag and length | payload |
+//! |<---------------------------------------- head ---------------------------------------->|
 //! ```
 //!
-//! A small payload is sent in the same frame as its head. Small messages that are ready together share one frame.
+//! As an exception, a small payload is copied into the frame of its head. Small messages that are ready together share
+//! one frame.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -128,7 +131,8 @@ impl<S: Stream<Item = Outgoing> + Unpin> http_body::Body for RequestBody<S> {
     }
 }
 
-/// Starts a gRPC call with a stream of messages in each direction.
+/// Starts a bidirectional streaming call of the gRPC method `path`, which sends `messages`. Returns the response
+/// stream, which accepts messages of up to `message_bytes_max` bytes.
 pub(crate) async fn open<S>(
     channel: BrokerChannel,
     path: &'static str,

@@ -104,7 +104,7 @@ async fn client_continues_after_broker_restart() {
 }
 
 /// Checks that each partition contains exactly the acknowledged values, at the acknowledged offsets and in the order in
-/// which they were sent.
+/// which they were sent. `sent` holds the expected (offset, value) pairs of each partition.
 async fn check_stored(client: &Client, sent: &[Vec<(i64, String)>]) {
     let consumer = client.consumer().topic("t").stop_at(StopAt::End).build().await.unwrap();
     let mut stored = vec![Vec::new(); sent.len()];

@@ -1,11 +1,12 @@
-//! The batches of one partition, from the first record to the acknowledgement. Decides which batch may be sent now, in
-//! which order and with which sequence numbers. Pure: time is an argument, and batches to send or report are returned.
+//! Tracks a producer's batches for one partition, from the first record to the acknowledgement. Decides which batch may
+//! be sent next, and with which sequence number. Does no I/O: callers pass in the time, and get back the batches to
+//! send or to report as finished.
 //!
-//! ```text
-//!   sent, oldest first                         ready               open
-//! | in flight | in flight | unsent, again | sealed | sealed | takes records |
-//!   have sequence numbers                      have none yet
-//! ```
+//! A batch goes through three stages:
+//!
+//! 1. `open`: the batch accepts records.
+//! 2. `ready`: the batch accepts no more records, and waits for its turn. It has no sequence number yet.
+//! 3. `sent`: the batch has its sequence number. It is in flight, or must be sent for the first time or again.
 //!
 //! These rules keep the order during retries:
 //! - At most `in_flight_max` batches are sent and unanswered.
@@ -13,8 +14,8 @@
 //!   again before any new batch, oldest first, with their old sequence numbers. The broker recognizes batches that it
 //!   already has.
 //! - A batch that failed permanently leaves a gap in the sequence. The producer's epoch then increases and the
-//!   remaining batches are numbered from zero ([`PartitionBatches::renew`]). This happens only when no batch of the old
-//!   sequence can still be stored unnoticed.
+//!   remaining batches are numbered from zero ([`PartitionBatches::renew`]). The renumbering waits until it is certain
+//!   that the broker has stored none of them under its old number. Otherwise a batch could be stored twice.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -30,7 +31,7 @@ use crate::producer::ack::{Delivery, Outcome, SendNow};
 use crate::record::Record;
 use crate::retry::BackoffPolicy;
 
-/// Size of the steps in which a busy partition reserves space in the producer's buffer. A step covers several typical
+/// Amount of the producer's buffer that a partition with large batches reserves at a time. It covers several typical
 /// records, so the buffer's shared counter need not be updated for each record.
 const RESERVE_STEP_BYTES: usize = 16 << 10;
 
@@ -1213,8 +1214,8 @@ mod tests {
     }
 
     /// Sets up two batches that were resent after a broken connection. The leader rejected the first with a retriable
-    /// error. It rejected the second as out of order, which proves that the second is not stored. The second batch has
-    /// two records.
+    /// error. It rejected the second as out of order, which proves that the second is not stored. Returns the fixture
+    /// and the pending result of the second batch, which has two records.
     fn with_batch_behind_gap() -> (Bench, Arc<Delivery>) {
         let mut bench = Bench::new(settings());
         bench.add_batches(1);

@@ -154,8 +154,9 @@ impl Link {
         locked(&self.state).throttled_until = Some(Instant::now() + expected);
     }
 
-    /// Returns the partitions with a request that has been unanswered since the previous call of this function. A
-    /// throttled stream has no such partitions.
+    /// Returns the partitions with a request that was already in flight at the previous call of this function and is
+    /// still unanswered. Returns no partitions while a quota throttles the stream, because late answers are expected
+    /// then.
     pub(super) fn stalled_partitions(&self) -> Vec<Arc<PartitionQueue>> {
         let mut state = locked(&self.state);
         let before = state.looked_at;

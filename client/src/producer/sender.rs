@@ -1,12 +1,14 @@
 //! The I/O of a producer: streams to brokers, timers and buffer space.
 //!
-//! The thread that makes a batch ready also sends it. That is the thread that fills the batch, awaits its result or
-//! receives an answer. It calls [`ProducerCore::dispatch`], so no other task has to wake up. There are two kinds of
-//! tasks: one per [`Link`], which connects to a broker and reads its answers, and one driver, which handles timers and
-//! metadata changes.
+//! A batch can become sendable when a record fills it, when the application awaits its result, or when a broker answers
+//! an earlier batch. The thread on which that happens sends the batch itself, through [`ProducerCore::dispatch`], so no
+//! other task has to wake up.
 //!
-//! Lock order, outermost first: topics, a partition's batches, a link, timers, the first failure. No lock is held
-//! across an await.
+//! There are two kinds of background tasks. One task per broker ([`Link`]) connects to that broker and reads its
+//! answers. A single driver task handles timers and metadata changes.
+//!
+//! Lock order, outermost first: the topic map, a partition's batches, a `Link`, the timers, the first delivery error
+//! (`failure`). No lock is held across an await.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -580,9 +582,9 @@ impl ProducerCore {
         error
     }
 
-    /// Fails the oldest unanswered request after the broker closed the produce stream with `MESSAGE_TOO_LARGE`. That
-    /// request is the oversized one, because the broker answers all earlier ones first. Resending it unchanged would
-    /// close the next stream too.
+    /// Fails the oldest unanswered request after the broker closed the produce stream with `MESSAGE_TOO_LARGE`. The
+    /// oldest request is the oversized one, because the broker answers all requests before the oversized one and only
+    /// then closes the stream. Resending the request unchanged would close the next stream too.
     fn refuse_oldest(&self, link: &Arc<Link>, error: &Error) {
         let Some((request_id, queue)) = link.take_oldest() else { return };
         let now = Instant::now();

@@ -201,13 +201,13 @@ pub struct Acl {
 }
 
 impl Acl {
-    /// Returns an ACL that allows the operation, from all hosts.
+    /// Returns an ACL that allows the principal `to` to perform `operation` on `resource`, from any host.
     pub fn allow(to: impl AsRef<str>, operation: Operation, resource: Resource) -> Self {
         let principal = principal(to.as_ref());
         Self { principal, resource, is_prefix: false, operation, host: "*".to_owned(), denies: false }
     }
 
-    /// Returns an ACL that denies the operation, from all hosts.
+    /// Returns an ACL that forbids the principal `to` to perform `operation` on `resource`, from any host.
     pub fn deny(to: impl AsRef<str>, operation: Operation, resource: Resource) -> Self {
         Self { denies: true, ..Self::allow(to, operation, resource) }
     }

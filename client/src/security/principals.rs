@@ -13,7 +13,7 @@ use crate::secret::Secret;
 const HASHES: [(Hash, pb::ScramHash); 2] =
     [(Hash::Sha256, pb::ScramHash::Sha256), (Hash::Sha512, pb::ScramHash::Sha512)];
 
-/// A change of one user or group, for [`Security::alter_principals`]. A group can only have roles.
+/// A change to one user or user group, for [`Security::alter_principals`]. For a group, only the roles can be set.
 #[derive(Clone, Debug)]
 #[must_use = "nothing changes before alter_principals()"]
 pub struct PrincipalChange {
@@ -38,8 +38,8 @@ impl PrincipalChange {
         Self::new(name.as_ref(), pb::Existence::Any)
     }
 
-    /// Deletes a principal with its password and roles. Its ACLs and quotas stay. The call fails if the principal does
-    /// not exist.
+    /// Builds a change that deletes the principal (user or group) `name`, with its password and roles. The principal's
+    /// ACLs and quotas stay. Applying the change fails if the principal does not exist.
     pub fn delete(name: impl AsRef<str>) -> Self {
         let mut deletion = Self::existing(name);
         deletion.change.delete = true;
@@ -170,8 +170,8 @@ impl Security {
 
     /// Disables a user. Returns the cluster's access mode, which says whether permissions are enforced.
     ///
-    /// A user who logs in with a certificate or JWT need not be stored in the cluster. To disable such a user, use
-    /// [`PrincipalChange::create_or_change`].
+    /// This call fails for a user that the cluster does not store, which is possible if the user logs in with a
+    /// certificate or JWT. To disable such a user, use [`PrincipalChange::create_or_change`].
     ///
     /// # Errors
     /// As [`alter_principals`](Self::alter_principals).

@@ -20,7 +20,7 @@ pub(crate) const PASSWORD: &str = "correct horse";
 /// sees.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(600);
 
-/// A CA, and a folder for the files of a test.
+/// A test certificate authority (CA), and a temporary directory for a test's files, such as certificates and keys.
 pub(crate) struct Files {
     pub(crate) authority: Authority,
     dir: TempDir,
@@ -43,7 +43,8 @@ impl Files {
         self.path(name)
     }
 
-    /// Writes `STEM.crt` and `STEM.key`, and returns their paths.
+    /// Writes the certificate and the private key in `issued` to the files `{stem}.crt` and `{stem}.key`. Returns their
+    /// paths.
     pub(crate) fn write_pair(&self, stem: &str, issued: &Issued) -> (PathBuf, PathBuf) {
         (
             self.write(&format!("{stem}.crt"), &issued.certificate),
@@ -130,7 +131,7 @@ pub(crate) async fn fails<T: Debug>(call: impl Future<Output = Result<T>>, code:
     error
 }
 
-/// Repeats `call` until it succeeds.
+/// Repeats `call` until it succeeds. Panics after a minute, with `what` in the message.
 pub(crate) async fn eventually<T, E, F: Future<Output = std::result::Result<T, E>>>(
     what: &str,
     call: impl Fn() -> F,

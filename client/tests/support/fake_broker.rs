@@ -51,8 +51,8 @@ struct Part {
     leader: i32,
     epoch: i32,
     replicas: Vec<i32>,
-    /// The partition's replicas before the current move, if there is one. The fake cluster never finishes a move on its
-    /// own.
+    /// The partition's original replicas while it is being moved to other brokers; `None` if no move is in progress.
+    /// The fake cluster never finishes a move on its own.
     before: Option<Vec<i32>>,
 }
 
@@ -291,9 +291,9 @@ impl FakeBroker {
         self.own().hint = broker;
     }
 
-    /// Sets the high watermark that this fake broker knows as a follower. `impatient` decides what happens to a
-    /// consumer that knows a higher committed offset. If true, the consumer gets a retriable error. If false, the
-    /// consumer waits until the broker catches up.
+    /// Caps the high watermark that this fake broker knows as a follower at `offset`; `None` removes the cap.
+    /// `impatient` decides what happens to a consumer that knows a higher high watermark. If true, the consumer gets a
+    /// retriable error. If false, the consumer waits until the broker catches up.
     pub fn set_committed(&self, offset: Option<i64>, impatient: bool) {
         let mut own = self.own();
         own.committed = offset;

@@ -39,7 +39,7 @@ impl FakeCluster {
         self.proxy(id).go_dark();
     }
 
-    /// Returns a client that connects to this broker first.
+    /// Returns a client whose bootstrap server is the broker with the id `bootstrap`.
     pub async fn client(&self, bootstrap: i32) -> Client {
         self.try_client(bootstrap).await.unwrap()
     }

@@ -18,7 +18,7 @@ pub async fn within<T>(what: &str, future: impl Future<Output = T>) -> T {
     }
 }
 
-/// Waits until a condition holds.
+/// Waits until `condition` returns true. Panics after a minute, with `what` in the message.
 pub async fn until(what: &str, mut condition: impl FnMut() -> bool) {
     within(what, async {
         while !condition() {

@@ -1,6 +1,6 @@
-//! Measures the processor time that a coordinator needs for one command, on its shard's thread, and the time for
-//! assigning a group's partitions. The time of a command includes encoding its records, and applying them to both the
-//! leader's state and the committed state.
+//! Benchmarks the CPU time of one command in a group or transaction coordinator, and of assigning a group's partitions.
+//! The time of a command includes encoding its log records and applying them twice: to the leader's state when they are
+//! appended, and to the committed state when they are committed.
 #![allow(missing_docs, reason = "criterion's macros make public items")]
 
 use std::hint::black_box;

@@ -192,7 +192,8 @@ impl Transactions {
     }
 
     /// Runs a whole transaction as three coordinator commands: add all partitions, commit, and report that the markers
-    /// were written. Returns the size in bytes of the log records that the coordinator produces.
+    /// were written. `number` selects the transactional id. Returns the size in bytes of the log records that the
+    /// coordinator produces.
     ///
     /// # Errors
     /// If the coordinator refuses a command.

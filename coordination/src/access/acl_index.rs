@@ -107,8 +107,8 @@ impl PrincipalAcls {
         self.sorted.binary_search_by(|known| Acl::cmp(known, acl))
     }
 
-    /// Calls `visit` with each ACL that covers this resource and host, whatever its operation. `host` must be in
-    /// canonical form.
+    /// Calls `visit` with each ACL that covers this resource and host, whatever the ACL's operation. An IPv4 `host`
+    /// must be passed as IPv4, not as an IPv4-mapped IPv6 address.
     pub(super) fn visit<'a>(&'a self, resource: Resource<'_>, host: Option<IpAddr>, visit: &mut impl FnMut(&'a Acl)) {
         let (resource_type, name) = resource.to_pb();
         let mut look_up = |is_prefix: bool, name: &str| {

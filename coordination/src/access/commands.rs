@@ -71,7 +71,7 @@ impl fmt::Debug for AccessCommand {
 }
 
 /// Returns the metadata records that carry out `command`. `applied` is the offset of the last record in the metadata
-/// log.
+/// log. A user whose credentials change gets the next offset as its credential version, so versions are never reused.
 pub(crate) fn decide(rules: &AccessRules, command: &AccessCommand, applied: Offset) -> Result<Vec<Kind>, Error> {
     match command {
         AccessCommand::Principals { changes, authority, random } => {
