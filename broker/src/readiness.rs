@@ -1,4 +1,4 @@
-//! Whether the broker is ready to serve, and the reasons if it is not.
+//! Tracks whether the broker is ready to serve clients, and the reasons if it is not.
 
 use std::sync::Arc;
 

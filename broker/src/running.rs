@@ -25,7 +25,7 @@ use crate::tls::Certificates;
 
 /// Maximum time that a shutdown waits for connections to close after it has aborted their calls.
 const CUT_MAX: Duration = Duration::from_secs(2);
-/// Number of leaderships that are transferred at the same time during a shutdown.
+/// Maximum number of partitions whose leadership is transferred at the same time during a shutdown.
 const HANDED_OVER_AT_ONCE: usize = 64;
 /// Maximum time for transferring leaderships during a shutdown. The rest of the shutdown deadline is needed to finish
 /// requests and flush the logs.
@@ -64,8 +64,9 @@ pub struct ShutdownReport {
 }
 
 impl RunningBroker {
-    /// Applies the cluster's setting `log.level` to the program's log messages while the broker runs. If a program runs
-    /// several brokers, it may call this for only one of them.
+    /// Makes the program's log level follow the cluster's setting `log.level` while the broker runs. `level` is the
+    /// handle through which the log level is changed. The log level applies to the whole process, so a program that
+    /// runs several brokers must call this for at most one of them.
     pub fn follow_log_level(&mut self, level: LogLevel) {
         self.life.background.push(tokio::spawn(level.follow(self.table.clone())));
     }

@@ -1,5 +1,5 @@
-//! Log messages of the broker: text on a terminal, otherwise JSON. While the broker runs, the cluster's setting
-//! `log.level` determines their level.
+//! Sets up the broker's log messages. By default, they are text on a terminal and JSON otherwise. While the broker
+//! runs, the cluster's setting `log.level` determines the log level.
 
 pub(crate) mod names;
 

@@ -1,4 +1,5 @@
-//! Records which internal topics this broker is creating, so that it asks the controller only once at a time.
+//! Records which internal topics this broker is creating, so that the broker has at most one creation request per topic
+//! in progress.
 
 use std::sync::atomic::AtomicBool;
 

@@ -4,20 +4,22 @@
 //! What the network guarantees:
 //!
 //! - Sending never blocks.
-//! - Every queue has a maximum size. Messages that do not fit are dropped, and the shards are notified.
+//! - Every queue has a maximum size. Messages that do not fit are dropped, and the shards (the threads that run the
+//!   replicas) are notified.
 //! - Messages of one Raft group on one stream arrive in order, but any of them may be lost.
 //! - A slow or silent broker does not delay messages to other brokers.
-//! - A batch is not copied between the log and the socket. If it arrived in one piece, it is not copied between the
-//!   socket and the replica either.
+//! - The sender does not copy a record batch between the log and the socket. The receiver does not copy it between the
+//!   socket and the replica either, provided that the batch arrived in one piece.
 //! - Received bytes can neither cause a panic nor take unlimited memory.
-//! - A stream is accepted only from a broker that is registered with the data directory that it names.
-//! - With TLS, a call or stream is accepted only if its certificate is valid for the host of the broker that it names.
+//! - A stream is accepted only if the sender's data directory id matches the sender's registration.
+//! - With TLS, a call or stream is accepted only if the sender's certificate is valid for the host of the broker that
+//!   the sender claims to be.
 //!
 //! This module does not depend on what messages mean to Raft, or what calls mean to the controller.
 //!
 //! Reading order: [`PeerNetwork`] (the connections of one broker), `link` and `sending` (streams to other brokers),
-//! `streams` (streams from other brokers), `wire` (encoding), `identity` and `tls` (checks of other brokers),
-//! `server` and `client` (calls), `pull` (copied ranges of logs).
+//! `streams` (streams from other brokers), `wire` (encoding), `identity` and `tls` (checks of other brokers), `server`
+//! and `client` (calls), `pull` (snapshot transfers).
 
 mod book;
 mod calls;

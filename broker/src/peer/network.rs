@@ -82,9 +82,10 @@ impl PeerNetwork {
         PeerClient::new(Arc::clone(&self.shared))
     }
 
-    /// Serves other brokers on `listener`. Once the flag `drain` becomes true, refuses new connections, ends the
-    /// streams, and returns when all calls have ended. Once the flag `cut` becomes true, aborts the calls that are
-    /// still open. A client that connects to this port by mistake gets an error that tells it to use `client_address`.
+    /// Serves other brokers on `listener`, and passes their calls to the handlers in `calls`. Once the flag `drain`
+    /// becomes true, refuses new connections, ends the streams, and returns when all calls have ended. Once the flag
+    /// `cut` becomes true, aborts the calls that are still open. A client that connects to this port by mistake gets an
+    /// error that tells it to use `client_address`.
     ///
     /// # Errors
     /// The listener has failed.

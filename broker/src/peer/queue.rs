@@ -13,8 +13,8 @@ use super::wire::{bytes_of, items_of};
 /// Number of messages for which an empty queue keeps memory allocated. Memory beyond that is freed after a burst.
 const MESSAGES_KEPT: usize = 256;
 
-/// Bounded queue of messages to one broker. Any thread adds messages, and the task that sends them removes them in the
-/// same order. Messages that do not fit are dropped. The task is then woken up, so that it can report the loss.
+/// Bounded queue of messages to one broker. Any thread may add messages. One sending task removes them in the same
+/// order. Messages that do not fit are dropped. The sending task is then woken up, so that it can report the loss.
 #[derive(Debug)]
 pub(crate) struct Queue {
     limits: QueueLimits,

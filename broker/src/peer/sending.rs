@@ -6,10 +6,11 @@
 //! - A message is dropped if its queue is full.
 //! - All queued messages are dropped if the stream breaks.
 //!
-//! In both cases the shards get the event `unreachable`. If the other broker has closed the connection, they also get
-//! `peer_gone`.
+//! In both cases the shards (the threads that run the replicas) get the event `unreachable`. If the other broker has
+//! closed the connection, the shards also get the event `peer_gone`.
 //!
-//! The task also polls the HTTP/2 connection. So a queued message reaches the socket without waking another task.
+//! The sending task also drives the HTTP/2 connection itself, so a queued message reaches the socket without waking
+//! another task.
 
 use std::future::{Future, poll_fn};
 use std::io;
@@ -117,7 +118,8 @@ pub(crate) async fn run(link: Arc<Link>, shared: Arc<NetworkState>) {
 }
 
 impl Link {
-    /// Runs one stream, from connecting until it ends. Returns why it ended.
+    /// Opens a Raft stream to the other broker, and sends messages until the stream ends. Returns why it ended. Resets
+    /// the reconnect delay `backoff` to its minimum once the other broker accepts the stream.
     async fn session(&self, shared: &NetworkState, backoff: &mut Duration) -> End {
         let mut stream = match self.open(shared).await {
             Ok(stream) => stream,

@@ -28,7 +28,7 @@ use crate::net::receiving::CallReservations;
 
 /// Maximum size of the first message on a stream, which identifies the sender.
 const HELLO_BYTES_MAX: usize = 4 << 10;
-/// Number of messages that are handled before other tasks get their turn.
+/// Maximum number of messages that an incoming Raft stream handles in a row before it yields to other tasks.
 const MESSAGES_PER_TURN: usize = 64;
 
 /// Handles an incoming stream of Raft messages, that is, one `Votes` or `Appends` call.

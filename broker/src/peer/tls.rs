@@ -39,7 +39,8 @@ pub(crate) struct PeerTls {
     warned: Mutex<Option<Instant>>,
 }
 
-/// Opens a connection to the broker at `address`. `within` limits the time for TCP's handshake.
+/// Opens a connection to the broker at `address`. Tries TLS if `tls` is given, but may fall back to plaintext unless
+/// TLS is required. `within` limits the time for the TCP handshake.
 pub(super) async fn connect(tls: Option<&PeerTls>, address: &str, within: Duration) -> io::Result<ByteStream> {
     let tcp = async || {
         let socket = timeout(within, TcpStream::connect(address)).await.map_err(|_| timed_out("no answer"))??;
@@ -70,7 +71,8 @@ impl PeerTls {
         }
     }
 
-    /// Runs the client's side of the handshake. The other broker's certificate must be valid for the host in `address`.
+    /// Runs the TLS handshake of an outgoing connection to another broker. The other broker's certificate must be valid
+    /// for the host in `address`.
     async fn handshake(&self, socket: TcpStream, address: &str) -> io::Result<ByteStream> {
         let Some(config) = self.acceptor.certificates().peer_client_config() else {
             return Err(io::Error::other("this broker cannot verify others without `tls.ca`; set it, and restart"));
@@ -81,7 +83,8 @@ impl PeerTls {
         connected.map_err(|_| timed_out("no answer to the TLS handshake"))?.map(ByteStream::tls)
     }
 
-    /// Returns whether to connect without TLS after the handshake with `address` has failed with `error`.
+    /// Returns whether to connect without TLS after the handshake with `address` has failed with `error`. That is the
+    /// case only if TLS is optional, and the other broker has answered in plaintext or has an invalid certificate.
     ///
     /// Returns false for a closed connection or a timeout. The other broker may only be restarting, and a fallback
     /// would leave a plaintext connection to a broker that supports TLS.

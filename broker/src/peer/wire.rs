@@ -1,6 +1,10 @@
 //! Converts between Raft messages and the `StreamMessage`s in which brokers send them. Record batches are not copied,
 //! and no generated protobuf types are built for them.
 //!
+//! The diagram shows one encoded `StreamMessage`. It begins with gRPC's prefix: a compression flag of 0, and a 4-byte
+//! length field. The protobuf content follows. The data of a log entry is the entry's last field, so that the existing
+//! buffer can be sent "by reference", without a copy.
+//!
 //! ```text
 //!   | 0 | length, 4 | messages, heartbeats, ... with each entry's data as its last field, by reference |
 //!   |--- gRPC ------|--- protobuf ---------------------------------------------------------------------|
@@ -9,8 +13,8 @@
 //! The decoder limits the memory that a sender can make it use:
 //!
 //! - It reserves memory only for bytes that have arrived.
-//! - It accepts at most [`ITEMS_MAX`] messages, heartbeats and entries. Each of them takes far more memory than the two
-//!   bytes in which it can be encoded.
+//! - It accepts at most [`ITEMS_MAX`] messages, heartbeats and entries. This limit is needed because such an item can
+//!   be encoded in two bytes, but takes far more memory once decoded.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use flowstone_protocol::batch::verify_crc;
@@ -274,7 +278,8 @@ impl Out {
         }
     }
 
-    /// Encodes a Raft `Append` message with its log entries. `fields` has all fields of the `Append` except `entries`.
+    /// Encodes a Raft `Append` message with its log entries. `message` supplies the header, such as the partition and
+    /// the term. `fields` has all fields of the `Append` except `entries`.
     fn append(&mut self, message: &pb::GroupMessage, fields: &pb::Append, entries: &[LogEntry]) {
         let entry_bytes = |entry: &LogEntry| {
             let (fields, data) = entry_parts(entry);

@@ -80,8 +80,8 @@ pub(crate) async fn look_up(
 /// If `committed` is true, the lookup treats the last stable offset as the end of the log, as `read_committed`
 /// requires.
 ///
-/// Queries for the end offset of the log or of a leader epoch are linearizable. So an election never lowers their
-/// results.
+/// Before it looks up the end offset of the log or of a leader epoch, the broker confirms its leadership with a
+/// majority. Such a lookup is thus linearizable: its result never decreases because of an election.
 pub(crate) async fn look_up_at_leader(
     node: &Node,
     caller: &Caller,

@@ -1,9 +1,9 @@
 //! Long polls, as used by Kafka's `Fetch`: reads many partitions for one response, and waits a limited time for enough
 //! records.
 //!
-//! Every request names all of a client's partitions, and most of them are idle. A poll therefore watches each replica's
-//! published status, and sends a read to the shard only if there are records. Idle partitions cost the shards nothing,
-//! and a cancelled poll needs no cleanup.
+//! Every request names all of a client's partitions, and most of these partitions are idle. A poll therefore watches
+//! each replica's status, such as its high watermark. It sends a read to the replica's shard (thread) only if there are
+//! records. Idle partitions cost the shards nothing, and a cancelled poll needs no cleanup.
 //!
 //! A partition that grows during the wait is read again from the client's offset, so that its batches remain one slice
 //! of the log. Checksums are verified once, at the end.

@@ -1,4 +1,4 @@
-//! Reads the batches of a partition from a given offset, as they are committed.
+//! Reads the committed batches of a partition from a given offset, and waits for new ones at the end of the log.
 
 use std::sync::Arc;
 

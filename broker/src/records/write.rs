@@ -1,6 +1,11 @@
 //! Writes batches that clients send: checks each batch, adds its partition to the batch's transaction, and appends the
 //! batch to the partition.
 //!
+//! The diagram shows the steps of one batch. The broker checks the client's permission and the free disk space. It
+//! validates the batch, and rewrites its compression and timestamps if the topic requires that. It reserves buffer
+//! space in the partition's shard (thread), and has the partition added to the batch's transaction, if there is one.
+//! The shard then appends the batch, and reports the result. Each client connection has one `Writer`.
+//!
 //! ```text
 //!   write --> permission, disk space --> check, rewrite --> buffer space --> transaction --> shard --> answer
 //!             |------------ one batch at a time per writer ------------|
@@ -57,9 +62,9 @@ type Answer<T> = fn(T, Result<Produced, Error>);
 /// Writes the batches of one client connection. Batches for the same partition are appended in the order in which they
 /// arrive.
 ///
-/// The connection's task owns the writer and polls it with [`Writer::drive`]. It passes the next batch only if the
-/// writer neither [prepares](Writer::is_preparing) a batch nor [is full](Writer::is_full). So a client has to wait
-/// while a shard has no buffer space.
+/// The connection's task owns the writer and polls it with [`Writer::drive`]. The task passes the next batch to the
+/// writer only if the writer neither [prepares](Writer::is_preparing) a batch nor [is full](Writer::is_full). So a
+/// client has to wait while a shard has no buffer space.
 ///
 /// Every batch gets exactly one answer, unless the writer is dropped or the broker stops. Batches that a shard has
 /// received are written even if the writer is dropped.
@@ -216,8 +221,8 @@ impl<T: Send + 'static> Writer<T> {
         }
     }
 
-    /// Reports `error` as the result of a batch, without writing the batch. Used when a request names the batch's
-    /// partition in a form that cannot be decoded.
+    /// Reports `error` as the result of a batch, without writing the batch. Used when a check fails, or when a request
+    /// names the batch's partition in a form that cannot be decoded.
     pub(crate) fn refuse(&self, sender: T, error: Error) {
         self.node.metrics.refused(Api::Produce, &error);
         (self.answer)(sender, Err(error));

@@ -198,7 +198,7 @@ impl Drop for AbortOnDrop {
     }
 }
 
-/// Returns the metadata replicas in the controller's response.
+/// Returns the replicas of the metadata log that the controller lists in its response to a registration.
 pub(super) fn metadata_replicas(response: &RegisterResponse) -> Vec<MetadataMember> {
     response.metadata_replicas.iter().filter_map(member_from_message).collect()
 }

@@ -45,9 +45,11 @@ pub(super) struct OpenMetadata {
 }
 
 impl Joining {
-    /// Opens the metadata replica and registers the broker. Returns when the local metadata contains the new
-    /// registration. Also returns a task that does the controller's background work whenever this broker is the
-    /// controller.
+    /// Opens this broker's replica of the metadata log, and registers the broker with the controller. Waits until the
+    /// local metadata contains the new registration.
+    ///
+    /// Returns the open replica, the client for calls to the controller, and a task. The task does the controller's
+    /// background work whenever this broker is the controller.
     pub(super) async fn enter(
         &self,
         shards: &Arc<Shards<PartitionMachine>>,

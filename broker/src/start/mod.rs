@@ -5,8 +5,8 @@
 //! 3. It opens its replica of the metadata (module `metadata`). If the replica is not an initial voter, the broker must
 //!    register first.
 //! 4. It registers with the controller, and waits until its own replica of the metadata contains the registration.
-//! 5. It opens its other replicas. They are not opened earlier, because two returning brokers could elect a leader
-//!    before they know the current metadata.
+//! 5. It opens its other replicas. They are not opened earlier, because two restarted brokers could then elect a
+//!    partition's leader based on outdated metadata.
 //! 6. It serves clients.
 
 mod error;
@@ -119,8 +119,8 @@ impl Broker {
     }
 }
 
-/// Hides the type of the future that starts a broker. Rust compiles an `async fn`, with all tasks that it spawns, in
-/// each crate that awaits it. Without the box, every test program would compile much of the broker again.
+/// Returns the future that starts a broker, boxed to hide its type. Rust compiles an `async fn`, with all tasks that it
+/// spawns, in each crate that awaits it. Without the box, every test program would compile much of the broker again.
 #[inline(never)]
 fn start_boxed(
     config: Config,

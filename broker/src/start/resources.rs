@@ -13,10 +13,12 @@ use super::error::StartError;
 use crate::config::Config;
 use crate::records::write::REQUEST_BYTES_MIN;
 
-/// Number of hard-state files in a new data directory. It cannot change later. Several files can be flushed in
-/// parallel.
+/// Number of files in which a new data directory stores the Raft hard state (term, vote and flushed index) of its
+/// replicas. There are several files so that they can be flushed in parallel. An existing directory keeps its number of
+/// files.
 const HARD_STATE_FILES: u32 = 8;
-/// Extra capacity of each shard thread's request queue, in requests. It is meant for requests other than appends.
+/// Number of entries that each shard thread's request queue has for requests other than appends. It is added to the
+/// capacity that appends need.
 const OTHER_REQUESTS_MAX: usize = 1 << 16;
 /// Maximum number of reads that wait for new records at the end of one log. It is set so high that it should never be
 /// reached.

@@ -1,6 +1,9 @@
 //! Replaces the ids of topics in log messages by the topics' names. The storage and replication crates know only the
 //! ids, but operators know the names. The ids are replaced in each line when it is written.
 //!
+//! The examples show parts of a log line before and after the replacement, for partition 3 of the topic `orders`. A
+//! file path stays unchanged, so that operators can still use it.
+//!
 //! ```text
 //!   tp=0198c1f4-...-3b/3              -> tp=orders-3
 //!   path=/data/topics/0198c1f4-...-3b/3/00.log   -> the same, and at the end of the line: of=orders-3

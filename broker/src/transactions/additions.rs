@@ -1,4 +1,5 @@
-//! Batches requests to add partitions to transactions, per coordinating broker.
+//! Queues requests to add partitions to transactions, so that requests for the same coordinating broker can be sent in
+//! one call.
 
 use std::collections::HashMap;
 

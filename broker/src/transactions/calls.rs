@@ -24,8 +24,8 @@ use crate::node::Node;
 use crate::partitions::open::OpenPartition;
 use crate::producer_ids::fresh_producer;
 
-/// Maximum time that [`init`] waits until the previous producer's transaction has ended. After that, the client has to
-/// try again.
+/// Maximum time that [`init`] waits for the end of a transaction that an earlier producer with the same transactional
+/// id left open. After that, the client has to try again.
 const INIT_MAX: Duration = Duration::from_secs(10);
 /// Maximum number of transactions in a listing. The rest are omitted, so that the response fits the usual message size
 /// limit.
@@ -41,8 +41,9 @@ pub(crate) struct OpenTransaction {
     pub(crate) version: TransactionVersion,
 }
 
-/// Registers a new producer for a transactional id, and ends the open transaction of the previous producer. Returns the
-/// producer id and epoch with which the new producer writes.
+/// Registers a new producer for a transactional id, and ends the open transaction of the previous producer. `timeout`
+/// is the transaction timeout that the new producer requests. Returns the producer id and epoch with which the new
+/// producer writes.
 ///
 /// # Errors
 /// `CONCURRENT_TRANSACTIONS` if the previous transaction could not be ended in time; `NOT_COORDINATOR` if this broker

@@ -1,8 +1,10 @@
 //! Background task of the transaction coordinators on this broker. It aborts transactions that exceed their timeout.
-//! When a transaction was committed or aborted, it writes the markers until every partition has one.
+//! When a transaction was committed or aborted, the task writes a commit or abort marker to each of the transaction's
+//! partitions, and retries until all have one.
 //!
-//! The task has no state that must survive a crash. A new coordinator finds all transactions with missing markers in
-//! its table, and writes their markers again. A partition that already has the marker reports success.
+//! The task has no state that must survive a crash. A new coordinator looks up in its replicated state which
+//! transactions still lack markers, and writes their markers again. A partition that already has the marker reports
+//! success.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -151,8 +153,9 @@ async fn act(node: &Node, partition: &OpenPartition, command: TransactionCommand
     }
 }
 
-/// Tries once to write each missing marker of an ended transaction. When no marker is missing any more, reports that to
-/// the coordinator.
+/// Tries once to write each missing marker of a committed or aborted transaction. `turn` holds the transaction and the
+/// partitions that still need a marker. `partition` is the coordinator's partition of `__transaction_state`. When no
+/// marker is missing any more, reports that to the coordinator.
 async fn end(node: &Arc<Node>, partition: &OpenPartition, mut turn: Turn) -> Done {
     let ending = turn.ending.clone();
     let (_, epoch, id, decision) = &ending;

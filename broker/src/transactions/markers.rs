@@ -25,8 +25,9 @@ use crate::routing::local_replica;
 /// Maximum duration of a call that writes markers on another broker.
 const CALL_MAX: Duration = Duration::from_secs(5);
 
-/// Returns the deleted partitions among `unknown`. First waits until this broker's metadata has caught up with the
-/// controller. Returns an empty list if catching up fails.
+/// Returns which of the partitions in `unknown` were deleted. These partitions are missing from this broker's metadata,
+/// which may merely be outdated. So this function first waits until the metadata has caught up with the controller.
+/// Returns an empty list if catching up fails.
 pub(super) async fn gone(node: &Node, unknown: Vec<TopicPartition>) -> Vec<TopicPartition> {
     if unknown.is_empty() || node.control.caught_up().await.is_err() {
         return Vec::new();
@@ -36,8 +37,8 @@ pub(super) async fn gone(node: &Node, unknown: Vec<TopicPartition>) -> Vec<Topic
 
 type Written = Vec<(TopicPartition, Result<(), Error>)>;
 
-/// Writes the markers of an ended transaction to the partitions `tps`, all of which `broker` leads. Returns each
-/// partition with its result.
+/// Writes the markers of an ended transaction to the partitions `tps`, all of which `broker` leads. `coordinator` is
+/// the epoch of the transaction coordinator. Returns each partition with its result.
 pub(super) async fn write(
     node: &Arc<Node>,
     broker: BrokerId,

@@ -1,4 +1,5 @@
-//! Tests of adding replicas to partitions, and of how the move list and the health report show the progress.
+//! Tests of adding replicas to partitions, and of how the list of replica moves and the cluster's health report show
+//! the progress.
 
 use flowstone_protocol::pb;
 

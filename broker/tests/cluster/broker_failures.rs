@@ -381,7 +381,7 @@ pub(crate) async fn hello(address: &str, caller: Option<peer::Caller>) -> Result
 }
 
 /// Copies the data directory of broker `from` to that of broker `to`. Stops broker `from` during the copy, because a
-/// running broker deletes files.
+/// running broker could delete files while they are being copied.
 async fn copy_at_rest(world: &mut World, from: i32, to: i32) {
     world.stop(from).await;
     copy(&world.places[&from].dir, &world.places[&to].dir);

@@ -225,7 +225,8 @@ impl Consumers {
         self.running.spawn(consume(id.to_owned(), rack.to_owned(), self.topic.clone(), Arc::clone(&self.seen)));
     }
 
-    /// Waits until the group has committed a newer offset in every partition.
+    /// Waits until the group has committed a newer offset in every partition. `what` names this wait in the panic
+    /// message after a timeout.
     async fn progress(&self, what: &str) {
         let before = self.seen.lock().expect("no panic").acknowledged.clone();
         until(what, async || {

@@ -35,7 +35,7 @@ pub(crate) async fn soon<T>(what: &str, future: impl Future<Output = T>) -> T {
 }
 
 /// Calls `look` repeatedly until it succeeds. Panics with the last error if the tests' time limit, [`PATIENCE`],
-/// expires first.
+/// expires first. `what` names the awaited condition in the panic message.
 pub(crate) async fn until<T>(what: &str, mut look: impl AsyncFnMut() -> Result<T, String>) -> T {
     let began = Instant::now();
     loop {
@@ -491,7 +491,8 @@ impl Client {
     }
 }
 
-/// Returns the current time, for record timestamps. Retention would delete records with old timestamps.
+/// Returns the current time, for record timestamps. A fixed timestamp would not do, because retention deletes records
+/// with old timestamps.
 pub(crate) fn present() -> Timestamp {
     let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).expect("after 1970");
     Timestamp::new(since.as_millis() as i64)

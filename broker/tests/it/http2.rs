@@ -63,7 +63,7 @@ impl Raw {
         self.frame(DATA, END_STREAM, stream, &[0; 5]);
     }
 
-    /// Sends all frames that were added.
+    /// Writes all queued HTTP/2 frames to the socket.
     async fn flush(&mut self) {
         self.socket.write_all(&std::mem::take(&mut self.out)).await.expect("sent");
     }

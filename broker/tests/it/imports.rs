@@ -67,7 +67,8 @@ fn imported_by(module: &Module, sources: &BTreeMap<Module, String>) -> BTreeSet<
     imported
 }
 
-/// Follows all imports of `module`, and panics if one leads back to a file in `way`.
+/// Follows the imports of `module` recursively, and panics if they form a cycle. `way` is the chain of imports that led
+/// to `module`. `done` holds the modules that were already visited.
 fn visit<'a>(module: &'a Module, imports: &'a Imports, way: &mut Vec<&'a Module>, done: &mut BTreeSet<&'a Module>) {
     if let Some(first) = way.iter().position(|earlier| *earlier == module) {
         let circle: Vec<_> = way[first..].iter().chain([&module]).map(|module| module.join("::")).collect();

@@ -194,7 +194,8 @@ async fn slow_broker_does_not_delay_others() {
 }
 
 impl Node {
-    /// Sends the last message again, because the queue may have been full when it was first sent.
+    /// Sends the test's final message, an `Append` for Raft group `group`, to broker `to`. The test calls this
+    /// repeatedly, because a full send queue drops the message.
     fn send_once_more(&self, to: BrokerId, group: u64) {
         self.network.send(to, vec![append(group, &[10])]);
     }

@@ -15,7 +15,8 @@ use super::*;
 
 const VOTES: &str = "/flowstone.peer.v1.Peer/Votes";
 
-/// Sends the raw bytes `body` as a gRPC request to the broker at `address`. Returns the broker's error, if any.
+/// Sends the raw bytes `body` as a gRPC request to the broker at `address`. If `ends` is true, closes the request
+/// stream afterwards. Returns the broker's error, if any.
 async fn call(address: SocketAddr, path: &str, body: Vec<Bytes>, ends: bool) -> Option<Error> {
     let socket = TcpStream::connect(address).await.expect("connected");
     let (send, connection) = h2::client::handshake(socket).await.expect("HTTP/2");

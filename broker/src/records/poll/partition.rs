@@ -144,8 +144,8 @@ impl PolledPartition {
         check(&self.status, self.from.leader_epoch, any_replica)
     }
 
-    /// Returns whether the partition should be read. That is the case if it has new batches, or if the client's offset
-    /// is past the end of the log, so that the read can report this error.
+    /// Returns whether this fetch should read the partition. That is the case if the partition has new batches. It is
+    /// also the case if the client's offset is past the end of the log, because the read then reports that error.
     pub(super) fn has_news(&self) -> bool {
         let readable = if self.committed { self.status.last_stable_offset } else { self.status.high_watermark };
         let next = self.answer.as_ref().map_or(self.from.offset, |answer| answer.bytes.next);
@@ -162,8 +162,8 @@ impl PolledPartition {
         self.from.bytes_max.saturating_sub(self.bytes())
     }
 
-    /// Starts a new read of the partition, from the offset that the client requested. This read may return up to `more`
-    /// bytes more than the previous read returned.
+    /// Starts a new read of the partition, from the offset that the client requested. The size limit of the new read is
+    /// the size of the previous read's result plus `more` bytes.
     pub(super) fn read(&self, more: usize) -> impl Future<Output = Result<ReadAnswer, Error>> + Send + use<> {
         self.reader.read_now(self.bytes() + more)
     }
