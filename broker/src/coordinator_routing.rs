@@ -21,7 +21,7 @@ fn no_coordinator(kind: InternalTopic, tp: TopicPartition) -> Error {
     Error::new(ErrorCode::NoLeader, what).with_topic(kind.name()).with_partition(tp.partition)
 }
 
-/// Id of an internal topic, and its number of partitions.
+/// Id and partition count of an existing internal topic, such as `__consumer_offsets`.
 pub(crate) type Known = (TopicId, usize);
 
 pub(crate) fn known(node: &Node, kind: InternalTopic) -> Option<Known> {
@@ -138,9 +138,9 @@ fn elsewhere(node: &Node, kind: InternalTopic, tp: TopicPartition) -> Error {
     }
 }
 
-/// Submits a command to the coordinator of `partition`. The command is submitted during this call, so commands are
-/// applied in the order of the calls. The returned future completes when the result of this command and of all earlier
-/// ones is committed.
+/// Submits a command to the group or transaction coordinator that runs on `partition`, a partition of the internal
+/// topic `kind`. The command is submitted before this function returns, so commands are applied in the order of the
+/// calls. The returned future completes when the results of this command and of all earlier ones are committed.
 ///
 /// # Errors
 /// The error with which the coordinator refused the command; `NOT_COORDINATOR` if this broker is not the coordinator,

@@ -1,5 +1,6 @@
-//! Monitors the free disk space of the data directory's file system. Below `storage.free_bytes_min`, the broker refuses
-//! produce requests before a write can fail. It accepts them again when there is enough space.
+//! Monitors the free disk space of the data directory's file system. While less than `storage.free_bytes_min` is free,
+//! the broker refuses produce requests, so that writes do not fail on a full disk. It accepts produce requests again
+//! when there is enough space.
 
 use std::path::PathBuf;
 use std::sync::Arc;

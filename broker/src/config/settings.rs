@@ -125,8 +125,9 @@ pub struct ClusterConfig {
     /// Number of partitions of `__consumer_offsets` and of `__transaction_state`. Used only when these topics are
     /// created.
     pub internal_partitions: u32,
-    /// Whether new topics have dense offsets: records and transaction markers use up offsets, but Raft's own entries do
-    /// not. `None` enables this if the broker serves Kafka clients.
+    /// Whether new topics have dense offsets, that is, offsets that begin at 0 and have no gaps after elections. With
+    /// dense offsets, records and transaction markers use up offsets, but Raft's own entries do not. `None` enables
+    /// dense offsets if the broker serves Kafka clients.
     pub dense_offsets: Option<bool>,
 }
 
@@ -284,7 +285,8 @@ pub struct LimitsConfig {
     pub pull_bytes_per_second: u64,
     /// Maximum number of snapshot transfers that this broker serves to others at the same time.
     pub pulls_served: usize,
-    /// Rate at which old segments are read to find damage, in bytes per second; 0 turns this off.
+    /// Rate at which the broker reads old log segments in the background to detect corrupted data, in bytes per second.
+    /// 0 turns this check off.
     pub scrub_bytes_per_second: u64,
     /// Maximum rate at which compaction reads and writes, in bytes per second; 0 turns compaction off.
     pub compaction_bytes_per_second: u64,

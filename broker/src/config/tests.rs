@@ -166,7 +166,7 @@ fn listeners_off_loopback_need_insecure_flag() {
 }
 
 /// Writes the certificate, key and CA to files, and loads a configuration whose `[tls]` section names these files.
-/// Returns the error message if loading fails.
+/// `sets` holds further `key=value` settings, as for the option `--set`. Returns the error message if loading fails.
 fn check_tls(certificate: &Issued, key: &Issued, ca: &Authority, sets: &[&str]) -> Result<(), String> {
     let dir = tempfile::tempdir().expect("a temporary folder");
     let mut toml = String::from("[tls]\n");

@@ -143,8 +143,9 @@ pub(super) fn advertised(text: &str) -> Result<String, String> {
     Ok(text.to_owned())
 }
 
-/// Parses a comma-separated list of addresses. Rejects a blank address, which usually comes from an unset variable. If
-/// blank addresses were ignored, the broker could form a new cluster by mistake.
+/// Parses a comma-separated list of addresses, such as `cluster.seeds`. Rejects a blank address, which usually comes
+/// from an unset environment variable. If blank addresses were ignored, the broker could miss the other brokers and
+/// form a new cluster by mistake.
 pub(super) fn addresses(text: &str) -> Result<Vec<String>, String> {
     if text.trim() == EMPTY_LIST {
         return Ok(Vec::new());

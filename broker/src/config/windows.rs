@@ -5,9 +5,11 @@
 //!
 //! 1. Clients send each batch in its own frame, and a batch with one record has only about 95 bytes.
 //! 2. The HTTP/2 library counts every small unread frame as at least 256 bytes.
-//! 3. The library closes the connection when the overcounted bytes reach half of the connection's window.
+//! 3. The library closes the connection when the excess, that is, the counted minus the real bytes, reaches half of the
+//!    connection's window.
 //!
-//! With a quarter, the call's window fills up first, so the producer waits instead of being disconnected.
+//! A call's window of a quarter fills up before the excess gets that large. The producer then waits instead of being
+//! disconnected.
 
 use flowstone_coordination::config::units::show_bytes;
 

@@ -100,7 +100,8 @@ fn read<R>(partition: &OpenPartition, read: impl FnOnce(&GroupTable) -> R) -> Re
     }
 }
 
-/// Waits until this broker has applied everything that the group coordinator acknowledged before this call.
+/// Waits until this broker's view of the committed groups in `partition` includes every change that was acknowledged to
+/// a client before this call. Fails if this broker is no longer the coordinator of these groups.
 async fn caught_up(node: &Node, partition: &OpenPartition) -> Result<(), Error> {
     let end = confirmed(node, InternalTopic::Groups, partition).await?;
     if let MachineView::Groups(view) = &partition.view {

@@ -14,8 +14,9 @@ use crate::node::Node;
 /// Members of a group, keyed by member id.
 type Members = BTreeMap<Arc<str>, Arc<Member>>;
 
-/// Returns the members of a group with their topics and partitions. For classic groups, these are decoded from the
-/// members' opaque metadata and assignments. Members of groups that are not consumer groups are returned unchanged.
+/// Returns the members of a group with their topics and partitions. For classic groups, the topics and partitions are
+/// decoded from the members' opaque metadata and assignments. A classic group whose protocol type is not `consumer`
+/// cannot be decoded, so its members are returned unchanged.
 pub(crate) fn readable_members(node: &Node, group: &Group) -> Members {
     match &group.classic {
         Some(generation) if generation.protocol_type == CONSUMER_PROTOCOL_TYPE => {

@@ -1,10 +1,10 @@
 //! Background task of a group coordinator. It removes members that send no heartbeats, computes new target partitions
 //! when members or topics change, notifies members' sessions of changes, and removes expired offsets.
 //!
-//! One task runs for each partition of `__consumer_offsets` that this broker leads. Some of its state exists only in
-//! memory: member liveness, open streams, and topics that no member reads. This state ends with the leadership. The
-//! next coordinator therefore gives every member a whole session timeout, and keeps the offsets of every unread topic
-//! for the whole retention time.
+//! One task runs for each partition of `__consumer_offsets` that this broker leads. Some of the task's state exists
+//! only in memory: member liveness, open streams, and since when no member has read a topic. This state is lost when
+//! the leadership ends. The next coordinator therefore starts these timers anew: every member gets a whole session
+//! timeout, and the offsets of every unread topic are kept for the whole retention time.
 
 mod expiry;
 mod targets;

@@ -1,13 +1,12 @@
 //! Computes the lag of the consumer groups that this broker coordinates, for `/metrics`.
 //!
-//! The lag is computed repeatedly. Each computation costs only as much as has changed since the previous one. It reads
-//! a partition of `__consumer_offsets` again only if new offsets were committed there. It counts the records of a
-//! partition again only if the committed offset or the end of the partition has changed.
+//! The lag is computed repeatedly, and each computation redoes only the work for what has changed:
 //!
-//! ```text
-//!   __consumer_offsets ---- places: group, partition, committed offset ---+
-//!   leader here, or the leader's broker ----- end of the partition -------+--> places that changed --> count --> shown
-//! ```
+//! 1. Read each group's committed offset in each partition from `__consumer_offsets`. A partition of that topic is read
+//!    again only if new offsets were committed there.
+//! 2. Get the end offset of each consumed partition from its leader, which is on this broker or on another one.
+//! 3. Count the unread records of a partition again only if the committed offset or the end offset has changed.
+//! 4. Sum the counts by group and topic, and show the sums in `/metrics`.
 //!
 //! If this broker does not lead a partition, it asks the leader's broker for the partition's end. That broker answers
 //! only when an end has changed ([`ListOffsetsOnceNew`]), so an idle cluster exchanges only one message in several
@@ -106,8 +105,8 @@ fn places(
     places
 }
 
-/// Sums the unread records by group and topic. Leaves out a topic if the records of one of its partitions were not
-/// counted, because the sum would be too low.
+/// Sums the unread records of the lag entries `places` by group and topic. The closure `name` looks up a topic's name.
+/// Leaves out a topic if the records of one of its partitions were not counted, because the sum would be too low.
 fn summed<'a>(
     places: impl IntoIterator<Item = &'a LagEntry>,
     name: impl Fn(TopicId) -> Option<String>,

@@ -64,7 +64,8 @@ impl LedGroups {
         }
     }
 
-    /// Stores the reason for which a member is about to be removed from the group. Pass `None` if the removal failed.
+    /// Stores the reason for which a member is about to be removed from the group. If the removal then fails, call this
+    /// again with `None` to clear the reason.
     pub(super) fn set_removal_reason(&self, group: &Arc<str>, member: &Arc<str>, why: Option<Error>) {
         if let Some(live) = self.members.lock().get(&(Arc::clone(group), Arc::clone(member)))
             && let Some(session) = &live.session

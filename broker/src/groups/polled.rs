@@ -3,9 +3,9 @@
 //!
 //! A polling member reports its partitions only when they change, so its reports alone are not enough:
 //!
-//! 1. The coordinator gives a partition to the member.
-//! 2. Another member joins before the next heartbeat, and the coordinator revokes the partition.
-//! 3. The member sees no change in its assignment, and never reports that it has released the partition.
+//! 1. The coordinator assigns a partition to the member. The member would learn of this at its next heartbeat.
+//! 2. Another member joins before that heartbeat, and the coordinator revokes the partition.
+//! 3. The first member sees no change in its assignment, and never reports that it has released the partition.
 //!
 //! The coordinator therefore releases a partition itself if the member has neither reported nor received it.
 

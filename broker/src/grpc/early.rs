@@ -1,5 +1,6 @@
 //! The service `flowstone.v1.Admin` of a broker that has not joined its cluster yet. It answers only
-//! `RecoverPartition`, which may be necessary before the broker can join.
+//! `RecoverPartition`. If the metadata log has lost a majority of its replicas, the broker cannot join until that call
+//! has recovered the log.
 
 use std::sync::Arc;
 

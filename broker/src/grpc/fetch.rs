@@ -7,14 +7,18 @@
 //!     +---- next read, one at a time per partition ----+
 //! ```
 //!
+//! A shard is a thread that runs replicas and reads their logs. It puts each finished read into the queue `arrivals`.
+//! The session (the state of one `Fetch` call) verifies the checksums, and moves the result to the queue `ready`. From
+//! there, results are sent as the client's credit allows.
+//!
 //! At any time, each partition of the session is in one of two states. Either its shard has a read request, which is
 //! running or waits ("parked") until new records are committed. Or the partition waits in the session's queue for
 //! buffer space.
 //!
-//! A read that finds data at once starts only while less than [`READY_BYTES_MAX`] is in use. Parked reads may all
-//! return at the same time and exceed that limit. Results beyond [`ARRIVED_BYTES_MAX`] are dropped and read again
-//! later. A client that stops reading therefore uses at most that much memory, plus one batch and a few bytes for each
-//! partition.
+//! A read that finds data at once starts only while the session uses less than [`READY_BYTES_MAX`] of buffer space.
+//! Parked reads may all return at the same time and exceed that limit. Results beyond [`ARRIVED_BYTES_MAX`] are dropped
+//! and read again later. A client that stops reading therefore uses at most `ARRIVED_BYTES_MAX` of memory, plus one
+//! batch and a few bytes for each partition.
 //!
 //! The session is not a task of its own. It is the stream of responses, and is polled only while HTTP/2 can send more.
 

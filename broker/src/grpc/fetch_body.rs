@@ -3,10 +3,12 @@
 //! The generated service would copy every batch into its own buffer before sending it. Here, a response is a small head
 //! followed by references to parts of the log, so that the bytes go from the page cache to the socket.
 //!
-//! ```text
-//!   | 0 | length, 4 | fetch_id, session, high_watermark, log_start, error | tag of `batches`, its length | pieces ... |
-//!   |------------- gRPC ------------- one message, `batches` its last field ----------------------------------------|
-//! ```
+//! The bytes of one response, in order:
+//!
+//! 1. The gRPC prefix: a zero byte ("not compressed"), and the length of the message in 4 bytes.
+//! 2. All fields of `FetchResponse` except `batches`.
+//! 3. The protobuf tag and the length of the field `batches`.
+//! 4. The record batches, in one or more chunks.
 
 use std::collections::VecDeque;
 use std::pin::Pin;

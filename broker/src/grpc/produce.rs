@@ -3,8 +3,11 @@
 //! ```text
 //!   client --messages--> session --batch--> Writer --> shard: append, flush, commit
 //!      ^                                                   |
-//!      +----- answers, as many as there are in one --------+
+//!      +----- answers, several in one response ------------+
 //! ```
+//!
+//! The session is the state of one `Produce` call. Its `Writer` passes each batch to a shard, which is the thread that
+//! runs the partition's replica. One response carries all answers that are ready.
 //!
 //! One task reads requests and sends answers. If a client does not read its answers, the session therefore stops
 //! reading the client's requests. The session also reads no further message while the last batch waits for buffer space
@@ -46,7 +49,7 @@ pub(crate) struct ProduceSession {
     /// Memory reserved for buffering the produce requests that were received on this stream.
     held: CallReservations,
     /// Whether the most recently received produce request still occupies space in the receive buffer. That space is
-    /// released once the partition's shard has reserved its own space for the request's batch.
+    /// released once the thread that runs the partition (its shard) has reserved its own space for the request's batch.
     holds_last: bool,
     writer: Writer<Sender>,
     answers: Arc<Answers>,
@@ -74,7 +77,8 @@ struct Answers {
 #[derive(Debug, Default)]
 struct AnswersState {
     ready: Vec<pb::ProduceResult>,
-    /// Number of produce requests that have not been answered yet. Bounded by the shards' buffer space.
+    /// Number of produce requests that have not been answered yet. The number is bounded, because the session reads no
+    /// more requests while the threads that write the batches (shards) have no buffer space.
     in_flight: usize,
 }
 

@@ -190,8 +190,9 @@ fn routes(node: &Arc<Node>, limits: &LimitsConfig) -> Routes {
     routes.prepare()
 }
 
-/// Reports the health of the gRPC services to `grpc.health.v1`. They count as not serving while the broker has no
-/// heartbeat session with the controller, and after the broker has stopped.
+/// Reports the health of the gRPC services to `grpc.health.v1`. The services count as not serving while `drain` is
+/// true, for example because the broker has no heartbeat session with the controller. When `stops` becomes true,
+/// because the broker stops, reports "not serving" a last time and returns.
 async fn tell_health(mut health: HealthReporter, mut drain: watch::Receiver<bool>, mut stops: watch::Receiver<bool>) {
     loop {
         let is_over = *stops.borrow_and_update();

@@ -1,4 +1,5 @@
-//! Ends or pauses a produce or fetch stream: when the broker stops, the client's login ends, or a quota is used up.
+//! Controls a client's produce or fetch stream. Ends the stream when the broker stops or the client's login ends, and
+//! pauses the stream when a quota is used up.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};

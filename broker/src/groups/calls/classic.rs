@@ -104,8 +104,8 @@ pub(crate) fn heartbeat(node: &Arc<Node>, caller: &Caller, group: &str, sender: 
     })?
 }
 
-/// Removes members from a group, and returns one result per member. `leaving` holds pairs of member id and instance id,
-/// one of which may be empty.
+/// Handles `LeaveGroup`: removes members from a group, and returns one result per member. `leaving` holds a (member id,
+/// instance id) pair for each member. One of the two ids in a pair may be empty.
 ///
 /// # Errors
 /// If this broker does not coordinate the group.

@@ -264,8 +264,9 @@ fn sorted(mut partitions: Vec<TopicPartition>) -> Vec<TopicPartition> {
     partitions
 }
 
-/// Returns the caller's identity, to be stored with its group membership. Returns `None` if it equals
-/// `Identity::anonymous`, or if the cluster's feature level is too low to store identities.
+/// Returns the caller's principals and kind of connection, to be stored with its group membership. Returns `None` if
+/// there is nothing to store: the caller is a broker, or its identity equals `Identity::anonymous`. Also returns `None`
+/// if the cluster's feature level is too low to store identities.
 fn stored_identity(node: &Node, caller: &Caller) -> Option<Arc<Identity>> {
     let ForwardedClient { principals, is_exposed, is_local, .. } = caller.to_forwarded()?;
     let identity = Identity { principals, is_exposed, is_local };

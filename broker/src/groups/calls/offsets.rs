@@ -203,8 +203,8 @@ pub(crate) struct OffsetFetch {
     /// Member that requests the offsets; `None` for a client outside the group. Unless the group is classic, the
     /// request fails if the member is unknown or its epoch is stale.
     pub(crate) member: Option<MemberEpoch>,
-    /// Partitions whose offsets are returned. `None` for all partitions that have a committed offset, or one in an open
-    /// transaction.
+    /// Partitions whose offsets are returned. `None` selects every partition for which the group has an offset, either
+    /// committed or pending in an open transaction.
     pub(crate) partitions: Option<Vec<TopicPartition>>,
     pub(crate) if_pending: IfPending,
 }
@@ -222,16 +222,17 @@ pub(crate) enum IfPending {
     Wait,
 }
 
-/// A partition and the group's committed offset in it; `None` if there is none.
+/// Result of an offset fetch for one partition: the group's committed offset, `Ok(None)` if it has none, or an error.
 pub(crate) type Fetched = (TopicPartition, Result<Option<CommittedOffset>, Error>);
 
-/// Returns committed offsets of a consumer group. If the request requires stable offsets, a partition whose offset is
-/// part of an open transaction gets the error `UNSTABLE_OFFSETS`.
+/// Returns committed offsets of a consumer group. A partition whose offset is being committed by an open transaction
+/// gets the error `UNSTABLE_OFFSETS`, unless `wanted.if_pending` is `Ignore`.
 ///
 /// # Errors
 /// - `NOT_COORDINATOR` if another broker coordinates the group;
 /// - `UNKNOWN_MEMBER` if the request names a member that is not in the group;
-/// - `STALE_MEMBER_EPOCH` if the request's member epoch is not the current one.
+/// - `STALE_MEMBER_EPOCH` if the request's member epoch is not the current one. A member that polls with
+///   `ConsumerGroupHeartbeat` may also use an earlier epoch.
 pub(crate) async fn fetch(node: &Node, caller: &Caller, wanted: OffsetFetch) -> Result<Vec<Fetched>, Error> {
     let (group, partition) = coordinated(node, caller, Operation::Describe, &wanted.group)?;
     caught_up(node, &partition).await?;

@@ -67,7 +67,7 @@ pub(crate) async fn join(node: &Arc<Node>, caller: &Caller, join: Join) -> Resul
 ///
 /// # Errors
 /// - `UNKNOWN_MEMBER` if the member is not in the group;
-/// - `STALE_MEMBER_EPOCH` if the coordinator never gave the member the heartbeat's epoch. The member must rejoin.
+/// - `STALE_MEMBER_EPOCH` if the heartbeat's epoch is higher than the member's current epoch. The member must rejoin.
 pub(crate) async fn heartbeat(
     node: &Arc<Node>,
     caller: &Caller,

@@ -49,7 +49,8 @@ impl Driver {
         self.deleted_topics.clear();
     }
 
-    /// Returns the topics that no member of a group has read for the whole retention time of offsets.
+    /// Returns, for each consumer group, the topics whose committed offsets may expire, because no member has read
+    /// these topics for the whole of `group.offsets_retention`.
     fn expired_topics(&mut self) -> ExpiredTopics {
         let now = Instant::now();
         let unread = &mut self.unread;

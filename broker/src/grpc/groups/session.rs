@@ -7,10 +7,13 @@
 //!      +--- a few answers -+  +---- wake --------+
 //! ```
 //!
+//! The session turns the member's messages into calls to the coordinator, and queues a few answers for the client. The
+//! coordinator wakes the session when the member's state may have changed.
+//!
 //! Each session is one task. Assignments are not queued: the session builds the newest assignment from the group's
-//! committed state when the stream has space for it. A member that does not read therefore uses memory for at most
-//! [`ANSWERS_MAX`] answers and [`COMMITS_MAX`] commits. The session then also stops reading the member's messages, so
-//! the group removes the member as silent.
+//! committed state when the stream has space for it. A member that does not read its answers therefore uses memory for
+//! at most [`ANSWERS_MAX`] answers and [`COMMITS_MAX`] commits. The session then also stops reading the member's
+//! messages. The member's heartbeats no longer arrive, so the coordinator removes it from the group.
 
 use std::sync::Arc;
 use std::time::Duration;

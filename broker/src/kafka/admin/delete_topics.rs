@@ -13,7 +13,7 @@ use crate::admin::topics;
 use crate::kafka::call::Call;
 use crate::kafka::topic_names::{TopicName, topic_id};
 
-/// Name and id of a topic. A request has one of them, a successful response both.
+/// Name and id of a topic to delete. A request gives either the name or the id. A successful response contains both.
 type NameAndId = (Option<ByteString>, Uuid);
 
 pub(super) async fn delete_topics(call: &Call, request: DeleteTopicsRequest) -> DeleteTopicsResponse {

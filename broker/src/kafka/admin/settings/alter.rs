@@ -23,7 +23,7 @@ use crate::node::Node;
 /// Timeout for altering configs, since the requests carry none. It equals the Java client's default.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Type and name of a resource.
+/// Identifies a resource that has settings, such as a topic or a broker: Kafka's code for its type, and its name.
 type ResourceName = (i8, ByteString);
 
 #[derive(Clone, Copy)]
@@ -107,8 +107,9 @@ fn in_cluster(node: &Node, name: &str) -> Result<Meaning, Refusal> {
     with_default_named(name).map(Meaning::Stored).or_else(ignored).ok_or_else(|| broker_keys::unchangeable(node, name))
 }
 
-/// Looks up the setting `name` for a request that alters the configuration of a single broker. Flowstone's settings can
-/// be changed only for the whole cluster, so they are refused. Only settings that Flowstone ignores are accepted.
+/// Looks up the setting `name` for a request that alters the configuration of a single broker. Succeeds only for Kafka
+/// settings that Flowstone accepts and ignores. A setting that Flowstone stores is refused, because it can be changed
+/// only for the whole cluster.
 fn in_broker(node: &Node, name: &str) -> Result<Meaning, Refusal> {
     match in_cluster(node, name)? {
         Meaning::Stored(_) => Err(Refusal::invalid_config(format!(

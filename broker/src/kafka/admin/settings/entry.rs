@@ -50,8 +50,8 @@ pub(super) enum Source {
     Default = 5,
 }
 
-/// Builds the `DescribeConfigs` entry for a setting. `sources` lists its name and value at each config source, highest
-/// precedence first.
+/// Builds the `DescribeConfigs` entry for a setting. `sources` lists the places where the setting can be set, highest
+/// precedence first. Each element holds the place, the setting's name there, and its value there, if any.
 pub(super) fn entry(
     name: &'static str,
     value_type: ValueType,

@@ -32,7 +32,8 @@ pub(super) fn with_default_named(name: &str) -> Option<&'static TopicKey> {
     TOPIC_KEYS.iter().find(|key| in_kafka(key).0 == name)
 }
 
-/// Describes all settings of a topic.
+/// Returns the `DescribeConfigs` entries for all settings of a topic. `own` holds the values set on the topic itself,
+/// and `inherited` holds the cluster's defaults for topics.
 pub(in crate::kafka::admin) fn topic_settings(own: &TopicOverrides, inherited: &TopicOverrides) -> Vec<Entry> {
     let settings = TOPIC_KEYS.iter().map(|key| describe(key.name, key, own.get(key.name), inherited));
     settings.chain(ignored_keys::topic_entries()).collect()
