@@ -24,7 +24,8 @@ type Answered<T> = std::result::Result<tonic::Response<T>, tonic::Status>;
 struct Watched {
     snapshot: Option<Arc<Snapshot>>,
     failure: Option<Error>,
-    /// Bootstrap servers that refused the client's last attempt to connect.
+    /// Bootstrap servers to which the client's last attempt to open a connection failed outright, as opposed to timing
+    /// out.
     refused: HashSet<ServerAddress>,
 }
 
@@ -249,9 +250,9 @@ impl Cluster {
         });
     }
 
-    /// Returns the broker addresses in the order to try them: `first`, the brokers in the metadata, then the bootstrap
-    /// servers. Apart from `first`, brokers that failed recently come last. If the client uses a local Unix socket,
-    /// returns only that socket.
+    /// Returns the broker addresses in the order to try them: the preferred address `first`, the brokers in the
+    /// metadata, then the bootstrap servers. Apart from `first`, brokers that failed recently come last. If the client
+    /// uses a local Unix socket, returns only that socket.
     fn candidates(&self, first: Option<&ServerAddress>) -> Vec<ServerAddress> {
         if self.settings().access.is_local() {
             return self.bootstrap.clone();

@@ -98,7 +98,8 @@ error_codes! {
     /// The caller is not allowed to do this.
     PermissionDenied = 4,
     /// A broker refused the client's password, token or certificate, or the client refused the broker's certificate.
-    /// This [`Error`](crate::Error) is usually fatal, since the client renews expired logins automatically.
+    /// The client renews expired logins automatically, so an [`Error`](crate::Error) with this code usually has another
+    /// cause and is fatal.
     Unauthenticated = 5,
     /// There is no topic with this name.
     UnknownTopic = 10,
@@ -128,7 +129,8 @@ error_codes! {
     UnsupportedCompression = 24,
     /// The offset is outside the partition's log: already deleted, or not written yet.
     OffsetOutOfRange = 30,
-    /// The partition was recovered with data loss. Records that were read earlier may differ from the stored records.
+    /// The partition lost records, for example because a majority of its replicas was lost. Offsets that the consumer
+    /// has already read may now hold other records.
     LogDiverged = 31,
     /// Data stored by the broker is damaged.
     CorruptLog = 32,

@@ -40,9 +40,9 @@ const WINDOW_BYTES: u32 = 64 << 20;
 
 /// HTTP/2 receive window per connection; [`WINDOW_BYTES`] is the window per stream.
 ///
-/// The `h2` crate closes a connection that has too many small unread frames. Each unread frame below 256 bytes counts
-/// as `256 - size`, and the total must not exceed half of this window. The window is large enough that a consumer
-/// reaches its prefetch limit first.
+/// The `h2` crate closes a connection that has too many small unread frames. It adds up `256 - size` for each unread
+/// frame below 256 bytes, and this sum must not exceed half of this window. The window is so large that a consumer
+/// reaches its prefetch limit before `h2` would close the connection.
 const CONNECTION_WINDOW_BYTES: u32 = 4 * WINDOW_BYTES;
 
 /// Upper limit for a consumer's `prefetch_bytes`. The limit is half of the HTTP/2 stream window, so that HTTP/2 flow

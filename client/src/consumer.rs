@@ -289,7 +289,7 @@ impl Consumer {
     }
 
     /// Returns the partitions whose position has advanced since the last call although the consumer returned no record,
-    /// for example because it skipped control records.
+    /// for example because it skipped control records. Each entry is (topic id, partition, new position).
     pub(crate) fn take_passed_over(&mut self) -> Vec<(Bytes, i32, LogPosition)> {
         let moved = std::mem::take(&mut self.passed_over);
         let place = |index: usize| {
@@ -350,7 +350,8 @@ impl Consumer {
     }
 
     /// Returns the partition's high watermark as reported by the brokers; `None` if none was reported yet. The value
-    /// does not decrease when the consumer switches replicas. It may decrease after a recovery with data loss.
+    /// does not decrease when the consumer switches replicas. It may decrease if the partition has lost records, which
+    /// the consumer reports as `LOG_DIVERGED`.
     ///
     /// # Errors
     /// `UNKNOWN_PARTITION` if this consumer does not read the partition.
@@ -614,7 +615,8 @@ impl Consumer {
         self.errors.push_back(error.at(&partition.topic, partition.partition));
     }
 
-    /// Handles a fetch response. Returns the partition's index and the records to deliver, if there are any.
+    /// Handles a fetch response. Returns the partition's index in `self.partitions` and the records to deliver; `None`
+    /// if there are no such records.
     fn handle_response(&mut self, response: pb::FetchResponse) -> Option<(usize, RecordBatch)> {
         let index = response.fetch_id as usize;
         let partition = self.partitions.get_mut(index)?;

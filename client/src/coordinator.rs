@@ -149,8 +149,8 @@ impl Coordinator {
     }
 }
 
-/// Sends a request to every coordinator of the given `kind`, and returns one response per broker. Failed calls are
-/// retried until the request timeout, following coordinators that move.
+/// Sends a request to all group coordinators or to all transaction coordinators, depending on `kind`. Returns one
+/// response per broker. Failed calls are retried until the request timeout, following coordinators that move.
 pub(crate) async fn ask_all_coordinators<
     T,
     F: Future<Output = std::result::Result<tonic::Response<T>, tonic::Status>>,

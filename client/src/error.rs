@@ -40,7 +40,8 @@ pub type Result<T> = std::result::Result<T, Error>;
 
 impl Error {
     /// Creates an error that the client itself has detected. If `code` is `UNAUTHENTICATED`, the error is
-    /// [final](Self::is_final) and is not retried: the client logs in again only if a broker sends that code.
+    /// [final](Self::is_final), that is, not retried. The client retries with a new login only when that code comes
+    /// from a broker.
     pub(crate) fn new(code: ErrorCode, message: impl Into<String>) -> Self {
         let error = Self::from(flowstone_protocol::Error::new(code.to_protocol(), message));
         if code == ErrorCode::Unauthenticated { error.into_final() } else { error }
@@ -79,8 +80,8 @@ impl Error {
     /// - An error that has an [`Error`] among its sources gets the kind and code of that [`Error`].
     /// - All other errors are fatal.
     ///
-    /// `anyhow::Error` and [`std::io::Error`] hide the error that they wrap, so an [`Error`] in them becomes fatal.
-    /// Take it out with their `downcast` first.
+    /// `anyhow::Error` and [`std::io::Error`] hide the error that they wrap, so a wrapped [`Error`] becomes fatal.
+    /// To keep its kind and code, first extract the [`Error`] with the wrapper's `downcast`.
     ///
     /// ```
     /// use flowstone_client::{Error, ErrorKind};

@@ -196,7 +196,8 @@ impl<'a> RecordRef<'a> {
         headers_at(chunk, self.place.headers_at as usize, self.place.header_count as usize)
     }
 
-    /// Returns a record that can outlive the batch. It shares the batch's memory and keeps all of it alive.
+    /// Returns a record that can outlive the batch. The record shares the batch's memory instead of copying it, and so
+    /// keeps all of that memory allocated.
     pub fn to_record(&self) -> ConsumerRecord {
         let Self { batch, place } = self;
         let chunk = &batch.chunks[place.chunk as usize];
@@ -321,8 +322,8 @@ pub(crate) struct Decoded {
     pub(crate) failure: Option<Error>,
 }
 
-/// Decodes the batches of a fetch response: verifies each CRC, skips control batches and `aborted` transactions, and
-/// indexes the remaining records.
+/// Decodes `bytes`, the batches of a fetch response, into one `RecordBatch` that has the records in the `wanted` offset
+/// range. Verifies each batch's CRC, and skips control batches and `aborted` transactions.
 pub(crate) fn decode(
     topic: &Arc<str>,
     (topic_id, partition): (&Bytes, i32),

@@ -84,7 +84,8 @@ impl BrokerStream {
         matches!(self.state, StreamState::Idle)
     }
 
-    /// Starts opening the fetch stream, unless it is already open, connecting or backing off.
+    /// Starts opening the fetch stream, unless it is already open, connecting or backing off. If the broker's `address`
+    /// is not known (`None`), backs off as after a failed attempt.
     pub(crate) fn connect(&mut self, settings: &ConnectionSettings, address: Option<&ServerAddress>) {
         if !self.is_idle() {
             return;

@@ -1,4 +1,4 @@
-//! Finds out why a topic has vanished from the client's metadata: it was deleted, or the client may no longer see it.
+//! Finds out why a topic has vanished from the client's metadata: it was deleted, or the client lost access to it.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -53,8 +53,8 @@ impl Consumer {
     }
 
     /// Handles the results of lookups for topics that have vanished from the metadata. If access to a topic is denied,
-    /// its partitions stop with an error. If a topic was deleted, its partitions stop with an error only if the
-    /// consumer is not in a group.
+    /// its partitions stop with an error. So do the partitions of a deleted topic, unless the consumer is in a group:
+    /// the group then revokes them.
     pub(super) fn poll_vanished(&mut self, context: &mut Context<'_>) {
         while let Poll::Ready(Some((id, denial))) = self.vanished.asking.poll_next_unpin(context) {
             let deleted = || Error::new(ErrorCode::UnknownTopic, "the topic was deleted");
