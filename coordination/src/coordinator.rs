@@ -167,15 +167,17 @@ pub struct Coordinator<S: StateMachine> {
     /// replicas.
     live: Option<S>,
     /// Committed state that is being rebuilt from the log after the replica was reopened. Readers see the old state
-    /// until the rebuilt state has caught up, or until the rebuilt state includes a newer forced recovery. A forced
-    /// recovery may discard records. It is the only case in which readers can see the state go backwards.
+    /// until the rebuilt state has caught up, or includes a newer forced recovery.
+    ///
+    /// A forced recovery restores the log from one replica, and may discard records. Only after such a recovery can
+    /// readers see the state go backwards.
     replayed: Option<S>,
     /// Error of a committed record that could not be applied. Every later command fails with it.
     broken: Option<Error>,
 }
 
 impl<S: StateMachine> Coordinator<S> {
-    /// Returns a coordinator with an empty state, and a view of its committed state.
+    /// Returns a coordinator that starts from the state `empty`, and a view of the coordinator's committed state.
     pub fn new(empty: S) -> (Self, Published<S>) {
         let committed = Published::new(empty);
         (Self { committed: committed.clone(), live: None, replayed: None, broken: None }, committed)
@@ -360,8 +362,8 @@ mod tests {
 
     use super::*;
 
-    /// Test state machine that keeps only the value of the last record. Tests simulate a forced recovery of the log
-    /// with a record that carries an epoch. That epoch serves as the recovery's sequence number.
+    /// Test state machine that keeps only the value of the last record. Tests simulate a forced recovery (restoring the
+    /// log from one replica) by raising a record's `leader_epoch`, which `recovery` then returns.
     #[derive(Clone, Debug, Default)]
     struct Last {
         value: i32,

@@ -13,7 +13,8 @@ pub enum Decision<'a> {
     ByAcl(&'a Acl),
     /// The operation is denied because no ACL allows it.
     NoAcl,
-    /// Denied, because the resource is an internal topic, and no ACL with the topic's full name allows it.
+    /// The operation is denied because the resource is an internal topic. Only an ACL with the topic's full name can
+    /// allow access to such a topic, and no such ACL allows this operation.
     InternalTopic,
     /// Denied, because only administrators may read the metadata log.
     MetadataLog,

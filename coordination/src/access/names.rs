@@ -29,8 +29,8 @@ pub(super) fn excerpt(text: &str) -> String {
     text.chars().take(80).flat_map(char::escape_debug).collect()
 }
 
-/// Checks that `name` is not empty, has at most `bytes_max` bytes, and has no control characters. Error messages refer
-/// to it as "the name of the `what`".
+/// Checks that `name` is not empty, has at most `bytes_max` bytes, and has no control characters. `what` is the kind of
+/// name, such as `role`, for error messages.
 pub(super) fn check_name(what: &str, name: &str, bytes_max: usize) -> Result<(), Error> {
     if name.is_empty() {
         return Err(invalid(format!("the name of the {what} is empty; give a name")));

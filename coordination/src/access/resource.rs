@@ -44,8 +44,8 @@ impl Operation {
         }
     }
 
-    /// Converts an operation from its protobuf form. Returns `None` for `ALL`, and for operations that no request needs
-    /// permission for.
+    /// Converts an operation from its protobuf form. Returns `None` for `ALL`, and for operations that Flowstone never
+    /// checks, such as Kafka's `CLUSTER_ACTION`.
     pub fn from_pb(operation: pb::AclOperation) -> Option<Self> {
         Self::ALL.into_iter().find(|known| known.to_pb() == operation)
     }

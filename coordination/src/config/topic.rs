@@ -309,7 +309,7 @@ impl TopicConfig {
         Ok(config)
     }
 
-    /// Checks that the cluster's feature level permits these topic settings. The feature level disables features that
+    /// Checks that the cluster's feature level permits these topic settings. A low feature level forbids settings that
     /// older brokers do not support.
     ///
     /// # Errors

@@ -13,8 +13,8 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use flowstone_protocol::{PartitionId, TopicId, TopicPartition};
 
-/// Maximum number of partitions that the assignor compares when it chooses one to move to another member. The assignor
-/// compares them by the racks of their replicas.
+/// Maximum number of partitions that the assignor examines when it chooses one to move to another member. It looks for
+/// a partition that has a replica in the receiving member's rack.
 const RACK_LOOKS_MAX: usize = 64;
 
 /// A strategy for distributing partitions over the members of a group.

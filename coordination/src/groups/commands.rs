@@ -3,7 +3,8 @@
 //! Each member has a target: the partitions that it should own. The member reaches its target one partition at a time.
 //! The coordinator asks it to give up partitions outside its target. Once the member reports that it has given one up,
 //! the partition goes to the member whose target contains it, and the new owner's member epoch grows. In this example,
-//! partition 2 moves from member `a` to member `b`:
+//! partition 2 moves from member `a` to member `b`. "Revoking" means asked to give up, and "settled" means that the
+//! member has reached its target:
 //!
 //! ```text
 //!   member a   owned 0 1 2   target 0 1    -> owned 0 1, revoking 2
@@ -44,8 +45,8 @@ pub const METADATA_BYTES_MAX: usize = 4096;
 pub enum GroupCommand {
     /// Adds a member to a group, or lets an existing member rejoin after it has reconnected or restarted.
     Join(Join),
-    /// Adds a member that gets its assignment in heartbeat responses instead of on a stream (see [`Member::given_at`]).
-    /// Requires the cluster to be at feature level 2 or higher.
+    /// Like `Join`, but for a member that polls for its assignment with heartbeats (see [`Member::given_at`]). Other
+    /// members receive their assignments on an open response stream. Requires feature level 2 or higher.
     JoinPolling(Join),
     /// Reports the partitions that a member owns, or changes its subscription.
     Report(Report),
@@ -60,7 +61,8 @@ pub enum GroupCommand {
     StoreGeneration(FinishedGeneration),
     /// Commits offsets.
     Commit(Commit),
-    /// Commits offsets of a Kafka client. Outside of a transaction, a negative offset removes the committed one.
+    /// Commits offsets of a Kafka client. Outside of a transaction, a negative offset removes the partition's committed
+    /// offset.
     KafkaCommit {
         commit: Commit,
         /// Whether to accept an offset commit that has no member id, even if the group has members. The broker sets
@@ -98,8 +100,8 @@ pub enum GroupCommand {
     /// - `records_max`: approximate limit on the number of log records that the command writes.
     /// - `unread`: the topics that each group stopped reading long ago. A group with members loses only the offsets of
     ///   these topics.
-    /// - `by`: the time at which the caller checked for expiry. Data that expired later is kept, because the clock may
-    ///   have jumped forward since.
+    /// - `by`: the time at which the caller checked for expiry. Data that expires after this time is kept, so that a
+    ///   forward jump of the clock since the check cannot remove data too early.
     Expire { records_max: usize, unread: Arc<ExpiredTopics>, by: Timestamp },
 }
 
@@ -325,8 +327,9 @@ fn join(table: &GroupTable, wanted: Join, polls: bool, now: Timestamp) -> Result
     begin(Draft::of(&wanted.group, group, now), wanted, polls)
 }
 
-/// Adds a new member to a consumer group and bumps the group epoch. The member starts with that epoch as its member
-/// epoch. `polls` is true if the member gets its assignment by polling with heartbeats.
+/// Adds the member that sent the join request `wanted` to a consumer group, and bumps the group epoch. The member
+/// starts with that epoch as its member epoch. `draft` collects the changes to the group. `polls` is true if the member
+/// gets its assignment by polling with heartbeats.
 fn begin(mut draft: Draft<'_>, wanted: Join, polls: bool) -> Result<Decided, Error> {
     draft.grow_past_displaced();
     draft.grow();
@@ -340,9 +343,11 @@ fn begin(mut draft: Draft<'_>, wanted: Join, polls: bool) -> Result<Decided, Err
     Ok((draft.into_records(), reply))
 }
 
-/// Replaces a static group member by a joining member that has the same instance id. The argument `place` is the old
-/// member's id. The new member inherits the old member's partitions. `polls` is true if the new member gets its
-/// assignment by polling with heartbeats.
+/// Replaces a static group member by the sender of the join request `wanted`, which has the same instance id. The new
+/// member inherits the old member's partitions.
+///
+/// `draft` collects the changes to the group. `place` is the old member's id. `polls` is true if the new member gets
+/// its assignment by polling with heartbeats.
 fn take_over(mut draft: Draft<'_>, place: &Arc<str>, wanted: Join, polls: bool) -> Result<Decided, Error> {
     let Some(before) = draft.member(place).cloned() else { return begin(draft, wanted, polls) };
     draft.put(place, None);

@@ -347,7 +347,7 @@ impl<J, S> ClassicGroup<J, S> {
     }
 
     /// Drops the pending `JoinGroup` and `SyncGroup` requests of disconnected clients, and restarts those members'
-    /// session timeouts.
+    /// session timeouts. `is_join_gone` and `is_sync_gone` return whether a request's client has disconnected.
     pub fn drop_waiting(&mut self, is_join_gone: impl Fn(&J) -> bool, is_sync_gone: impl Fn(&S) -> bool, now: Instant) {
         self.members.drop_joins(is_join_gone, now);
         for (_, member) in self.members.iter_mut() {
@@ -475,7 +475,7 @@ impl<J, S> ClassicGroup<J, S> {
     ///
     /// - If the group is in the join phase, the member joins the running rebalance.
     /// - Otherwise, a rebalance starts if the member's protocols have changed. It also starts if the member leads a
-    ///   stable group, because the topics may have changed.
+    ///   stable group, because a leader rejoins when it notices that the subscribed topics have changed.
     /// - Any other request counts as a retry after a lost response, and is answered at once.
     fn join_again(&mut self, id: &Arc<str>, request: JoinRequest, waiting: J, now: Instant) {
         let is_same = self.members.get(id).is_some_and(|member| member.protocols() == request.protocols);

@@ -53,8 +53,8 @@ impl<J, S> Member<J, S> {
     }
 
     /// Returns the metadata that the member sent in `JoinGroup` for the assignment protocol `protocol`. If the member
-    /// does not support that protocol, returns the metadata for the member's preferred protocol. This can happen during
-    /// a rebalance, because a new member need not support the group's previous protocol.
+    /// does not support that protocol, returns the metadata for the member's preferred protocol. This fallback is
+    /// needed during a rebalance, because a new member need not support the group's previous protocol.
     pub(super) fn metadata(&self, protocol: &str) -> Bytes {
         let found = self.protocols.iter().find(|known| known.name == protocol);
         found.or(self.protocols.first()).map(|known| known.metadata.clone()).unwrap_or_default()
@@ -141,7 +141,7 @@ impl<J, S> Members<J, S> {
         self.all.iter().filter(|(_, member)| is_wanted(member)).map(|(id, _)| Arc::clone(id)).collect()
     }
 
-    /// Returns the static member with this instance id.
+    /// Returns the member id of the static member that has this instance id.
     pub(super) fn instance(&self, instance: &str) -> Option<&Arc<str>> {
         self.instances.get(instance)
     }

@@ -59,8 +59,8 @@ pub struct JoinRequest {
     /// Whether a new dynamic member first gets `MEMBER_ID_REQUIRED` and must rejoin with the id it was given. This
     /// keeps retried requests from leaving orphaned members.
     pub needs_id: bool,
-    /// Whether the client's `JoinGroup` version can tell a group leader to skip computing an assignment
-    /// ([`Joined::skip_assignment`]).
+    /// Whether the client's `JoinGroup` version is new enough for [`Joined::skip_assignment`]. That response field
+    /// tells a group leader not to compute an assignment.
     pub can_skip_assignment: bool,
 }
 
@@ -94,8 +94,8 @@ pub struct SyncRequest {
     /// Instance id of a static member; empty for a dynamic one.
     pub instance: String,
     pub generation: i32,
-    /// Protocol type, such as `consumer`. This field and `protocol` are each `None` if the client left them out of its
-    /// `SyncGroup` request.
+    /// Protocol type, such as `consumer`; `None` if the client left it out of the request. The field `protocol` is
+    /// optional in the same way.
     pub protocol_type: Option<String>,
     pub protocol: Option<String>,
     /// Each member's id and assignment, as computed by the group leader. Only the leader's request contains them.
