@@ -1,5 +1,5 @@
-//! Interface between a shard and the other brokers: messages between replicas, and log data that one replica copies
-//! from another.
+//! Interface between a shard (an event loop that runs replicas) and the other brokers. It carries messages between
+//! replicas, and log data that one replica copies from another.
 
 use std::fmt::Debug;
 
@@ -19,10 +19,11 @@ pub struct GroupMessage {
     pub message: PeerMessage,
 }
 
-/// Connection to the other brokers. Called on the shards' threads, so nothing here may block.
+/// Sends messages and requests to the other brokers. The methods are called on the shards' threads, so they must not
+/// block.
 ///
-/// Messages that do not fit into a queue are dropped and reported through [`crate::Shards::unreachable`]. Raft resends
-/// any message that is still needed.
+/// Messages that do not fit into the transport's send queue are dropped and reported through
+/// [`crate::Shards::unreachable`]. Raft resends any message that is still needed.
 pub trait PeerTransport: Debug + Send + Sync + 'static {
     /// Sends Raft messages to the broker `to`, in order. The messages may belong to different Raft groups.
     fn send(&self, to: BrokerId, messages: Vec<GroupMessage>);
@@ -72,9 +73,11 @@ pub enum PullWhat {
         to: Offset,
         /// Maximum number of bytes to return. The first batch is returned whole even if it is longer.
         max_bytes: u32,
-        /// Compaction progress of the data that the requesting replica has already copied. The request fails with
-        /// `OFFSET_OUT_OF_RANGE` if adding the source replica's data could bring deleted records back. The snapshot
-        /// transfer must then start over.
+        /// Compaction progress of the data that the requesting replica has already copied.
+        ///
+        /// Combining that data with the source replica's could bring a deleted record back: one side may still have the
+        /// record while the other has dropped its tombstone. If so, the request fails with `OFFSET_OUT_OF_RANGE`, and
+        /// the snapshot transfer must start over.
         held: Cleanness,
     },
 }

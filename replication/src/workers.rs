@@ -68,8 +68,8 @@ impl Workers for ThreadPools {
     }
 }
 
-/// Runs a shard or a job, and aborts the process with a message if it panics. A panic means a broken invariant, after
-/// which no result could be trusted.
+/// Calls `run`, which is a shard's event loop or a background job. If `run` panics, aborts the process with a message.
+/// A panic means a broken invariant, after which no result could be trusted.
 pub(crate) fn run_or_stop(run: impl FnOnce()) {
     // Unwind safe: the process aborts, so no state is used after the panic.
     let Err(panic) = catch_unwind(AssertUnwindSafe(run)) else { return };

@@ -1,5 +1,5 @@
-//! Shards on a disk that fails or fills up. Waiting callers must get an error, the replica must recover by itself, and
-//! other replicas must not be affected.
+//! Tests of shards (the event loops that run replicas) on a disk that fails or fills up. Waiting callers must get an
+//! error, the affected replica must recover by itself, and other replicas must not be affected.
 
 mod ledger;
 mod shell;

@@ -197,7 +197,7 @@ impl Broker {
         panic!("timed out waiting until {what}");
     }
 
-    /// Delivers a message from another replica.
+    /// Delivers a Raft message to the replica under test. `from` is the sender's replica id, and `term` its term.
     fn deliver(&self, from: u64, term: u64, body: PeerBody) {
         self.deliver_to((TP, US), from, term, body);
     }

@@ -49,7 +49,8 @@ fn records(index: u64, records: i32, bytes: usize) -> EntryBody {
     EntryBody::Batch(batch(1, index as i32, records, bytes).0)
 }
 
-/// Returns an append message from the leader of term 2, with one entry at `index`. Term 2 begins at index 2.
+/// Returns an append message from the leader of term 2, with one entry at `index`. Term 2 begins at index 2. `commit`
+/// is the leader's commit index.
 fn append(index: u64, body: EntryBody, commit: u64) -> Event<Ledger> {
     message(
         LEADER,

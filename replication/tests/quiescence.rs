@@ -92,7 +92,8 @@ fn replica_id(group: usize, at: usize) -> ReplicaId {
 }
 
 impl World {
-    /// Starts the brokers. Waits until all Raft groups are quiesced and each broker leads some of them.
+    /// Starts the brokers, each with `shards` shards. Waits until all Raft groups are quiesced (idle) and each broker
+    /// leads some of them.
     fn at_rest(shards: usize) -> Self {
         let mut world = Self {
             disks: (0..BROKERS).map(|at| SimDisk::new(at as u64)).collect(),

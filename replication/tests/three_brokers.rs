@@ -699,9 +699,9 @@ fn follower_behind_log_start_copies_whole_log() {
     cluster.write();
 }
 
-/// Runs a scenario with three voters, in which the leader dies while a second voter is receiving a full snapshot. The
-/// third voter needs the second one's vote to become leader and to learn which entries are committed. If `is_restarted`
-/// is set, the second voter restarts during the snapshot transfer.
+/// Runs a scenario with three voters, in which the leader dies while follower A is receiving a full snapshot. Follower
+/// B needs A's vote to become leader and to learn which entries are committed. If `is_restarted` is set, A restarts
+/// during the snapshot transfer.
 fn a_vote_is_needed_during_a_copy(is_restarted: bool) {
     let config =
         ShardsConfig { checkpoint_entries: 200, snapshot_after_bytes: 64 << 10, pull_bytes: 1 << 10, ..config() };
@@ -1150,8 +1150,8 @@ fn scrubbing_finds_damage_and_repairs_it() {
 }
 
 impl Cluster {
-    /// Simulates a crash and reboot of the host of broker `at`, after which the broker must assume that unflushed data
-    /// is lost.
+    /// Simulates a crash and reboot of the host of broker `at`. `boot_id` is the host's boot id after the reboot. A
+    /// changed boot id makes the broker assume that unflushed data is lost.
     fn lose_memory(&mut self, at: usize, boot_id: &str) {
         let note = self.folders[at].path().join("running");
         let kept = std::fs::read(&note).unwrap();

@@ -236,8 +236,8 @@ fn open_again(node: &mut Node, random: &mut Random) -> flowstone_storage::Log {
     flowstone_storage::Log::open(node.disk.shared(), &node.dir, config, flushed, Timestamp::new(0)).expect("it opens")
 }
 
-/// Runs the simulation with one seed. If `stormy` is set, the run has frequent elections, crashes right after votes,
-/// and hardly any writes.
+/// Runs the simulation with one seed, and returns counts of what happened in the run. If `stormy` is set, the run has
+/// frequent elections, crashes right after votes, and hardly any writes.
 fn run(seed: u64, stormy: bool) -> Seen {
     let mut group = Group::new(seed);
     for _ in 0..STEPS {

@@ -158,7 +158,7 @@ fn read(shell: &mut Shell<OneProducer>, from: i64, committed: bool, wait: bool) 
 }
 
 /// Returns these parts of a read answer: end offset of the batches, last stable offset, high watermark, and aborted
-/// transactions.
+/// transactions. Each aborted transaction is a pair of producer id and first offset.
 fn seen(answer: Answer<ReadAnswer>) -> (i64, i64, i64, Vec<(i64, i64)>) {
     let ReadAnswer { mut bytes, high_watermark, last_stable_offset, aborted, .. } = answered(answer).unwrap();
     bytes.verify().unwrap();

@@ -44,7 +44,8 @@ impl Validity {
 /// A new certificate and its private key.
 #[derive(Debug, Clone)]
 pub struct Issued {
-    /// The certificate as PEM. The CA's certificate follows if the CA is an intermediate one.
+    /// The new certificate as PEM. If an intermediate CA issued it, the text also contains that CA's certificate, after
+    /// the new one.
     pub certificate: String,
     /// The private key as PEM (PKCS#8).
     pub key: Secret,
@@ -69,7 +70,8 @@ impl Authority {
         Authority::from_pem(certificate.pem().as_bytes(), Secret::new(key.serialize_pem()).expose().as_bytes())
     }
 
-    /// Loads a CA from the contents of two PEM files. Uses the certificate that matches the key if there are several.
+    /// Loads a CA from the contents of two PEM files. If `certificate` contains several certificates, uses the one that
+    /// matches `key`.
     pub fn from_pem(certificate: &[u8], key: &[u8]) -> Result<Authority, String> {
         let key = KeyPair::try_from(&pem::private_key(key)?)
             .map_err(|_| "the CA's private key is damaged or of an unsupported type".to_owned())?;

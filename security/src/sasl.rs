@@ -59,8 +59,8 @@ pub(crate) fn check_authorization_id(id: &str, user: &str) -> Result<(), SaslErr
     Ok(())
 }
 
-/// Splits off the header that starts SCRAM and OAUTHBEARER (RFC 5801). Returns the escaped authorization id, which may
-/// be empty, and the rest of the message.
+/// Splits the GS2 header (RFC 5801) off a client's first SCRAM or OAUTHBEARER message. Returns the header's
+/// authorization id, which is still escaped and may be empty, and the rest of the message.
 pub(crate) fn split_header(message: &str) -> Result<(&str, &str), SaslError> {
     const INVALID: SaslError = SaslError::Malformed("it does not start with a header such as `n,,`");
     let (binding, rest) = message.split_once(',').ok_or(INVALID)?;

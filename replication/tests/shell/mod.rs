@@ -116,11 +116,11 @@ impl<M: Machine + Default> Place<M> {
     }
 }
 
-/// Test harness for one replica, which holds its pending flushes, messages and other effects.
+/// Test harness for one replica. The harness holds the replica's pending flushes, messages and other effects.
 pub struct Shell<M: Machine> {
     pub replica: Replica<M>,
     pub now: Timestamp,
-    /// Flush that the replica has ordered and that has not run yet.
+    /// Log flush that the replica has requested and that has not run yet.
     pub flush: Option<FlushOrder>,
     pub checkpoint: Option<CheckpointJob>,
     pub hard_state_waiting: Option<(HardStateNumber, HardState)>,

@@ -1,6 +1,7 @@
 //! Verifies JSON Web Tokens of an OIDC identity provider against its published keys.
 //!
-//! The keys come only from the broker's configuration. A token that names a URL or carries a key is refused.
+//! The keys come only from the broker's configuration. A token is refused if its header contains a key, or a URL from
+//! which to fetch one.
 
 mod keys;
 #[cfg(test)]

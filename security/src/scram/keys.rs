@@ -11,7 +11,7 @@ use crate::random::random;
 use crate::sasl::SaslError;
 use crate::secret::Secret;
 
-/// The iteration count of new keys. It is also the highest count that a server stores, as in Kafka.
+/// The iteration count of new SCRAM keys. As in Kafka, a server refuses to store keys with a higher count.
 pub const ITERATIONS: u32 = 16_384;
 /// The lowest iteration count that clients and servers accept (RFC 7677).
 pub const MIN_ITERATIONS: u32 = 4096;

@@ -29,7 +29,8 @@ pub(super) fn attribute<'a>(
     attributes.next().and_then(|next| next.strip_prefix(prefix)).ok_or(SaslError::Malformed(missing))
 }
 
-/// Checks the optional attributes at the end of a message. Unknown ones are ignored, as the RFC demands.
+/// Checks the extensions (optional attributes) at the end of a SCRAM message. Refuses malformed extensions, mandatory
+/// extensions and logins with a delegation token. Ignores all other extensions, as the RFC demands.
 pub(super) fn check_extensions<'a>(extensions: impl Iterator<Item = &'a str>) -> Result<(), SaslError> {
     for extension in extensions {
         // The RFC allows only one letter as a name, but Kafka's Java client sends longer names.

@@ -21,7 +21,7 @@ pub fn explain(error: &io::Error) -> Option<String> {
     })
 }
 
-/// Explains why the certificate of this broker or client itself is unusable.
+/// Explains why this process's own certificate is unusable, as opposed to the certificate of the remote side.
 pub(super) fn explain_own(error: &Error) -> String {
     match error {
         Error::InvalidCertificate(cause) => format!("the certificate {}", explain_certificate(cause)),
@@ -72,7 +72,7 @@ fn explain_certificate(error: &CertificateError) -> String {
     }
 }
 
-/// Returns `b1` for `DnsName("b1")`, which is how rustls lists the names of a certificate.
+/// Strips the wrapper with which rustls lists each name in a certificate. For example, `DnsName("b1")` becomes `b1`.
 fn bare_name(name: &str) -> &str {
     name.split_once('(').map_or(name, |(_, rest)| rest.trim_end_matches(')').trim_matches('"'))
 }

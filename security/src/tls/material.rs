@@ -75,7 +75,8 @@ impl Identity {
         &self.0.cert
     }
 
-    /// Checks that a client which trusts `roots` would accept this certificate, apart from its host names.
+    /// Checks that a client which trusts `roots` would accept this certificate from a server. Does not check the
+    /// certificate's host names.
     pub fn verify_as_server(&self, roots: &Roots, now_ms: i64) -> Result<(), String> {
         let (own, intermediates) = (&self.chain()[0], &self.chain()[1..]);
         let algorithms = provider().signature_verification_algorithms.all;
