@@ -1,11 +1,12 @@
-//! Measures the throughput and latency of one broker, using only the generated gRPC client:
+//! Measures the throughput and latency of one broker, using only the generated gRPC client. The first argument is the
+//! value of the topic setting `flowstone.flush`:
 //!
 //! ```text
 //! cargo run --release -p flowstone-broker --example load -- [quorum|relaxed] [server threads]
 //! ```
 //!
-//! To measure a broker with very many partitions, and its start after a crash, run these two commands one after the
-//! other, with the same `LOAD_DIR`:
+//! To measure a broker with very many partitions (here 1000), and its start after a crash, run these two commands one
+//! after the other, with the same data directory `LOAD_DIR`:
 //!
 //! ```text
 //! LOAD_DIR=folder cargo run --release -p flowstone-broker --example load -- fill 1000

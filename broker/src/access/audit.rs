@@ -5,6 +5,9 @@
 //!                           \-> queue --writer--> topic `__audit`
 //! ```
 //!
+//! Identical logins or denials in quick succession are merged into one event with a count. Events go to the broker's
+//! own log and to a queue, from which the background task `writer` appends them to the topic.
+//!
 //! A request never waits for the topic, and never fails because of it. If the queue is full, events are dropped and
 //! counted.
 

@@ -263,7 +263,9 @@ impl Access {
             .map_err(|_| unauthenticated(LOGIN_FAILED))
     }
 
-    /// Checks that the user of a verified certificate or JWT may log in, and writes the result to the audit log.
+    /// Completes a login by certificate or JWT. `identity` is the result of verifying the certificate or JWT, and
+    /// `method` names the login method. Checks that the user may log in, and writes the success or failure to the audit
+    /// log.
     fn admit(&self, origin: &Origin, method: &str, identity: Result<Identity, Error>) -> Result<Caller, Error> {
         let principal = identity.as_ref().map_or(UNKNOWN, Identity::principal).to_owned();
         let identity = identity.and_then(|identity| identity.check_valid(&self.policy.rules()).map(|()| identity));
@@ -289,7 +291,8 @@ impl Access {
         Ok(token::sign(&claims, &key))
     }
 
-    /// Returns the keys that other brokers need in order to verify the valid login tokens that this broker has issued.
+    /// Returns this broker's keys that may have signed an unexpired login token. Other brokers need them to verify such
+    /// tokens.
     pub(crate) fn token_keys(&self) -> Vec<Key> {
         self.token_keys.own(Instant::now())
     }

@@ -179,8 +179,12 @@ impl Caller {
             && (client.mode(&rules) != Mode::Enforce || client.denial(&rules, operation, resource).is_none())
     }
 
-    /// Returns the caller's privilege level: operator, administrator, or user of the broker's Unix socket. The level
-    /// decides whether the caller may change administrators and the setting `security.access`.
+    /// Returns the caller's privilege level, which decides whether it may change administrators and the setting
+    /// `security.access`:
+    ///
+    /// - `Local` for a client of the broker's Unix socket;
+    /// - `Admin` for an administrator, a broker, or any other client whose permissions are not enforced;
+    /// - `Operator` for all remaining clients.
     pub(crate) fn authority(&self) -> Authority {
         let Some(client) = self.as_client() else { return Authority::Admin };
         let rules = client.policy.rules();
@@ -307,7 +311,8 @@ pub(crate) struct CallerWatch {
 }
 
 impl CallerWatch {
-    /// Waits until the caller's permissions may have changed. The first call returns at once. It is safe to cancel.
+    /// Waits until the caller's permissions may have changed. For a client, the first call returns at once; for a
+    /// broker, no call ever returns. This method is cancel-safe.
     ///
     /// # Errors
     /// The error of [`Caller::still_valid`].

@@ -55,8 +55,8 @@ pub(super) fn denied(
     }
 }
 
-/// Formats the name of a resource, such as a topic, in two ways: as text for an error message, and as a flag for a
-/// `flowstone acl` command.
+/// Formats the name of a resource in two ways: as text for an error message, and as an argument for a `flowstone acl`
+/// command. For a topic, `kind` is `topic` and `flag` is `--topic`.
 fn named(kind: &str, flag: &str, name: &str) -> (String, String) {
     let name = repeated(name).to_string();
     let separator = if name.starts_with('-') { '=' } else { ' ' };

@@ -10,8 +10,8 @@ pub(crate) struct Origin {
     pub(crate) channel: Channel,
     /// User name in the client's verified certificate, without `User:`; `None` if the client showed no certificate.
     pub(crate) certificate_user: Option<String>,
-    /// Whether the client connected to a listener that other machines can reach, while `security.insecure` is not set.
-    /// Permissions are then always enforced, even if the setting `security.access` turns enforcement off.
+    /// True if other machines can reach the client's listener and `security.insecure` is not set. Permissions are then
+    /// always enforced, even if the setting `security.access` turns enforcement off.
     pub(crate) is_exposed: bool,
 }
 
@@ -27,7 +27,8 @@ pub(crate) enum Channel {
 }
 
 impl Origin {
-    /// Returns the client's IP address. An IPv4 client of an IPv6 listener gets its IPv4 address.
+    /// Returns the client's IP address. For an IPv4 client of an IPv6 listener, returns the plain IPv4 address instead
+    /// of the IPv4-mapped IPv6 address.
     pub(crate) fn ip(&self) -> Option<IpAddr> {
         self.address.map(|address| address.ip().to_canonical())
     }

@@ -20,7 +20,8 @@ const MAX_HASHING: usize = 2;
 const MAX_WAITING: usize = 4096;
 const MAX_CACHED: usize = 16_384;
 
-/// Number of failed logins with one client address and user name after which further logins with that pair are delayed.
+/// Number of failed logins after which further logins are delayed. Failures are counted separately for each pair of
+/// client address and user name.
 const FREE_FAILURES: u32 = 3;
 const FIRST_DELAY: Duration = Duration::from_millis(200);
 const MAX_DELAY: Duration = Duration::from_secs(10);

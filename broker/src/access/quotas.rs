@@ -14,7 +14,8 @@ use flowstone_coordination::access::{AccessRules, QuotaKey};
 use flowstone_protocol::{Error, ErrorCode};
 use parking_lot::Mutex;
 
-/// Longest time for which a quota throttles a client at once. Excess usage that would need a longer delay is ignored.
+/// Maximum length of a single delay that a quota imposes on a client. Excess usage that would need a longer delay is
+/// ignored.
 const THROTTLE_MAX: Duration = Duration::from_secs(30);
 /// Burst that a quota allows, as a duration. The quota's token bucket holds at most the quota's rate times this
 /// duration.

@@ -49,8 +49,8 @@ impl Cause {
         }
     }
 
-    /// Returns a description of the cause, and what the operator should do. `detail` describes the first affected
-    /// partition.
+    /// Returns two texts for the operator: a description of the cause, and the action to take. `detail` describes the
+    /// first affected partition, and `controller` is the controller's broker id; the description may quote them.
     fn explained(&self, detail: &str, controller: BrokerId) -> (String, String) {
         let waiting = |what: String, until: &str| (what, format!("wait: {until}"));
         match self {

@@ -30,8 +30,8 @@ pub(crate) struct NewTopic {
 /// Partitions and replicas of a new topic.
 #[derive(Debug)]
 pub(crate) enum Layout {
-    /// The client gives only the number of partitions and the replication factor (0 selects the default). The
-    /// controller assigns the replicas to brokers.
+    /// The client gives only the number of partitions and the replication factor. For either number, 0 selects the
+    /// default. The controller assigns the replicas to brokers.
     Counted { partitions: i32, replicas: i32 },
     /// The client assigns the replicas: one list of brokers for each partition.
     Assigned(Vec<AssignedBrokers>),

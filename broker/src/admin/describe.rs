@@ -139,8 +139,8 @@ fn stale(why: String) -> pb::ErrorDetail {
 /// Returns the ids of the brokers that have an in-sync replica of the partition. An in-sync replica is a voter that has
 /// all committed entries, according to the leader's status `report`.
 ///
-/// `rows` holds the replica reports of all brokers. A follower is left out if its own broker reports it as out of
-/// service.
+/// `rows` holds the status that each broker has reported for its own replicas. A follower is left out if that status
+/// shows it as missing, opening, receiving a snapshot transfer, or failed.
 pub(crate) fn in_sync(
     (tp, entry): (TopicPartition, &PartitionEntry),
     leader: BrokerId,

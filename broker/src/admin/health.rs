@@ -225,8 +225,8 @@ fn partition_health(
     Some((health, causes))
 }
 
-/// Returns the voters that are being removed from the partition and are out of sync or out of service. Each of them
-/// reduces the number of broker failures that the partition tolerates.
+/// Returns the voters that are being removed from the partition and are out of sync or not running. They still count
+/// when the size of a majority is computed, so they reduce the number of broker failures that the partition tolerates.
 fn dead_leavers(
     (tp, entry): (TopicPartition, &PartitionEntry),
     report: &ReplicaReport,

@@ -140,8 +140,8 @@ pub(crate) async fn list_moves(
     Ok(pb::ListMovesResponse { moves: moves.collect() })
 }
 
-/// Returns whether an increase of the partition's replication factor may still be in progress. The answer is uncertain,
-/// because the metadata shows an increase as complete before the new replicas become voters.
+/// Returns whether an increase of the partition's replication factor may still be in progress. Can also return true
+/// after the increase has finished, because the metadata does not show when the new replicas become voters.
 fn may_grow(entry: &PartitionEntry) -> bool {
     entry.replicas().iter().any(|place| !entry.is_initial_voter(place.replica))
 }
@@ -363,9 +363,9 @@ pub(crate) async fn recover_partition(
     recovery::handle_request(&node.control, caller, request).await
 }
 
-/// Checks whether a partition may be force-recovered from the replica `survivor`. Returns the reason for refusing, or
-/// `None` if the recovery is allowed. `on` is the broker that holds `survivor`, and `all` lists the partition's
-/// replicas.
+/// Checks whether a partition that has lost its majority may continue with `survivor` as its only replica (a forced
+/// recovery). Returns the reason for refusing, or `None` if the recovery is allowed. `on` is the broker that holds
+/// `survivor`, and `all` lists the partition's replicas.
 ///
 /// The recovery is refused in two cases:
 ///

@@ -1,7 +1,8 @@
 //! Propagates a change of the access rules to all brokers before the request that made the change is answered.
 //!
-//! A script can therefore use a new permission at once, and a revoked one is gone when the command returns. A broker
-//! that does not answer applies the change as soon as it receives the metadata.
+//! A script can therefore use a new permission at once, and a revoked one is gone when the command returns. The
+//! exception is a broker that is down or does not confirm the change in time. That broker applies the change as soon as
+//! it receives the metadata.
 
 use std::time::Duration;
 

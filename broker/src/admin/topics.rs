@@ -26,7 +26,7 @@ use crate::routing::local_replica;
 /// Maximum time that an admin response is delayed so that the brokers can apply a committed topic change. Clients that
 /// use the topic before the change is applied get a retriable error.
 pub(super) const FOLLOW_UP_MAX: Duration = Duration::from_secs(10);
-/// Maximum number of brokers to which a `TrimPartition` request is forwarded, one after another.
+/// Maximum number of brokers that a `TrimPartition` request tries while it follows redirects to the partition's leader.
 const HOPS_MAX: usize = 3;
 
 pub(crate) async fn create(
