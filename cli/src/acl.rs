@@ -97,7 +97,7 @@ pub(crate) struct DeleteArgs {
 pub(crate) struct TestArgs {
     #[command(flatten)]
     selection: Selection,
-    /// A group that the user's OIDC token names; may be given several times
+    /// Test as if the user's OIDC token listed this group; may be given several times
     #[arg(long, value_name = "GROUP")]
     member_of: Vec<String>,
 }

@@ -147,7 +147,8 @@ pub(crate) fn load(file: Option<&Path>, set: &[String]) -> Outcome<Config> {
     Config::load(file, env, set).map_err(|error| Failure::usage(chain(&error)))
 }
 
-/// Sends the broker's log messages to stderr, as the configuration says.
+/// Sets up the broker's logging to stderr according to `config`. Returns the handle that changes the log level at
+/// runtime.
 pub(crate) fn init_log(config: &Config) -> Outcome<LogLevel> {
     telemetry::init(&config.log).map_err(|error| Failure::usage(chain(&error)))
 }

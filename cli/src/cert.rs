@@ -98,7 +98,7 @@ impl Folder {
 pub(crate) struct IssueArgs {
     #[command(flatten)]
     folder: Folder,
-    /// Name the files STEM.crt and STEM.key [default: the first argument]
+    /// Name the files STEM.crt and STEM.key [default: the first host, or the user's name]
     #[arg(long = "name", value_name = "STEM", value_parser = given_stem)]
     stem: Option<String>,
     /// Days until the certificate expires

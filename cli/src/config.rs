@@ -33,7 +33,7 @@ pub(crate) enum ConfigCommand {
 
 #[derive(Args, Debug)]
 pub(crate) struct Source {
-    /// The configuration file, in TOML; without one: defaults and environment variables
+    /// The configuration file, in TOML; without a file, the values come from defaults, environment variables and --set
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
 

@@ -1,7 +1,7 @@
 //! Checks that the broker's files do not import each other in a circle, so that each can be read after those it uses.
 //!
-//! Only the `use` lines at the top level of a file count. A file may use the root file of its own folder, which holds
-//! what the files in that folder share.
+//! Only the `use` lines at the top level of a file count. Imports from an enclosing module (such as the `mod.rs` of the
+//! file's folder) do not count, because that module holds what the files in the folder share.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -40,7 +40,7 @@ fn read_sources(folder: &Path, parent: &Module, sources: &mut BTreeMap<Module, S
     }
 }
 
-/// Returns the files that `module` imports from, except for the roots of the folders that contain it.
+/// Returns the modules that `module` imports from, except for its own ancestors (its parent, up to the crate root).
 fn imported_by(module: &Module, sources: &BTreeMap<Module, String>) -> BTreeSet<Module> {
     let mut imported = BTreeSet::new();
     for line in sources[module].lines().filter_map(|line| line.strip_prefix("use ")) {

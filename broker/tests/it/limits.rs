@@ -6,7 +6,7 @@ use tokio::net::TcpStream;
 
 use crate::world::*;
 
-/// Waits until the broker closes this connection. Always returns true.
+/// Waits until the broker closes this connection, and panics on a timeout. Always returns true, for use in `assert!`.
 async fn closed(socket: &mut TcpStream) -> bool {
     let mut buffer = [0; 1 << 10];
     loop {

@@ -1,5 +1,5 @@
-//! Tests that readers' offsets stay in range around internal log entries, such as Raft no-ops. In topics created by
-//! older releases, these entries use up offsets.
+//! Tests that internal log entries, such as Raft no-ops, do not cause a reader to get `OffsetOutOfRange`. In topics
+//! created by older releases, these entries use up offsets.
 
 use flowstone_protocol::{ErrorCode, pb};
 

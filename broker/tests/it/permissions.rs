@@ -30,8 +30,8 @@ struct Case {
     path: &'static str,
     request: Bytes,
     needs: Vec<Permission>,
-    /// Text that a full response contains, and that the broker omits if the caller lacks a permission. `None` if the
-    /// broker reports a missing permission as an error instead.
+    /// Text that the response contains only if the caller has the needed permissions. `None` if the broker reports a
+    /// missing permission as an error, instead of leaving data out of the response.
     hides: Option<&'static str>,
 }
 
@@ -43,7 +43,7 @@ fn filtered(path: &'static str, request: impl Message, needs: &[Permission]) -> 
     Case { hides: Some(NAME), ..case(path, request, needs) }
 }
 
-/// Creates a protobuf message from some of its fields.
+/// Builds a protobuf message from the given fields, with default values for all other fields.
 macro_rules! message {
     ($type:ident $(, $field:ident: $value:expr)*) => {{
         #[allow(unused_mut)] // Some messages have no fields.

@@ -30,7 +30,7 @@ async fn closed(socket: &mut TcpStream) {
     drop(soon("the end of the connection", socket.read_to_end(&mut Vec::new())).await);
 }
 
-/// Opens a connection to the client listener that sends the first message of a TLS handshake, and nothing more.
+/// Connects to the broker's client listener, sends only the first message of a TLS handshake, and returns the socket.
 async fn stalled_handshake(secured: &Secured) -> TcpStream {
     let name = server_name("localhost").expect("a name");
     let mut client = ClientConnection::new(secured.client_config(None, &[ALPN_H2]), name).expect("a client");
@@ -53,7 +53,8 @@ async fn http(mut socket: impl AsyncRead + AsyncWrite + Unpin, path: &str, heade
     (response.split(' ').nth(1).and_then(|status| status.parse().ok()).expect("a status"), response)
 }
 
-/// Sends a GET request to the admin listener with TLS. With `user`, the client shows a certificate of that name.
+/// Sends a GET request to the admin listener over TLS, and returns the status code and the whole response. If `user` is
+/// given, the client presents a certificate with that user name.
 async fn https(secured: &Secured, user: Option<&str>, path: &str, headers: &[&str]) -> (u16, String) {
     let socket = connect_tls(secured.client_config(user, &[ALPN_HTTP1]), secured.broker.admin_addr).await;
     http(socket.expect("connected"), path, headers).await

@@ -319,7 +319,8 @@ impl Producer {
         Ok(Some(self.ready.remove(0)))
     }
 
-    /// Closes the sending half of the stream. The broker still answers requests that were sent.
+    /// Closes the sending half of the produce stream. The returned producer can still read the broker's answers to the
+    /// requests that were already sent.
     pub(crate) fn finish(self) -> Producer {
         let (closed, _) = mpsc::channel(1);
         Producer { requests: closed, ..self }

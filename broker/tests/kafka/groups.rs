@@ -105,7 +105,8 @@ async fn delete_offset(client: &mut Client, topic: &str) -> Code {
     response.topics.first().map_or(response.error_code, |topic| topic.partitions[0].error_code)
 }
 
-/// Forms a classic group of one static consumer that reads partitions 0 and 1 of `orders`.
+/// Forms a classic consumer group with one static member, which is assigned partitions 0 and 1 of `orders`. Returns the
+/// member's `JoinGroup` response.
 async fn consumer(client: &mut Client) -> JoinGroupResponse {
     let mut request = JoinGroupRequest { group_instance_id: Some("one".into()), ..join("") };
     let subscription = ConsumerProtocolSubscription { topics: vec!["orders".into()], ..Default::default() };

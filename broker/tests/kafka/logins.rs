@@ -22,7 +22,7 @@ use crate::world::{batch, now, records, until};
 const CLOSED: &str = "flowstone_kafka_connections_closed_total";
 const DENIED: Code = Code::TOPIC_AUTHORIZATION_FAILED;
 
-/// Starts a broker with the topic `orders`, and the user `ada` who may do everything with it.
+/// Starts a broker with the topic `orders` and the user `ada`, who is allowed all operations on that topic.
 async fn started(sets: &[(&str, &str)]) -> Secured {
     let secured = start_secured(sets).await;
     create_topic(&secured, "orders").await;

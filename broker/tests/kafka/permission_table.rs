@@ -185,7 +185,8 @@ fn transaction_cases() -> Vec<Case> {
     ]
 }
 
-/// Returns the test cases that describe and alter the configuration of one resource.
+/// Returns the test cases that describe and alter the configuration of the topic or broker `name`. `resource_type` is
+/// the type code to send in the requests. `kind` is the type of ACL resource on which they need permissions.
 fn settings_cases(kind: ResourceType, resource_type: i8, name: &str) -> Vec<Case> {
     let described = DescribeConfigsResource { resource_type, resource_name: name.into(), configuration_keys: None };
     let replaced = AlterConfigsResource { resource_type, resource_name: name.into(), configs: Vec::new() };
@@ -283,8 +284,8 @@ impl Users<'_> {
     }
 }
 
-/// Starts the group coordinator and the transaction coordinator. Also creates the test's consumer group, by committing
-/// an offset for a separate topic.
+/// Starts the group coordinator and the transaction coordinator. Also creates the test's consumer group, by creating
+/// the topic `other` and committing an offset for it.
 async fn prepare_coordinators(secured: &Secured, root: &mut Client) {
     let other = create_topic(secured, "other").await;
     for (kind, key) in [(0, GROUP), (1, TRANSACTION)] {

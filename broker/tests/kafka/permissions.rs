@@ -24,7 +24,8 @@ async fn denials(secured: &Secured) -> Vec<(pb::AclOperation, String, u64)> {
     listed.denials.into_iter().map(|denial| (denial.operation(), denial.name, denial.count)).collect()
 }
 
-/// Creates a group and a transaction, both called `name`. Each of them uses the topics `public` and `secret`.
+/// Creates a consumer group and a transaction, both called `name`. The group commits offsets for the topics `public`
+/// and `secret`, and the transaction adds a partition of each topic.
 async fn use_topics(root: &mut Client, name: &str) {
     for key_type in [0, 1] {
         let find = FindCoordinatorRequest { key: name.into(), key_type, ..Default::default() };

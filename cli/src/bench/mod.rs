@@ -46,7 +46,7 @@ pub(crate) enum BenchCommand {
     /// Write records; latency is the time from sending a record to its acknowledgement
     #[command(after_help = PRODUCE_EXAMPLES)]
     Produce(BenchArgs),
-    /// Read records; latency is the time waited for each batch. Missing records are written first
+    /// Read records; latency is the time waited for each batch. If the topic has too few records, writes more first
     #[command(after_help = CONSUME_EXAMPLES)]
     Consume(BenchArgs),
     /// Write and read one record at a time, or at --rate; latency is the time from sending a record to reading it
@@ -76,11 +76,11 @@ pub(crate) struct BenchArgs {
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=1000))]
     producers: u16,
 
-    /// Partitions of a topic that is created
+    /// Number of partitions, if the benchmark creates the topic
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(i32).range(1..))]
     partitions: i32,
 
-    /// Configuration of a topic that is created, as in flowstone.flush=relaxed
+    /// A topic setting, as in flowstone.flush=relaxed; used if the benchmark creates the topic
     #[arg(short, long = "config", value_name = "KEY=VALUE", value_parser = key_value)]
     config: Vec<(String, String)>,
 
@@ -96,7 +96,7 @@ pub(crate) struct BenchArgs {
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     in_flight: Option<u32>,
 
-    /// Bytes of a batch [default: the client's]
+    /// Size at which a producer's batch is full, before compression [default: that of the client library]
     #[arg(long, value_name = "BYTES", value_parser = clap::value_parser!(u32).range(1..))]
     batch_bytes: Option<u32>,
 }

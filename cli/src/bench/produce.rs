@@ -13,8 +13,8 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Sampling interval, in records, for measuring latency. One measured latency stands for this many records. Sampling is
-/// used only without `--rate` and without a limit on records in flight.
+/// The benchmark measures the latency of one record in this many, and counts that latency for all of them. With
+/// `--rate` or `--in-flight`, it measures every record instead.
 const SAMPLE: u64 = 64;
 
 /// Number of records that the benchmark produces if `--records` is not given.
@@ -128,7 +128,8 @@ impl BenchProducer {
         Ok((latencies, stats))
     }
 
-    /// Waits until the time `due`. Meanwhile records the latency of acknowledgements that arrive.
+    /// Waits until the time `due`. Meanwhile, removes records from the queue `timed` as they are acknowledged, and adds
+    /// their latencies to `latencies`.
     async fn wait_until(&self, due: Instant, timed: &mut VecDeque<Timed>, latencies: &mut Latencies) {
         // The timer fires up to a millisecond late. All records that are due by then are sent at once.
         if due <= Instant::now() {
