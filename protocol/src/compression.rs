@@ -146,9 +146,9 @@ impl Compression {
         })
     }
 
-    /// Calls the closure `read` with a stream that decompresses `input`. The stream ends with an error if `input` has
-    /// bytes left after the compressed data. Snappy blocks larger than `bytes_max` are refused. For the other codecs,
-    /// the caller must limit the decompressed size to `bytes_max` itself.
+    /// Calls the closure `read` with a stream that decompresses `input`, and returns the closure's result. The stream
+    /// ends with an error if `input` has bytes left after the compressed data, or if one snappy block would decompress
+    /// to more than `bytes_max` bytes. The stream does not limit the total decompressed size: the caller must do that.
     pub(crate) fn with_reader<T>(
         self,
         mut input: &[u8],
@@ -171,7 +171,8 @@ impl Compression {
         }
     }
 
-    /// Converts an I/O error of a decompression stream to a `CompressionError`.
+    /// Converts an I/O error of a decompression stream to a `CompressionError`. If the stream exceeded its size limit,
+    /// the returned error reports `bytes_max` as that limit.
     pub(crate) fn read_error(self, error: io::Error, bytes_max: usize) -> CompressionError {
         if error.kind() == io::ErrorKind::FileTooLarge {
             CompressionError::TooLarge { bytes_max }

@@ -13,7 +13,8 @@
 //! ```
 //!
 //! A transaction ends in a partition with a [`Marker`], which is a control batch in Kafka's standard format. A marker
-//! has a producer id, and the log stores it like any other batch.
+//! has a producer id, and the log stores it like any other batch. Its value has a transaction number only if the end of
+//! the transaction does not bump the producer epoch:
 //!
 //! ```text
 //! attributes: control and transactional bits; the producer's id and the epoch of its NEXT transaction, no sequence (-1)
@@ -135,7 +136,8 @@ pub struct ControlRecord {
     pub payload: Bytes,
 }
 
-/// Encodes one control batch with offset, epoch and CRC.
+/// Encodes a complete control batch, including its CRC, for the Raft entry with `term` and `index`. In the batch
+/// header, `offset` becomes the base offset and `term` the leader epoch.
 ///
 /// # Panics
 /// - If the term exceeds `i32::MAX`, the largest leader epoch. No log accepts such a term, and no Raft group reaches
@@ -289,7 +291,7 @@ pub fn encode_marker(marker: &Marker, now: Timestamp) -> Bytes {
     batch.build()
 }
 
-/// Decodes one whole marker without checking its CRC.
+/// Decodes the transaction marker in `batch`, which must start with a complete batch. Does not check the CRC.
 ///
 /// # Errors
 /// If the batch is not a marker.

@@ -331,8 +331,9 @@ impl Error {
     }
 }
 
-/// Unwraps the encoded [`pb::ErrorDetail`] from a `google.rpc.Status` made by [`Error::to_status`]. Returns `None` for
-/// any other input. Clients and brokers of the first release understand only the unwrapped form.
+/// Extracts the encoded [`pb::ErrorDetail`] from `details`, an encoded `google.rpc.Status` made by
+/// [`Error::to_status`]. Returns `None` for any other input. Clients and brokers of Flowstone's first release
+/// understand only the `ErrorDetail` alone, without the `google.rpc.Status` around it.
 pub fn bare_details(details: &[u8]) -> Option<Bytes> {
     let status = RpcStatus::decode(details).ok()?;
     status.details.into_iter().find(|detail| detail.type_url == DETAIL_TYPE).map(|detail| detail.value.into())

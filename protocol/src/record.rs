@@ -66,7 +66,8 @@ pub enum RecordError {
     /// The lengths of the record's parts do not add up to its length.
     #[error("its fields do not add up to its length")]
     Sum,
-    /// The record's offset delta is out of sequence with that of the previous record in the batch.
+    /// The record's offset delta is not its index in the batch. The deltas of a produced batch must be 0, 1, 2 and so
+    /// on.
     #[error("its offset delta does not follow that of the previous record")]
     OffsetDelta,
 }
@@ -110,7 +111,7 @@ impl RecordBatchBuilder {
         Self::with_capacity(compression, 0)
     }
 
-    /// Like [`Self::new`], and reserves memory for a batch of this many bytes.
+    /// Creates an empty batch like [`Self::new`], with memory reserved for an uncompressed size of `bytes`.
     pub fn with_capacity(compression: Compression, bytes: usize) -> Self {
         let mut buffer = Vec::with_capacity(bytes.max(HEADER_BYTES));
         buffer.resize(HEADER_BYTES, 0);

@@ -20,9 +20,9 @@ pub fn with_producer(
     Ok(seal(batch.to_vec(), &BatchHeader { producer_id, producer_epoch, base_sequence, ..header }))
 }
 
-/// Returns a copy of the batch whose header has `max_timestamp` as its maximum timestamp, or `None` if the header
-/// already has that value. [`validate_produced`](crate::batch::validate_produced) computes the correct value from the
-/// records.
+/// Returns a copy of the batch with the header's maximum timestamp set to `max_timestamp`, or `None` if the header
+/// already has that value. Pass the highest timestamp of the batch's records, which
+/// [`validate_produced`](crate::batch::validate_produced) computes.
 ///
 /// `batch` must start with one whole batch.
 pub fn with_max_timestamp(batch: &[u8], max_timestamp: Timestamp) -> Result<Option<Bytes>, BatchError> {

@@ -1,4 +1,4 @@
-//! Tests of invalid batches: each kind has its own error and error code.
+//! Tests that each kind of invalid batch is refused with its own error and error code.
 
 use bytes::Bytes;
 use flowstone_protocol::batch::{BatchError, BatchHeader, HEADER_BYTES, ValidationLimits, crc_of, validate_produced};

@@ -8,9 +8,10 @@ use flowstone_protocol::compression::Compression;
 use flowstone_protocol::record::{RecordBatchBuilder, records};
 
 const CAP: usize = 4 << 20;
-/// Limit on the memory that the test may add to the process, in KiB. It allows twice the limit for decompressed data,
-/// because a growing vector doubles its size. It also allows for the codecs' own memory (16 MiB for the largest lz4
-/// blocks, 8 MiB for zstd) and for the allocator's arenas.
+/// Limit on the memory that the test may add to the process, in KiB. It is the sum of:
+/// - twice `CAP`, the maximum size of decompressed data, because a growing vector doubles its size;
+/// - the codecs' own memory: 16 MiB for the largest lz4 blocks, and 8 MiB for zstd;
+/// - an allowance for the allocator's arenas.
 const BOUND_KIB: u64 = (2 * CAP as u64 + (24 << 20) + (8 << 20)) / 1024;
 
 /// Returns the maximum size of the process's address space so far, in KiB.

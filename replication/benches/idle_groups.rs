@@ -1,7 +1,8 @@
-//! Measures the processor time that idle Raft groups with three replicas cost each broker.
+//! Measures how much processor time each broker spends on idle Raft groups of three replicas.
 //!
-//! Runs the shards of three brokers in this process, over a network in memory. The environment variable `IDLE_GROUPS`
-//! sets the number of groups (default 1 000), and `IDLE_SECONDS` the duration (default 10).
+//! Runs the shards (threads that run replicas) of three brokers in this process, over a network in memory. The
+//! environment variable `IDLE_GROUPS` sets the number of groups (default 1 000), and `IDLE_SECONDS` the duration
+//! (default 10).
 
 // A benchmark prints its results.
 #![allow(clippy::print_stdout, missing_docs)]

@@ -1,5 +1,5 @@
-//! Measures one step of a replica on the shard's thread: accept a batch, propose, write, flush, commit and answer. The
-//! disk is in memory.
+//! Measures the work that a replica's thread does for one produced batch: accept the batch, propose, write, flush,
+//! commit and answer. The disk is in memory.
 #![allow(missing_docs, reason = "criterion's macros make public items")]
 
 #[path = "../tests/ledger/mod.rs"]

@@ -1,9 +1,10 @@
 //! Measures the latency of single records through a shard (a thread that runs replicas), and the time to start a
-//! thousand replicas. Compares both with a baseline: the best time that the disk and two threads allow. The
-//! measurements alternate within one run, so that other load on the machine affects them equally.
+//! thousand replicas. The latency is compared with a baseline, which shows the minimum cost of passing a record to
+//! another thread and flushing it. Shard and baseline are measured in alternation within one run, so that other load on
+//! the machine affects them equally.
 //!
-//! The baseline is a thread that takes a message from a queue, overwrites existing zeros with it, calls `fdatasync`,
-//! and answers.
+//! The baseline is a thread that takes a message from a queue, writes the message into a file that is already filled
+//! with zeros, calls `fdatasync`, and answers.
 #![allow(missing_docs, reason = "criterion's macros make public items")]
 #![allow(clippy::print_stdout, reason = "the program prints a table")]
 
@@ -26,11 +27,11 @@ use ledger::{Ledger, batch};
 use tokio::sync::oneshot;
 
 const ROUNDS: usize = 7;
-/// Number of measurements of each benchmarked configuration in one round. The configurations are measured in
-/// alternation.
+/// Number of turns in one round of the latency benchmark. Each turn times `RECORDS` records in every setup: first in
+/// the baseline (a plain write and flush), then in each way in which a replica can flush.
 const TURNS: usize = 40;
-/// Number of records that the benchmark times in one configuration before it switches to the next. The number is small,
-/// so that all configurations see the same machine load.
+/// Number of records that the latency benchmark times in one of the compared setups before it switches to the next. The
+/// number is small, so that all setups see the same machine load.
 const RECORDS: usize = 50;
 
 fn percentile(sorted: &[Duration], of: f64) -> f64 {

@@ -381,7 +381,7 @@ pub struct ReadOrder {
     pub high_watermark: Offset,
     /// Last stable offset to include in the response to the read.
     pub last_stable_offset: Offset,
-    /// Aborted transactions that may have batches in the result.
+    /// Producer id and first offset of each aborted transaction that may have batches in the result of the read.
     pub aborted: Vec<(ProducerId, Offset)>,
 }
 
@@ -411,8 +411,8 @@ pub struct LookupOrder {
 }
 
 impl LookupOrder {
-    /// Runs the lookup, which blocks on the disk, and sends the answer. Does nothing if the caller no longer waits. If
-    /// the lookup ran into damaged log data, returns the offset of the damage.
+    /// Runs the lookup, which blocks on the disk, and sends the result on `reply`. Does nothing if the requester has
+    /// stopped waiting for the result. Returns the offset of the damage if the lookup ran into damaged log data.
     pub fn run(self) -> Option<Offset> {
         let Self { work, reply, leader_epoch } = self;
         if reply.is_abandoned() {
@@ -544,14 +544,15 @@ pub struct Pulled {
     pub first: RaftIndex,
     /// Raft index that follows the last entry copied from the other replica.
     pub next: RaftIndex,
-    /// Index and term of a local log entry that is known to be committed, even if the local commit index is still
-    /// lower. Entries copied from another replica may be appended right after this entry.
+    /// Index and term of an entry in the local log that was compared with the other replica's committed log, and
+    /// matched. The entry is therefore committed, even if the local commit index is still lower. So the copied entries
+    /// may be appended right after it.
     pub compared: Option<(RaftIndex, Term)>,
     /// Contiguous batches as stored by the other replica. They are not verified yet.
     pub bytes: Bytes,
 }
 
-/// Converts an error of a log read into the error for the caller.
+/// Converts an error of a log read into the error that is sent in the response to the request.
 pub(crate) fn read_error(error: &ReadError) -> Error {
     let code = match error {
         ReadError::OutOfRange { offset, log_start, .. } => {

@@ -1,9 +1,11 @@
-//! Compaction of a stored batch: removes records and keeps offsets.
+//! Compaction of a stored batch: removes records without changing the offsets of the others.
 //!
 //! A compacted batch keeps its base offset, last offset delta, epoch and producer fields. The remaining records keep
-//! their offset deltas and timestamps, and the batch keeps its codec. If tombstones remain, the base timestamp becomes
-//! the time after which they may be removed (Kafka's KIP-534: attribute bit 6). The timestamp deltas are then
-//! recomputed, so that readers get the same timestamps.
+//! their offset deltas and timestamps. The batch keeps its codec, unless compression would no longer make it smaller.
+//!
+//! If tombstones remain, the header's base timestamp is replaced by the delete horizon: the time after which the
+//! tombstones may be removed. Bit 6 of the attributes marks such a batch, as in Kafka's KIP-534. The timestamp deltas
+//! are then recomputed, so that readers get the same timestamps.
 
 use bytes::Bytes;
 
@@ -128,7 +130,7 @@ pub fn clean(
     Ok(Cleaned::Changed(seal(stored, &header)))
 }
 
-/// Copies a record and adds `shift` to its timestamp delta.
+/// Appends a copy of the encoded `record` to `into`, with `shift` added to the record's timestamp delta.
 fn shifted(record: &[u8], shift: i64, into: &mut Vec<u8>) -> Result<(), SourceError> {
     let mut source = Slice { bytes: record, at: 0 };
     varint(&mut source)?;
