@@ -186,7 +186,8 @@ impl View {
     /// Counts the segment's records before `offset`. Control records do not count. `offset` must be in the segment.
     ///
     /// The segment's index is usually enough. But if compaction has removed records from the batch at `offset`, the
-    /// function reads that batch from `files`. It then fails with [`NoSlot::NotCached`] if `files` is `None`.
+    /// function must read that batch from `files`. If that read is needed and `files` is `None`, the function fails
+    /// with [`NoSlot::NotCached`].
     pub(crate) fn records_before(
         &self,
         slots: &mut dyn Slots,
@@ -342,7 +343,7 @@ pub(crate) struct SealedFiles {
     /// Total size of the segment's batches.
     bytes: u64,
     batches: usize,
-    /// Leader epoch of the entry before the segment, if known.
+    /// Leader epoch of the last log entry before this segment, if known.
     epoch_before: Option<LeaderEpoch>,
     /// The segment's open files and rebuilt index. Locked to open a file or to write an index, never while the whole
     /// segment is read. The thread that owns the log waits for this lock only to truncate or delete the segment.
@@ -392,7 +393,7 @@ impl SealedFiles {
         &self.dir
     }
 
-    /// Returns the leader epoch of the entry before the segment; `None` if it is unknown.
+    /// Returns the leader epoch of the last log entry before this segment; `None` if it is unknown.
     pub(crate) fn epoch_before(&self) -> Option<LeaderEpoch> {
         self.epoch_before
     }
@@ -432,8 +433,8 @@ impl SealedFiles {
         })
     }
 
-    /// Marks the sealed segment as deleted, or as the active segment again after a truncation. From then on, lookups no
-    /// longer write a rebuilt index to the segment's files.
+    /// Records that the segment is no longer a sealed segment of the log: it was deleted, or a truncation made it the
+    /// active segment again. From then on, lookups do not write a rebuilt index to the segment's files.
     pub(crate) fn retire(&self) {
         self.state().is_retired = true;
     }

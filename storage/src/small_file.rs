@@ -20,8 +20,8 @@ use crate::disk::{Disk, DiskFile, OpenMode};
 const HEAD_BYTES: usize = 16;
 /// Size of the checksum at the end of a manifest, checkpoint or similar file.
 const CRC_BYTES: usize = 4;
-/// Maximum size of a manifest, checkpoint or similar file in bytes. The largest checkpoint is far smaller, so a larger
-/// length means damage. Larger files are neither written nor read.
+/// Maximum size of a manifest, checkpoint or similar file in bytes. Larger files are neither written nor read. Even the
+/// largest checkpoint is far smaller, so a length above this limit means that the file is damaged.
 pub(crate) const FILE_BYTES_MAX: usize = 1 << 30;
 
 /// Why bytes are not a valid manifest, checkpoint or similar file of the expected kind.

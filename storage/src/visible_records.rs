@@ -42,8 +42,8 @@ struct Stretch {
 enum BatchLocation {
     /// The batches are in a sealed segment. They are located later through the segment's index, on a thread pool.
     Sealed { files: Arc<SealedFiles>, view: View },
-    /// The batches are in the active segment: `count` consecutive batches, beginning at byte `position`. The first
-    /// batch contains the first offset of the requested range.
+    /// The batches are in the active segment. There are `count` consecutive batches. The first begins at byte
+    /// `position`, has the base offset `offset`, and contains the start of the offset range to scan.
     Active { source: Source, position: u64, offset: Offset, count: usize },
 }
 
@@ -57,8 +57,8 @@ struct Batches {
     /// First offset of the range in which records are counted. The field `to` is the range's exclusive end.
     from: Offset,
     to: Offset,
-    /// Whether these batches cover the whole offset range that was requested. False if older batches of that range were
-    /// left out to limit how many are read.
+    /// Whether these batches cover the whole offset range `from..to`. False if older batches of that range were left
+    /// out to limit how many are read.
     is_all: bool,
 }
 
@@ -76,7 +76,7 @@ pub struct AbortedRecords {
 #[derive(Debug)]
 pub struct VisibleFromEnd {
     n: u64,
-    /// Log start offset. The search returns this offset if it finds fewer than `n` records.
+    /// Log start offset. The search for the `n`th record from the end returns it if there are fewer than `n` records.
     start: Offset,
     all: AbortedRecords,
     /// Whether the search skips older batches of the active segment to stay within its limit on batches read.
@@ -120,9 +120,9 @@ impl Log {
     /// Prepares a search for the `n`th visible record, counting backwards from the offset `end`. Control records and
     /// records of aborted transactions are not visible. The search yields the log start if there are fewer records.
     ///
-    /// `from` is the lowest offset to scan. `aborted` must contain all aborted transactions after `from`, or the last
-    /// `batches_max` of them. Unless `from` is the log start, at least `n` records between `from` and `end` must be
-    /// outside these transactions.
+    /// `from` is the lowest offset to scan. It must be the log start, or so low that `from..end` has at least `n`
+    /// records that belong to no transaction in `aborted`. `aborted` must list all aborted transactions after `from`;
+    /// if there are more than `batches_max`, the last `batches_max` are enough.
     ///
     /// The search reads only the last `batches_max` batches. If these batches have fewer than `n` visible records, the
     /// result comes from the segment indexes, which count records of aborted transactions too.
@@ -318,7 +318,7 @@ impl AbortedRecords {
 
 impl VisibleFromEnd {
     /// Finds the `n`th record, counting backwards from the search's end offset and skipping control records and aborted
-    /// transactions. Blocks on disk I/O.
+    /// transactions. Returns the log start if there are fewer than `n` such records. Blocks on disk I/O.
     pub fn run(self) -> Result<Option<FoundRecord>, ReadError> {
         let Self { n, start, all: AbortedRecords { stretches, aborted, end, batches_max }, is_cut, by_index } = self;
         let (found, is_all) = last_batches(stretches, batches_max)?;

@@ -19,7 +19,8 @@ pub(crate) static ZEROS: [u8; 64 << 10] = [0; 64 << 10];
 #[derive(Debug)]
 pub(crate) enum Step {
     /// The segment has a complete batch at this position, with a correct CRC and the expected offset, Raft index and
-    /// leader epoch.
+    /// leader epoch. `control` is the batch's control type if it is one of Flowstone's own control batches, such as a
+    /// Raft no-op.
     Batch { header: BatchHeader, position: u64, control: Option<i16> },
     /// The segment has no more batches: the file ends here, or only zeros follow.
     Clean,
@@ -162,7 +163,8 @@ impl Wrong {
 }
 
 /// Validates `batch` against the expected offset and Raft index, and the preceding batch's leader `epoch`. Returns the
-/// control type if it is an internal control batch.
+/// batch's control type if it is one of Flowstone's own control batches, such as a Raft no-op. Returns `None` for data
+/// batches and transaction markers.
 ///
 /// The CRC does not cover offset and epoch, so both are checked separately. The epoch may change only at a Raft no-op,
 /// which stores a CRC-protected copy of the new epoch. A flipped bit in the epoch is therefore never mistaken for a

@@ -106,7 +106,8 @@ fn read_all(log: &mut Log) -> Result<Vec<u8>, ReadError> {
     Ok(all)
 }
 
-/// Opens the log, commits all entries and returns their bytes.
+/// Opens the log, commits all entries and returns their bytes. `flushed` is the Raft index up to which the log is known
+/// to have been flushed.
 fn reopened(disk: &Arc<dyn Disk>, flushed: u64) -> Vec<u8> {
     let mut log = open(disk, flushed).expect("opens");
     log.commit_to(log.last_index());

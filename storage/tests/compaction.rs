@@ -76,8 +76,8 @@ struct Run {
     open: HashMap<i64, usize>,
     /// Finished compaction passes: offset up to which each pass cleaned the log, and time at which it began.
     passes: Vec<(i64, i64)>,
-    /// One element for each compaction pass that was started: the offset up to which the pass may have read the log,
-    /// and the time at which the pass started.
+    /// One element for each compaction pass that was started: the log's high watermark at the start of the pass, and
+    /// the time of that start. The pass cannot have read beyond that offset.
     first_looks: Vec<(i64, i64)>,
     checkpoint: (u64, Bytes),
     log_start: i64,

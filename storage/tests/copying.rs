@@ -1,8 +1,9 @@
-//! Tests of copying a compacted log by offset, while the copying replica crashes and the source log is compacted
-//! further.
+//! Tests of copying a compacted log to another replica. Compacted batches have no Raft index, so they are requested by
+//! offset. During the copy, the receiving replica crashes and the source log is compacted further.
 //!
-//! Other tests repair a damaged log with data from another replica. The repair replaces a single compacted segment, or
-//! everything up to the damage if the other replicas have compacted the damaged range.
+//! Other tests repair a damaged log with data from another replica. A repair replaces a single compacted segment. Or,
+//! if the damaged entries are uncompacted but the other replicas have compacted them, it replaces all segments up to
+//! and including the damaged one.
 
 mod source;
 
@@ -128,8 +129,8 @@ fn compacted_source(seed: u64, all: &mut Records) -> (SimDisk, Log, Random) {
     (sim, log, random)
 }
 
-/// Copies offset ranges from `log` into the snapshot install `install`, in chunks, until the install is complete.
-/// Before each chunk, calls the closure `between` with the log and the chunk's number.
+/// Plays the sender of a snapshot transfer: reads each offset range that the receiver `install` asks for from `log`,
+/// and passes it on in chunks. Before each chunk, calls the closure `between` with the log and the chunk's number.
 fn copy(log: &mut Log, install: &mut Install, mut between: impl FnMut(&mut Log, u64)) -> Result<(), StorageError> {
     let mut piece = 0;
     while let Some((from, to)) = install.wanted_offsets() {

@@ -343,7 +343,8 @@ fn install_works_on_real_disk() {
     assert_eq!(batches(&mut copy, first, last), batches(&mut log, first, last));
 }
 
-/// How often each case occurred while snapshot installs were interrupted by crashes.
+/// Counts the situations that a test has reached while crashes interrupted snapshot installs, such as an install that
+/// resumed or had to begin again.
 #[derive(Default)]
 struct Seen {
     resumed: u64,

@@ -1,4 +1,5 @@
-//! Tests opening a replica's log under a new replica id, as a forced recovery does after the loss of a Raft majority.
+//! Tests opening a replica's log under a new replica id. This happens when a partition has lost its Raft majority for
+//! good, and is forced to continue from a surviving replica.
 
 mod source;
 

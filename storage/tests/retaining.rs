@@ -53,8 +53,8 @@ fn by_time(time: Duration) -> RetentionConfig {
     RetentionConfig { time: Some(time), bytes: None }
 }
 
-/// Returns a log with a no-op at offset 0 and three records at offsets 1 to 3, all with this `timestamp`. Retention may
-/// delete all three records.
+/// Returns a log with a no-op at offset 0 and three records at offsets 1 to 3, all with this `timestamp`. The log's
+/// feature level is high enough that retention may delete all of its records once they expire.
 fn three_records(timestamp: Timestamp) -> (SimDisk, Log) {
     let (sim, mut log) = created(1, 1 << 20);
     log.set_feature_level(RECORDS_END);
@@ -296,6 +296,7 @@ fn transactional(log: &mut Log, producer: i64, count: usize) {
 }
 
 /// Returns the offset of the `n`th record from the end of the log, not counting records of the `aborted` transactions.
+/// If finding it takes more than `batches_max` batches, aborted records are counted too.
 fn visible_from_end(log: &mut Log, n: u64, aborted: &[AbortedTransaction], batches_max: usize) -> i64 {
     let end = log.high_watermark();
     let search = log.find_visible_from_end(n, Offset::ZERO, end, aborted.to_vec(), batches_max).expect("begun");

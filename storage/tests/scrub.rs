@@ -13,7 +13,8 @@ use flowstone_storage::{
 };
 use source::{DIR, Random, append_some, batches, created, filled, open, range, trim};
 
-/// Returns two replicas with the same log entries. The second replica stores all of them in a single segment.
+/// Creates two replicas with the same log entries. Returns the first replica's disk, its log, and the second replica's
+/// log. The first log has many small segments; the second has a single segment.
 fn replicas(seed: u64) -> (SimDisk, Log, Log) {
     source::choose_format(seed);
     let (sim, log) = filled(1, 2_000, seed, 120);

@@ -107,7 +107,8 @@ struct Model {
     /// Checkpoints that may be the log's newest one after a crash, each as applied Raft index and log start. The list
     /// has one element, or two while a new checkpoint is being written.
     checkpoints: Vec<(u64, i64)>,
-    /// Checkpoints that a newer one has superseded, oldest first. The log may keep the last of them as a fallback.
+    /// Checkpoints that a newer one has superseded, oldest first, each as applied Raft index and log start. The log may
+    /// keep the last of them as a fallback.
     older: Vec<(u64, i64)>,
     /// Raft index up to which the test's simulated hard state says that the log is flushed. The log may really be
     /// flushed further, but never less far.

@@ -195,7 +195,8 @@ impl Cluster {
         self.brokers.iter().map(|broker| broker.client().address().to_string()).collect::<Vec<_>>().join(",")
     }
 
-    /// Makes the test harness forget a killed broker: it is left out of `--server` and is never restarted.
+    /// Makes the test harness forget a killed broker. The broker is never restarted, and `flowstone` commands no longer
+    /// get its address in their `--server` option.
     pub fn remove(&mut self, id: i32) {
         self.brokers.retain(|broker| broker.id() != id);
     }

@@ -1,17 +1,17 @@
 //! Runs clusters of real broker processes and causes faults: killed and paused processes, network cuts and delays,
 //! wiped data, damaged files and full disks.
 //!
-//! A [`Cluster`] starts broker processes. Each broker tells clients and other brokers the address of a [`proxy`]
-//! instead of its own. So all bytes between two processes pass through a proxy. The [`Network`] decides for each pair
-//! of nodes and each direction whether bytes pass, and when. This needs neither a packet filter nor root. Functions
-//! that need root say so.
+//! A [`Cluster`] starts broker processes. Each broker advertises the address of a [`proxy`] instead of its own, both to
+//! clients and to other brokers. So all bytes between two processes pass through a proxy. The [`Network`] decides for
+//! each pair of nodes and each direction whether bytes pass, and when. This needs neither a packet filter nor root.
+//! Functions that need root say so.
 //!
 //! A [`Schedule`] is a list of faults, generated from a random seed. [`run()`] causes these faults in a cluster while
 //! `flowstone verify` writes, reads and checks records.
 //!
 //! # What it guarantees
 //! - Every process that was started is ended, by its process id.
-//! - The faults of a schedule always leave a majority that has all acknowledged records.
+//! - Whatever faults a schedule causes, a majority of the replicas keeps all acknowledged records.
 //!
 //! The crate must not depend on how a broker works internally. It uses only files, processes, sockets, and commands of
 //! the `flowstone` binary.
