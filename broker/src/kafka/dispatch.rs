@@ -27,8 +27,9 @@ pub(super) type Handled = Result<Answer, Closed>;
 /// Generates a module's `handle` and `serves` functions from a list of `Api => handler` pairs. A handler is an
 /// `async fn` that takes a `&Call` and the decoded request, and returns the response.
 ///
-/// The generated code sets the response's `throttle_time_ms` for the quotas that the request used. A handler sets that
-/// field itself only if it charges a further quota, such as for the bytes of the response.
+/// The generated code sets the response's `throttle_time_ms` from `call.throttle`, the pause that quotas imposed when
+/// the request started. A handler sets that field itself only if it charges a further quota, such as for the bytes of
+/// the response.
 macro_rules! handlers {
     ($($api:ident => $handler:path,)*) => {
         /// Decodes a request, calls this module's handler for its API, and encodes the response.

@@ -35,11 +35,12 @@ impl Call {
         }
     }
 
-    /// Checks a permission like [`Self::check`], but writes to the audit log only if it refuses the request. Use this
+    /// Checks a permission like [`Self::check`], but writes to the audit log only if the request is refused. Use this
     /// if the broker's protocol-independent code checks the same permission again later.
     ///
-    /// The two functions differ if permissions are not enforced: a missing permission is then logged, but the request
-    /// proceeds. This function leaves that logging to the later check, to avoid a duplicate audit event.
+    /// The two functions differ if the broker is configured not to enforce permissions: `check` then logs a missing
+    /// permission, but lets the request proceed. This function leaves that logging to the later check, to avoid a
+    /// duplicate audit event.
     pub(super) fn check_early(&self, operation: Operation, resource: Resource<'_>) -> Result<(), Error> {
         if self.caller.may(operation, resource) { Ok(()) } else { self.check(operation, resource) }
     }

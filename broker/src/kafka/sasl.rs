@@ -1,8 +1,8 @@
 //! Carries the messages of a SASL login in Kafka's protocol.
 //!
-//! Each row below shows what a client sends, from left to right. It first names a mechanism in `SaslHandshake`. After
-//! version 1 of that request, each SASL message is wrapped in a `SaslAuthenticate` request. After version 0, each
-//! message has only a length prefix.
+//! Each row below shows what a client sends, from left to right. The client first names a mechanism in `SaslHandshake`.
+//! If that request has version 1, each following SASL message is wrapped in a `SaslAuthenticate` request. If it has
+//! version 0, each message has only a length prefix.
 //!
 //! ```text
 //!   SaslHandshake 1 (mechanism)   SaslAuthenticate (message)   SaslAuthenticate (message) ...
@@ -32,7 +32,7 @@ const LIFETIME_MS_MAX: i64 = 365 * 24 * 60 * 60 * 1_000;
 pub(super) struct Sasl {
     login: Login,
     /// Whether SASL messages arrive with only a length prefix, instead of inside `SaslAuthenticate` requests. This is
-    /// the case after version 0 of `SaslHandshake`.
+    /// the case if the login began with `SaslHandshake` version 0.
     is_raw: bool,
     /// User who was already logged in on this connection, if the client is re-authenticating.
     previous_user: Option<String>,
@@ -49,7 +49,8 @@ pub(super) struct Turn {
 pub(super) enum Reply {
     /// A regular Kafka response: the API key and version of the request that it answers, and the encoded response.
     Response(ApiKey, i16, Frame),
-    /// A SASL message with only a length prefix and no Kafka response header, as used after `SaslHandshake` version 0.
+    /// A SASL message with only a length prefix and no Kafka response header. Used if the login began with
+    /// `SaslHandshake` version 0.
     Raw(Bytes),
 }
 

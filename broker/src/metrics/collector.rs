@@ -50,8 +50,8 @@ pub(crate) struct BrokerCollector {
     pub(crate) network: Weak<PeerNetwork>,
     pub(crate) control: Arc<ControllerClient>,
     pub(crate) groups: GroupCoordinators,
-    /// State shared with the task that changes Raft group members. It supplies the number of under-replicated
-    /// partitions that this broker leads.
+    /// Source of the number of under-replicated partitions that this broker leads. This state is shared with the task
+    /// that changes the members of Raft groups.
     pub(crate) exchange: Arc<MembershipExchange>,
     /// Maximum total size of the produced batches that this broker buffers until they are acknowledged, in bytes.
     pub(crate) in_flight_bytes_max: usize,
@@ -358,8 +358,8 @@ struct Totals {
     leading: i64,
     leaderless: i64,
     full: i64,
-    /// Number of replicas whose log has failed, whether or not it will reopen automatically. Includes the replicas
-    /// counted in the fields `quarantined` and `lost`.
+    /// Number of replicas whose log has failed, whether or not the log will be reopened automatically. Includes the
+    /// replicas counted in the fields `quarantined` and `lost`.
     failed: i64,
     quarantined: i64,
     lost: i64,

@@ -22,7 +22,7 @@ impl Admission {
     /// Loads the certificates that `config` names.
     ///
     /// # Errors
-    /// A file of the section `[tls]` cannot be used.
+    /// Fails if a file that is named in the configuration section `[tls]` cannot be used.
     pub(crate) fn new(config: &Config, access: &Arc<Access>) -> Result<Self, ConfigError> {
         let tls = Certificates::load(config)?;
         let tls = tls.map(|certificates| Acceptor::new(certificates, Service::Grpc, config.tls.clients));

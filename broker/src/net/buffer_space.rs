@@ -1,15 +1,16 @@
 //! Buffer space for requests that are being received. All clients share one budget, whatever protocol they use.
 //!
-//! The broker reserves space for a whole message before it reads the message. If too little space is free, the message
-//! waits, and is not read in part. So half-received messages cannot deadlock by waiting for each other's space.
+//! The broker reserves space for a whole message before it reads the message. If too little space is free, the broker
+//! waits for space instead of reading a part of the message. So half-received messages cannot deadlock by waiting for
+//! each other's space.
 
 use std::sync::Arc;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// Maximum size of a request message that the broker receives without reserving space in its shared memory budget.
-/// Small requests thus get through even while large, unfinished ones use up that budget. The memory for small messages
-/// is bounded separately, by the limit on concurrent requests.
+/// Maximum size of a request message that the broker receives without reserving space in the memory budget that all
+/// clients share. Small requests thus get through even while large, unfinished ones use up that budget. The memory for
+/// small messages is bounded separately, by the limit on concurrent requests.
 pub(crate) const FREE_BYTES_MAX: u32 = 64 << 10;
 
 /// Memory budget, shared by all clients, for requests that the broker is receiving.

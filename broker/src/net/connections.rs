@@ -217,8 +217,9 @@ impl Drop for ConnectionPermit {
     }
 }
 
-/// The handshake that a listener expects from a new connection: its size in bytes, and the error text for a timeout.
-/// The handshake must arrive within `limits.handshake_timeout`.
+/// The first bytes that a listener expects from a new connection, such as the HTTP/2 preface; this is not the TLS
+/// handshake. Holds the number of these bytes, and the error text for when they do not arrive within
+/// `limits.handshake_timeout`.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Handshake {
     pub(crate) bytes: usize,
@@ -306,7 +307,7 @@ struct CallsState {
     /// Information about the connection's origin, as known when it was accepted, before any TLS handshake.
     accepted: Origin,
     /// TLS details of the connection: whether the client uses TLS, and the client's certificate. On a TLS listener,
-    /// this field is set after the TLS handshake, before the first byte is passed on.
+    /// this field is set after the TLS handshake, before the first request byte is read.
     remote: OnceLock<Remote>,
     is_authenticated: AtomicBool,
     /// Users that have sent requests on this connection, each with a guard that counts the connection against that
@@ -426,8 +427,8 @@ pub(crate) struct GuardedSocket {
     place: ConnectionPermit,
     calls: ConnectionCalls,
     handshake: Handshake,
-    /// Number of bytes received on this connection. Counting stops once the handshake that the listener expects has
-    /// arrived, such as the HTTP/2 preface.
+    /// Number of bytes received on this connection. Counting stops once the listener has the first bytes that it
+    /// expects, such as the HTTP/2 preface.
     handshake_bytes: usize,
     /// Timer that closes the connection: first the handshake timeout, and after the handshake the idle timeout.
     deadline: Pin<Box<Sleep>>,
@@ -585,7 +586,7 @@ impl AsyncWrite for GuardedSocket {
 }
 
 impl GuardedSocket {
-    /// Returns the counter of open calls on this connection.
+    /// Returns a handle that gives information about this connection and counts its requests in progress.
     pub(crate) fn calls(&self) -> ConnectionCalls {
         self.calls.clone()
     }

@@ -20,7 +20,8 @@ const AT_ONCE: usize = 16;
 const CATCH_UP_MAX: Duration = Duration::from_secs(2);
 
 /// Calls `handle` for each consumer group that a request lists, and returns the results in the request's order. `name`
-/// returns a group's id. A repeated group is handled once, so that a small request cannot cause a huge response.
+/// returns a group's id. A repeated group is handled once and gets only one result, so that a small request cannot
+/// cause a huge response.
 pub(super) async fn each_group<T, F: Future>(
     mut groups: Vec<T>,
     name: fn(&T) -> ByteString,

@@ -1,5 +1,5 @@
-//! `ConsumerGroupHeartbeat`: joins a group whose partitions the broker assigns (KIP-848), stays in it, and leaves it.
-//! Clients of Flowstone's own protocol can be members of the same group.
+//! `ConsumerGroupHeartbeat`: lets a consumer join, stay in and leave a group whose partitions the broker assigns
+//! (KIP-848). Clients of Flowstone's own protocol can be members of the same group.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -105,7 +105,7 @@ async fn handled(
 }
 
 /// Checks that the caller may describe every topic in its subscription. Fails with `TOPIC_AUTHORIZATION_FAILED` if not.
-/// Checks the permission to read the group first, so a group authorization error takes precedence.
+/// The permission to read the group is checked before the topics, so a group authorization error takes precedence.
 fn check_subscription(call: &Call, request: &ConsumerGroupHeartbeatRequest) -> Result<(), Refused> {
     let Some(topics) = request.subscribed_topic_names.as_ref().filter(|_| request.member_epoch >= JOINS) else {
         return Ok(());

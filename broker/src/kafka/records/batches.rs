@@ -6,9 +6,10 @@
 //! for some clients, so the broker converts one kind into the other, depending on the `Fetch` version:
 //!
 //! - kafkajs never moves past a response that has only empty batches. librdkafka concludes from such a response that
-//!   its fetch size is too small. Both clients skip control batches.
+//!   its fetch size is too small. Both clients skip control batches, so newer `Fetch` versions get a control batch
+//!   instead.
 //! - Clients without support for transactions, such as kafka-python 2.0, give control records to the application. These
-//!   clients skip empty batches, and use old versions of `Fetch`.
+//!   clients skip empty batches, and use old `Fetch` versions, so those versions get empty batches instead.
 
 use bytes::Bytes;
 use flowstone_protocol::batch::split_batches;

@@ -51,9 +51,9 @@ pub(in crate::kafka) struct Producing {
     /// Memory reservation of a `Produce` request, held while one of its batches is being validated or waits for buffer
     /// space in a shard. `None` if no batch is at that stage.
     preparing: Option<Arc<Reserved>>,
-    /// Retriable errors that the broker recently returned on this connection, by partition. A sequence error that
-    /// follows such an error is replaced by it. The connection's unanswered `Produce` requests share this list, and use
-    /// it in the order of their arrival.
+    /// Retriable errors that the broker recently returned on this connection, by partition. If a later batch of that
+    /// partition fails with a sequence error, the client gets the retriable error instead. The connection's unanswered
+    /// `Produce` requests share this list, and use it in the order in which they arrived.
     refusals: Arc<Mutex<Refusals>>,
 }
 

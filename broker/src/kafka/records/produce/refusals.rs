@@ -2,8 +2,8 @@
 //! records, as follows:
 //!
 //! 1. A partition temporarily refuses a batch, for example during a leadership transfer.
-//! 2. The producer's next batch is already in flight. It leaves a gap in the sequence numbers, which causes a sequence
-//!    error.
+//! 2. The producer's next batch is already in flight. It fails with a sequence error, because the refused batch has
+//!    left a gap in the sequence numbers.
 //! 3. librdkafka then starts a new epoch and renumbers the unacknowledged batches of all partitions.
 //! 4. If one of those batches was already stored, it is now stored twice.
 //!
@@ -25,8 +25,8 @@ const PARTITIONS_MAX: usize = 4096;
 /// The last retriable produce error of each partition on one connection. If later batches fail with a sequence error,
 /// the broker sends this retriable error instead. Each entry counts how many more times the broker may do so.
 ///
-/// The key is a hash of the topic and partition as given in the request, because this broker may not know the topic
-/// yet.
+/// The key is a hash of the topic and partition as given in the request. A topic id cannot be the key, because this
+/// broker may not know the topic yet.
 #[derive(Default)]
 pub(super) struct Refusals(HashMap<u64, (ErrorCode, u8)>);
 
