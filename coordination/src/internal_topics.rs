@@ -54,8 +54,8 @@ impl InternalTopic {
         partition_for_key(key.as_bytes(), i32::try_from(partitions.max(1)).unwrap_or(i32::MAX))
     }
 
-    /// Returns the settings in which this internal topic differs from the built-in defaults. Cluster-wide topic
-    /// defaults are ignored, so that weakening them cannot endanger committed transactions.
+    /// Returns the settings in which this internal topic differs from the built-in defaults. Internal topics do not
+    /// inherit the cluster's topic defaults, so that weaker defaults cannot endanger committed transactions.
     pub fn overrides(self) -> TopicOverrides {
         let settings = [("cleanup.policy", "compact"), ("retention.ms", "-1"), ("segment.bytes", SEGMENT_BYTES)];
         settings.into_iter().map(|(key, value)| (key.to_owned(), value.to_owned())).collect()

@@ -23,8 +23,8 @@ impl Identity {
         Self { principals: vec![ANONYMOUS.to_owned()], is_exposed: false, is_local: false }
     }
 
-    /// Returns whether the access rules let this consumer group member read the topic. Always `true` if permissions are
-    /// not enforced for the member.
+    /// Returns whether the access rules let this consumer group member read the topic from the client address `host`.
+    /// Always `true` if permissions are not enforced for the member.
     pub fn may_read(&self, rules: &AccessRules, host: Option<IpAddr>, topic: &str) -> bool {
         let is_enforced = !self.is_local && (self.is_exposed || rules.mode() == Mode::Enforce);
         !is_enforced || rules.authorize(&self.principals, host, Operation::Read, Resource::Topic(topic)).is_allowed()

@@ -1,5 +1,5 @@
-//! Patterns of topic names: regular expressions that match whole names. They are compiled once, and their size is
-//! limited.
+//! Regular expressions with which consumers subscribe to topics. A pattern must match the whole topic name. Compiled
+//! patterns are cached, and their size is limited.
 
 use std::collections::HashMap;
 use std::sync::Arc;

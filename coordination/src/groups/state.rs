@@ -46,7 +46,8 @@ impl Default for GroupRules {
 /// A member of a group.
 ///
 /// The partitions that the member owns (field `owned`) and those that it must give up (`revoking`) are disjoint. No
-/// other member may own any of them. The owned partitions are a subset of the member's target assignment (`target`),
+/// other member may own a partition from either list. The owned partitions are a subset of the member's target
+/// assignment (`target`),
 /// except while a new target is being applied.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
@@ -80,10 +81,10 @@ pub struct Member {
     pub given_at: Option<BTreeMap<TopicPartition, i32>>,
     /// Whether this static member has left temporarily, keeping its partitions until it rejoins.
     pub away: bool,
-    /// Metadata that a member of a classic group sent for the group's protocol. Only the members know its format. This
-    /// field and `assignment` are empty unless the group is classic.
+    /// Metadata that the member sent in `JoinGroup` for the group's protocol. Only the members know its format. This
+    /// field and `assignment` are empty unless the group uses Kafka's classic protocol.
     pub metadata: Bytes,
-    /// What the leader of a classic group assigned to the member.
+    /// The member's assignment under Kafka's classic protocol, as the bytes that the group leader sent in `SyncGroup`.
     pub assignment: Bytes,
     /// Offset in `__consumer_offsets` of the latest record that stores this member.
     pub changed_at: Offset,
@@ -185,8 +186,8 @@ pub struct PendingOffset {
     pub number: Option<TransactionNumber>,
 }
 
-/// Producer epoch and transaction number of the marker that ended a transaction. Of two markers of one producer, the
-/// later one compares greater.
+/// Identifies the commit or abort marker that ended a transaction, by producer epoch and transaction number. Of two
+/// markers of one producer, the later one compares greater.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct TransactionEnd {
     /// Producer epoch in the marker that ended the transaction. The producer uses this epoch for its next transaction.
@@ -272,7 +273,7 @@ impl Group {
         }
     }
 
-    /// Returns the member that owns the partition or has yet to give it up.
+    /// Returns the id of the member that owns the partition or has yet to give it up.
     pub fn holder(&self, tp: TopicPartition) -> Option<&Arc<str>> {
         self.holders.get(&tp)
     }
@@ -311,7 +312,7 @@ impl Group {
         self.is_assigned() && self.target(tp).is_none() && self.holder(tp).is_none()
     }
 
-    /// Returns the static member with this instance id.
+    /// Returns the member id of the static member that has this instance id.
     pub fn instance(&self, instance: &str) -> Option<&Arc<str>> {
         self.instances.get(instance)
     }

@@ -787,7 +787,7 @@ impl Life {
         self.members.insert(id, Believer { epoch, instance, ..Believer::default() });
     }
 
-    /// Sends the member its assignment.
+    /// Simulates the coordinator sending member `id` its epoch and partitions. The member does not apply them yet.
     fn tell(&mut self, id: &str) {
         let member = self.world.member(id);
         let told = Some((member.epoch, member.owned.iter().copied().collect()));

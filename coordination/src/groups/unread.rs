@@ -38,9 +38,9 @@ impl UnreadTopics {
         self.set(name, group, &read, group.is_assigned(), now);
     }
 
-    /// Updates the set of topics that no member of a classic group reads. The group must have members. `read` has the
-    /// topics to which the members subscribe. If it is `None`, the subscriptions could not be decoded, and every topic
-    /// counts as read.
+    /// Updates the set of topics that no member of a classic group reads. The group must have members. `read` lists the
+    /// topics to which the members subscribe. `None` means that the subscriptions could not be decoded; every topic
+    /// then counts as read.
     pub fn update_classic(&mut self, name: &Arc<str>, group: &Group, read: Option<&HashSet<TopicId>>, now: Instant) {
         match read {
             Some(read) => self.set(name, group, read, true, now),
@@ -51,8 +51,8 @@ impl UnreadTopics {
     /// Updates the list of a group's unread topics. A topic is unread if the group has committed offsets for it, but no
     /// member consumes it.
     ///
-    /// `read` holds topics that members consume; they are removed from the list. `is_complete` says whether `read`
-    /// holds all consumed topics. Topics are added to the list only if it is true.
+    /// `read` holds topics that members consume; they are removed from the list. Topics are added to the list only if
+    /// `is_complete` is true, which means that `read` holds all consumed topics.
     fn set(&mut self, name: &Arc<str>, group: &Group, read: &HashSet<TopicId>, is_complete: bool, now: Instant) {
         let committed: HashSet<TopicId> = group.offsets.keys().map(|tp| tp.topic).collect();
         let unread = self.0.entry(Arc::clone(name)).or_default();

@@ -13,7 +13,7 @@ use super::table::{METADATA_TOPIC_ID, MetadataTable, Topic};
 /// Plan that moves all replicas off one broker.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Emptied {
-    /// Planned moves of replicas off the broker that is being drained. The caller limits their number.
+    /// Planned moves of replicas off the broker that is being drained, at most as many as the caller asked for.
     pub moves: Vec<PlannedMove>,
     /// Partitions whose replica must stay on the draining broker because no other broker can take it.
     pub stuck: Vec<TopicPartition>,
@@ -126,7 +126,8 @@ struct BalanceState {
 }
 
 impl BalanceState {
-    /// Returns how many replicas each eligible broker will have after the moves planned so far.
+    /// Returns how many replicas each broker will have after the moves planned so far. Leaves out brokers that are
+    /// fenced or draining.
     fn counts(&self, table: &MetadataTable) -> BTreeMap<BrokerId, i64> {
         let mut counts: BTreeMap<BrokerId, i64> =
             self.able.iter().map(|broker| (*broker, i64::from(table.load(*broker).replicas))).collect();

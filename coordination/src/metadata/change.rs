@@ -1,6 +1,7 @@
 //! Replica assignment of a partition, and the steps of a reassignment. The table shows a reassignment in which replica
 //! `d` replaces replica `a`. Each row is a step, and each column is a field of `Assignment`: the target replicas, the
-//! replicas to remove, the replicas before the reassignment, and whether the removal may begin.
+//! replicas to remove, the replicas before the reassignment, and whether the removal may begin. "At rest" means that no
+//! reassignment is in progress, "wanted" that one has started, and "caught up" that `d` has copied the log.
 //!
 //! ```text
 //!             replicas  leaving  before   may_remove
@@ -80,8 +81,8 @@ pub struct Assignment {
 pub struct PartitionEntry {
     replicas: Box<[ReplicaLocation]>,
     leader: Leader,
-    /// State of a reassignment or recovery; few partitions have any. `None` if no reassignment is in progress and the
-    /// Raft group's initial voters are still the partition's replicas.
+    /// Rarely needed state: a reassignment in progress, the outcome of a recovery from a lost majority, or initial Raft
+    /// voters that differ from the partition's replicas. `None` if the partition has none of these.
     unsettled: Option<Box<Unsettled>>,
 }
 
@@ -167,8 +168,8 @@ impl PartitionEntry {
         }
     }
 
-    /// Returns a copy of this partition entry that lists no initial voters. All replicas created from the copy start as
-    /// Raft learners.
+    /// Returns a copy of this partition entry that lists no initial voters. With such an entry, every replica that a
+    /// broker creates for the partition starts as a Raft learner.
     #[must_use]
     pub fn without_initial_voters(&self) -> Self {
         let assignment = Assignment { initial_voters: InitialVoters::These(Vec::new()), ..self.assignment() };
@@ -350,7 +351,7 @@ impl Assignment {
     }
 
     /// Returns a copy of the partition's replica assignment, for a reassignment to modify. The copy lists the Raft
-    /// group's initial voters explicitly, so that a change to its `replicas` field does not change them.
+    /// group's initial voters explicitly, so that the initial voters stay the same when the field `replicas` changes.
     fn of_changed(entry: &PartitionEntry) -> Self {
         let mut assignment = entry.assignment();
         assignment.initial_voters = InitialVoters::These(entry.initial_voters());

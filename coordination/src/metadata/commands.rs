@@ -47,11 +47,12 @@ pub enum MetadataCommand {
     /// is ignored if the broker has restarted and has another incarnation.
     UnfenceBroker { broker: BrokerId, incarnation: u64 },
     /// Marks a broker as draining, so that all its replicas move to other brokers. With `undo`, removes the mark. The
-    /// reply lists the planned moves, but [`upkeep`](super::upkeep) starts them later, a few at a time.
+    /// command starts no moves: its reply only lists a plan. [`upkeep`](super::upkeep) starts the moves later, a few at
+    /// a time.
     DrainBroker { broker: BrokerId, undo: bool, seed: u64, validate_only: bool },
     /// Removes a broker that holds no replicas.
     DecommissionBroker { broker: BrokerId, validate_only: bool },
-    /// Moves the replicas of a dead broker to another one.
+    /// Moves the replicas of a dead broker to another broker.
     ReplaceBroker(ReplaceBroker),
     /// Changes settings of the whole cluster.
     AlterClusterConfig(AlterClusterConfig),
@@ -108,7 +109,7 @@ pub struct Registration {
     pub feature_level: i32,
     /// Listeners that the broker advertises to Kafka clients.
     pub kafka_listeners: Vec<KafkaListener>,
-    /// Random seed from which an id for the broker's metadata replica is generated, if the broker has no such id yet.
+    /// Random seed for generating the id of the broker's replica of the metadata log, if the broker has no such id yet.
     pub seed: u64,
 }
 
@@ -194,10 +195,11 @@ pub struct MoveProgress {
     /// Replicas that have left the Raft group for good.
     pub removed: Vec<ReplicaId>,
     /// Target replicas of the reassignment, as the reporting leader knows them. If the target in the metadata has
-    /// changed since, the controller ignores this report's `may_remove`. The report then removes no old replicas.
+    /// changed since, the controller ignores this report's `may_remove`. An outdated report therefore cannot start the
+    /// removal of old replicas.
     pub wanted: Vec<ReplicaId>,
-    /// Random seed for generating a replica id. A broker that stops being a voter of the metadata partition continues
-    /// as an observer (a non-voting replica). The observer needs a new replica id.
+    /// Random seed for generating a new replica id. A broker whose voting replica is removed from the metadata
+    /// partition continues as an observer (a non-voting replica), under an id that was never used.
     pub seed: u64,
 }
 

@@ -23,7 +23,7 @@ pub(super) struct Draft<'a> {
     name: Arc<str>,
     /// The group before the command; `None` if the group is new.
     base: Option<&'a Group>,
-    /// The consumer group's state with the edits of this draft applied. Members are stored separately.
+    /// The consumer group's state with the edits of this draft applied. Edits to members are in the field `members`.
     group: Group,
     /// Changed members by id; `None` for removed ones.
     members: BTreeMap<Arc<str>, Option<Member>>,
@@ -81,8 +81,8 @@ impl<'a> Draft<'a> {
         self.group.epoch = self.group.epoch.max(epoch);
     }
 
-    /// Raises the group epoch to at least the highest member epoch of all static members. This ensures that a fenced
-    /// static member never reuses an old epoch when it rejoins.
+    /// Raises the group epoch to at least the highest member epoch of all static members. A joining member starts at
+    /// the next group epoch. So a fenced static member that rejoins never gets an epoch that it had before.
     ///
     /// A static member's epoch can exceed the group epoch: the member epoch is bumped whenever a new member takes over
     /// the instance id.
@@ -95,7 +95,7 @@ impl<'a> Draft<'a> {
     /// Checks the total size of the group members' metadata, such as client ids and subscribed topic names.
     ///
     /// # Errors
-    /// `GROUP_FULL` if the members' metadata has grown and exceeds the limit.
+    /// `GROUP_FULL` if the metadata exceeds the limit, and this draft has made it larger.
     pub(super) fn check_words(&self) -> Result<(), Error> {
         let before = self.base.map_or(0, Group::word_bytes);
         if self.word_bytes <= WORD_BYTES_MAX || self.word_bytes <= before {

@@ -51,9 +51,11 @@ impl Piece {
     }
 }
 
-/// Special rules for an offset commit from a Kafka client. They say whether the commit needs no member id, and whether
-/// committing a negative offset deletes the stored offset. See
+/// Special rules for an offset commit from a Kafka client. See
 /// [`GroupCommand::KafkaCommit`](super::GroupCommand::KafkaCommit).
+///
+/// - `is_admitted`: a commit without a member id is accepted even if the group has members.
+/// - `negative_removes`: committing a negative offset deletes the stored offset.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct CommitRules {
     pub(super) is_admitted: bool,
@@ -371,6 +373,8 @@ pub fn is_due(table: &GroupTable, unread: &ExpiredTopics, now: Timestamp) -> boo
 ///   the retention time. `unread` lists such topics for each group.
 /// - Groups that have had neither members nor offsets for some time.
 /// - Records of transactions that ended longer than [`ENDED_KEPT`] ago.
+///
+/// Stops after about `records_max` log records. The reply then says that more data is left to remove.
 pub(super) fn expire(table: &GroupTable, records_max: usize, unread: &ExpiredTopics, now: Timestamp) -> Decided {
     let before = now.before(table.rules().offsets_retention);
     let mut piece = Piece::default();

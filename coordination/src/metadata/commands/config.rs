@@ -32,8 +32,8 @@ pub(super) fn alter(table: &MetadataTable, alter: &AlterClusterConfig) -> Result
     Ok((records, MetadataReply::ClusterConfig(after)))
 }
 
-/// Checks that new topic defaults give no topic an invalid configuration. Checks the existing topics, and also a future
-/// topic without settings of its own.
+/// Checks that new topic defaults give no topic an invalid configuration. Checks the existing topics, and also the
+/// configuration that a new topic without settings of its own would get.
 fn check_heirs(table: &MetadataTable, defaults: &TopicOverrides) -> Result<(), Error> {
     let before = table.config().topic_defaults();
     let none = TopicOverrides::new();
