@@ -29,8 +29,8 @@ fn between(from: Timestamp, to: Timestamp) -> Duration {
 
 /// Returns the age of records at the time `now`. Normally, the age is the time since `timestamp`.
 ///
-/// `ahead_for` is the time for which the log has held the records. It is used as the age if `timestamp` is missing or
-/// in the future.
+/// `ahead_for` is the time for which the log has held the records, if known. It is used as the age if `timestamp` is
+/// missing or in the future. Without `ahead_for`, a future timestamp gives an age of zero.
 pub(crate) fn age(timestamp: Timestamp, ahead_for: Option<Duration>, now: Timestamp) -> Duration {
     match ahead_for {
         Some(ahead_for) if timestamp > now || timestamp == Timestamp::NONE => ahead_for,

@@ -189,8 +189,8 @@ fn checksum(block: &[u8; BLOCK_BYTES], slots: usize) -> u32 {
     hasher.finalize()
 }
 
-/// Decodes an index file up to the first damaged or out-of-sequence block, and returns the entries before it. Returns
-/// no entries if the file belongs to a different segment.
+/// Decodes an index file, and returns the entries of all blocks before the first damaged or out-of-sequence block.
+/// Returns no entries if the file belongs to a different segment.
 pub(crate) fn valid_prefix(segment: SegmentName, file: &[u8]) -> Vec<Slot> {
     let mut slots: Vec<Slot> = Vec::with_capacity(file.len() / SLOT_BYTES);
     for (number, block) in file.chunks(BLOCK_BYTES).enumerate() {

@@ -143,7 +143,7 @@ pub struct Checkpoint {
     pub term: Term,
     /// Log start offset: the first offset of the partition that can be read.
     pub log_start: Offset,
-    /// End offset (exclusive) of the last Raft entry that the checkpoint covers.
+    /// Offset that follows the last Raft entry that the checkpoint covers.
     pub end_offset_at_applied: Offset,
     /// Members of the Raft group, serialized by the replication crate.
     pub membership: Bytes,
@@ -297,8 +297,8 @@ impl CheckpointJob {
     }
 }
 
-/// Reads and validates a checkpoint file, whose path comes from
-/// [`Log::newest_checkpoint_file`](crate::log::Log::newest_checkpoint_file). Blocks on disk I/O.
+/// Reads and validates a checkpoint file, and returns its undecoded bytes. Blocks on disk I/O. `path` comes from
+/// [`Log::newest_checkpoint_file`](crate::log::Log::newest_checkpoint_file).
 ///
 /// Fails with [`ReadError::Io`] of kind `NotFound` if newer checkpoints have replaced the file. Then get the path from
 /// the log again.

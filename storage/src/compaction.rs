@@ -283,8 +283,8 @@ impl Log {
     }
 
     /// Returns whether a compaction pass would be due if the log had a newer checkpoint. Compaction covers only entries
-    /// up to the newest checkpoint. If the result is true, the caller should write a checkpoint, because a log with
-    /// little traffic does not reach the usual threshold for one.
+    /// up to the newest checkpoint. If the result is true, the caller should write a checkpoint: a log with little
+    /// traffic does not reach the threshold that normally triggers a checkpoint.
     pub fn awaits_checkpoint(&self, last_stable: Offset, limits: &CompactionLimits) -> bool {
         self.checkpoint.applied < self.committed
             && self.due(last_stable, limits).is_none()
@@ -509,7 +509,8 @@ impl Compaction {
         }
     }
 
-    /// Reads the next batch of the current input segment. Returns `None` at the end of the segment.
+    /// Reads the next batch of the current input segment. Returns `None` at the end of the segment. Also returns the
+    /// segment's reader (`Walker`), which the caller must put back into `self.walker` to continue after this batch.
     fn next_batch(&mut self) -> Result<Option<(Walker, Stepped)>, StorageError> {
         let input = &self.inputs[self.at];
         let mut walker = match self.walker.take() {
@@ -545,8 +546,8 @@ impl Compaction {
         StorageError::Corrupt { segment: self.inputs[self.at].name.log_file(), position, offset, detail }
     }
 
-    /// Reads about `bytes_max` bytes of uncompacted batches, and records the newest offset of each key in the pass's
-    /// key map.
+    /// Reads about `bytes_max` bytes of uncompacted batches, and records the newest offset of each key in the
+    /// compaction pass's key map. Returns the number of bytes read.
     fn note(&mut self, bytes_max: u64) -> Result<u64, StorageError> {
         if self.at == 0 && self.walker.is_none() {
             self.keys = OffsetMap::new(u64::MAX, self.limits.memory_bytes, self.limits.seed);
@@ -594,7 +595,8 @@ impl Compaction {
         (self.phase, self.at, self.walker) = (Phase::Cleaning, 0, None);
     }
 
-    /// Copies the next batches to the current output segment, leaving out the records that compaction removes.
+    /// Copies the next batches to the current output segment, leaving out the records that compaction removes. Stops
+    /// after about `bytes_max` bytes of I/O. Returns an estimate of the bytes read and written.
     fn clean(&mut self, bytes_max: u64) -> Result<u64, StorageError> {
         let mut bytes = 0;
         while bytes < bytes_max {
@@ -651,12 +653,12 @@ impl Compaction {
     /// |-------------------------------------|-----------------------------------------------------------------------|
     /// | no-op of the log itself             | always: it begins an epoch, and epochs are checked                    |
     /// | other control batch of the log      | never: the checkpoint contains its effect                             |
-    /// | marker of a transaction             | while readers need it or the transaction has records; then to its     |
-    /// |                                     | horizon                                                               |
+    /// | marker of a transaction             | while readers need it or the transaction has records; after that,     |
+    /// |                                     | until its horizon                                                     |
     /// | batch of an aborted transaction     | never                                                                 |
     /// | record with a key                   | until a later record has the same key                                 |
-    /// | tombstone (key without a value)     | the same, and at most to its batch's horizon, if an earlier pass has  |
-    /// |                                     | seen it                                                               |
+    /// | tombstone (key without a value)     | until a later record has the same key; also removed after its batch's |
+    /// |                                     | horizon, but not by the first pass that reads it                      |
     /// | record without a key                | always: no other record replaces it                                   |
     /// ```
     /// The horizon is the time from which a tombstone or marker may be removed. `control` is the batch's type if it is
@@ -747,7 +749,8 @@ impl Compaction {
         Ok(())
     }
 
-    /// Returns whether the next input segment may not fit into the current output segment.
+    /// Returns whether adding the next input segment could push the current output segment over a size limit. Also
+    /// returns true if there is no next input segment or no output segment.
     fn is_output_full(&self) -> bool {
         let (Some(output), Some(next)) = (&self.output, self.inputs.get(self.at)) else { return true };
         let writer = &output.writer;

@@ -6,8 +6,8 @@
 //! tls/                                     certificates, if `flowstone dev --secure` has created them
 //! manifest                                 format version, directory id, cluster id once known, and number of
 //!                                          hard-state files
-//! founding                                 how the cluster began, and which replica of its metadata is here, as the
-//!                                          broker encodes it
+//! founding                                 cluster identity, encoded by the broker: the cluster's bootstrap record,
+//!                                          and the id of this broker's replica of the metadata log
 //! hard-state-00000 ...                     the hard-state files
 //! topics/<topic id>/<partition>/           a replica
 //! topics/<topic id>/<partition>.incoming/  a replica that is being copied from other brokers
@@ -43,8 +43,8 @@ const TLS_NAME: &str = "tls";
 const MANIFEST_MAGIC: [u8; 8] = *b"FLOWDATA";
 /// Newest format version of a data directory.
 pub const DATA_DIR_FORMAT_VERSION: u32 = 1;
-/// Feature level that is written to the file `manifest` of a new data directory. The levels for the cluster as a whole
-/// are defined in [`feature_level`](crate::feature_level).
+/// Feature level (a version number for stored formats) that is written to the file `manifest` of a new data directory.
+/// The levels for the cluster as a whole are defined in [`feature_level`](crate::feature_level).
 pub const FEATURE_LEVEL: u32 = 1;
 /// Maximum number of hard-state files in a data directory. If the directory's `manifest` file states a larger count,
 /// that file is treated as damaged.
@@ -300,9 +300,10 @@ impl DataDir {
         Ok(found)
     }
 
-    /// Replaces a damaged hard-state file, so that new replicas can use it. The votes in the old file are unknown, so
-    /// every replica that used it is marked [`HardState::LOST`]. These replicas are found through their directories and
-    /// through the readable parts of the old file. Returns their ids.
+    /// Replaces the damaged hard-state file `file_number` with a new file, which new replicas can use. The votes in the
+    /// old file are unknown, so every replica that used the old file is marked [`HardState::LOST`]. These replicas are
+    /// found through their directories and through the readable parts of the old file. Returns the ids of these
+    /// replicas.
     ///
     /// The new file is durable on return. A crash leaves either the damaged file or the new one.
     pub fn renew_hard_states(&self, file_number: u32) -> Result<Vec<ReplicaId>, DataDirError> {

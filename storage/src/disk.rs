@@ -71,8 +71,8 @@ pub trait Disk: Send + Sync + Debug {
     }
     /// Returns the number of available bytes on the file system that contains `path`.
     fn available_bytes(&self, path: &Path) -> io::Result<u64>;
-    /// Returns the shared counter of logs that are open on this disk. The amount of disk space that is kept free grows
-    /// with this count.
+    /// Returns the shared counter of logs that are open on this disk. The reserve of free disk space grows with this
+    /// count, because each log must write a little before it can delete data from a full disk.
     fn open_logs(&self) -> &Arc<AtomicUsize>;
     /// Locks the file at `path` for this process, creating it if needed. Returns `None` if another process holds the
     /// lock.
@@ -89,8 +89,8 @@ pub trait DiskFile: Send + Sync + Debug {
         self.write_vectored_at(&[IoSlice::new(bytes)], position)
     }
 
-    /// Reads up to `buffer.len()` bytes from `position` on. Returns the number of bytes, which is lower only at the end
-    /// of the file.
+    /// Reads up to `buffer.len()` bytes from `position` on. Returns the number of bytes read, which is less than
+    /// `buffer.len()` only at the end of the file.
     fn read_at(&self, buffer: &mut [u8], position: u64) -> io::Result<usize>;
 
     /// Fills `buffer` with the bytes from `position` on. Fails with [`io::ErrorKind::UnexpectedEof`] if the file is too

@@ -24,14 +24,15 @@ impl Epochs {
         Self(starts)
     }
 
-    /// Returns the epoch of the entry at `index`; `None` if it is unknown.
+    /// Returns the element of `starts` for the leader epoch that contains the entry at `index`; `None` if that epoch is
+    /// unknown. `starts` lists where each epoch begins, oldest first.
     pub(crate) fn at(starts: &[EpochStart], index: RaftIndex) -> Option<&EpochStart> {
         starts[..starts.partition_point(|start| start.index <= index)].last()
     }
 
-    /// Returns the leader epoch that wrote the record at `offset`; `None` if it is unknown. If several epochs begin at
-    /// the same offset, returns the last of them, because the earlier ones wrote only control batches that occupy no
-    /// offset.
+    /// Returns the leader epoch that wrote the record at `offset`; `None` if it is unknown. `starts` lists where each
+    /// epoch begins, oldest first. If several epochs begin at the same offset, returns the last of them, because the
+    /// earlier ones wrote only control batches that occupy no offset.
     pub(crate) fn at_offset(starts: &[EpochStart], offset: Offset) -> Option<LeaderEpoch> {
         starts[..starts.partition_point(|start| start.offset <= offset)].last().map(|start| start.epoch)
     }

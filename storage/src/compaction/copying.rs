@@ -358,8 +358,11 @@ impl Copying {
         Self { outputs, cleaning }
     }
 
-    /// Resumes receiving a compacted log after a restart, from the last flushed segment. Returns `None` if no such
-    /// transfer was started. Returns `Err` if the transfer must start over, for example because nothing was flushed.
+    /// Resumes receiving a compacted log after a restart. `cleaning` lists the segments flushed so far, and the
+    /// transfer continues after the last of them. `end` is the offset and Raft index at which the range to copy ends.
+    ///
+    /// Returns `None` if no such transfer was started. Returns `Err` if the transfer must start over, for example
+    /// because nothing was flushed.
     pub(crate) fn resume(
         disk: &Arc<dyn Disk>,
         dir: &Path,

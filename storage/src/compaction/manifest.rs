@@ -183,8 +183,8 @@ impl Cleaning {
         Ok(Self { next_number, clean_to, dropped_to, horizon, segments })
     }
 
-    /// Reads the list of compacted segments from the file `compacted` in `dir`. If there is no such file, the log has
-    /// none.
+    /// Reads the list of compacted segments from the file `compacted` in `dir`. Returns an empty list if there is no
+    /// such file.
     pub(crate) fn read(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Self, OpenError> {
         let path = dir.join(COMPACTED_NAME);
         let file = match small_file::read_file(disk, &path) {

@@ -23,8 +23,8 @@ pub struct CompactionConfig {
     /// Maximum compaction lag: uncompacted records of this age trigger a pass regardless of the dirty ratio. `None`
     /// means no limit.
     pub lag_max: Option<Duration>,
-    /// Minimum dirty ratio that triggers a compaction pass, in thousandths of the size of all segments that may be
-    /// compacted.
+    /// Minimum dirty ratio that triggers a compaction pass, in thousandths. The ratio is the size of the uncompacted
+    /// segments divided by the size of all segments. Only segments that are eligible for compaction count.
     pub dirty_per_mille_min: u32,
 }
 

@@ -95,9 +95,9 @@ impl Writer {
 
     /// Appends a batch that occupies at least one offset. For an internal control batch, `control` is the batch's type.
     ///
-    /// If Raft no-op entries occupy no offset in this log, the writer inserts a no-op whenever the leader epoch
-    /// changes. The caller therefore need not copy no-ops. An interrupted and resumed copy from another replica also
-    /// yields the same segment as an uninterrupted one.
+    /// If Raft no-op entries occupy no offset in this log, the writer itself inserts a no-op whenever the leader epoch
+    /// changes. So the caller need not copy no-ops, and a copy from another replica yields the same segment whether or
+    /// not it was interrupted and resumed.
     pub(crate) fn put(&mut self, header: &BatchHeader, control: Option<i16>, batch: &[u8]) -> Result<(), StorageError> {
         assert_eq!(header.base_offset, self.next, "offsets of {} are contiguous", self.name.log_file());
         self.close_gap()?;
@@ -186,7 +186,7 @@ impl Writer {
     }
 }
 
-/// A compacted segment that is completely written and is being checked.
+/// A compacted segment whose file is completely written. The file is read back and validated before it is flushed.
 #[derive(Debug)]
 pub(crate) struct Written {
     disk: Arc<dyn Disk>,
