@@ -41,9 +41,10 @@
 //! - A [`Consumer`] returns every record from its position on, once, in order within each partition, with verified
 //!   checksums. Control records take offsets but are not returned.
 //! - Records of aborted and open transactions are not returned, unless [`Isolation::ReadUncommitted`] is set.
-//! - A [`GroupConsumer`] shares partitions with the other members of its group. The records of one batch are committed
-//!   when the next batch is requested. A partition moves to another member only after that commit was answered. A
-//!   member that lost a partition cannot reset the group's position.
+//! - A [`GroupConsumer`] shares partitions with the other members of its group. A batch counts as processed when the
+//!   next one is requested, and the next automatic commit stores its offsets. A partition moves to another member only
+//!   after its last commit was answered. A member that lost a partition cannot overwrite the group's committed offset
+//!   for it.
 //! - Records and consumed offsets of a [`Transaction`] are committed together or not at all, even if a process crashes.
 //! - The client retries brokers that are down and follows leaders that move. The program sees only a delay.
 //! - With [`Tls`] and a [`Login`], the client logs in at each broker and renews its logins. The program notices only
@@ -67,7 +68,7 @@
 //! - A member of a group has its own task, so that its heartbeats do not depend on how often the program polls. Its
 //!   assignment is a state machine (`group/membership.rs`). State shared with the program is behind one short lock
 //!   (`group/shared.rs`). The task runs the stream (`group/session.rs`).
-//! - A transactional producer (`transaction.rs`) is a producer whose identity changes with every transaction.
+//! - A transactional producer (`transaction.rs`) gets a new pair of producer id and epoch for every transaction.
 //! - Every call passes through `connection/channel.rs`, which adds the token and repeats a call whose token was
 //!   refused.
 //!

@@ -82,8 +82,8 @@ impl Reply {
         Arc::new(Self { sender, parts, failure: OnceLock::new() })
     }
 
-    /// Records the result of one offset commit. A caller may be waiting for several commits. After the last of them,
-    /// this method sends the caller the first failure, or success if none failed.
+    /// Records the result of one of the offset commits that this reply waits for. Only `failures` of the reply's own
+    /// partitions count. After the last of these commits, sends the reply: the first failure, or success.
     fn settle(self: Arc<Self>, failures: &Failures) {
         if let Some((_, failure)) = failures.iter().find(|(part, _)| self.parts.contains(part)) {
             self.failure.get_or_init(|| failure.clone());
@@ -100,8 +100,8 @@ impl Commit {
         matches!(self.attempt, Attempt::Waiting)
     }
 
-    /// Sends the offset commit's result to all waiting callers. Returns an error that no caller receives: the failure
-    /// of a partition that none of them asked to commit. Returns `None` if there is no such failure.
+    /// Sends the offset commit's result to all waiting callers. If the commit failed for a partition that none of them
+    /// asked to commit, returns that error, because it would otherwise go unreported.
     fn settle(self) -> Option<Error> {
         let Self { failures, replies, .. } = self;
         let is_asked_for = |part: &Part| replies.iter().any(|reply| reply.parts.contains(part));
@@ -138,8 +138,8 @@ impl Ended {
         &self.commit.offsets
     }
 
-    /// Sends the offset commit's result to all waiting callers. Returns the commit's error if it failed for a partition
-    /// for which no caller is waiting.
+    /// Sends the offset commit's result to all waiting callers. If the commit failed for a partition that none of them
+    /// asked to commit, returns that error, because it would otherwise go unreported.
     pub(super) fn settle(mut self) -> Option<Error> {
         self.commit.failures.extend(self.refused);
         self.commit.settle()
@@ -147,7 +147,8 @@ impl Ended {
 }
 
 impl Commits {
-    /// Queues a commit. Merges it with the last queued commit if that has not been sent yet.
+    /// Queues a commit of `offsets`, whose result is sent to `reply`, if given. Merges the commit with the last queued
+    /// one if that has not been sent yet.
     pub(super) fn add(&mut self, offsets: Offsets, reply: Option<ReplySender>) {
         if !self.queue.back().is_some_and(|last| last.is_waiting() && last.failures.is_empty()) {
             self.queue.push_back(Commit::default());
@@ -254,8 +255,8 @@ impl Commits {
         Some((Answer::Ended(Ended { commit, refused }), unasked))
     }
 
-    /// Fails the commits of the partitions that this member lost. Returns the errors that no caller awaits, such as
-    /// those of automatic commits.
+    /// Fails the pending commits of the partitions that this member lost; `lost` holds the error for each partition.
+    /// Returns the errors that no caller awaits, such as those of automatic commits.
     pub(super) fn lose(&mut self, lost: &Failures) -> Vec<Error> {
         for commit in &mut self.queue {
             for (part, error) in lost {

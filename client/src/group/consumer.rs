@@ -303,8 +303,8 @@ impl GroupConsumer {
     /// - `OFFSET_OUT_OF_RANGE` for a position that the log does not have.
     /// - `SHUTTING_DOWN` if the member has left.
     ///
-    /// If no coordinator can be reached, this waits for one. After the session timeout the group reassigns the
-    /// partitions.
+    /// If no coordinator can be reached, this call waits for one. If that takes longer than the session timeout, the
+    /// member loses its partitions and the commit fails.
     pub fn commit(&self) -> impl Future<Output = Result<()>> + Send + 'static + use<> {
         self.commit_async()
     }
@@ -350,8 +350,9 @@ impl GroupConsumer {
         async move { placed?.commit(&shared, &coordinator).await }
     }
 
-    /// Converts the offsets that the application wants to commit into `ExplicitPositions`. Marks the offsets that must
-    /// be validated before the commit. Fails if an offset belongs to a partition that this member does not own.
+    /// Prepares the commit of `positions`, which the application has chosen. The result also lists the positions that
+    /// must be validated first, because they are negative or beyond the last known high watermark. Fails if this member
+    /// does not own one of the partitions.
     fn places(&self, positions: &[Position]) -> Result<ExplicitPositions> {
         let mut placed = ExplicitPositions::default();
         for position in positions {
@@ -380,7 +381,8 @@ impl GroupConsumer {
     }
 
     /// Subscribes to rebalance events: partitions assigned to, revoked from or lost by this member. While the returned
-    /// stream exists, a revoked partition moves to another member only after its `Revocation` is dropped.
+    /// stream exists, a revoked partition moves to another member only after the program drops the `Revocation` that
+    /// came with the event.
     pub fn events(&self) -> GroupEvents {
         GroupEvents::new(self.shared.subscribe())
     }

@@ -64,7 +64,8 @@ impl Drop for LeaveWhenDropped {
 
 /// Time that this process has spent waiting for unresponsive coordinators while its consumers leave their groups.
 /// Consumers that leave right after one another share one timeout, so a dead cluster delays the program's exit only
-/// once. A consumer gets the full timeout again if the last failed attempt to leave ended at least `TOGETHER` ago.
+/// once. A consumer gets the full timeout again once the interval `TOGETHER` has passed since the last failed attempt
+/// to leave.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct LeaveWait {
     spent: Duration,

@@ -37,8 +37,8 @@ impl Member {
         self.shared.commits_answered(part).await;
     }
 
-    /// Returns the serial number of the assignment under which this member fetched a record batch. Each time a
-    /// partition is assigned to the member, that assignment gets a new serial number.
+    /// Returns the serial number that the batch's partition had when this member fetched the batch. A partition gets a
+    /// new serial number each time it is assigned to the member.
     pub(crate) fn serial(&self) -> u64 {
         self.serial
     }

@@ -85,7 +85,7 @@ pub(crate) struct Membership {
     session_timeout: Duration,
     heartbeat_interval: Duration,
     /// Time at which the last message from the coordinator arrived. The member counts its session timeout from this
-    /// time. The coordinator started its own session timer for this member at or before this time.
+    /// time. The coordinator started its own timer for this member no later, so it may expire the session first.
     heard: Instant,
     /// Time of the last message to the coordinator.
     said: Instant,

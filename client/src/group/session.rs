@@ -76,7 +76,8 @@ enum Left {
     Broken(Error),
 }
 
-/// Returns whether a closing member can stop without contacting its coordinator.
+/// Returns whether a member that is closing while disconnected can stop without reconnecting to its coordinator. It can
+/// if its consumer was dropped, or if the member has neither a member epoch nor pending offset commits.
 fn can_stop_offline(state: &MemberState) -> bool {
     match state.life.leaving() {
         Some(Closing::Dropped) => true,

@@ -451,7 +451,8 @@ impl MemberState {
         }
     }
 
-    /// Starts reading partitions whose start position was found. Skips partitions that were revoked meanwhile.
+    /// Starts reading partitions whose start position was found. Skips partitions that were revoked meanwhile. Each
+    /// item of `starts` is (lookup request, topic metadata, start position, origin of that position).
     pub(crate) fn begin(
         &mut self,
         starts: impl IntoIterator<Item = (StartLookup, Arc<crate::metadata::TopicInfo>, LogPosition, StartOrigin)>,
@@ -536,8 +537,8 @@ impl MemberState {
         self.forfeited.take()
     }
 
-    /// Releases revoked partitions, and queues a heartbeat that tells the coordinator. Releases the partitions in
-    /// `done`, and also each partition in `leaving` whose final offset commits have all been answered.
+    /// Releases revoked partitions, and queues a heartbeat that tells the coordinator. This covers the partitions in
+    /// `done`, which need no final offset commit, and those in `self.leaving` whose final commits were all answered.
     fn give_up(&mut self, mut done: Vec<Part>, now: Instant) {
         let answered: Vec<Part> = self.leaving.iter().filter(|part| !self.commits.has(part)).cloned().collect();
         for part in answered {
@@ -719,7 +720,8 @@ impl MemberState {
     /// Notes that the application is about to receive the partition's records up to the position `next` (exclusive).
     ///
     /// Returns the partition's serial number, which changes each time the partition is assigned to this member. For
-    /// further records of the same batch, pass this number as `serial`. Returns `None` if the partition was revoked.
+    /// further records of the same batch, pass this number as `serial`. Returns `None` if the records must be
+    /// discarded: the partition was revoked, or its serial number is no longer `serial`.
     pub(crate) fn begin_processing(&mut self, part: &Part, next: LogPosition, serial: Option<u64>) -> Option<u64> {
         if self.changes.contains_key(part) {
             return None;
@@ -851,7 +853,7 @@ mod tests {
 
     impl Member {
         /// Creates a test group member that has joined with member epoch 1, owns `partitions`, and has committed no
-        /// offsets.
+        /// offsets. `auto_commit` turns on automatic offset commits.
         fn with(partitions: &[i32], auto_commit: bool) -> Self {
             let now = Instant::now();
             let join = pb::JoinGroup { group: "g".into(), member_id: "m".into(), ..Default::default() };
