@@ -59,7 +59,7 @@ pub(crate) struct Node {
 }
 
 impl Node {
-    /// Returns a future that completes when the broker is shutting down or has lost its session with the cluster.
+    /// Returns a future that completes when the broker is shutting down or has lost its session with the controller.
     pub(crate) fn drained(&self) -> Pin<Box<dyn Future<Output = ()> + Send>> {
         let mut drain = self.drain.clone();
         Box::pin(async move {

@@ -80,7 +80,8 @@ pub(crate) struct LocalListener {
 }
 
 impl LocalListener {
-    /// Creates the socket at `path`. Replaces a socket on which nobody listens, as a killed broker leaves one behind.
+    /// Creates the socket at `path`. Replaces an existing socket file if no process listens on it, because a killed
+    /// broker leaves such a file behind.
     ///
     /// # Errors
     /// `AddrInUse` if another process listens at `path`, or if a different kind of file is there.

@@ -2,12 +2,12 @@
 //!
 //! The windows of HTTP/2 only limit the bytes in HTTP/2's own buffers. They do not limit a message that is being
 //! assembled, because its bytes have been read and the window is open again. A client that never finishes its messages
-//! could make the broker keep a whole message for each call. Request bodies are therefore metered:
+//! could make the broker keep a whole message for each call. These rules therefore apply to request bodies:
 //!
-//! - A message reserves [`BufferSpace`] for all of its bytes before its first byte is passed on. The space is released
-//!   once the call's handler has consumed the message.
-//! - A call ends if its client stops in the middle of a message. A call for a single message also ends if the message
-//!   does not arrive in time.
+//! - A message reserves [`BufferSpace`] for all of its bytes before its first byte is passed to the decoder. The space
+//!   is released once the call's handler has consumed the message.
+//! - A call ends if its client stops in the middle of a message. A call that is not client-streaming also ends if its
+//!   one message does not arrive in time.
 //!
 //! If there is no space for the next message, the broker stops reading the request. The HTTP/2 window then fills up,
 //! and the client has to wait.
@@ -109,8 +109,8 @@ impl CallReservations {
     }
 }
 
-/// Body of a gRPC request that limits memory use. It reserves buffer space for each message before it passes the
-/// message to the decoder.
+/// Wrapper around the body of a gRPC request. It limits memory use by reserving buffer space for each message before it
+/// passes the message to the decoder.
 struct MeteredBody {
     inner: Body,
     receiving: Receiving,

@@ -36,8 +36,8 @@ pub(super) struct Slots {
     admitted: u64,
 }
 
-/// The open connections from one IP address, keyed by their order of admission. Dropping a connection's
-/// `oneshot::Sender` closes the connection.
+/// The open connections from one IP address, keyed by their order of admission. Each connection is stored as a
+/// `oneshot::Sender`; dropping that sender closes the connection.
 #[derive(Debug, Default)]
 struct FromAddress {
     authenticated: HashMap<u64, oneshot::Sender<()>>,

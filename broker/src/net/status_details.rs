@@ -1,8 +1,8 @@
 //! Encodes the details of a gRPC error in a format that the caller can read.
 //!
 //! There are two formats. gRPC libraries read a `google.rpc.Status`, which `Error::to_status` creates. Flowstone's
-//! clients and brokers get a bare `ErrorDetail` instead, because their first release reads only that format. Later
-//! releases read both.
+//! clients and brokers get a bare `ErrorDetail` instead, because those of the first Flowstone release read only that
+//! format. Later releases read both.
 
 use flowstone_protocol::error::bare_details;
 use http::HeaderMap;

@@ -1,5 +1,5 @@
-//! Caches which open transactions a partition has been added to, so that only the first batch of a transaction waits
-//! for the coordinator.
+//! Caches which open transactions a partition has been added to, so that only the first batch of a transaction has to
+//! be checked with the transaction coordinator.
 //!
 //! An outdated entry does no harm: the partition refuses batches of a transaction that a marker has already ended.
 
@@ -16,7 +16,7 @@ const ADDED_MAX: usize = 10_000;
 /// so the coordinator is asked again.
 const ADDED_FOR: Duration = Duration::from_secs(60);
 
-/// A coordinator's confirmation that an open transaction contains the partition.
+/// A transaction coordinator's confirmation that a partition has been added to a producer's open transaction.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Confirmation {
     pub(crate) epoch: ProducerEpoch,

@@ -23,8 +23,8 @@ pub(crate) async fn group(replica: &Replica) -> Result<GroupStatus, Error> {
     answer(receiver).await
 }
 
-/// Transfers leadership from `replica` to `to`, or to the best other replica if `to` is `None`. Returns when the other
-/// replica leads.
+/// Transfers leadership from `replica` to `to`, and waits until the other replica leads. If `to` is `None`, the active
+/// voter with the longest log is chosen.
 ///
 /// # Errors
 /// The transfer failed or timed out.

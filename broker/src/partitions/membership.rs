@@ -30,8 +30,8 @@ const STEP_EVERY: Duration = Duration::from_millis(150);
 const SURVEY_EVERY: Duration = Duration::from_secs(2);
 /// Maximum number of Raft groups whose status is requested in parallel.
 const AT_ONCE: usize = 64;
-/// Maximum number of Raft groups whose members are changed at the same time. A group counts against this limit for at
-/// most [`STEPS_MAX`] consecutive membership changes, so a stuck group cannot block others for ever.
+/// Maximum number of Raft groups whose members are changed at the same time. The task that changes a group ends after
+/// at most [`STEPS_MAX`] changes, so a stuck group cannot block others for ever.
 const STEPPING_MAX: usize = 256;
 /// Timeout for querying the status of a Raft group. After a timeout, the group is skipped until the next membership
 /// check.
@@ -59,8 +59,8 @@ pub(crate) struct MembershipDriver {
     /// check.
     mismatched: HashSet<TopicPartition>,
     /// Idle Raft groups that the periodic membership check skips, because their members are known to match the cluster
-    /// metadata. Each value is the clock tick at which the group became idle (quiesced). The field `settled_by` holds
-    /// the metadata log offset at which the members matched.
+    /// metadata. Each value is the clock tick at which the group became idle (quiesced). The map is valid only for the
+    /// metadata log offset in the field `settled_by`, and is cleared when newer metadata is applied.
     settled: HashMap<TopicPartition, u64>,
     settled_by: Offset,
     steps: JoinSet<()>,

@@ -1,5 +1,5 @@
 //! Opens this broker's replica of the metadata log, and replaces it when the controller assigns a new one. Unlike other
-//! replicas, it must be opened before any metadata can be read.
+//! replicas, this replica must be opened before any metadata can be read.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;

@@ -67,7 +67,7 @@ pub(crate) struct Reconciler {
     /// if the reconciler does not manage the metadata replica.
     replacement: Option<MetadataReplacement>,
     /// Whether the controller assigned a new metadata replica to this broker while the previous replica was still being
-    /// opened.
+    /// opened. The replacement then waits until that opening has ended.
     replacement_pending: bool,
     recoveries: Option<mpsc::Receiver<MetadataRecovery>>,
 }
@@ -209,8 +209,8 @@ impl Reconciler {
         }
     }
 
-    /// Returns the replica of `tp` that the metadata assigns to this broker, with its topic. Returns `None` if there is
-    /// none.
+    /// Returns the topic of `tp`, with only the replica of `tp` that the metadata assigns to this broker. Returns
+    /// `None` if no such replica is assigned.
     fn wanted_of(&self, tp: TopicPartition) -> Option<AssignedTopic> {
         let mut wanted = self.table.with(|table| table.topic(tp.topic).map(|topic| self.wanted(table, topic)))?;
         wanted.replicas.retain(|wanted| wanted.tp == tp);
@@ -391,8 +391,8 @@ impl Reconciler {
         here.filter(|(tp, slot)| !is_known(*tp, slot)).map(|(tp, _)| tp).collect()
     }
 
-    /// Tells this broker's replica of the metadata log on which broker each of its Raft peers runs, according to the
-    /// cluster metadata `table`.
+    /// Updates the list of Raft peers and their brokers in this broker's replica of the metadata log. The list is taken
+    /// from the cluster metadata `table`.
     fn update_metadata_peers(&self, table: &MetadataTable) {
         let Some(LocalReplica::Open(metadata)) = self.replicas.get(METADATA_PARTITION) else { return };
         let peers: Peers = metadata_places(table).map(|place| (place.replica, place.broker)).collect();
@@ -541,8 +541,8 @@ struct Differences {
     wanted: Vec<AssignedTopic>,
     /// Replicas on this broker that are no longer assigned to it.
     gone: Vec<TopicPartition>,
-    /// Whether the files of the replicas that are no longer assigned to this broker are deleted, or moved to the folder
-    /// `set-aside`.
+    /// What to do with the files of the replicas that are no longer assigned to this broker: delete them, or move them
+    /// to the folder `set-aside`.
     removal: Removal,
 }
 

@@ -109,7 +109,9 @@ fn held(data_dir: &DataDir, tp: TopicPartition) -> Option<ReplicaId> {
 /// Returns whether a replica may use the existing files of its partition. `wanted` is the id of this replica. `held` is
 /// the id of the replica that wrote the files.
 ///
-/// Returns true if the ids are equal, or if a forced recovery of the partition created `wanted` from `held`.
+/// Returns true if the ids are equal, or if the partition's metadata `entry` says that a forced recovery created
+/// `wanted` from `held`. In such a recovery, a new replica takes over a survivor's log after the partition has lost its
+/// majority.
 pub(super) fn may_use_files(entry: &PartitionEntry, wanted: ReplicaId, held: ReplicaId) -> bool {
     let from = entry.recovered().filter(|recovered| recovered.replica == wanted).map(|recovered| recovered.from);
     held == wanted || from == Some(held)

@@ -105,8 +105,9 @@ impl PeerBook {
         });
     }
 
-    /// Restores the registered address of `broker`. Called when `broker` opens a Raft stream to the local broker. Does
-    /// nothing unless `incarnation` is the id of the registered process.
+    /// Resets the address of `broker` in the address book to the address with which it is registered. Called when
+    /// `broker` opens a Raft stream to the local broker. Does nothing unless `incarnation` is the incarnation id with
+    /// which `broker` is registered.
     ///
     /// This corrects the address book in the following case:
     ///

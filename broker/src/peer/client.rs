@@ -180,8 +180,8 @@ impl PeerClient {
     }
 
     /// Returns true if the broker whose data directory has the id `directory` certainly no longer listens at `address`.
-    /// That is the case if nothing listens there, or if a broker with another directory id answers. Returns false if
-    /// nothing answers in time.
+    /// That is the case if the connection is refused, or if a broker with another directory id answers. Returns false
+    /// after a timeout, which proves nothing.
     pub(crate) async fn has_left(&self, address: &str, directory: DirectoryId) -> bool {
         match timeout(PROBE_TIMEOUT, TcpStream::connect(address)).await {
             Ok(Ok(_)) => {

@@ -31,12 +31,13 @@ pub struct PeerConfig {
     pub backoff_min: Duration,
     /// Maximum pause between two attempts to connect.
     pub backoff_max: Duration,
-    /// Timeout for fetching one log range of a snapshot transfer. The time that the request waits for its turn on this
-    /// broker does not count.
+    /// Timeout for fetching one log range of a snapshot transfer. The time that the request is queued on this broker
+    /// before it is sent does not count.
     pub pull_timeout: Duration,
     /// Maximum number of concurrent snapshot transfer requests that this broker sends.
     pub pulls_asked_max: usize,
-    /// Maximum number of this broker's own snapshot transfer requests that wait for their turn to be sent.
+    /// Maximum number of snapshot transfer requests that this broker queues while `pulls_asked_max` others are in
+    /// progress.
     pub pulls_waiting_max: usize,
     /// TLS settings for connections between brokers; `None` if this broker has no certificate.
     pub(crate) tls: Option<Arc<PeerTls>>,
@@ -54,7 +55,7 @@ pub struct QueueLimits {
 /// Maximum size of a response from another broker. It must be enough for the metadata checkpoint of a huge cluster, a
 /// log range with one very large batch, or the status of very many replicas.
 pub(crate) const RESPONSE_BYTES_MAX: usize = 256 << 20;
-/// Limit on the number of connections from other brokers, unless `limits.connections` is higher and applies instead.
+/// Maximum number of connections from other brokers. If `limits.connections` is higher, that setting applies instead.
 /// Each other broker opens four connections, two of them for Raft streams.
 const CONNECTIONS_MAX: usize = 4096;
 /// Maximum number of concurrent gRPC calls on one connection between brokers.
