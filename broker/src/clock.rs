@@ -14,8 +14,8 @@ pub(crate) fn now() -> Timestamp {
 
 /// Wall clock for deciding which data has expired. It detects when the system clock jumps forward.
 ///
-/// All coordinators of a broker share one `ExpiryClock`: a coordinator that is elected after such a jump must know
-/// about the jump.
+/// All group and transaction coordinators on a broker share one `ExpiryClock`. Otherwise a coordinator that is elected
+/// after a jump would not know about the jump, and would delete data too early.
 #[derive(Debug, Default)]
 pub(crate) struct ExpiryClock {
     /// Tracks jumps of the system clock. The lock is never held across an `await`.

@@ -16,7 +16,8 @@ use crate::access::{Caller, CallerWatch, Operation, Resource};
 use crate::names::repeated;
 use crate::node::Node;
 
-/// Pause after each update to a metadata watcher, so that several changes are sent in one update.
+/// Pause after each update that is sent to a client watching the metadata. Changes during the pause are combined into
+/// the next update.
 const PAUSE: Duration = Duration::from_millis(20);
 
 /// Snapshot of the cluster metadata, from which responses are built without blocking updates to the [`MetadataTable`].
@@ -26,7 +27,8 @@ pub(crate) struct ClusterView {
     pub(crate) brokers: Vec<Arc<BrokerEntry>>,
     /// Offset in the metadata log up to which this broker has applied the metadata (exclusive).
     pub(crate) applied: Offset,
-    /// Identifies the last forced recovery of the metadata log; 0 if there was none.
+    /// Id of the last forced recovery of the metadata log, which restores the log after its majority is lost; 0 if
+    /// there was none.
     pub(crate) recovery: i64,
     /// All topics, sorted by name.
     topics: Vec<Arc<Topic>>,
@@ -134,9 +136,9 @@ impl ClusterView {
     }
 }
 
-/// Produces metadata updates for one client. The first update contains everything, later ones contain the changes. If
-/// the client reads slowly, several changes are combined into one update. A watcher therefore queues no updates: it
-/// stores only a metadata offset and the leaders that it has sent.
+/// Produces metadata updates for one client. The first update contains everything, later ones contain the changes.
+/// Updates are not queued: the `Watcher` stores only a metadata offset and the leaders that it has sent. If the client
+/// reads slowly, several changes are therefore combined into one update.
 #[derive(Debug)]
 pub(crate) struct Watcher {
     node: Arc<Node>,

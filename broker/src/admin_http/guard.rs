@@ -14,8 +14,8 @@ use crate::access::{Access, Caller, Channel, Mode, Operation, Origin, Resource};
 use crate::config::{Config, is_off_loopback, split_address};
 use crate::net::acceptor::Acceptor;
 
-/// Checks whether HTTP requests to the admin listener are allowed: their use of TLS, their origin and their
-/// permissions.
+/// Decides whether an HTTP request to the admin listener is allowed. Checks that the request uses TLS where required,
+/// that a browser did not send it for another website, and that its sender has the needed permission.
 #[derive(Debug)]
 pub(super) struct Guard {
     access: Arc<Access>,

@@ -1,5 +1,5 @@
-//! Keeps the addresses and identities of the other brokers up to date. This information comes first from the list of
-//! initial voters, then from the seed brokers, then from the metadata.
+//! Keeps the addresses and identities of the other brokers up to date. A starting broker first takes them from the list
+//! of initial voters. It then asks the seed brokers, and finally follows the cluster metadata.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
@@ -17,8 +17,8 @@ use crate::peer::{PeerBook, PeerEntry, PeerIdentity, PeerNetwork};
 /// Interval at which the seed brokers are asked for the addresses of other brokers.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Adds `member`, a broker listed in this broker's persisted cluster identity, to the address book. Connections from
-/// `member` are then accepted even before it has registered with the controller.
+/// Adds the broker `member` to the address book. `member` comes from the cluster information stored in this broker's
+/// data directory. Connections from `member` are then accepted even before it has registered with the controller.
 pub(crate) fn enter(book: &PeerBook, member: &MetadataMember) {
     let entry = PeerEntry { address: member.peer_address.clone(), directory: Some(member.directory) };
     book.set(member.broker, entry);

@@ -6,6 +6,8 @@
 //! cluster instead.
 //!
 //! This module uses no sockets or clocks. Its inputs are the seeds' answers and the time, its output is a [`Decision`].
+//! In the table below, "this directory" is this broker's data directory. `Follow` joins the cluster as an initial
+//! voter, `Join` joins it by registering, and `Refuse` aborts the broker's start.
 //!
 //! ```text
 //!   no seed has a cluster, same list, this broker is first     -> Bootstrap
@@ -19,8 +21,8 @@
 //! Why the brokers cannot form two clusters:
 //!
 //! 1. A broker bootstraps a cluster only if it is first in its seed list and all seeds have the same list.
-//! 2. A seed sends the same list to every broker. So two brokers that bootstrap would both have to be first in one
-//!    list.
+//! 2. A seed sends the same list to every broker. So two brokers could both bootstrap only if both were first in that
+//!    one list, which is impossible.
 //! 3. If the first broker loses its data directory later, it learns of the cluster from another seed. It cannot
 //!    bootstrap a second cluster while any seed does not answer.
 
@@ -163,7 +165,8 @@ pub(crate) enum Decision {
     /// Join the existing cluster as an initial voter of its metadata log. Contains the cluster's bootstrap record,
     /// whose list of initial voters includes this broker's data directory.
     Follow(BootstrapRecord),
-    /// Join the existing cluster by registering with it.
+    /// Join the existing cluster by registering with its controller, because this broker is not an initial voter of the
+    /// metadata log. Contains the cluster's bootstrap record.
     Join(BootstrapRecord),
     /// Wait, then poll the seeds again. Contains the reason for waiting, which the readiness probe shows.
     Wait(String),

@@ -131,8 +131,8 @@ macro_rules! declare {
     )*};
 }
 
-/// Declares the broker-to-broker calls that a broker can execute only once it has fully started. Also generates the
-/// function `run_forwarded`, which passes a received call to its handler.
+/// Declares broker-to-broker calls, and generates the function `run_forwarded`, which passes a received call to its
+/// handler. A broker can execute these calls only after it has fully started.
 macro_rules! forwarded {
     ($($(#[$doc:meta])* $name:ident($request:ty) -> $response:ty, $again:ident, $wire:literal $(, id = $id:ident)?;)*) => {
         declare! { $($(#[$doc])* $name($request) -> $response, $again, $wire $(, id = $id)?;)* }
@@ -193,8 +193,9 @@ forwarded! {
     TrimPartition(pb::TrimPartitionRequest) -> pb::TrimPartitionResponse, Harmful, "TrimPartition";
     /// Looks up offsets in partitions that the called broker leads.
     ListOffsets(pb::ListOffsetsRequest) -> pb::ListOffsetsResponse, Harmless, "ListOffsets";
-    /// Looks up offsets like [`ListOffsets`], but as a long poll. It first waits until a partition's end offset differs
-    /// from the end offset that the request gives for that partition.
+    /// Long-polling variant of [`ListOffsets`]. The request gives the end offset that the client last saw in each
+    /// partition. The call waits until any partition's high watermark differs from that offset, and then returns the
+    /// high watermarks.
     ListOffsetsOnceNew(pb::ListOffsetsRequest) -> pb::ListOffsetsResponse, Harmless, "ListOffsetsOnceNew";
     AlterPrincipals(pb::AlterPrincipalsRequest) -> (), Harmful, "AlterPrincipals";
     AlterAcls(pb::AlterAclsRequest) -> (), Harmless, "AlterAcls";

@@ -179,7 +179,7 @@ async fn found(joined: &JoinedCluster, control: &ControllerClient) -> Result<(),
     control.command(found).await.map(|_| ())
 }
 
-/// Returns all replicas of the metadata, both voters and observers.
+/// Returns all replicas of the metadata log, each with its broker: the voters, and the observers, which do not vote.
 fn metadata_replicas(table: &MetadataTable) -> Vec<MetadataMember> {
     let voters = table.partition(METADATA_PARTITION).into_iter().flat_map(|entry| entry.places().copied());
     let places = voters.chain(table.observers());

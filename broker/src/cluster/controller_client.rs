@@ -22,8 +22,8 @@ use crate::access::Caller;
 use crate::partitions::open::Replica;
 use crate::peer::{PeerBook, PeerClient, PeerNetwork};
 
-/// Maximum time that a call spends finding the controller, about as long as two elections take. A controller that has
-/// not answered for this long counts as unreachable.
+/// Maximum time that a call spends finding the controller; about as long as two elections take. Also, if no controller
+/// has answered this broker for this long, the controller counts as unreachable.
 const LOOK_FOR_CONTROLLER_MAX: Duration = Duration::from_secs(8);
 /// Timeout for asking the controller for the committed end offset of the metadata log.
 const ANSWER_MAX: Duration = Duration::from_secs(2);
@@ -58,7 +58,7 @@ pub(crate) struct ControllerClient {
     pub(crate) state: ControllerState,
     /// Client for calls to other brokers.
     pub(crate) peers: PeerClient,
-    /// Addresses of the other brokers, any of which may know the controller.
+    /// Addresses of the other brokers. Any of these brokers can be asked which broker is the controller.
     pub(crate) book: PeerBook,
     /// Channel for requesting a forced recovery of the metadata log after its majority is lost. The recovery makes this
     /// broker's replica of that log the only voter.
@@ -163,10 +163,10 @@ impl ControllerClient {
         self.answered.lock().elapsed() > LOOK_FOR_CONTROLLER_MAX
     }
 
-    /// Waits until this broker has applied everything that the controller had committed when this was called.
+    /// Waits until this broker has applied all metadata that the controller had committed at the time of this call.
     ///
     /// # Errors
-    /// The controller cannot be asked.
+    /// Fails if the request to the controller for its committed position fails.
     pub(crate) async fn caught_up(&self) -> Result<(), Error> {
         let ask = |to| -> BoxFuture<'_, Result<MetadataPosition, Error>> {
             Box::pin(async move {

@@ -1,7 +1,7 @@
-//! Background work of the controller: fences silent brokers, replaces lost replicas, and carries out requests of an
-//! operator, such as draining a broker.
+//! Background task of the controller: fences brokers whose heartbeats have stopped, replaces lost replicas, and carries
+//! out requests of an operator, such as draining a broker.
 //!
-//! Pure functions of the metadata table decide what must be done. This task calls them at intervals.
+//! The decisions are made by pure functions that take the metadata table as input. This task calls them at intervals.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -165,9 +165,11 @@ impl ControllerState {
         meant.map(|(broker, _)| *broker).collect()
     }
 
-    /// Restarts the session timeout of all brokers if the controller's background task, which slept from `rested` to
-    /// `now`, slept for more than half a session timeout. The process was then probably suspended and could not receive
-    /// heartbeats, so missing ones do not mean that a broker is dead.
+    /// Restarts the session timeout of all brokers if this process appears to have been suspended. A suspended
+    /// controller cannot receive heartbeats, so missing ones do not mean that a broker is dead.
+    ///
+    /// `rested` and `now` are the start and end of the last sleep of the controller's background task. A sleep of more
+    /// than half a session timeout counts as a suspension.
     pub(super) fn woke(&self, rested: Instant, now: Instant) {
         if now.saturating_duration_since(rested) > self.session_timeout / 2 {
             tracing::warn!(

@@ -55,8 +55,9 @@ const ROWS_MAX: usize = 10_000;
 struct Reported {
     /// Leader epoch last reported to the controller for each partition, and when it was reported.
     leaders: HashMap<TopicPartition, (LeaderEpoch, Instant)>,
-    /// Id of the metadata log's latest forced recovery, as of the last heartbeat that the controller accepted; 0 if
-    /// there was no recovery.
+    /// Id of the metadata log's latest forced recovery (after the loss of its majority), according to the controller's
+    /// last response; 0 if there was none. When the id changes, this broker repeats its reports, because the recovered
+    /// metadata may have lost them.
     recovery: i64,
     /// When this broker last checked all its replicas and found nothing to report to the controller.
     checked_at: Option<Instant>,
@@ -401,8 +402,8 @@ pub(crate) fn lost(partition: &OpenPartition) -> Option<LostReplica> {
     })
 }
 
-/// Returns a heartbeat entry that reports this broker's replica as empty. The report keeps the controller from
-/// recovering the partition from this replica.
+/// Returns a heartbeat entry that reports this broker's replica as having no data yet. If the partition loses its
+/// majority, the controller then does not choose this replica as the one to recover the partition from.
 ///
 /// Returns `None` unless the replica is receiving a snapshot and its topic uses the flush policy `Relaxed`, which can
 /// lose data.

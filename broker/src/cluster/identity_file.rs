@@ -12,7 +12,8 @@ use prost::Message;
 
 use super::bootstrap::{BootstrapRecord, MetadataMember, member_from_message, member_to_message};
 
-/// Persisted cluster identity of a data directory.
+/// Information that a data directory stores about its cluster, such as the cluster's id, its initial voters and its
+/// registered brokers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ClusterIdentity {
     pub(crate) bootstrap_record: BootstrapRecord,
@@ -82,8 +83,8 @@ impl ClusterIdentity {
         Self { bootstrap_record, metadata_replica, recovered_from: None, brokers: Vec::new(), settled_recovery: 0 }
     }
 
-    /// Returns the identity of a single-broker cluster, or `None` if the data directory has no cluster id. Only the
-    /// cluster id is persisted for such a cluster. The id of the metadata replica is derived from the id of the data
+    /// Rebuilds the cluster identity of a single-broker cluster, which persists only its cluster id. Returns `None` if
+    /// the data directory has no cluster id. The id of the metadata replica is derived from the id of the data
     /// directory. `level` becomes the cluster's initial feature level.
     pub(crate) fn alone(data_dir: &DataDir, broker: BrokerId, peer_address: &str, level: i32) -> Option<Self> {
         let replica = single_broker_replica(data_dir);

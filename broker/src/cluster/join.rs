@@ -135,8 +135,8 @@ async fn answer_of(
 /// Checks that a restarting broker may rejoin its cluster. Asks all seeds in parallel which cluster they belong to.
 /// Also probes `earlier`, this broker's previous addresses, for a second broker with the same identity.
 ///
-/// Seeds that do not answer are ignored, because a cluster must be able to start while some brokers are down. Brokers
-/// of other clusters at earlier addresses are ignored too, because addresses are reused.
+/// Seeds that do not answer are ignored, because a cluster must be able to start while some brokers are down. A broker
+/// of another cluster at a previous address is ignored too, because the address may have been reassigned.
 ///
 /// # Errors
 /// More than half of the seeds belong to another cluster, or a second broker uses this broker's identity.

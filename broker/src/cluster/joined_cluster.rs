@@ -69,7 +69,8 @@ impl JoinedCluster {
         *self.control.write() = None;
     }
 
-    /// Returns the identity that this broker sends to other brokers.
+    /// Returns the ids with which this broker identifies itself to other brokers: those of the broker, its data
+    /// directory, its process and, once known, its cluster.
     pub(crate) fn identity(&self) -> PeerIdentity {
         PeerIdentity {
             broker: self.me.broker,

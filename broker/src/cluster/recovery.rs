@@ -3,9 +3,9 @@
 //!
 //! Steps of a recovery:
 //!
-//! 1. An operator requests it. The request is refused while any broker knows a controller, or while a majority of the
-//!    voters answers.
-//! 2. The surviving broker persists a new replica id, and the id of the replica whose log continues.
+//! 1. An operator requests it. The request is refused while any broker reports that a controller exists, or while a
+//!    majority of the voters answers.
+//! 2. The surviving broker persists a new id for its metadata replica, together with that replica's old id.
 //! 3. It opens the log under the new id, as the only voter, and so becomes the leader.
 //! 4. It commits `PartitionRecovered`. The metadata then contains the new id, and all other replicas get new ids too.
 //!
@@ -49,7 +49,7 @@ fn refused(text: String) -> Error {
 /// that broker unless it is this one.
 ///
 /// # Errors
-/// The recovery is not necessary or not possible. The text says what to do.
+/// Fails if the recovery is not necessary or not possible. The error message says what to do.
 pub(crate) async fn handle_request(
     control: &Arc<ControllerClient>,
     caller: &Caller,
@@ -68,7 +68,7 @@ pub(crate) async fn handle_request(
 /// waiting.
 ///
 /// # Errors
-/// The recovery is not necessary or not possible. The text says what to do.
+/// Fails if the recovery is not necessary or not possible. The error message says what to do.
 pub(crate) async fn recover(
     control: &Arc<ControllerClient>,
     request: pb::RecoverPartitionRequest,
@@ -160,7 +160,8 @@ async fn check_no_majority(control: &ControllerClient) -> Result<(), Error> {
 /// Returns the reason to refuse a forced recovery of the metadata log, or `None` if this check finds no reason. The
 /// recovery is refused if a controller exists, or if a majority of the voters is running.
 ///
-/// `said` holds the other brokers' responses. `own` is this broker's metadata replica, if that replica can vote.
+/// `said` holds the other brokers' responses to a `Hello` request. `own` is the id of this broker's metadata replica,
+/// if that replica can vote.
 fn majority(
     me: BrokerId,
     own: Option<ReplicaId>,

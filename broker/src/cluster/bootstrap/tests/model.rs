@@ -266,9 +266,9 @@ impl Model {
         self.at(again - self.start, Event::Ask(place, incarnation));
     }
 
-    /// Simulates the network for the `Hello` request `question`. Schedules `event`, the arrival of the request or of
-    /// its response, after a random delay. A response may arrive twice. If the delay is too long, the message is lost
-    /// and the request times out.
+    /// Simulates the delivery of one message: the `Hello` request `question`, or the response to it. `event` is the
+    /// message's arrival, which is scheduled after a random delay. A response may arrive twice. If the delay is too
+    /// long, the message is lost and the request times out.
     fn send(&mut self, question: Question, event: Event) {
         let given_up = question.asked + ANSWER_MAX;
         let delay = match self.random.random_range(0..20) {
