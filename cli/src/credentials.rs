@@ -18,7 +18,7 @@ pub(crate) struct Credentials {
     #[arg(long, global = true, help_heading = HEADING)]
     pub(crate) tls: bool,
 
-    /// Log in as this user; without a password, the terminal asks for it [env: FLOWSTONE_USER]
+    /// Log in as this user; asks for the password on the terminal if none is given [env: FLOWSTONE_USER]
     #[arg(long, global = true, value_name = "NAME", help_heading = HEADING,
           value_parser = clap::builder::NonEmptyStringValueParser::new())]
     pub(crate) user: Option<String>,
@@ -111,7 +111,8 @@ impl Credentials {
         ]
     }
 
-    /// Converts these TLS and login settings into command-line flags, each with its value. The password is left out.
+    /// Converts these TLS and login settings into command-line flags. Each pair is a flag's name without the dashes,
+    /// and its value (`None` for `--tls`, which takes none). The password is left out.
     pub(crate) fn flags(&self) -> Vec<(&'static str, Option<String>)> {
         let paths = self.paths().into_iter().filter_map(|(flag, path)| Some((flag, Some(path?.display().to_string()))));
         let user = self.user.clone().map(|user| ("user", Some(user)));

@@ -48,12 +48,12 @@ pub(crate) struct DevArgs {
     #[arg(long)]
     secure: bool,
 
-    /// Folder for the data. Without it they are in a temporary folder, which is removed at the end
+    /// Folder for the data. Without this flag, the data goes to a temporary folder that is removed at the end
     #[arg(long, value_name = "DIR", env = "FLOWSTONE_DEV_DATA_DIR")]
     data_dir: Option<PathBuf>,
 
-    /// Port for clients. The next two are for peers and for admin HTTP; those of the next broker are 100 higher. 0
-    /// takes any free ports [env: FLOWSTONE_DEV_PORT] [default: 7070]
+    /// Port for clients. The next two ports are for peers and for admin HTTP. Each further broker adds 100 to all
+    /// three. With 0, any free ports are used [env: FLOWSTONE_DEV_PORT] [default: 7070]
     // `port_of_variable` reads the variable, because clap would refuse the one that Kubernetes sets.
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(..=i64::from(PORT_MAX)))]
     port: Option<u16>,
@@ -69,7 +69,8 @@ pub(crate) struct DevArgs {
           value_parser = listen)]
     listen: IpAddr,
 
-    /// Host name that the broker gives to clients. Without it: localhost if --listen is not on loopback
+    /// Host name that clients are told to connect to. Without this flag: the address of --listen if that is a loopback
+    /// address, otherwise localhost
     #[arg(long, value_name = "HOST", env = "FLOWSTONE_DEV_ADVERTISE", value_parser = host)]
     advertise: Option<String>,
 
@@ -116,12 +117,13 @@ impl DevArgs {
     }
 }
 
-/// Parses the address on which to listen. An environment variable with an empty value counts as not set.
+/// Parses the address on which to listen. An empty text, as from an empty environment variable, gives 127.0.0.1.
 fn listen(text: &str) -> Result<IpAddr, AddrParseError> {
     if text.is_empty() { Ok(Ipv4Addr::LOCALHOST.into()) } else { text.parse() }
 }
 
-/// Parses a host name or an IPv6 address. An empty text counts as not set.
+/// Parses the value of `--advertise`: a host name or an IP address, without a port. Accepts an empty text, which later
+/// counts as if the flag were not set.
 fn host(text: &str) -> Result<String, String> {
     let is_name = !text.contains([':', '/', ' ']);
     if is_name || text.parse::<Ipv6Addr>().is_ok() {

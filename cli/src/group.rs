@@ -97,11 +97,12 @@ pub(crate) struct SeekArgs {
     /// milliseconds since 1970, or @-1h for an hour ago)
     #[arg(long, value_name = "POSITION", allow_hyphen_values = true)]
     to: From,
-    /// Only in this topic, or in those that a regular expression such as 'orders.*' matches; may be given several
-    /// times. The group need not have read it. Without it: all partitions with a committed offset
+    /// Change the position only in this topic, or in the topics that a regular expression such as 'orders.*' matches;
+    /// may be given several times. The group need not have read the topic before. Without this flag, the position
+    /// changes in all partitions with a committed offset
     #[arg(long = "topic", value_name = "TOPIC")]
     topics: Vec<String>,
-    /// Only in this partition of each topic; may be given several times
+    /// Change the position only in this partition of each topic; may be given several times
     #[arg(short, long = "partition", value_name = "PARTITION", value_parser = clap::value_parser!(i32).range(0..))]
     partitions: Vec<i32>,
     /// Change nothing, and show the new positions

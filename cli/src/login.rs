@@ -1,5 +1,5 @@
-//! Turns the settings for TLS and login into the values that a client needs. This happens once for a command, so the
-//! terminal asks for a password only once, however many clients the command creates.
+//! Prepares the TLS configuration and the password or token with which clients connect. This happens once per command,
+//! so the user is asked for a password only once, however many clients the command creates.
 
 use crate::credentials::Credentials;
 use crate::failure::{Failure, Outcome};

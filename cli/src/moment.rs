@@ -29,8 +29,8 @@ pub(crate) fn parse_span(text: &str) -> Result<Duration, String> {
     Duration::try_from_secs_f64(number * unit).ok().filter(|span| *span <= SPAN_MAX).ok_or_else(invalid)
 }
 
-/// Parses a point in time, which follows `@` in a command-line argument for a read position. Accepts RFC 3339,
-/// milliseconds since 1970, or a duration before now (`-1h`). Returns milliseconds since 1970.
+/// Parses a point in time, such as the text after the `@` in `--from @-1h`. Accepts RFC 3339, milliseconds since 1970,
+/// or a duration before now (`-1h`). Returns milliseconds since 1970.
 ///
 /// # Errors
 /// A text that describes the mistake, for a usage error.

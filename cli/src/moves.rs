@@ -116,8 +116,8 @@ async fn until_done(admin: &Admin, wanted: Awaited<'_>) -> Outcome {
     }
 }
 
-/// Formats the progress line for partition moves: `done` of `total` bytes are copied. If a broker is being drained,
-/// `left` is the number of replicas still on it.
+/// Formats the progress line for partition moves: `partitions` partitions are moving, and `done` of their `total` bytes
+/// are copied. `left` is the number of replicas still on a broker that is being drained, or else 0.
 fn progress(partitions: usize, (done, total): (u64, u64), left: i32) -> String {
     let rest = if left > 0 { format!(", {left} replicas left on the broker") } else { String::new() };
     format!("{} on the move, {} of {}{rest}", counted(partitions), output::bytes(done), output::bytes(total))

@@ -9,12 +9,12 @@ use std::io::{self, Write};
 /// Output format of a command, chosen with `-o`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Format {
-    /// For reading; columns may be added.
+    /// A table for people to read; later releases may add columns.
     #[default]
     Table,
     /// A table with more columns.
     Wide,
-    /// For programs; lists are arrays, fields may be added and never change their meaning.
+    /// For programs; lists are arrays. Later releases may add fields, but never change a field's meaning.
     Json,
     /// The same fields as json, in YAML.
     Yaml,

@@ -54,7 +54,7 @@ Examples:
   flowstone partition rebalance --dry-run    # what would move
   flowstone partition rebalance --yes        # begins up to 100 moves; repeat until --dry-run shows none")]
     Rebalance(RebalanceArgs),
-    /// Continue with one broker's copy of a partition whose other copies are permanently lost; records may be lost
+    /// Restore a partition from one broker's copy after its other copies are permanently lost; records may be lost
     #[command(after_help = "\
 Only for a partition that has lost most of its replicas. Records that the named broker lacks are lost.
 
@@ -105,7 +105,7 @@ pub(crate) struct MoveArgs {
 pub(crate) struct TransferArgs {
     #[command(flatten)]
     place: PlaceArgs,
-    /// Id of the broker that will lead; without it the best of the other replicas does
+    /// Id of the broker that will lead; without this flag, the most up-to-date of the other replicas becomes the leader
     #[arg(long, value_name = "BROKER")]
     to: Option<i32>,
 }
@@ -133,7 +133,7 @@ pub(crate) struct RecoverArgs {
     /// Id of the broker whose copy the partition continues with
     #[arg(long, value_name = "BROKER")]
     from: i32,
-    /// Only show what would be kept
+    /// Change nothing, and show which records would be kept
     #[arg(long)]
     dry_run: bool,
     /// Do not ask for confirmation; scripts are never asked

@@ -11,7 +11,8 @@ pub(crate) fn read(what: &str, path: &Path) -> Outcome<Secret> {
         .map_err(|error| Failure::usage(format!("cannot read the {what} from {}: {error}", path.display())))
 }
 
-/// Asks for a password on the terminal, without showing what is typed. Works while stdin is a pipe.
+/// Asks for a password on the terminal, without showing what is typed. Reads from the terminal directly, so it works
+/// even if stdin is a pipe.
 ///
 /// # Errors
 /// Fails if there is no terminal, or nothing was typed. `remedy` says how to give the password without a terminal.

@@ -41,10 +41,11 @@ impl Goal {
         }
     }
 
-    /// Computes the offset at which to stop reading each partition. `ends` holds the partitions' current end offsets.
+    /// Computes the offset at which to stop reading each partition, in the order of `ends`. `ends` holds the
+    /// partitions' current end offsets or, for `Goal::Time`, the offsets that were found for the timestamp.
     ///
     /// Returns `None` if the command reads without a limit. Also returns `None` while no partition has reached the
-    /// `--until` offset, unless `-e` was given too.
+    /// `--until` offset, unless `-e` (stop at the current end) was given too.
     fn cut(self, ends: impl Iterator<Item = i64> + Clone) -> Option<Vec<i64>> {
         match self {
             Goal::Never => None,

@@ -92,8 +92,9 @@ pub(super) async fn run(
     reading.finish(done, common.timeout).await
 }
 
-/// Returns how long the consumer group may make no progress before the command fails. Without `--timeout`, this time
-/// exceeds `session_timeout`. The group then has time to reassign a dead member's partitions.
+/// Returns how long the consumer group may make no progress before the command fails: the command's timeout plus
+/// `REASSIGNMENT`. If the user did not set `--timeout`, the timeout is at least `session_timeout`, so that the group
+/// has time to notice a dead member and reassign its partitions.
 fn patience(common: &Common, session_timeout: Duration) -> Duration {
     let timeout = match common.given.timeout {
         FlagSource::Unset => common.timeout.max(session_timeout),
@@ -122,8 +123,8 @@ fn named(positions: &[&Position]) -> String {
 }
 
 struct Reading {
-    /// Queue of rebalance events. Declared before `group` so that it is dropped first: queued partition revocations
-    /// must be released before this member leaves the group.
+    /// Queue of rebalance events. Declared before `group` so that it is dropped before this member leaves the group: a
+    /// queued `Revocation` holds up the rebalance until it is dropped.
     events: GroupEvents,
     group: GroupConsumer,
     printing: Printing,
@@ -139,8 +140,8 @@ struct Reading {
     waiting_since: Option<Instant>,
     /// Whether the command has printed what it is waiting for.
     is_wait_reported: bool,
-    /// Time and result of the last check of the group's progress. The result lists the stop offsets that the group had
-    /// not reached yet. `-e` or `--until` sets the stop offsets.
+    /// When the command last checked the group's progress, and which stop offsets (from `-e` or `--until`) the group
+    /// had not reached at that time.
     asked: Option<(Instant, Vec<Position>)>,
     admin: Admin,
     /// The group's committed offsets at the last check, for the partitions that it has not finished reading. If these
@@ -269,11 +270,11 @@ impl Reading {
         is_done
     }
 
-    /// Commits this member's positions if `--from OFFSET` was given. `ends` lists the partitions to consider; those of
-    /// other members are skipped.
+    /// Commits this member's current positions if `--from OFFSET` was given. Covers only the partitions that appear in
+    /// `ends` and are assigned to this member.
     ///
-    /// A partition may have no records after the `--from` offset, and a start offset is not committed automatically.
-    /// Without this commit, the other members would keep waiting for progress in that partition.
+    /// If a partition has no records after the `--from` offset, nothing is printed, so nothing else commits an offset
+    /// for it. Without this commit, the other members would keep waiting for progress in that partition.
     async fn commit_start(&mut self, ends: &[Position]) {
         let own = |end: &Position| {
             let position = self.group.position(&end.topic, end.partition).ok()?;
@@ -289,8 +290,8 @@ impl Reading {
         }
     }
 
-    /// Resets the stall timer if the group has finished a partition or committed new offsets since the last check.
-    /// `unread` lists the stop offsets that the group has not reached.
+    /// Sets the time of the last progress to now if the group has finished a partition or committed new offsets since
+    /// the last check. `unread` lists the stop offsets (from `-e` or `--until`) that the group has not reached.
     async fn note_progress(&mut self, unread: &[Position]) {
         let Ok(described) = self.admin.describe_group(&self.group.group()).await else { return };
         let places: HashSet<(&str, i32)> = unread.iter().map(|end| (&*end.topic, end.partition)).collect();

@@ -17,7 +17,7 @@ const LOOK_EVERY: Duration = Duration::from_secs(2);
 #[derive(Debug)]
 pub(super) struct Reader {
     consumers: Vec<Consumer>,
-    /// Index of the consumer to poll first.
+    /// Index in `consumers` of the consumer to poll first. It rotates, so that a busy topic does not starve the others.
     turn: usize,
     /// Channel that delivers a consumer for each new topic matching the user's pattern. `None` if new topics are not
     /// followed.

@@ -48,7 +48,7 @@ It never holds records, their keys, passwords, private keys or the metadata log.
 pub(crate) struct BundleArgs {
     /// The file to write, `-` for stdout [default: flowstone-debug-TIME.tar.gz]
     file: Option<PathBuf>,
-    /// Explain this configuration file of a broker too
+    /// A broker's configuration file; the bundle then lists its settings, and where each value came from
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
 }

@@ -9,9 +9,8 @@ const KAFKA_PORT: u16 = 9092;
 
 /// Returns the Kafka port for broker `number`, counted from 0. A result of 0 means any free port.
 ///
-/// `given` is the first broker's port, from `--kafka-port`. Without that flag, the ports start at 9092, and the result
-/// is 0 if the computed port is in use. It is also 0 without the flag if `has_default_ports` is false, which means that
-/// the first broker does not have the default client port.
+/// The first broker's port is `given` (from `--kafka-port`), or else 9092. Each further broker adds 100. Without
+/// `given`, the result is 0 if the computed port is in use, or if `has_default_ports` is false (`--port` is not 7070).
 pub(super) fn choose(listen: IpAddr, given: Option<u16>, has_default_ports: bool, number: u16) -> Outcome<u16> {
     let first = given.unwrap_or(if has_default_ports { KAFKA_PORT } else { 0 });
     if first == 0 {

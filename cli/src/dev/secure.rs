@@ -38,7 +38,8 @@ const SETUP_MAX: Duration = Duration::from_secs(60);
 pub(super) struct Secure {
     folder: PathBuf,
     password: Secret,
-    /// Folder for the brokers' sockets, if the path of the data directory is too long for them.
+    /// Temporary folder for the brokers' Unix sockets. `None` if the data directory's path is short enough for the
+    /// sockets to be created there.
     sockets: Option<TempDir>,
 }
 

@@ -82,7 +82,7 @@ fn named(names: &[String]) -> String {
     if more > 0 { format!("{first} and {more} more") } else { first }
 }
 
-/// Checks whether the addresses given to the command lead to one cluster.
+/// Checks that a broker answers at each bootstrap address, and that all these brokers belong to the same cluster.
 fn servers(facts: &Facts, findings: &mut Findings) {
     const CHECK: &str = "server";
     for server in &facts.servers {
@@ -553,7 +553,7 @@ mod tests {
         }
     }
 
-    /// Returns test input for the checks of `flowstone doctor` that describes a cluster of three healthy brokers.
+    /// Returns the facts that `flowstone doctor` would collect from a cluster of three healthy brokers.
     fn sound() -> Facts {
         let heard = |id| ControllerView {
             id,

@@ -1,5 +1,5 @@
-//! Collects the facts about a cluster for `flowstone doctor`, even if half of the cluster is dead. Sends separate
-//! requests to every broker at the same time.
+//! Collects the facts about a cluster that the checks of `flowstone doctor` need. Queries each broker directly and
+//! concurrently, so that it gets results even if many brokers are down.
 
 use super::certificates::{self, Expiry};
 use crate::args::{Common, SOCKET_PREFIX};
