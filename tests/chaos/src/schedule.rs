@@ -153,8 +153,9 @@ pub struct Schedule {
 const CALM: Duration = Duration::from_secs(3);
 
 impl Schedule {
-    /// Creates a fault schedule for a run of duration `length`. Cycles through `brokers` and `kinds` in shuffled order.
-    /// The same seed always gives the same schedule.
+    /// Creates a fault schedule for a run of duration `length`. Each fault takes the next kind from `kinds` and the
+    /// next broker from `brokers`. Each list is shuffled, and is used up before any item repeats. The same seed always
+    /// gives the same schedule.
     pub fn new(seed: u64, length: Duration, brokers: &[i32], kinds: &[FaultKind]) -> Schedule {
         let mut random = StdRng::seed_from_u64(seed);
         let mut steps = Vec::new();

@@ -145,13 +145,13 @@ pub(crate) struct Log {
     pub(crate) partition: PartitionId,
     pub(crate) values: OffsetMap,
     pub(crate) gaps: Vec<Gap>,
-    /// Offset ranges that consumers have read. A consumer's current range is added only when the consumer seeks or is
-    /// reassigned.
+    /// Offset ranges that consumers have read through. The range that a consumer is still reading is missing here until
+    /// that consumer seeks or is reassigned.
     pub(crate) covered: Ranges,
     /// Offset ranges that `ReadCommitted` consumers have read through. The range that a consumer is still reading is
     /// missing here until that consumer seeks or is reassigned.
     pub(crate) covered_committed: Ranges,
-    /// Lowest offset whose record must still exist. Earlier records may have been deleted.
+    /// Offset below which records may have been deleted on purpose. All records from this offset on must still exist.
     pub(crate) trimmed: i64,
     pub(crate) fully_read: bool,
     /// Exclusive end of the offsets known to be committed, judging by quorum acknowledgements, consumed records and
@@ -476,13 +476,14 @@ impl History {
         log.trimmed = log.trimmed.max(log_start.get());
     }
 
-    /// Records that a partition permanently lost a majority of its replicas and was force-recovered from a single
-    /// replica, whose log ends at `end`.
+    /// Records that a partition permanently lost a majority of its replicas, and was forced to continue from a single
+    /// surviving replica. That replica's log ends at `end`.
     ///
     /// - Values at or above `end` may be missing, or may appear again at another offset.
     /// - All guarantees still hold for values below `end`.
     /// - Readers that were beyond `end` continue at `end`.
-    /// - Responses to offset queries sent before the recovery must not be passed to [`told`](Self::told).
+    ///
+    /// If an offset query was sent before this recovery, the caller must not pass its response to [`told`](Self::told).
     pub fn recovered(&mut self, log: LogId, end: Offset) {
         let at = end.get();
         let state = &mut self.logs[log.0 as usize];

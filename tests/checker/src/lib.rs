@@ -20,6 +20,8 @@
 //! ```
 //!
 //! # How it is used
+//! A *value* is the unique payload of one test record.
+//!
 //! A workload records each event in a [`History`], in the order in which the events happen. It records a send before
 //! the value is sent, the outcome once it is known, and a read once the record has arrived. The outcome of a send is
 //! *acknowledged*, *failed* (the value is not stored and never will be) or *unknown* (the value may be stored now or

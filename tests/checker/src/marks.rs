@@ -1,4 +1,4 @@
-//! Tracks the values that clients observe for partition offsets that must never decrease, such as the high watermark.
+//! Tracks what clients observe of a partition's high watermark, and of its other offsets that must never decrease.
 
 use std::collections::HashMap;
 

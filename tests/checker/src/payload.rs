@@ -1,8 +1,7 @@
 //! Encodes the id of a test value as a record payload, and decodes and verifies such payloads.
 //!
-//! Format: `flowstone-checker <run> <number> <bytes> <filling>`. The run id, value id and total length are hexadecimal.
-//! The filling is padding that is derived from the two ids, so that every changed, missing or misplaced byte is
-//! detected.
+//! Format: `flowstone-checker <run id> <value id> <total length> <padding>`. The three numbers are hexadecimal. The
+//! padding is derived from the two ids, so that every changed, missing or misplaced byte is detected.
 
 use std::fmt;
 

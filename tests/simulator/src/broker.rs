@@ -69,9 +69,9 @@ pub(crate) struct SimBroker {
     pub(crate) release: u32,
     /// Highest feature level that the broker will support after its next start.
     next_release: u32,
-    /// Whether the broker has crashed and has not yet reopened all its replicas. Until a replica is reopened, the
-    /// flushed index that it has recorded on disk may be too low. The simulator flips no bits on the broker's disk
-    /// during this time.
+    /// Whether the broker has crashed and has not yet reopened all its replicas. The simulator flips no bits on the
+    /// broker's disk during this time. Until a replica is reopened, the flushed index that it has recorded on disk may
+    /// be too low, so it could mistake a damaged entry for a torn write and silently truncate it.
     pub(crate) crashed: bool,
     /// Duration of each flush while the disk is slow. `None` otherwise.
     pub(crate) slow_flushes: Option<Duration>,

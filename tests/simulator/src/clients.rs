@@ -72,8 +72,8 @@ pub(crate) struct Operation {
     pub(crate) client: usize,
     pub(crate) group: usize,
     pub(crate) broker: usize,
-    /// Number of records in the batch of a produce request with `acks=quorum`; `None` for any other request. The
-    /// acknowledged base offset plus this number is the offset after the batch.
+    /// Number of records in the batch of a produce request with `acks=quorum`; `None` for any other request. When the
+    /// batch is acknowledged, the simulator uses this number to check that the whole batch is committed.
     pub(crate) next_of: Option<u64>,
     /// Sequence number of the first record in the batch, if this is a produce request.
     pub(crate) sequence: i32,
@@ -183,7 +183,7 @@ impl World {
         Run(self.plan.seed)
     }
 
-    /// Creates the clients that are part of the cluster from the beginning.
+    /// Creates the clients that exist from the beginning of a simulation.
     pub(crate) fn make_clients(&mut self) {
         for group in 0..self.plan.record_groups() {
             let tp = self.groups[group].tp;
@@ -427,7 +427,7 @@ impl World {
         self.schedule(PATIENCE, Event::Answer { operation, answer: Answer::Lost });
     }
 
-    /// Handles a client's request that arrived at a broker.
+    /// Handles a client's request that arrived at a broker. `operation` is the request's unique number.
     pub(crate) fn on_request(&mut self, broker: usize, operation: u64, request: Request) {
         // A transactional request takes effect whenever it arrives, even if no client waits for the answer.
         let asked = self.operations.get(&operation).map(|it| it.group);
@@ -483,7 +483,7 @@ impl World {
         self.after(broker);
     }
 
-    /// Handles the answer to a client's request, or the request's timeout.
+    /// Handles the answer to a client's request, or the request's timeout. `number` identifies the request.
     pub(crate) fn on_answer(&mut self, number: u64, answer: Answer) {
         let Some(operation) = self.operations.remove(&number) else { return };
         let client = operation.client;
@@ -586,7 +586,7 @@ impl World {
     }
 
     /// Returns a random broker that has a replica of the partition with index `group`, excluding the broker `than`. If
-    /// there is no such broker, picks among all brokers.
+    /// there is no such broker, picks among all brokers, including `than`.
     pub(crate) fn other_broker(&mut self, group: usize, than: usize) -> usize {
         let brokers: Vec<_> =
             self.groups[group].places().map(|place| place.broker).filter(|&broker| broker != than).collect();

@@ -1,9 +1,10 @@
-//! Wraps the broker's I/O-free logic for the simulator: state machines, coordinator commands, and the decisions that
-//! brokers and the controller derive from the metadata. The simulator provides time, randomness and the network.
+//! Gives the simulator access to the parts of the real broker that do no I/O. These are the state machines, the
+//! commands for coordinators, and the decisions that brokers and the controller derive from the metadata. The simulator
+//! provides time, randomness and the network.
 //!
 //! A coordinator is a [`LogMachine`] that applies the log of a partition. A [`Command`] is submitted to the handle of
-//! the leading replica. The [`Answer`] arrives once all log entries that it depends on are committed. To add another
-//! kind of coordinator, add constructors of its state machine and of its commands here.
+//! that partition's leader. The [`Answer`] arrives once all log entries on which the answer depends are committed. To
+//! add another kind of coordinator, add constructors of its state machine and of its commands here.
 
 mod coordinators;
 
@@ -373,7 +374,8 @@ impl Command {
 
     /// Returns the command that a partition's leader sends to the controller to report progress of a reassignment.
     /// `wanted` lists the target replicas, and `removed` the replicas removed from the Raft group. If `removed` is
-    /// empty, the report means that the leader is ready to remove the old replicas.
+    /// empty, the report means that the leader is ready to remove the old replicas. `seed` is the random seed for the
+    /// ids of new replicas.
     pub(crate) fn progress(tp: TopicPartition, wanted: Vec<ReplicaId>, removed: Vec<ReplicaId>, seed: u64) -> Self {
         let may_remove = removed.is_empty();
         Self::metadata(MetadataCommand::MoveProgress(MoveProgress { tp, may_remove, removed, wanted, seed }))
@@ -409,7 +411,8 @@ impl ControllerUpkeep {
     /// Records a broker's report that one of its replicas has lost data. Does nothing unless `health` is
     /// [`Health::Lost`]. Call [`heard`](Self::heard) first, to record the broker's heartbeat.
     ///
-    /// A replica that is receiving a snapshot is also reported as lost. Its log is then reported as empty.
+    /// A broker may send such a report for a replica that is receiving a snapshot, too. The report then describes the
+    /// replica's log as empty.
     pub(crate) fn lost(&mut self, broker: BrokerId, tp: TopicPartition, replica: ReplicaId, health: &Health) {
         if let Health::Lost { lost_memory, last_term, last_index, .. } = health {
             let end = LogEnd { term: *last_term, index: *last_index };
@@ -418,8 +421,8 @@ impl ControllerUpkeep {
     }
 
     /// Returns the commands that the controller must submit now, for example to fence a broker or to replace a lost
-    /// replica. Omits commands that replace a replica of the metadata partition, because the simulator replaces those
-    /// replicas itself.
+    /// replica. `seed` is the random seed for the ids of new replicas. Omits commands that replace a replica of the
+    /// metadata partition, because the simulator replaces those replicas itself.
     pub(crate) fn due(&mut self, view: &MetadataView, now: Instant, seed: u64) -> Vec<Command> {
         view.0.with(|table| {
             self.liveness.keep(table);
@@ -435,7 +438,7 @@ impl ControllerUpkeep {
     }
 
     /// Returns the command with which an operator recovers a partition that has lost its majority. The partition
-    /// continues with the data of the replica `survivor`.
+    /// continues with the data of the replica `survivor`. `seed` is the random seed for the ids of new replicas.
     pub(crate) fn recover(&self, tp: TopicPartition, survivor: ReplicaId, seed: u64) -> Command {
         Command::metadata(MetadataCommand::RecoverPartition(RecoverPartition {
             tp,

@@ -191,9 +191,9 @@ fn replica_with_rotten_hard_state_is_replaced() {
     });
 }
 
-/// Simulates a machine reboot by editing the files of a killed broker. At its next start, the broker assumes that its
-/// unflushed entries are lost. Returns the number of the broker's replicas that may have acknowledged unflushed
-/// entries.
+/// Simulates a machine reboot by overwriting the boot id in the files of a killed broker. At its next start, the broker
+/// assumes that its unflushed entries are lost. Returns the number of the broker's replicas that may have acknowledged
+/// entries before flushing them, as `flowstone.flush=relaxed` allows.
 fn forget_memory(data_dir: &Path) -> usize {
     let notes = files(data_dir, &|name| name == "relaxed");
     for note in notes.iter().chain([&data_dir.join("running")]) {

@@ -203,8 +203,9 @@ fn run_many(arguments: &Arguments) -> std::process::ExitCode {
     if found == 0 && !is_vacuous { std::process::ExitCode::SUCCESS } else { std::process::ExitCode::FAILURE }
 }
 
-/// Minimum number of seeds that a run needs for the coverage check. The check requires every kind of simulated event to
-/// occur at least once. If the check fails, the simulator prints `VACUOUS` and the missing kinds.
+/// Minimum number of seeds for the coverage check; with fewer seeds, the check is skipped. The check requires every
+/// kind of simulated event to occur with at least one seed. If it fails, the simulator prints `VACUOUS` and the missing
+/// kinds.
 const VACUOUS_FROM: u64 = 200;
 
 /// Results of all runs so far.
