@@ -176,8 +176,8 @@ impl<M: Machine> ReplicaHandle<M> {
         self.send(Event::Trim { to, reply });
     }
 
-    /// Tells this replica which brokers host the other replicas of its Raft group. If a replica's messages have come
-    /// from a different broker than `peers` names, the broker that sent the messages is used instead.
+    /// Tells this replica which broker hosts each of the other replicas of its Raft group. If a later message from one
+    /// of those replicas arrives from a different broker, that broker overrides the entry in `peers`.
     pub fn set_peers(&self, peers: Arc<[(ReplicaId, BrokerId)]>) {
         // If the shard has stopped, the next start gets them from the metadata.
         drop(self.port.inbox.report(Message::SetPeers { slot: self.slot, peers }));

@@ -1,5 +1,5 @@
-//! [`HardStateWriter`]: writes terms, votes and flushed indexes of a shard's replicas to a hard-state file. One append
-//! and one flush cover many replicas.
+//! [`HardStateWriter`]: writes the hard states of many replicas to one file, so that they share one append and one
+//! flush. A replica's hard state is its term, its vote, and the index up to which its log is flushed.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -29,8 +29,8 @@ pub(crate) struct HardStateWriter {
     /// progress are in `in_flight` instead.
     waiting: Vec<Waiter>,
     in_flight: Option<Vec<Waiter>>,
-    /// Time since which a log's new flushed index has been waiting to become durable in the hard-state file; `None` if
-    /// none is waiting. If several are waiting, the oldest counts. A flushed index records how far a log is flushed.
+    /// Time of the oldest `mark` call whose hard state still waits for a flush of this file to start; `None` if there
+    /// is no such call. `mark` queues a hard state to record how far a replica's log is flushed.
     unflushed_since: Option<Instant>,
     /// Error of a failed write or flush. While it is set, nothing is written to the hard-state file.
     failed: Option<String>,
@@ -94,9 +94,11 @@ impl HardStateWriter {
         self.failed.as_deref()
     }
 
-    /// Queues a replica's new term or vote, and registers the replica as waiting for the flush. `slot` (the replica's
-    /// key in its shard) and `number` (the write's sequence number) are what `flushed` later returns for this write.
-    /// Returns false if no flush will follow because of an earlier I/O error.
+    /// Queues a replica's new term or vote, and registers the replica as waiting for the flush. Returns false if no
+    /// flush will follow because of an earlier I/O error.
+    ///
+    /// `slot` is the replica's key in its shard, and `number` is the sequence number of this write. When the flush has
+    /// finished, the method `flushed` returns this pair.
     #[must_use]
     pub(crate) fn put(&mut self, slot: SlotKey, number: HardStateNumber, replica: ReplicaId, state: HardState) -> bool {
         self.to_append.push((replica, state));
@@ -125,13 +127,13 @@ impl HardStateWriter {
         if self.in_flight.is_some() || self.failed.is_some() { None } else { self.unflushed_since }
     }
 
-    /// Appends the queued Raft hard states to the file. Also returns a flush job if no flush is running and one of
-    /// these is true:
+    /// Appends the queued Raft hard states to the file. The result contains a job that flushes the file, if no flush is
+    /// running and one of these is true:
     ///
     /// - A replica waits for a flush.
     /// - The file is almost full.
-    /// - `sync_flushed_indexes` is set. The file records how far each log is flushed, and this argument asks to make
-    ///   those indexes durable.
+    /// - `sync_flushed_indexes` is set. Each hard state also records the index up to which the replica's log is
+    ///   flushed, and this argument asks to make those indexes durable.
     pub(crate) fn write(&mut self, sync_flushed_indexes: bool) -> Result<Written, StorageError> {
         if self.failed.is_some() {
             return Ok(Written::default());

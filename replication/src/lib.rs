@@ -1,4 +1,4 @@
-//! Replicas as Raft state machines without I/O, and the shard threads that run them.
+//! Raft replicas, written without I/O of their own, and the threads that run them. Each such thread is called a shard.
 //!
 //! Guarantees:
 //!

@@ -1,6 +1,9 @@
 //! Members of a Raft group, and their encoding. The Raft crate's own encoding of members is never stored, and is never
 //! decoded from another broker's bytes.
 //!
+//! These are the encodings of a whole membership and of one change. The fields `voters` and `learners` each hold the
+//! number of ids that follow.
+//!
 //! ```text
 //! membership  version u8 = 1 | voters u32 | voter id u64 ... | learners u32 | learner id u64 ...     (big endian)
 //! change      version u8 = 1 | kind u8 (1 add learner, 2 promote, 3 remove) | replica id u64
@@ -26,7 +29,7 @@ pub struct Membership {
 /// Why bytes are not a valid membership or membership change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum MembershipError {
-    /// The bytes have a wrong length.
+    /// The input is too short or too long. Holds its length in bytes.
     #[error("the encoded membership has an invalid length of {0} bytes")]
     Length(usize),
     /// The format version of the bytes is newer than this release knows.

@@ -1,10 +1,11 @@
-//! Counters and times that a shard publishes as metrics.
+//! Counters and durations that a shard (a thread that runs replicas) publishes as metrics.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-/// Upper bounds of the flush histogram's buckets. One more bucket counts all flushes above the last bound.
+/// Upper bounds of the buckets in the histogram of log flush durations. One more bucket counts all flushes that took
+/// longer than the last bound.
 pub const FLUSH_BUCKETS: [Duration; 10] = [
     Duration::from_micros(50),
     Duration::from_micros(100),
@@ -106,8 +107,8 @@ impl Counters {
         *self.slow_until.lock().unwrap_or_else(PoisonError::into_inner) = Some(now + SLOW_FOR);
     }
 
-    /// Announces that the shard's thread is about to block on a flush. If the flush is still running at the time
-    /// `slow_from`, other threads treat the disk as slow. After the flush, the shard's thread calls this again with
+    /// Sets the time `slow_from` at which other threads begin to treat the disk as slow. The shard's thread calls this
+    /// before it blocks on a flush, so that a flush that hangs is noticed. After the flush, it calls this again with
     /// `None`.
     pub(crate) fn waits_for_flush(&self, slow_from: Option<Instant>) {
         *self.slow_from.lock().unwrap_or_else(PoisonError::into_inner) = slow_from;

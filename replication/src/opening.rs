@@ -1,8 +1,9 @@
-//! Opens a replica from its files, closes its log, and notes on the disk that a broker is running.
+//! Opens a replica from its files, closes its log, and records on the disk whether the broker is running.
 //!
-//! The outcome of opening depends on the replica's directory, on its hard state, and on its [`Start`] mode: initial
-//! ("first") voter, learner, or recovered after a loss of the majority. The last three columns give the outcome for
-//! each mode:
+//! The table shows the outcome of opening a replica; "lost" and "quarantined" are explained below it. The first two
+//! columns say whose log is in the replica's directory, and whether a hard state is stored for the replica. The last
+//! three give the outcome for each [`Start`] mode: initial ("first") voter, learner, or recovered after a loss of the
+//! majority.
 //!
 //! | directory has a log of | hard state | first voter | learner | recovered |
 //! |---|---|---|---|---|
@@ -51,9 +52,9 @@ const RELAXED_FILE: &str = "relaxed";
 /// Amount by which the term is raised when a partition that lost its majority is recovered from one surviving replica.
 ///
 /// The step is so large that the lost replicas cannot have reached the new term: they would need about twelve days at
-/// one election per second. Their data may turn up later, at a consumer or on a disk that comes back. Its lower term
-/// then identifies that data as a diverged history. Terms must fit into an `i32`, which allows about two thousand
-/// recoveries.
+/// one election per second. Records of the lost replicas may turn up later, at a consumer or on a disk that comes back.
+/// Their lower term then identifies these records as a diverged history. Terms must fit into an `i32`, which allows
+/// about two thousand recoveries.
 const RECOVERED_TERMS: u64 = 1 << 20;
 
 /// Result of opening a replica.
@@ -480,11 +481,11 @@ fn missing(spec: &ReplicaSpec) -> String {
     )
 }
 
-/// Records in [`RUNNING_FILE`] that a broker is running. Returns whether the host crashed during an earlier run, which
-/// may have lost unflushed data.
+/// Records in [`RUNNING_FILE`] that a broker is running. Returns whether the host crashed while an earlier broker
+/// process was running. Such a crash may have lost unflushed data.
 ///
-/// After such a crash the file is left unchanged, so that a second crash cannot hide the loss. Every start then returns
-/// true, until the broker has opened all replicas and stopped cleanly.
+/// After such a crash the file is left unchanged, so that a second crash cannot hide the loss. This function then
+/// returns true at every start, until the broker has opened all replicas and stopped cleanly.
 pub(crate) fn mark_running(disk: &Arc<dyn Disk>, data_dir: &DataDir, boot_id: &str) -> std::io::Result<bool> {
     let path = data_dir.path().join(RUNNING_FILE);
     if disk.exists(&path)? {
@@ -546,9 +547,9 @@ pub(crate) fn mark_stopped(data_dir: &DataDir, boot_id: &str) {
     }
 }
 
-/// Returns whether all replicas that may have lost unflushed data in a host crash have been checked. Each replica is
-/// checked for lost data when it is opened. Also returns true if the host did not crash. `running` is the path of the
-/// file `RUNNING_FILE`, which reveals such a crash.
+/// Returns true if no replica still has to be checked for data lost in a host crash. That is the case if the host did
+/// not crash, or if every replica that may have lost unflushed data has been opened since. Opening a replica performs
+/// the check. `running` is the path of `RUNNING_FILE`, the file that reveals such a crash.
 fn are_all_checked(data_dir: &DataDir, running: &Path, boot_id: &str) -> std::io::Result<bool> {
     let disk = &**data_dir.disk();
     if read_note(disk, running)? == boot_id.as_bytes() {

@@ -134,8 +134,8 @@ type WaitingRead = (ReadRequest, Reply<Result<ReadAnswer, Error>>);
 pub(crate) struct ParkedReads {
     reads: Vec<WaitingRead>,
     reads_max: usize,
-    /// Clock tick since which reads have been waiting while this replica has had no contact with a leader. Reset to
-    /// `None` when the replica hears from a leader.
+    /// Clock tick at which this follower first had waiting reads while it was out of contact with a leader, or its disk
+    /// was full. Such reads fail after a timeout. Reset to `None` when the condition ends.
     unheard_since: Option<u64>,
 }
 
@@ -165,8 +165,8 @@ impl ParkedReads {
         self.unheard_since.is_some()
     }
 
-    /// Queues a read until new records arrive. If the queue is full, first drops the reads that their callers have
-    /// abandoned. If the queue is still full, returns `Err(reply)`, and the caller must answer the read itself.
+    /// Queues a read until new records arrive. If the queue is full, first drops the reads that nobody waits for any
+    /// more. If the queue is still full, returns `Err(reply)`, and the caller must answer the read itself.
     pub(crate) fn park(
         &mut self,
         request: ReadRequest,

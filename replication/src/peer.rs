@@ -158,12 +158,12 @@ pub enum PeerBody {
         request: u64,
         /// Commit index of the follower.
         index: RaftIndex,
-        /// Whether the follower refuses to confirm the requester's leadership, because it has another leader. No broker
-        /// sets this at present: such a follower responds with its higher term instead.
+        /// Whether the follower refuses to confirm the requester's leadership, because the follower has another leader.
+        /// Always false at present: a follower that has another leader responds with its higher term instead.
         refused: bool,
     },
-    /// Notice that the sender has closed or is reopening its replica. Earlier messages to that replica will get no
-    /// response. If the sender was the leader, its followers start an election early.
+    /// Notice that the sending replica has been closed or is being reopened. It will not respond to messages that were
+    /// sent to it earlier. If it was the leader, its followers start an election early.
     Ended,
 }
 
@@ -215,9 +215,9 @@ pub struct GroupHeartbeatAnswer {
     pub number: u64,
     /// Number of the answering shard (a thread that runs replicas), counted from 1.
     pub lane: u32,
-    /// Whether the responding shard agrees with the heartbeat's sender on the session (their unbroken series of
-    /// heartbeats). Both the session id and the checksum of the covered Raft groups must match. If false, the session
-    /// ends.
+    /// Whether the responding shard recognizes the session of the answered heartbeat. A session is an unbroken series
+    /// of `GroupHeartbeat` messages between two shards (threads that run replicas). Both the session id and the
+    /// checksum of the covered Raft groups must match the responder's own. If false, the session ends.
     pub is_known: bool,
     /// Raft groups that the responding shard wants removed from the `GroupHeartbeat`, the single heartbeat for many
     /// idle groups. These groups have a new leader or are no longer idle.

@@ -1,4 +1,5 @@
-//! [`Port`]: a shard's inbox and memory budget, and the messages that a shard accepts.
+//! [`Port`]: the inbox and memory budget of a shard (a thread that runs replicas), and the messages that a shard
+//! accepts.
 
 use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, mpsc};
@@ -129,7 +130,8 @@ pub(crate) enum Message<M: Machine> {
     Scrubbed {
         slot: SlotKey,
         scrubbed: Result<Scrubbed, ReadError>,
-        /// Whether this integrity check was triggered by a read that found damage. False for periodic scrubbing.
+        /// Whether the log was checked for damage because a read had found some. False if the check was part of the
+        /// periodic background scan (scrubbing).
         by_read: bool,
     },
     Repaired {
@@ -254,8 +256,8 @@ pub(crate) struct Copied {
     /// fetching them. `None` once this log has no more usable entries.
     pub(crate) kept: Option<Box<KeptLog>>,
     pub(crate) bytes: u64,
-    /// Raft index at which a gap in the replica's existing log ends. The snapshot transfer must fetch the entries up to
-    /// this index from other replicas. It may copy later entries from the existing log.
+    /// Last Raft index that the snapshot transfer must fetch from other replicas before it tries the replica's existing
+    /// log again. Set if the job reached a gap in that log, and the log may have usable entries after the gap.
     pub(crate) missing: Option<RaftIndex>,
     /// Disk-full error that interrupted a snapshot transfer while it was reusing entries from the replica's existing
     /// log. `None` if the disk is not full.

@@ -2,16 +2,17 @@
 //!
 //! - The crate draws election timeouts from the thread's random numbers. The adapter instead derives the timeout from a
 //!   seed, the replica id and the term. It sets the timeout again after every call that may have reset it.
-//! - It logs through `slog`. The adapter passes the messages to `tracing` and lowers the severity of all but errors,
-//!   because thousands of groups share one process and its log output.
-//! - It panics on states that it considers impossible. The panic is caught here, and the replica is reopened.
-//! - Its `propose` copies the data. The adapter instead passes proposals to the crate's `step`, as `Bytes`.
-//! - It would forward a proposal to the leader. The adapter passes a proposal to the crate only on the leader.
-//! - Its wire format is rust-protobuf. Messages are converted from and to our own types here.
-//! - Its leader builds messages for every heartbeat. The adapter instead keeps the leader's clock itself, and handles
-//!   the heartbeats of idle groups without a full `Replica::step` ([`RaftAdapter::quick_ticks`],
+//! - The crate logs through `slog`. The adapter passes the messages to `tracing` and lowers the severity of all but
+//!   errors, because thousands of groups share one process and its log output.
+//! - The crate panics on states that it considers impossible. The panic is caught here, and the replica is reopened.
+//! - The crate's `propose` copies the data. The adapter instead passes proposals to the crate's `step`, as `Bytes`.
+//! - The crate would forward a follower's proposal to the leader. The adapter passes proposals to it only on the
+//!   leader.
+//! - The crate's wire format is rust-protobuf. Messages are converted from and to our own types here.
+//! - As leader, the crate builds messages for every heartbeat. The adapter instead keeps the leader's clock itself, and
+//!   handles the heartbeats of idle groups without a full `Replica::step` ([`RaftAdapter::quick_ticks`],
 //!   [`RaftAdapter::quick_message`]).
-//! - It sends a snapshot once and waits forever. The adapter repeats the snapshot offer.
+//! - The crate sends a snapshot once and waits forever. The adapter repeats the request to copy the snapshot.
 
 use std::cell::Ref;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -36,15 +37,17 @@ pub(crate) const ELECTION_TICKS: usize = 7;
 /// Extra ticks in every election timeout, to allow for replicas' clocks that differ by a tick. Without this margin, a
 /// candidate could request votes too early. Voters that still consider the old leader alive would reject the request.
 const ELECTION_TICKS_MORE: usize = 1;
-/// Difference in ticks between the election timeouts of successive voters. It is long enough to cast and flush a vote,
-/// so one candidate can win before the next voter times out. This avoids split votes.
+/// Spacing of the voters' election timeouts, in ticks. In each term the voters time out one after the other, in an
+/// order that all of them compute alike. The spacing is long enough to cast and flush a vote, so one candidate can win
+/// before the next voter times out. This avoids split votes.
 const ELECTION_TICKS_APART: usize = 2;
 /// Maximum election timeout that the Raft crate is configured to accept, in ticks. Every election timeout that this
 /// module sets is lower.
 const ELECTION_TICKS_MAX: usize = ELECTION_TICKS + ELECTION_TICKS_MORE + (ELECTION_TICKS + 1) * ELECTION_TICKS_APART;
 /// Ticks after which a leader again tells a lagging follower to copy a snapshot.
 const SNAPSHOT_RETRY_TICKS: u64 = 10;
-/// Ticks without a message after which a member no longer counts as active.
+/// Ticks without a message from a member, after which the leader considers that member inactive. An inactive member is
+/// not in sync, and is not chosen as the next leader.
 const ACTIVE_TICKS: u64 = 2 * ELECTION_TICKS as u64;
 /// Maximum number of entries by which a replica may lag behind the leader and still be in sync. The lag is measured
 /// from the last entry that the replica has acknowledged.
@@ -94,8 +97,8 @@ pub(crate) struct RaftAdapter {
     campaigns_first: bool,
 }
 
-/// Maximum number of followers in a Raft group that can be quiesced. A quiesced group is idle, and its heartbeats are
-/// handled without calling its replicas.
+/// Maximum number of followers that a Raft group may have and still be quiesced. A quiesced group is idle, and its
+/// heartbeats are handled without calling its replicas.
 pub(crate) const QUIESCED_FOLLOWERS_MAX: usize = 4;
 
 /// Summary of an idle replica's Raft state. The shard (the thread that runs the replica) uses the summary to handle
@@ -310,7 +313,7 @@ impl RaftAdapter {
 
     // ---- time ------------------------------------------------------------------------------------------------------
 
-    /// Returns the number of clock ticks that the replica has handled.
+    /// Returns the replica's logical clock, in ticks. The clock starts at the value that was passed to `begin_at`.
     pub(crate) fn ticks(&self) -> u64 {
         self.ticks
     }
@@ -595,7 +598,8 @@ impl RaftAdapter {
         self.call(|node| drop(node.campaign()))
     }
 
-    /// Appends entries to the log as leader, in order. Returns `Ok(false)` if Raft dropped all of them.
+    /// Proposes `entries`, in order, for the leader's log. Returns `Ok(false)` if Raft refused the proposal, in which
+    /// case none of the entries is appended.
     pub(crate) fn propose(&mut self, entries: Vec<Entry>) -> Result<bool, Panicked> {
         let mut message = Message::default();
         message.set_msg_type(MessageType::MsgPropose);
@@ -685,8 +689,8 @@ impl RaftAdapter {
         self.best_successor_beyond(RaftIndex::new(0))
     }
 
-    /// Chooses the replica that should take over leadership. Candidates are the other active voters that have flushed
-    /// entries above `index`. The candidate with the longest log wins.
+    /// Chooses the replica that should take over leadership. Candidates are the other active voters that have
+    /// acknowledged at least one entry after `index`. The candidate with the longest log wins.
     pub(crate) fn best_successor_beyond(&self, index: RaftIndex) -> Option<ReplicaId> {
         let members = self.members();
         let fit = members.into_iter().filter(|member| !member.is_learner && member.replica.get() != self.id);

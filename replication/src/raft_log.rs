@@ -3,8 +3,8 @@
 //! When Raft requests entries to send to a follower, it gets them with their payload. When Raft requests committed
 //! entries to apply, it gets only index, term and type, because the replica reads the payload from the log itself.
 //!
-//! Index 1, with term 1, stands for the creation of the log. No log stores an entry there: Raft treats the index as
-//! already covered by a snapshot.
+//! Index 1, with term 1, stands for the creation of the log, so the first stored entry has index 2. Raft treats index 1
+//! as already covered by a snapshot.
 
 use std::cell::RefCell;
 
@@ -77,8 +77,8 @@ impl RaftLog {
         std::mem::take(&mut self.reads.borrow_mut().orders)
     }
 
-    /// Stores the entries of a completed disk read, so that Raft finds them when it asks again. Returns false if the
-    /// read failed.
+    /// Stores the entries that a disk read has loaded for a follower, so that Raft finds them when it repeats its
+    /// request for them. `first` is the index at which the read started. Returns false if the read failed.
     pub(crate) fn take_fetched(&self, first: RaftIndex, entries: Result<Vec<LogEntry>, ReadError>) -> bool {
         let mut reads = self.reads.borrow_mut();
         if let Some(at) = reads.under_way.iter().position(|&other| other == first) {
@@ -252,7 +252,8 @@ impl Storage for RaftLog {
     }
 }
 
-/// Converts an entry of the Raft crate to a log entry. Returns `None` if it matches no row of this table:
+/// Converts an entry of the Raft crate to a log entry. The Raft entry's type and its two byte fields, `data` and
+/// `context`, decide the result. Returns `None` if the entry matches no row of this table:
 ///
 /// | Raft entry | log entry |
 /// |---|---|
