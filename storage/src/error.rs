@@ -28,7 +28,7 @@ pub enum StorageError {
     DiskFull {
         /// Directory of the replica.
         path: PathBuf,
-        /// Number of bytes needed for the write plus the headroom that must stay free.
+        /// Disk space that is needed, in bytes: the size of the write, plus the reserve that must stay free.
         needed_bytes: u64,
         /// Number of available bytes on the file system.
         available_bytes: u64,

@@ -25,8 +25,8 @@ pub const CONTROL_WITHOUT_OFFSET: u32 = 2;
 /// topics as internal. The names of the internal topics stay reserved.
 pub const UNDERSCORE_NAMES: u32 = 2;
 
-/// Minimum feature level for records without a timestamp (-1). Older brokers would treat them as very old and delete
-/// them.
+/// Minimum feature level at which brokers accept records without a timestamp (-1). Older brokers would treat such
+/// records as very old and delete them.
 pub const MISSING_TIMESTAMPS: u32 = 2;
 
 /// Minimum feature level at which a topic's `segment.bytes` may be below its `max.message.bytes`. Older brokers refuse

@@ -14,8 +14,8 @@
 //!    flushed bytes are never written again.
 //! 3. A sector of zeros was never written.
 //! 4. The disk writes a sector as a whole or not at all. So a sector that is neither zeros nor valid is damaged.
-//! 5. Each sector stores the number of sectors that were flushed before it. A sector of zeros below that number is
-//!    damaged, too.
+//! 5. Each sector stores how many sectors were known to be flushed when it was written ("durable sectors"). A sector of
+//!    zeros among those flushed sectors is damaged, too.
 //! 6. If a replica has several entries, the last one holds its current state.
 
 use std::collections::{BTreeMap, HashMap};
@@ -133,8 +133,8 @@ pub struct HardStateFile {
     poison: Option<String>,
 }
 
-/// A flush of a hard-state file, to run on a thread pool. If the file is almost full, the job replaces it by a new one,
-/// which takes several flushes.
+/// A flush of a hard-state file, to run on a thread pool. If the file is almost full, the job replaces the file with a
+/// new one. Such a job flushes the disk several times.
 #[derive(Debug)]
 pub struct HardStateFlushJob {
     path: PathBuf,
@@ -205,7 +205,8 @@ impl HardStateFile {
     /// Opens a hard-state file and makes its content durable.
     ///
     /// Fails with [`OpenError::Io`] if the file cannot be read, and with [`OpenError::NewerFormat`] if a newer release
-    /// wrote it. A missing or partly damaged file is left unchanged and accepts no appends.
+    /// wrote it. A missing or damaged file is not an error: the result describes the damage. Such a file is left
+    /// unchanged and accepts no appends.
     pub fn open(disk: Arc<dyn Disk>, dir: &Path, file_number: u32) -> Result<OpenedHardState, OpenError> {
         let path = dir.join(Self::file_name(file_number));
         let file = match disk.open(&path, OpenMode::ReadWrite) {

@@ -9,12 +9,12 @@
 //! <dir>            the old replica, if there is one: unchanged until it is replaced
 //! <dir>.incoming   incoming              identity of the new replica, and the index up to which the copy is flushed
 //!                  <applied>.state       the checkpoint from which the new replica will begin
-//!                  *.log *.index         entries from first_index up to `applied`
+//!                  *.log *.index         the copied entries, up to the checkpoint's index `applied`
 //!                  replica               the manifest, written when all other files are complete and flushed
 //! ```
-//! To replace the replica, `<dir>` is removed and `<dir>.incoming` is renamed to `<dir>`. After a crash before the
-//! manifest is durable, the old replica still exists and the install can continue. After a later crash, the next call
-//! of [`Install::resume`] or [`Log::open`] completes the replacement.
+//! To replace the replica, `<dir>` is removed and `<dir>.incoming` is renamed to `<dir>`. If the broker crashes before
+//! the manifest is durable, the old replica still exists and the install can continue. If it crashes after the manifest
+//! is durable, the next call of [`Install::resume`] or [`Log::open`] completes the replacement.
 
 use std::io;
 use std::path::{Path, PathBuf};

@@ -51,8 +51,8 @@ use crate::incoming;
 use crate::segment::{Active, Sealed};
 use crate::segment_name::SegmentName;
 
-/// Largest capacity, in entries, at which an idle log still shrinks the active segment's in-memory index to fit. A
-/// larger index is not shrunk, because the next write would have to reallocate it.
+/// An idle log frees the unused capacity of its active segment's in-memory index only if the capacity is at most this
+/// many entries. A larger index is not shrunk, because the next write would have to reallocate it.
 const SLOTS_SHED_MAX: usize = BLOCK_SLOTS;
 
 /// The log of one replica, in its own directory.
@@ -309,7 +309,8 @@ impl Log {
         error
     }
 
-    /// Checks the order of the log's offsets and indexes. Called after every change.
+    /// Asserts that `log_start <= high_watermark <= end_offset`, and that neither the commit index nor the flushed
+    /// index is above the last index. Called after every change.
     fn assert_boundaries(&self) {
         assert!(
             self.log_start <= self.high_watermark

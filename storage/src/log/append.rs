@@ -16,8 +16,9 @@ use crate::error::StorageError;
 use crate::log_start::LogStart;
 use crate::walk::ZEROS;
 
-/// Threshold of unflushed bytes at which appends stop pre-filling the segment file with zeros ahead of the data. With
-/// pre-filling, a large append would write every byte of the file twice: first as a zero, then as data.
+/// Number of unflushed bytes from which appends stop pre-filling the segment file with zeros ahead of the data.
+/// Pre-filling makes flushes of small appends faster. But a large append would write every byte of the file twice:
+/// first as a zero, then as data.
 const LARGE_GROUP_BYTES: u64 = 128 << 10;
 
 /// An entry whose offset and leader epoch are set, ready to be written.

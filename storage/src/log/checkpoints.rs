@@ -43,7 +43,7 @@ impl Log {
     /// again has no effect.
     ///
     /// # Panics
-    /// The entry `applied` is not committed.
+    /// Panics if the entry `applied` is not committed.
     pub fn new_checkpoint(&mut self, applied: RaftIndex, membership: Bytes, machine: Bytes) -> Checkpoint {
         assert!(
             applied <= self.committed,

@@ -9,7 +9,7 @@ impl Log {
     /// Does nothing if `index` is already committed.
     ///
     /// # Panics
-    /// The log has no entry `index`.
+    /// Panics if `index` is above the log's last index.
     pub fn commit_to(&mut self, index: RaftIndex) {
         if index <= self.committed {
             return;

@@ -16,7 +16,8 @@ pub struct LogConfig {
     /// The active segment is rolled once its first records reach this age. `None` disables time-based rolling.
     pub segment_age: Option<Duration>,
     /// Maximum number of zero bytes that the log writes past its end after a small append. Later appends overwrite
-    /// these zeros. The log writes fewer zeros in small segments, and none after a large append.
+    /// these zeros, and so are flushed faster than appends that grow the file. The log writes fewer zeros in small
+    /// segments, and none after a large append.
     pub zero_ahead_bytes: u64,
     /// Disk space to keep free, in bytes per 256 open logs on the disk. `Log::reserve` leaves this space for control
     /// batches, checkpoints and internal topics. [`LogConfig::headroom_on`] computes the total.

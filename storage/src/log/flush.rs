@@ -220,7 +220,7 @@ impl Log {
         Ok(self.flushes.flushed)
     }
 
-    /// Flushes the log on the calling thread. No other flush may be running.
+    /// Flushes the log on the calling thread, and returns the flushed index. No other flush may be running.
     pub fn flush(&mut self) -> Result<RaftIndex, StorageError> {
         self.check_writable()?;
         match self.flush_job() {

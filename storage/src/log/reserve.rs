@@ -1,4 +1,4 @@
-//! Reserves disk space for appends, before their entries are proposed.
+//! Reserves disk space for new log entries before they are proposed to Raft.
 
 use super::config::SEGMENT_OFFSETS_MAX;
 use super::{Log, LogConfig};

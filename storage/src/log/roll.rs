@@ -164,7 +164,7 @@ impl Log {
     }
 
     /// Writes the full index blocks of the active segment that are not in its index file yet. If `all` is set, also
-    /// writes the last, partial block. After a failure the index is rebuilt when the log is next opened.
+    /// writes the last, partial block. A failed write is only logged: the index is rebuilt when the log is next opened.
     pub(crate) fn write_index_blocks(&mut self, all: bool) {
         let written = self.index_blocks_written();
         let slots = &self.active.slots;

@@ -19,14 +19,15 @@ impl Log {
     /// The caller must first lower the flushed index in the hard state to below `from`, and make that durable. Without
     /// this, a crash in this function would make log recovery report the removed entries as lost.
     ///
-    /// # Panics
-    /// The entry `from` is committed, or is not in the log.
-    ///
     /// ```text
     /// before: | segment A | segment B        | segment C (active) |
     ///                          ^ from
-    /// after:  | segment A | B  | (active again, the rest cut, C removed)
+    /// after:  | segment A | B  |     B is cut at `from` and is active again; C is removed
     /// ```
+    ///
+    /// # Panics
+    /// Panics if the entry `from` is committed, or is not in the log. The index right after the last entry is allowed,
+    /// and removes nothing.
     pub fn truncate_from(&mut self, from: RaftIndex) -> Result<(), StorageError> {
         self.check_writable()?;
         if from == self.active.end_index() {
