@@ -17,8 +17,9 @@ use crate::peer::{PeerBook, PeerEntry, PeerIdentity, PeerNetwork};
 /// Interval at which the seed brokers are asked for the addresses of other brokers.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Adds the broker `member` to the address book. `member` comes from the cluster information stored in this broker's
-/// data directory. Connections from `member` are then accepted even before it has registered with the controller.
+/// Adds the broker `member` to the address book. Connections from `member` are then accepted even before it has
+/// registered with the controller. Used at startup, for the brokers that are listed in this broker's data directory or
+/// in the controller's response to its registration.
 pub(crate) fn enter(book: &PeerBook, member: &MetadataMember) {
     let entry = PeerEntry { address: member.peer_address.clone(), directory: Some(member.directory) };
     book.set(member.broker, entry);
