@@ -1,5 +1,5 @@
-//! Validates the configuration sections `[tls]` and `[oidc]`. Also checks that a listener is protected if other
-//! machines can reach it.
+//! Validates the configuration sections `[tls]` and `[oidc]`. Also checks that every listener that other machines can
+//! reach requires TLS, unless `security.insecure` is set.
 
 use std::net::IpAddr;
 use std::path::Path;

@@ -32,7 +32,8 @@ impl fmt::Debug for Key {
     }
 }
 
-/// Creates a row of [`KEYS`] for one field, with its parser and formatter.
+/// Creates a row of [`KEYS`]. The arguments are the key's name, its default, the field of `Config` that stores the
+/// value, the parser, the formatter and the description.
 macro_rules! key {
     ($name:literal, $default:literal, $($field:ident).+, $read:expr, $show:expr, $doc:literal) => {
         Key {

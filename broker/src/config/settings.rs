@@ -19,8 +19,8 @@ pub struct Config {
     pub listen: Addresses,
     /// Key `listen.local`: the Unix socket for administrators on this machine.
     pub local_socket: LocalSocket,
-    /// Section `[advertise]`: addresses at which clients and other brokers reach this broker. An empty address stands
-    /// for the one in `listen`.
+    /// Section `[advertise]`: addresses at which clients and other brokers reach this broker. If an address is empty,
+    /// the corresponding address in `listen` is used.
     pub advertise: Addresses,
     /// Settings for Kafka clients: section `[kafka]`, plus related keys such as `listen.kafka`.
     pub kafka: KafkaConfig,
@@ -126,16 +126,16 @@ pub struct ClusterConfig {
     /// created.
     pub internal_partitions: u32,
     /// Whether new topics have dense offsets, that is, offsets that begin at 0 and have no gaps after elections. With
-    /// dense offsets, records and transaction markers use up offsets, but Raft's own entries do not. `None` enables
-    /// dense offsets if the broker serves Kafka clients.
+    /// dense offsets, records and transaction markers use up offsets, but Raft's own entries do not. `None` means that
+    /// offsets are dense only if `listen.kafka` is set.
     pub dense_offsets: Option<bool>,
 }
 
 /// Section `[security]` of the configuration.
 #[derive(Clone, Debug, PartialEq)]
 pub struct SecurityConfig {
-    /// Whether listeners that other machines can reach may accept plain connections, and may leave permissions
-    /// unchecked.
+    /// Whether a listener may accept unencrypted connections and leave permissions unchecked, even if other machines
+    /// can reach it.
     pub insecure: bool,
 }
 
@@ -237,7 +237,8 @@ pub struct LimitsConfig {
     /// Maximum total size of incoming messages, in bytes, across all clients. A message counts while the broker
     /// receives it and while it waits to be handled.
     pub receiving_bytes: usize,
-    /// Maximum time that a client may take to send a message. For a large message, the limit applies to each MiB.
+    /// Maximum time that a client may take to send a message. For a large message, the time starts again after each
+    /// MiB.
     pub message_timeout: Duration,
     /// Maximum size of the headers of one call, in bytes.
     pub header_bytes: u32,
@@ -280,8 +281,8 @@ pub struct LimitsConfig {
     pub open_files: u64,
     /// Time without heartbeats after which the controller considers a broker dead.
     pub broker_session_timeout: Duration,
-    /// Maximum rate at which this broker copies data from other brokers, in bytes per second. It applies to replicas
-    /// that are new, far behind or damaged.
+    /// Maximum rate of the snapshot transfers that this broker receives from other brokers, in bytes per second. Such
+    /// transfers copy the logs of replicas that are new, far behind or damaged.
     pub pull_bytes_per_second: u64,
     /// Maximum number of snapshot transfers that this broker serves to others at the same time.
     pub pulls_served: usize,
@@ -290,7 +291,7 @@ pub struct LimitsConfig {
     pub scrub_bytes_per_second: u64,
     /// Maximum rate at which compaction reads and writes, in bytes per second; 0 turns compaction off.
     pub compaction_bytes_per_second: u64,
-    /// Maximum memory for record keys, shared by all compactions that run at the same time, in bytes.
+    /// Maximum memory in which log compaction keeps track of record keys, in bytes. Concurrent compactions share it.
     pub compaction_memory: u64,
 }
 

@@ -48,7 +48,7 @@ pub(super) fn path(text: &str) -> Result<PathBuf, String> {
     if text.is_empty() { Err("must not be empty".to_owned()) } else { Ok(PathBuf::from(text)) }
 }
 
-/// Parses the path of a file that need not be set. An empty path stands for no file.
+/// Parses an optional file path. An empty path means that no file is configured.
 pub(super) fn optional_path(text: &str) -> Result<PathBuf, String> {
     Ok(PathBuf::from(text))
 }

@@ -8,8 +8,8 @@
 //! 3. The library closes the connection when the excess, that is, the counted minus the real bytes, reaches half of the
 //!    connection's window.
 //!
-//! A call's window of a quarter fills up before the excess gets that large. The producer then waits instead of being
-//! disconnected.
+//! With this limit, a call's window fills up before the excess gets that large. The producer then waits instead of
+//! being disconnected.
 
 use flowstone_coordination::config::units::show_bytes;
 
@@ -33,8 +33,9 @@ pub(crate) struct Windows {
 impl Config {
     /// Returns the HTTP/2 flow control windows for one gRPC call and for one connection.
     ///
-    /// The call window is at most a quarter of the connection window. If the user set `limits.connection_window_bytes`
-    /// to limit memory, the call window shrinks to fit. Otherwise the connection window grows.
+    /// The call window may be at most a quarter of the connection window. If the configured call window is larger, one
+    /// of the two is adjusted. The call window shrinks if the user has set `limits.connection_window_bytes` to limit
+    /// memory. Otherwise the connection window grows.
     pub(crate) fn windows(&self) -> Windows {
         let (call, mut connection) = (self.limits.stream_window_bytes, self.limits.connection_window_bytes);
         if !self.is_set("limits.connection_window_bytes") {

@@ -1,9 +1,9 @@
 //! Handles client calls to the consumer groups that this broker coordinates. These functions check the request and the
 //! caller's permission, and submit commands to the group's coordinator. They do not depend on a wire format.
 //!
-//! [`members`] has the calls of group members, and [`offsets`] the calls about committed offsets. Two kinds of members
-//! exist only among Kafka clients: those of [`classic`] groups, and those that send separate heartbeat requests
-//! ([`polling`]) instead of keeping a stream open.
+//! [`members`] has the calls of group members, and [`offsets`] the calls about committed offsets. Two more modules
+//! serve only Kafka clients: [`classic`] handles Kafka's classic group protocol, and [`polling`] handles members that
+//! send separate heartbeat requests instead of keeping a stream open.
 
 pub(crate) mod classic;
 pub(crate) mod delete_offsets;

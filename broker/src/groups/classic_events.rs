@@ -1,5 +1,5 @@
-//! Passes events to the state machines of the groups that use Kafka's classic protocol, answers their members, and
-//! stores their generations.
+//! Passes events to the state machines of the groups that use Kafka's classic protocol, and sends the responses to the
+//! members. Writes each new generation of a group (the result of a rebalance) to the log.
 //!
 //! All groups in a partition of `__consumer_offsets` share one lock. The broker takes the lock to handle a group's
 //! event. It keeps the lock until it has submitted the resulting generation to the log. Generations are therefore

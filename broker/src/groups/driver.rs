@@ -1,9 +1,9 @@
-//! Background task of a group coordinator. It removes members that send no heartbeats, computes new target partitions
+//! Background task of a group coordinator. It removes members that send no heartbeats, computes a new target assignment
 //! when members or topics change, notifies members' sessions of changes, and removes expired offsets.
 //!
 //! One task runs for each partition of `__consumer_offsets` that this broker leads. Some of the task's state exists
-//! only in memory: member liveness, open streams, and since when no member has read a topic. This state is lost when
-//! the leadership ends. The next coordinator therefore starts these timers anew: every member gets a whole session
+//! only in memory: member liveness, open streams, and how long each topic has had no reader in a group. This state is
+//! lost when the leadership ends. The next coordinator therefore restarts its timers: every member gets a whole session
 //! timeout, and the offsets of every unread topic are kept for the whole retention time.
 
 mod expiry;
@@ -43,7 +43,8 @@ const STOOD_STILL: Duration = Duration::from_secs(2);
 /// Interval between removals of expired offsets. If `group.offsets_retention` is shorter, that setting is used as the
 /// interval.
 const SWEEP_EVERY: Duration = Duration::from_secs(30);
-/// Pause before a failed operation is repeated.
+/// Pause before the coordinator retries after a failure to catch up with the metadata, or to compute or store a group's
+/// target assignment.
 const AGAIN: Duration = Duration::from_millis(500);
 
 /// Returns the error for a member that the coordinator removes from `group`. `is_silent` is true if the member sent no

@@ -51,7 +51,8 @@ impl GroupActivity {
     }
 }
 
-/// Who assigns a group's partitions. The value does not change when the group's last member leaves.
+/// Kind of a consumer group, which says whether the coordinator or a member assigns its partitions. The kind does not
+/// change when the group's last member leaves.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum GroupKind {
     /// The group never had members, and only stores offsets.

@@ -264,9 +264,11 @@ fn sorted(mut partitions: Vec<TopicPartition>) -> Vec<TopicPartition> {
     partitions
 }
 
-/// Returns the caller's principals and kind of connection, to be stored with its group membership. Returns `None` if
-/// there is nothing to store: the caller is a broker, or its identity equals `Identity::anonymous`. Also returns `None`
-/// if the cluster's feature level is too low to store identities.
+/// Returns the caller's principals and kind of connection. They are stored with its group membership, to check later
+/// which topics the member may read.
+///
+/// Returns `None` if the caller is a broker, or if the result would equal the default for members,
+/// `Identity::anonymous`. Also returns `None` if the cluster's feature level is too low to store identities.
 fn stored_identity(node: &Node, caller: &Caller) -> Option<Arc<Identity>> {
     let ForwardedClient { principals, is_exposed, is_local, .. } = caller.to_forwarded()?;
     let identity = Identity { principals, is_exposed, is_local };

@@ -123,7 +123,8 @@ pub(crate) async fn commit(node: &Arc<Node>, caller: &Caller, wanted: OffsetComm
 /// A client that is not a member may commit in two cases:
 ///
 /// - The group is empty.
-/// - The commit is part of a transaction. Older producers cannot send their consumer's member id.
+/// - The commit is part of a transaction. This is allowed because older producers cannot send their consumer's member
+///   id.
 ///
 /// # Errors
 /// Fails if the whole request is refused because of its group, member or transaction. No offset is committed then.

@@ -25,7 +25,7 @@ pub(crate) struct MemberResponse {
     pub(crate) partitions: Option<Vec<TopicPartition>>,
 }
 
-/// A member's heartbeat. Fields are `None` if they are unchanged since the previous one.
+/// A group member's heartbeat. A field is `None` if its value is unchanged since the member's previous heartbeat.
 #[derive(Clone, Debug)]
 pub(crate) struct Heartbeat {
     pub(crate) group: String,
