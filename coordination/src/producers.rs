@@ -25,8 +25,8 @@
 //! - Beyond `PRODUCERS_MAX` producers, the one that wrote least recently is removed.
 //!
 //! A producer with an open transaction is never removed. The partition keeps a short summary of each removed producer.
-//! With it, the partition can tell the producer that its state has expired, or let a producer with numbered
-//! transactions continue.
+//! The summary lets the partition tell a returning producer that its state has expired. It also lets a producer that
+//! uses transaction protocol version 1 continue.
 
 mod checkpoint;
 mod forgotten;
@@ -78,7 +78,7 @@ pub struct Producers {
 }
 
 /// The latest change of the log start offset, as recorded in a control entry. Holds the new log start offset, and the
-/// offset after the last deleted record.
+/// offset after the last deleted record. The two differ if control batches occupy the offsets between them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct LoggedStart {
     log_start: Offset,
@@ -95,7 +95,7 @@ struct Known {
     transactions: Transactions,
     forgotten: Forgotten,
     /// Latest log start offset that a control entry has set, and the offset after the last deleted record. `None` if
-    /// the log start never moved, or if the control entry lacks the second offset.
+    /// the log start never moved, or if the control entry does not say where the deleted records ended.
     logged_start: Option<LoggedStart>,
 }
 
@@ -312,8 +312,8 @@ impl Producers {
         )
     }
 
-    /// Decides whether to append the first batch of a producer or of a transaction. Refuses a transactional batch if
-    /// the partition already tracks too many open or aborted transactions.
+    /// Decides whether to append the first batch of a producer or of a transaction. If the batch is `transactional`,
+    /// refuses it when the partition already tracks too many open or aborted transactions. Accepts any other batch.
     fn admit_transaction(&self, transactional: bool) -> Admission {
         if transactional && self.committed.transactions.open_count() >= PRODUCERS_MAX {
             return refuse(
@@ -481,8 +481,9 @@ impl Producers {
         self.committed.transactions.stable(high_watermark)
     }
 
-    /// Returns the offset that follows the last deleted record (the last record below the log start offset). Returns
-    /// `log_start` itself if it is not known where the deleted records ended.
+    /// Returns the offset that follows the last deleted record. This is lower than the log start offset `log_start` if
+    /// control batches occupied the offsets in between. Returns `log_start` itself if it is not known where the deleted
+    /// records ended.
     pub fn records_end(&self, log_start: Offset) -> Offset {
         let told = self.committed.logged_start.filter(|logged_start| logged_start.log_start == log_start);
         told.map_or(log_start, |logged_start| logged_start.records_end.min(log_start))

@@ -47,8 +47,7 @@ impl Default for GroupRules {
 ///
 /// The partitions that the member owns (field `owned`) and those that it must give up (`revoking`) are disjoint. No
 /// other member may own a partition from either list. The owned partitions are a subset of the member's target
-/// assignment (`target`),
-/// except while a new target is being applied.
+/// assignment (`target`), except while a new target is being applied.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
     /// Instance id of a static member; empty for a dynamic one.

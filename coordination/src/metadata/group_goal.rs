@@ -21,9 +21,9 @@ pub struct GroupGoal {
     observers: Vec<ReplicaId>,
     may_remove: bool,
     is_changing: bool,
-    /// Leader epoch of the partition in the cluster metadata. If the leader has a different epoch, this goal may be
-    /// stale. The leader must then not use the goal for Raft membership changes. `None` for the metadata partition,
-    /// whose leader always has current metadata.
+    /// Leader epoch of the partition in the metadata from which this `GroupGoal` was derived. If the leader's own epoch
+    /// differs, that metadata may be stale, and the leader must not change the Raft group's members based on it. `None`
+    /// for the metadata partition, whose leader always has current metadata.
     epoch: Option<LeaderEpoch>,
     /// Broker id and replica id of the partition's preferred leader. `None` if that broker is not alive or does not
     /// accept replicas.

@@ -1,6 +1,6 @@
 //! Tracks which brokers are alive, based on the heartbeats that the controller receives.
 //!
-//! The controller keeps the heartbeats in memory only. The metadata records only which brokers are fenced as a result.
+//! The controller keeps the heartbeats in memory only. The metadata stores only the outcome: which brokers are fenced.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};

@@ -4,7 +4,7 @@
 //! | reported as lost | the partition |
 //! |---|---|
 //! | a minority of the voters | keeps working; each lost replica is replaced under a new id, see below |
-//! | all voters, and only entries in memory were lost | recovers on its own from the best log |
+//! | all voters, and only entries in memory were lost | recovers on its own from the most up-to-date log |
 //! | a majority in any other case | waits for the other reports, or for an operator, who may choose an intact replica |
 //!
 //! After a power failure of all brokers, the first broker to restart reports its loss alone. Its replica then looks
@@ -14,8 +14,8 @@
 //! - The partition has elected another leader since the report.
 //! - The other replicas' brokers have been up for one session timeout without reporting a loss.
 //!
-//! If a lost replica was already replaced and its replacement has no entries yet, the controller does not wait for a
-//! report on that replica: neither of the two has a log to recover from.
+//! A lost replica may already have been replaced by a new replica that has no entries yet. The controller then does not
+//! wait for a report on the old replica, because neither the old nor the new replica has a log to recover from.
 //!
 //! Reports are kept in memory only: brokers repeat them with every heartbeat until the replica is replaced or the
 //! partition is recovered.
@@ -78,8 +78,8 @@ pub struct LostReplicas {
 }
 
 impl LostReplicas {
-    /// Discards the reports of empty replicas that the broker `by` has sent so far. Call this before processing each
-    /// heartbeat of that broker. Every heartbeat lists again the replicas that are still empty.
+    /// Forgets which replicas the broker `by` has reported as having no entries. Call this before processing each
+    /// heartbeat of that broker. Every heartbeat lists again the replicas that still have no entries.
     pub fn heard(&mut self, by: BrokerId) {
         for told in self.told.values_mut() {
             told.retain(|_, word| word.told != ReportedLoss::Nothing || word.by != by);

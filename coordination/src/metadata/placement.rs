@@ -166,7 +166,7 @@ impl Placement {
 
     /// Chooses a broker for a new replica, and counts the replica in that broker's load. `kept` lists the brokers of
     /// the partition's other replicas, whose racks are avoided. `is_preferred` is set if the replica will be the
-    /// preferred leader. Returns `None` if all candidates are in `excluded`.
+    /// preferred leader. Never chooses a broker in `excluded`, and returns `None` if no other candidate is left.
     pub fn choose(
         &mut self,
         kept: &[BrokerId],

@@ -202,8 +202,8 @@ pub(super) fn show_reassigned(tp: TopicPartition, assignment: &Assignment) -> Ki
     })
 }
 
-/// Builds the metadata record for a forced recovery of a partition. Omits the replica assignment, which is stored with
-/// the partition.
+/// Builds the metadata record for a forced recovery, in which a partition that lost its majority continued from one
+/// replica's log. Omits the replica assignment, which is stored with the partition.
 pub(super) fn show_recovery(recovery: &Recovery) -> PartitionRecovered {
     PartitionRecovered {
         topic_id: show_topic(recovery.tp.topic),

@@ -30,7 +30,8 @@ pub const FEATURE_LEVEL: i32 = flowstone_storage::feature_level::NEWEST.cast_sig
 /// Number of recent topic deletions that the metadata table remembers. Code that follows the table's changes must
 /// reread the whole table if it has missed more deletions than this.
 const DELETIONS_MAX: usize = 1024;
-/// Number of recent partition recoveries that the table remembers. Older ones can be found only in the metadata log.
+/// Number of recent forced recoveries that the table remembers. In a forced recovery, a partition that lost its
+/// majority continues from one replica's log. Older recoveries can be found only in the metadata log.
 const RECOVERIES_MAX: usize = 256;
 
 /// Content of the first metadata record, which creates the cluster.
@@ -86,8 +87,8 @@ impl BrokerEntry {
 pub struct BrokerLoad {
     /// Number of replicas assigned to the broker, excluding those being removed.
     pub replicas: u32,
-    /// Number of partitions for which the broker is the preferred leader. The field `replicas` also counts these
-    /// partitions.
+    /// Number of partitions for which the broker is the preferred leader. The broker's replicas of these partitions are
+    /// included in the count `replicas`.
     pub preferred: u32,
     /// Number of replicas that reassignments are removing from the broker.
     pub leaving: u32,
@@ -177,15 +178,17 @@ pub struct MetadataTable {
     applied: Option<Offset>,
     /// Recently deleted topics, each with the metadata offset of its deletion, oldest first.
     deletions: VecDeque<(Offset, TopicId)>,
-    /// Metadata log offset up to which the list `deletions` may be incomplete. Topic deletions can be missing because
-    /// the list has a limited length and is not stored in checkpoints.
+    /// Topic deletions up to this offset of the metadata log may be missing from the list `deletions`. The list has a
+    /// limited length, and is not stored in checkpoints.
     deletions_forgotten: Option<Offset>,
     /// Offset of the last metadata record that changed a broker.
     brokers_changed_at: Offset,
-    /// Recent partition recoveries that may have lost records, oldest first.
+    /// Recent forced recoveries, oldest first. In each, a partition that lost its majority continued from one replica's
+    /// log, possibly without some acknowledged records.
     recoveries: VecDeque<Recovery>,
-    /// Id of the last forced recovery of the metadata partition; 0 if there was none. Ids are based on the clock, so
-    /// they increase even if the surviving replica missed an earlier recovery.
+    /// Id of the last forced recovery, in which the metadata partition lost its majority and continued from one
+    /// replica's log; 0 if there was none. Ids are based on the clock, so they increase even if that replica missed an
+    /// earlier recovery.
     recovery: i64,
 
     // Derived from the fields above, so that no function has to iterate over all partitions.
@@ -349,7 +352,8 @@ impl MetadataTable {
             .filter(move |place| metadata.is_none_or(|metadata| metadata.place(place.replica).is_none()))
     }
 
-    /// Returns the latest partition recoveries (at most `RECOVERIES_MAX`), oldest first. Each may have lost records.
+    /// Returns the latest forced recoveries (at most `RECOVERIES_MAX`), oldest first. In each, a partition that lost
+    /// its majority continued from one replica's log, possibly without some acknowledged records.
     pub fn recoveries(&self) -> impl Iterator<Item = &Recovery> {
         self.recoveries.iter()
     }

@@ -33,8 +33,8 @@ impl Batch {
 /// Details of the commit or abort marker that ended a producer's last transaction in this partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Ended {
-    /// Producer epoch in the commit or abort marker of the producer's last transaction. Its next transaction uses this
-    /// epoch.
+    /// Producer epoch in the commit or abort marker of the producer's last transaction. The producer uses this epoch
+    /// for its next transaction.
     pub(super) epoch: ProducerEpoch,
     pub(super) commit: bool,
     pub(super) coordinator: LeaderEpoch,

@@ -48,8 +48,8 @@ impl Transactions {
         }
     }
 
-    /// Returns the last stable offset, which is the first offset of the oldest open transaction. The result is capped
-    /// at `end`. Returns `end` if no transaction is open.
+    /// Returns the last stable offset: the first offset of the oldest open transaction, but at most `end`. Returns
+    /// `end` if no transaction is open. Callers pass the end of the committed log as `end`.
     pub(super) fn stable(&self, end: Offset) -> Offset {
         self.open.first_key_value().map_or(end, |(first, _)| end.min(*first))
     }

@@ -52,8 +52,8 @@ pub enum TransactionCommand {
     /// Completes a transaction after its commit or abort marker has been written to all its partitions.
     Written { id: Arc<str>, decision: Decision },
     /// Removes those transactional ids in `ids` that are still unused and had expired at the time `by`. `by` is the
-    /// time at which the caller selected the ids. The command does not use the current time, because the clock may have
-    /// jumped forward since then.
+    /// time at which the caller selected the ids. Using that time ensures that a later forward jump of the clock cannot
+    /// remove an id too early.
     Forget { ids: Vec<Arc<str>>, by: Timestamp },
 }
 
@@ -291,8 +291,8 @@ fn next_of(transaction: &Transaction, fresh: ProducerId) -> (ProducerId, Produce
 /// Returns a transaction's state after the decision to commit or abort. A transaction without partitions needs no
 /// markers and completes at once.
 ///
-/// If the transaction was ended by force, `cut` gives the reason. `fresh` is a new producer id, used if the current
-/// id's epoch cannot be bumped any further.
+/// `cut` says why the transaction ends without a request of its producer, such as a timeout. It is `ForcedEnd::None` if
+/// the producer asked. `fresh` is a new producer id, used if the current id's epoch cannot be bumped any further.
 fn decided(transaction: &Transaction, commit: bool, cut: ForcedEnd, fresh: ProducerId) -> Transaction {
     decided_with(transaction, commit, cut, next_of(transaction, fresh))
 }
@@ -328,7 +328,7 @@ fn decided_with(
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum EpochAge {
     Current,
-    /// The request has an outdated producer id and epoch. They belong to the last transaction that ended under this
+    /// The request is outdated: it carries the producer id and epoch of the last transaction that ended under this
     /// transactional id.
     Ended,
     Older,

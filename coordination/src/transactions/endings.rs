@@ -26,8 +26,8 @@ use super::state::Decision;
 const RETRY_MIN: Duration = Duration::from_millis(10);
 const RETRY_MAX: Duration = Duration::from_secs(1);
 
-/// Identifies a transaction whose markers must be written. Consists of the coordinator's partition and leader epoch,
-/// the transactional id, and the decision to commit or abort.
+/// Identifies a transaction whose markers must be written. Consists of the coordinator's partition of
+/// `__transaction_state`, that partition's leader epoch, the transactional id, and the decision to commit or abort.
 pub type Ending = (TopicPartition, LeaderEpoch, Arc<str>, Decision);
 
 /// One attempt to write the markers of a decided transaction.

@@ -12,8 +12,10 @@ pub fn default_replicas(table: &MetadataTable) -> u32 {
     REPLICATION_FACTOR_DEFAULT.min(staying(table))
 }
 
-/// Returns the requested number of replicas, or the default if `asked` is 0. Fails if there are fewer brokers than
-/// replicas, or if too few brokers are available now to run a majority of the replicas.
+/// Returns the requested number of replicas, or the default if `asked` is 0. Fails unless both conditions hold:
+///
+/// - The cluster has one broker per replica. Fenced brokers count, and draining brokers do not.
+/// - Enough of these brokers are unfenced to run a majority of the replicas now.
 pub(super) fn check_replicas(table: &MetadataTable, asked: i32) -> Result<u32, Error> {
     let able = table.brokers().filter(|broker| broker.takes_replicas()).count() as u32;
     let staying = staying(table);

@@ -240,8 +240,8 @@ impl MetadataTable {
         Ok(())
     }
 
-    /// Clears each partition's list of initial voters (the replicas that its Raft group began with), after a forced
-    /// recovery of the metadata log.
+    /// Clears each partition's list of initial voters (the replicas that its Raft group began with). Called after the
+    /// metadata log lost its majority and was recovered from one replica.
     ///
     /// The recovered metadata may be outdated. A replica that was an initial voter and has been removed since must not
     /// be created as a voter again.
