@@ -46,8 +46,8 @@ impl Readiness {
 
     /// Returns two lists that describe this broker's unhealthy replicas:
     ///
-    /// - Replicas that make the broker unready. They are being recovered, or they have failed and the broker cannot
-    ///   work without them.
+    /// - Replicas that make the broker unready. They are being opened or reopened, or they are their partition's only
+    ///   replica and do not lead yet, or they have failed and the broker cannot work without them.
     /// - All other failed replicas.
     pub(crate) fn unhealthy(&self) -> (Vec<String>, Vec<String>) {
         let (mut recovering, mut lost) = (Vec::new(), Vec::new());

@@ -113,8 +113,8 @@ impl Node {
     }
 }
 
-/// Returns this broker's replica of `tp`, if the caller may perform `operation` on the topic. The replica itself checks
-/// later whether it is the leader.
+/// Returns this broker's replica of `tp`, if the caller may perform `operation` on the topic. Does not check that the
+/// replica is the leader; the replica does so itself when it handles the request.
 ///
 /// # Errors
 /// The error of the permission check; otherwise the errors of [`local_replica`].

@@ -15,8 +15,8 @@ use super::queue::Queue;
 use super::reach::Reachability;
 use super::stream_kind::StreamKind;
 
-/// Outgoing stream of Raft messages to another broker. It carries either vote messages or append messages, and exists
-/// even while no connection is open.
+/// Outgoing stream of Raft messages to another broker. It is either the vote stream (votes, heartbeats and other small
+/// messages) or the append stream. It exists even while no connection is open.
 #[derive(Debug)]
 pub(crate) struct Link {
     pub(super) to: BrokerId,

@@ -19,7 +19,8 @@ use super::shared::NetworkState;
 
 /// Maximum size of one snapshot transfer response. A single batch may exceed it.
 const PULL_BYTES_MAX: u32 = 16 << 20;
-/// Number of bytes charged to the rate limit for fetching a checkpoint, until its real size is known.
+/// Estimated size of a checkpoint, in bytes. The rate limit of snapshot transfers uses it until the checkpoint has been
+/// fetched and its real size is known.
 const CHECKPOINT_BYTES_GUESS: u32 = 64 << 10;
 /// Maximum time for which another broker's snapshot transfer request is queued before it is refused.
 const TURN_MAX: Duration = Duration::from_secs(5);

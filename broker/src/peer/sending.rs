@@ -1,13 +1,13 @@
 //! Sends messages on a stream to another broker. One task connects, sends queued messages, and connects again when the
 //! stream breaks.
 //!
-//! When messages are lost:
+//! Messages are lost in two cases:
 //!
 //! - A message is dropped if its queue is full.
 //! - All queued messages are dropped if the stream breaks.
 //!
-//! In both cases the shards (the threads that run the replicas) get the event `unreachable`. If the other broker has
-//! closed the connection, the shards also get the event `peer_gone`.
+//! In both cases the shards (the threads that run the replicas) are notified through `PeerEvents::unreachable`. If the
+//! other broker has closed the connection, they are also notified through `PeerEvents::peer_gone`.
 //!
 //! The sending task also drives the HTTP/2 connection itself, so a queued message reaches the socket without waking
 //! another task.
@@ -61,8 +61,7 @@ const REPORT_EVERY: Duration = Duration::from_millis(100);
 const WRONG_BROKER_PAUSE: Duration = Duration::from_secs(5);
 
 const _: () = assert!(MESSAGE_ITEMS_MAX < wire::ITEMS_MAX);
-/// Number of outgoing Raft messages for which a stream's buffer keeps space. After a burst, the buffer shrinks to this
-/// capacity.
+/// Capacity, in Raft messages, to which the buffer of an outgoing stream shrinks after a burst.
 const GROUP_KEPT: usize = 256;
 
 /// Reason why a stream to another broker ended.

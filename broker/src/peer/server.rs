@@ -34,11 +34,11 @@ use crate::net::receiving::Receiving;
 /// Maximum size of an HTTP/2 frame between brokers. A whole gRPC message of a Raft stream fits into one frame, so the
 /// record batches in the message arrive in one piece.
 const FRAME_BYTES: u32 = MESSAGE_BYTES_AIM as u32 + (64 << 10);
-/// HTTP/2 flow control window of a stream: the maximum number of bytes that another broker may have sent and this
-/// broker has not read yet.
+/// HTTP/2 flow control window of a stream: the maximum number of bytes that another broker may send ahead of what this
+/// broker has read.
 const STREAM_WINDOW_BYTES: u32 = 8 << 20;
 /// Size up to which requests from other brokers are always accepted, even if the limit for clients is lower. A broker's
-/// heartbeat can be large because it lists every replica that has lost data: 20 000 of them take about 4 MB.
+/// heartbeat can be large because it lists every replica that has lost data: 20 000 such replicas take about 4 MB.
 const REQUEST_BYTES_MIN: usize = 16 << 20;
 /// HTTP/2 window of a connection, which all its streams and calls share.
 const CONNECTION_WINDOW_BYTES: u32 = 12 << 20;

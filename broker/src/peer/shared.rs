@@ -65,7 +65,7 @@ pub(crate) struct Peer {
 /// An open stream from another broker.
 #[derive(Debug)]
 pub(super) struct Accepted {
-    /// Identifies the process of the other broker that opened the stream.
+    /// Incarnation id of the broker that opened the stream. It identifies one run of that broker's process.
     incarnation: u64,
     /// Sender of a channel that keeps the incoming Raft stream open. Dropping the sender ends the stream. The channel
     /// closes when the stream ends for any reason.

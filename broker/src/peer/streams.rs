@@ -93,8 +93,8 @@ struct Session {
 /// The broker that opened a stream, after its identity was verified.
 struct Sender {
     identity: PeerIdentity,
-    /// Version that this broker's list of known brokers had when the sender's identity was last checked. When the list
-    /// changes, the identity is checked again.
+    /// Version of this broker's address book at the last check of the sender's identity. When the address book changes,
+    /// the identity is checked again.
     book_version: u64,
     /// Incarnation id that the cluster metadata listed for the sending broker when its identity was last checked. An
     /// incarnation id is random, and changes with every restart.

@@ -113,7 +113,7 @@ impl PeerTls {
     }
 
     /// Checks that an incoming connection on the broker-to-broker listener comes from a broker. The check runs before
-    /// any request is read, so that other callers cannot make the listener allocate memory.
+    /// any request is read, so that callers that are not brokers cannot make the listener allocate memory.
     pub(super) fn check_connection(&self, book: &PeerBook, connection: &ConnectionCalls) -> Result<(), Error> {
         if connection.is_authenticated() {
             return Ok(());

@@ -70,9 +70,9 @@ mod field {
         pub(in super::super) const ENDED: u32 = 19;
         pub(in super::super) const GROUP_HEARTBEAT: u32 = 20;
         pub(in super::super) const GROUP_HEARTBEAT_ANSWER: u32 = 21;
-        /// Protobuf field number of the commit index in the message `HeartbeatRow`. Only `ROW_COMMIT` and `ROW_LANE`
-        /// are specific to that message. Its other fields have the same numbers as in `GroupMessage`, and use the same
-        /// constants.
+        /// Protobuf field number of the commit index in `HeartbeatRow`, the encoding of one Raft heartbeat or its
+        /// answer. Only the constants `ROW_COMMIT` and `ROW_LANE` are specific to `HeartbeatRow`. The other fields of
+        /// that message have the same numbers as in `GroupMessage`, and use the same constants.
         pub(in super::super) const ROW_COMMIT: u32 = 7;
         pub(in super::super) const ROW_LANE: u32 = 8;
     }
@@ -118,8 +118,8 @@ fn malformed<T>(what: &str) -> Result<T, Malformed> {
     Err(Malformed(what.to_owned()))
 }
 
-/// Returns how many items `message` counts as towards [`ITEMS_MAX`], the limit per stream message: 1 for the message
-/// itself, plus 1 for each log entry or Raft group that it lists.
+/// Returns the number of items in `message`: 1 for the message itself, plus 1 for each log entry or Raft group that it
+/// lists. One `StreamMessage` may contain at most [`ITEMS_MAX`] items.
 pub(crate) fn items_of(message: &GroupMessage) -> usize {
     match &message.message.body {
         PeerBody::Append { entries, .. } => 1 + entries.len(),

@@ -1,4 +1,5 @@
-//! Looks up offsets of a partition: its start and end, by timestamp, by leader epoch, and by number of records.
+//! Looks up offsets of a partition: its start and end, or an offset by timestamp, by leader epoch, or by counting
+//! records back from the end.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -16,7 +17,8 @@ use crate::routing::find;
 
 /// Maximum number of queries of one request that run at the same time.
 pub(crate) const QUERIES_AT_ONCE: usize = 32;
-/// Maximum time that a long poll for new end offsets waits before it returns the unchanged ones.
+/// Maximum time that a long-polling request waits for an end offset to change. After that, the request returns the
+/// unchanged end offsets.
 const NEWS_MAX: Duration = Duration::from_secs(300);
 /// Interval at which a waiting (long-poll) offset request checks whether its partitions have new end offsets.
 const NEWS_EVERY: Duration = Duration::from_secs(2);

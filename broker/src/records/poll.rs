@@ -153,8 +153,8 @@ impl LongPoll<'_> {
     }
 
     /// Reads new records until the fetch response is full. `changed` lists the partitions to read, as indexes into
-    /// `self.partitions`. Several partitions are read concurrently if the response has room for the maximum size of all
-    /// these reads.
+    /// `self.partitions`. Several partitions are read concurrently as long as the sum of their size limits still fits
+    /// into the response.
     async fn read(&mut self, mut changed: &[usize]) {
         let bytes_max = self.settings.bytes_max.clamp(1, BYTES_MAX);
         let mut is_full = false;

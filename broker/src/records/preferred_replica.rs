@@ -24,8 +24,9 @@ pub(crate) fn nearer_brokers(node: &Node, rack: &str, is_reachable: impl Fn(&Bro
     })
 }
 
-/// Chooses one of `brokers` for a consumer to fetch the partition from: the one whose replica is the most up-to-date
-/// in-sync Raft voter. Returns `None` if none has such a replica, or if the local replica is not the leader.
+/// Chooses the broker in `brokers` from which a consumer should fetch the partition. The broker's replica must be an
+/// in-sync Raft voter, and the most up-to-date such replica wins. Returns `None` if no broker qualifies, or if the
+/// local replica is not the leader.
 pub(super) async fn preferred_replica(
     node: &Node,
     partition: &OpenPartition,

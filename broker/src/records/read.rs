@@ -18,7 +18,8 @@ pub(crate) struct ReadFrom {
     pub(crate) last_epoch: Option<LeaderEpoch>,
     /// Whether any replica may answer, not only the leader.
     pub(crate) any_replica: bool,
-    /// Highest high watermark that the client has received from any replica of the partition.
+    /// Highest high watermark that the client has received from any replica of the partition. From this value, a
+    /// lagging replica can tell that the requested offset exists.
     pub(crate) known_high_watermark: Option<Offset>,
     /// Whether to return only records of committed transactions, and records outside transactions.
     pub(crate) committed: bool,

@@ -221,8 +221,8 @@ impl<T: Send + 'static> Writer<T> {
         }
     }
 
-    /// Reports `error` as the result of a batch, without writing the batch. Used when a check fails, or when a request
-    /// names the batch's partition in a form that cannot be decoded.
+    /// Reports `error` as the result of a batch, without writing the batch. Used when a check fails, or when the
+    /// request's reference to the batch's partition is malformed.
     pub(crate) fn refuse(&self, sender: T, error: Error) {
         self.node.metrics.refused(Api::Produce, &error);
         (self.answer)(sender, Err(error));
@@ -385,7 +385,8 @@ impl Rules {
     }
 
     /// Validates a batch on the current thread, and applies the topic's compression and timestamp settings. Returns
-    /// `None` if that would be slow and must be done on another thread.
+    /// `None` if the batch needs a different compression or decompresses to too many bytes. Such slow work must be done
+    /// on another thread.
     fn check_inline(&self, batch: &Bytes) -> Option<Result<(Bytes, BatchHeader), Error>> {
         let sent = BatchHeader::parse(batch).ok().and_then(|header| header.attributes.compression().ok());
         // A batch with an unreadable header is refused at once.

@@ -9,7 +9,7 @@ use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use super::super::QueueLimits;
 use super::*;
 
-/// Whether the test's proxy between two brokers forwards, drops or holds back their traffic.
+/// What the test's proxy does with the traffic between two brokers: forward it, drop it, or hold it back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Way {
     Pass,

@@ -173,8 +173,8 @@ async fn invalid_http2_and_calls_are_refused() {
     assert_still_serves(&mut victim).await;
 }
 
-/// Tests that large messages time out if their senders stop in the middle. All other brokers share the receiving
-/// broker's buffer space, so stalled senders must not occupy it forever.
+/// Tests that large messages time out if their senders stop in the middle. The receiving broker has one buffer space
+/// for all senders, so stalled senders must not occupy it forever.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn stalled_messages_time_out() {
     let mut config = config();

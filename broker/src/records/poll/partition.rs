@@ -58,7 +58,7 @@ pub(super) struct PolledPartition {
     reader: PartitionReader,
     from: PollFrom,
     committed: bool,
-    /// Status of the replica when this fetch last read it.
+    /// The replica's status, such as its high watermark, as this fetch last saw it.
     status: ReplicaStatus,
     /// Batches that this fetch last read from the partition. Their checksums have not been verified yet.
     answer: Option<Box<ReadAnswer>>,
