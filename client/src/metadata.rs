@@ -1,7 +1,7 @@
 //! The client's view of the cluster: brokers, topics, leaders and replicas. A pure state machine without I/O.
 //!
-//! Updates can arrive out of order, because they come from several brokers. One broker streams metadata to this client,
-//! another may have done so earlier, and the client also queries brokers directly. Two numbers order the updates:
+//! Updates can arrive out of order, because they come from several brokers. The client streams metadata from one
+//! broker, may switch the stream to another, and also queries brokers directly. Two numbers order the updates:
 //!
 //! - The offset in the metadata log orders everything except partition leaders.
 //! - The leader epoch orders the leaders of one partition. Leaders need their own order, because brokers tell each
@@ -321,7 +321,8 @@ mod tests {
 
     use super::*;
 
-    /// Returns a topic whose partitions have these leaders in epoch 1, each with replicas on brokers 1 to 3.
+    /// Builds the metadata of a test topic whose id is made from the byte `id`. `leaders` has the leader's broker id
+    /// for each partition. Every partition has leader epoch 1 and replicas on brokers 1 to 3.
     fn topic(name: &str, id: u8, leaders: &[i32]) -> pb::TopicMetadata {
         led_since(name, id, &leaders.iter().map(|leader| (*leader, 1)).collect::<Vec<_>>())
     }

@@ -221,8 +221,8 @@ async fn look_up(
     }
 }
 
-/// Checks that each position lies between its partition's log start and high watermark. A consumer group whose offset
-/// was set beyond the end would skip the records written next.
+/// Checks that each position lies between its partition's log start and high watermark. Called before the positions are
+/// committed: a consumer group whose offset is beyond the log's end would skip the records written next.
 ///
 /// # Errors
 /// `OFFSET_OUT_OF_RANGE` for the first position outside its log; errors of

@@ -205,7 +205,8 @@ pub struct RecordMetadata {
     pub topic: Arc<str>,
     /// Partition in which the record is stored.
     pub partition: i32,
-    /// Offset of the record; -1 with `acks=none`, because the broker sends no answer then.
+    /// Offset of the record; -1 if unknown. It is unknown with `acks=none`, because the broker sends no answer then,
+    /// and for a retried duplicate so old that the broker no longer has its offset.
     pub offset: i64,
     /// Timestamp of the record, in milliseconds since 1970: the broker's time if the topic uses log append time,
     /// otherwise the producer's.

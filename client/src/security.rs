@@ -92,7 +92,7 @@ impl Security {
         Self { cluster }
     }
 
-    /// Asks a broker as which user this client is authenticated, and returns that user with its roles and groups.
+    /// Asks a broker for this client's identity: the authenticated user, with that user's roles and groups.
     ///
     /// # Errors
     /// `UNAUTHENTICATED` if the broker refuses the client's credentials.

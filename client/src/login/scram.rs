@@ -13,7 +13,7 @@ use crate::error::{Error, ErrorCode, Result};
 use crate::locked;
 use crate::secret::SecretText;
 
-/// Largest message of a login that the client accepts, in bytes.
+/// Largest message that the client accepts from a broker during a login, in bytes.
 const MESSAGE_BYTES_MAX: usize = 64 << 10;
 
 /// A user who logs in with a password.

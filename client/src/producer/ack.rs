@@ -13,7 +13,7 @@ use crate::record::RecordMetadata;
 #[derive(Debug)]
 pub(crate) enum Outcome {
     /// The batch is stored. `base_offset` is -1 if unknown: with `acks=none`, or for a duplicate so old that the broker
-    /// no longer has its offset.
+    /// no longer has its offset. `log_append_time` is the broker's timestamp, if the topic uses log append time.
     Stored { base_offset: i64, log_append_time: Option<i64> },
     /// The batch failed. None of its records is known to be stored.
     Failed(Error),

@@ -238,11 +238,12 @@ impl PartitionBatches {
         }
     }
 
-    /// Encodes a record into the batch that is being filled.
+    /// Encodes a record into the batch that is being filled. Returns `None` if the producer's buffer has no space for
+    /// it.
     ///
     /// `credit` is the number of buffer bytes that the caller has already reserved. If the batch needs more space and
-    /// `credit` covers it, the batch takes all of `credit`. Otherwise the callback `reserve_space` reserves the space.
-    /// Returns `None` if the callback refuses.
+    /// `credit` covers it, the batch takes all of `credit`. If `credit` is too small, this calls `reserve_space` with
+    /// the number of bytes to reserve; that callback returns false if the buffer is full.
     pub(crate) fn append(
         &mut self,
         record: &Record<'_>,
@@ -521,8 +522,9 @@ impl PartitionBatches {
         self.sent.remove(at).map(|sent| (sent.batch, outcome)).into_iter().collect()
     }
 
-    /// Splits a batch that the broker refused because of one of its records. The two halves replace the batch and are
-    /// sent separately, so that the valid records are still stored.
+    /// Splits the batch at index `at` in `self.sent`, which the broker refused because of its size or one of its
+    /// records. The two halves replace the batch and are sent separately, so that the valid records are still stored.
+    /// If the batch cannot be split, it fails with `error`.
     fn split(&mut self, at: usize, error: Error) -> Ended {
         let Some(sent) = self.sent.remove(at) else { return Vec::new() };
         let Some((first, second)) = halves(&sent.bytes, &self.settings) else {
@@ -561,7 +563,8 @@ impl PartitionBatches {
         vec![(sent.batch, Outcome::Split { at: middle, halves })]
     }
 
-    /// Handles a lost connection or a change of the leader. Batches in flight are sent again.
+    /// Handles a lost connection or a change of the leader. Batches in flight are sent again. `error` is the cause, if
+    /// any, and is stored as the partition's latest error.
     pub(crate) fn connection_lost(&mut self, error: Option<Error>) {
         for sent in &mut self.sent {
             if sent.state != SentState::Unsent {
@@ -622,8 +625,8 @@ impl PartitionBatches {
         self.give_up(|batch| now.saturating_duration_since(batch.created) >= timeout, Self::timed_out)
     }
 
-    /// Fails all pending batches with `error`, because the partition's leader has refused this client. The application
-    /// can still add new records afterwards.
+    /// Fails all pending batches with `error`, because a broker has refused this client, for example its credentials.
+    /// The application can still add new records afterwards.
     pub(crate) fn refuse(&mut self, error: &Error) -> Ended {
         let refused = |this: &Self, maybe_stored: bool| match maybe_stored {
             true => {
@@ -698,8 +701,8 @@ fn under(bytes: &Bytes, identity: Identity, base_sequence: Sequence) -> Bytes {
         .unwrap_or_else(|error| unreachable!("a batch built by this producer is valid: {error}"))
 }
 
-/// Splits the records of a batch into two batches. Returns `None` if the batch cannot be read, which does not happen
-/// for batches built by this producer.
+/// Splits the encoded batch `bytes` into two batches, each with half of the records. Returns `None` if the batch has
+/// fewer than two records or cannot be read. Batches built by this producer can always be read.
 fn halves(bytes: &Bytes, settings: &BatchSettings) -> Option<(RecordBatchBuilder, RecordBatchBuilder)> {
     let records = flowstone_protocol::record::records(bytes.clone(), usize::MAX).ok()?;
     let middle = records.header().record_count / 2;

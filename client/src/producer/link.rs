@@ -118,7 +118,7 @@ impl Link {
         locked(&self.state).outbound.is_some()
     }
 
-    /// Queues a produce request for this broker. Returns false if the broker is not connected.
+    /// Queues a produce request of the partition `queue` for this broker. Returns false if the broker is not connected.
     ///
     /// The closure `message` builds the request from a request id. The id comes from `requests`, a counter for the
     /// whole producer. The closure runs under this link's lock, so no response is handled until the closure returns.

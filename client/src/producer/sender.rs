@@ -250,8 +250,8 @@ impl ProducerCore {
         }
     }
 
-    /// Waits until `bytes` bytes of the producer's buffer are free, and reserves them. The caller must give back unused
-    /// space with [`ProducerCore::release_space`].
+    /// Waits until `bytes` bytes of the producer's buffer are free, reserves them, and returns the number of bytes
+    /// reserved. The caller must give back unused space with [`ProducerCore::release_space`].
     pub(crate) async fn wait_for_space(&self, bytes: usize) -> Result<usize> {
         if bytes > self.settings.buffer_bytes {
             let most = self.settings.buffer_bytes;
@@ -741,8 +741,8 @@ impl ProducerCore {
         }
     }
 
-    /// Builds a notice for the application: the producer is waiting for a broker's response. `link` is the connection
-    /// to that broker.
+    /// Returns the reason to give the application when the producer is delayed by a broker that has not responded.
+    /// `link` is the connection to that broker.
     fn answer_of(&self, link: &Link) -> WaitFor {
         let address = self.cluster.snapshot().address(link.broker).map(ToString::to_string);
         WaitFor::Broker { address: address.unwrap_or_else(|| format!("an unknown address (broker {})", link.broker)) }

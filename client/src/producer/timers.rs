@@ -67,7 +67,8 @@ impl Timers {
         }
     }
 
-    /// Returns the partitions whose timers have expired, and the next wake-up time, which is no later than `latest`.
+    /// Removes the expired timers, and returns their partitions and the time at which the producer's timer task must
+    /// next wake up. That time is no later than `latest`, and is `None` if there is neither a timer nor `latest`.
     pub(super) fn take_due(
         &self,
         now: Instant,

@@ -1,4 +1,4 @@
-//! ACLs: the rules that allow or deny a principal an operation on resources.
+//! ACLs: the rules that say which operations a principal may or may not perform on which resources.
 
 use std::fmt;
 
@@ -270,8 +270,8 @@ impl Security {
         self.alter_acls(pb::AlterAclsRequest { add: acls.into_iter().map(Acl::into_pb).collect(), remove: Vec::new() })
     }
 
-    /// Removes all of these ACLs or none, and returns the cluster's access mode. An ACL that does not exist is no
-    /// error.
+    /// Removes the ACLs atomically. Removing an ACL that does not exist is not an error. Returns the cluster's access
+    /// mode, which shows whether ACLs are enforced.
     ///
     /// # Errors
     /// As [`add_acls`](Self::add_acls).
