@@ -3,7 +3,7 @@
 use crate::stdio::say;
 use flowstone_client::security::{AccessMode, Security, principal};
 
-/// Parses a principal. A name without `User:`, `Role:` or `Group:` is a user.
+/// Parses a principal, and returns it as `User:NAME`, `Role:NAME` or `Group:NAME`. A name without a prefix is a user.
 pub(crate) fn parse(text: &str) -> Result<String, String> {
     const KINDS: [&str; 3] = ["User", "Role", "Group"];
     if let Some((typed, name)) = text.split_once(':')

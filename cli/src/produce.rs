@@ -87,7 +87,7 @@ pub(crate) struct ProduceArgs {
     #[arg(long, default_value_t, value_parser = compression())]
     compression: Compression,
 
-    /// Store each record once, even if it has to be sent again. On unless --acks is changed
+    /// Store each record once, even if it has to be sent again. On by default with --acks quorum, otherwise off
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     idempotent: Option<bool>,
 
@@ -105,10 +105,11 @@ pub(crate) struct ProduceArgs {
     #[arg(long, value_enum, default_value_t, value_name = "FORM")]
     input: InputForm,
 
-    /// Keep every byte of a line. Use it if values may contain \r, or if the first may begin with a byte order mark.
-    /// Without it, the input is read as text: a byte order mark at its beginning is removed, UTF-16 with such a mark
-    /// becomes UTF-8, and lines may end in \r\n. From a pipe, or from a file with a NUL near its beginning, \r\n ends
-    /// lines only if it ends the first one. A file without \n may be read as lines that end in \r, with a warning
+    /// Keep every byte of a line. Use this flag if values may contain \r, or if the first value may begin with a byte
+    /// order mark. Without this flag, the input is read as text: a leading byte order mark is removed, UTF-16 with such
+    /// a mark becomes UTF-8, and lines may end in \r\n. If the input is a pipe, or a file with a NUL near its
+    /// beginning, \r\n counts as a line end only if the first line ends in it. A file without \n may be read as lines
+    /// that end in \r, with a warning
     #[arg(long)]
     raw: bool,
 
@@ -145,7 +146,7 @@ pub(crate) fn compression() -> impl TypedValueParser<Value = Compression> {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 enum InputForm {
-    /// A value, or with -k a key and a value.
+    /// Each line is a value, or with -k a key and a value.
     #[default]
     Lines,
     /// A record: {"key": ..., "value": ..., "headers": [...], "timestamp": ...}.
@@ -274,7 +275,8 @@ fn with_size_limits(producer: ProducerBuilder, message_bytes_max: usize) -> Prod
     producer.record_bytes_max(RECORD_BYTES_MAX).buffer_bytes(buffer_bytes)
 }
 
-/// Waits until the transaction's markers have reached all partitions, so that the next command can read its records.
+/// Waits until the commit markers of the transaction `id` have reached all partitions, or `MARKERS_TIMEOUT` expires. A
+/// `read_committed` consumer that starts right after this command can then see the transaction's records.
 async fn wait_for_markers(client: &Client, id: &str) {
     let told = async {
         while let Ok(described) = client.admin().describe_transaction(id).await

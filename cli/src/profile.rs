@@ -38,7 +38,7 @@ the profile in use, 127.0.0.1:7070.
 
 The file is flowstone/profiles.toml in $XDG_CONFIG_HOME, or in ~/.config.";
 
-/// Name clusters, and choose the one that commands use
+/// Save a cluster's addresses and login under a name, and choose the cluster that commands use
 #[derive(Debug, Subcommand)]
 #[command(after_help = EXAMPLES)]
 pub(crate) enum ProfileCommand {
@@ -67,7 +67,7 @@ pub(crate) struct CreateArgs {
     /// Change a profile that exists; what is not given stays as it is
     #[arg(long)]
     replace: bool,
-    /// Use it in all commands from now on
+    /// Use this profile in all commands from now on
     #[arg(long = "use")]
     in_use: bool,
 }

@@ -31,10 +31,10 @@ Examples:
 #[derive(Debug, Subcommand)]
 #[command(after_help = EXAMPLES)]
 pub(crate) enum QuotaCommand {
-    /// Set limits; the others stay as they are
+    /// Set limits; limits that are not given stay as they are
     #[command(after_help = SET_EXAMPLES)]
     Set(SetArgs),
-    /// Remove limits; all of them without a flag
+    /// Remove the limits that the flags name, or all limits of the user or address if no flag is given
     #[command(after_help = "Examples:\n  flowstone quota unset billing\n  flowstone quota unset billing --in")]
     Unset(UnsetArgs),
     /// List the limits
@@ -45,7 +45,7 @@ pub(crate) enum QuotaCommand {
 #[derive(Args, Debug)]
 #[command(group = ArgGroup::new("limit").required(true).multiple(true))]
 pub(crate) struct SetArgs {
-    /// Name of a user, an IP address, 'User:*' or 'Ip:*'
+    /// Name of a user, or an IP address; 'User:*' and 'Ip:*' set the default for each user and each address
     #[arg(value_name = "WHO", value_parser = entity)]
     entity: String,
     /// Bytes written per second: 500kB, 10MB, 1GiB

@@ -55,9 +55,11 @@ enum End {
 }
 
 impl<R: Read> Text<R> {
-    /// Creates the reader and detects the input's encoding and line endings. For a regular file, `again` is a second
-    /// reader of that file, used to scan ahead. For a pipe or terminal, `again` is `None`, and only the byte order mark
-    /// is read, to avoid blocking on further input.
+    /// Detects the input's encoding and line endings. Returns the reader, and the rule for splitting its text into
+    /// lines.
+    ///
+    /// For a regular file, `again` is a second reader of that file, used to scan ahead. For a pipe or terminal, `again`
+    /// is `None`, and only the byte order mark is read, to avoid blocking on further input.
     ///
     /// # Errors
     /// Fails if reading the input fails, or if the input is UTF-32.

@@ -89,17 +89,17 @@ pub(crate) struct CreateArgs {
     /// Partitions of each topic
     #[arg(short, long, value_name = "PARTITIONS", default_value_t = 1, value_parser = clap::value_parser!(i32).range(1..))]
     partitions: i32,
-    /// Replicas of each partition [default: 3, or as many as there are brokers]
+    /// Replicas of each partition [default: 3, or the number of brokers if there are fewer]
     #[arg(short, long, alias = "replication-factor", value_name = "REPLICAS",
           value_parser = clap::value_parser!(i32).range(1..))]
     replicas: Option<i32>,
     /// Set a key of the configuration, as in retention.ms=7d
     #[arg(short, long = "config", value_name = "KEY=VALUE", value_parser = key_value)]
     config: Vec<(String, String)>,
-    /// Leave an existing topic unchanged
+    /// If a topic already exists, leave it unchanged instead of failing
     #[arg(long)]
     if_not_exists: bool,
-    /// Only check whether they could be created
+    /// Only check whether the topics could be created
     #[arg(long)]
     dry_run: bool,
 }

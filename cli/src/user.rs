@@ -63,7 +63,7 @@ pub(crate) enum UserCommand {
     Delete {
         #[command(flatten)]
         named: Named,
-        /// Do not ask, even on a terminal
+        /// Do not ask for confirmation, even on a terminal
         #[arg(short, long)]
         yes: bool,
     },
@@ -89,7 +89,7 @@ pub(crate) struct NewPassword {
     /// Type the new password on the terminal
     #[arg(long)]
     prompt: bool,
-    /// Leave the user without a password, for certificates and OIDC
+    /// Leave the user without a password; the user then logs in with a certificate or an OIDC token
     #[arg(long)]
     no_password: bool,
 }

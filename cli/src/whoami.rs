@@ -13,7 +13,7 @@ Examples:
   flowstone whoami --server b1.example:7070 --ca ca.crt --user billing
   flowstone whoami --server b1.example:7070 --ca ca.crt --cert billing.crt --key billing.key";
 
-/// Show as whom the cluster knows you, with your roles
+/// Show which user the cluster has authenticated you as, and your roles
 #[derive(Args, Debug)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct WhoamiArgs {}

@@ -25,8 +25,8 @@ pub(crate) fn settle_quietly(common: Common) -> Option<Common> {
     with_login(settle_with(common, |_| Profiles::open().map(Some)).ok()?, Asking::Never).ok()
 }
 
-/// Merges the TLS and login settings from three sources: command-line flags, environment variables, and the profile
-/// (`stored`).
+/// Merges the TLS and login settings from command-line flags, environment variables and the profile (`stored`). Returns
+/// `common` with the result in its field `login`. `asking` says whether the command may wait for a password.
 fn with_login((mut common, stored): (Common, Credentials), asking: Asking) -> Outcome<Common> {
     let (typed, variables) = (common.typed.clone(), Credentials::of_variables(|name| std::env::var_os(name))?);
     let credentials = match common.given.profile {

@@ -259,7 +259,7 @@ impl Profiles {
     }
 }
 
-/// Returns a path as absolute text, so that a profile works in every folder.
+/// Makes `path` absolute and returns it as a string, so that a profile that stores it works from any working directory.
 pub(super) fn absolute(path: &Path) -> Outcome<String> {
     let refused = |why: String| Failure::usage(format!("cannot store the path {}: {why}", path.display()));
     let absolute = std::path::absolute(path).map_err(|error| refused(error.to_string()))?;

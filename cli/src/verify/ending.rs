@@ -1,5 +1,5 @@
-//! The end of `flowstone verify`: waits for pending requests, waits until the cluster has recovered, and reads all
-//! records again.
+//! Runs the final phase of `flowstone verify`: waits for pending requests, waits until the cluster has recovered from
+//! faults, and reads all records again.
 
 use super::producing::Line;
 use super::reading::Reading;

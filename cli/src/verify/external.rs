@@ -144,8 +144,8 @@ impl ExternalClient {
         Ok(())
     }
 
-    /// Returns whether the external program has reported the result of every record that it was told to send to this
-    /// partition, and has read those records back.
+    /// Returns whether the external program has reported the result of every record that it was told to send to the
+    /// partition `log`, and has read those records back.
     fn is_finished(&self, log: &Log) -> bool {
         let at = log.partition as usize;
         self.read[at] >= self.written[at] && self.in_flight.keys().all(|id| id % self.written.len() != at)

@@ -1,5 +1,6 @@
 //! The consumer group of `flowstone verify`. Its members keep joining, leaving, and disappearing without notice. This
-//! module checks that committed offsets never decrease, and that the members have read every record below them.
+//! module checks that committed offsets never decrease, and that the group never commits past a record that no member
+//! has read.
 
 use super::ending::{stuck, told};
 use super::reading::observe;

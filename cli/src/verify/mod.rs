@@ -38,12 +38,12 @@ Examples:
 
 /// Check a running cluster: write and read for a while, and report lost, repeated or reordered records
 ///
-/// Several idempotent producers write to every partition. Some readers follow the end, others read again from anywhere.
-/// With --workload group or transaction a consumer group reads too, whose members join, leave and crash; with
-/// transaction they write what they read to a second topic, exactly once. After the workload, verify waits until every
-/// partition takes records again, reads everything once more, and checks it. The exit code is 0 only if nothing was
-/// wrong. Kill, pause and cut off brokers while it runs. Ctrl-C ends the workload early and checks what was written; a
-/// second Ctrl-C checks at once.
+/// Several idempotent producers write to every partition. Some readers follow the end, and another rereads from random
+/// offsets. With --workload group or transaction, a consumer group reads too, and its members join, leave and crash.
+/// With --workload transaction, the members also write what they read to a second topic, exactly once. After the
+/// workload, verify waits until every partition accepts records again, reads everything once more, and checks it. The
+/// exit code is 0 only if nothing was wrong. To test fault tolerance, kill, pause and cut off brokers yourself while
+/// verify runs. Ctrl-C ends the workload early and checks what was written; a second Ctrl-C checks at once.
 #[derive(Args, Debug)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct VerifyArgs {
@@ -63,11 +63,11 @@ pub(crate) struct VerifyArgs {
     #[arg(long, conflicts_with = "topic")]
     keep: bool,
 
-    /// Partitions of a topic that is created
+    /// Number of partitions, if verify creates the topic
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(i32).range(1..=1000))]
     partitions: i32,
 
-    /// Configuration of a topic that is created, as in flowstone.flush=relaxed; may be given several times
+    /// A topic setting, as in flowstone.flush=relaxed; used if verify creates the topic. May be given several times
     #[arg(short, long = "config", value_name = "KEY=VALUE", value_parser = key_value)]
     config: Vec<(String, String)>,
 
@@ -75,8 +75,8 @@ pub(crate) struct VerifyArgs {
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=100))]
     producers: u16,
 
-    /// Shell command that runs in place of each producer, and also reads; use it to check another client, such as a
-    /// Kafka client
+    /// Shell command that runs in place of each producer, and both writes and reads records; use it to check another
+    /// client, such as a Kafka client
     #[arg(long, value_name = "COMMAND")]
     with: Option<String>,
 
@@ -148,7 +148,7 @@ impl Workbench {
     }
 }
 
-/// Tells all clients of the workload when to stop.
+/// Channel on which each client of the workload learns that it should stop. The value then becomes true.
 type Stop = watch::Receiver<bool>;
 
 /// Waits until the workload has ended.

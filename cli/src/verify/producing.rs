@@ -51,8 +51,9 @@ pub(super) struct Line {
 }
 
 impl Line {
-    /// Creates a writer that produces test records to one partition, without a rate limit. The argument `log`
-    /// identifies the partition. `flowstone verify` uses this writer to check whether the partition accepts records.
+    /// Creates a writer that produces test records to the partition `log`, without a rate limit. `flowstone verify`
+    /// uses this writer to check whether the partition accepts records. `sender` identifies `producer` in the event
+    /// history that is checked for anomalies.
     pub(super) fn new(bench: &Arc<Workbench>, producer: Producer, sender: SenderId, log: Log) -> Self {
         Line { bench: bench.clone(), producer, sender, log, interval: Duration::ZERO }
     }

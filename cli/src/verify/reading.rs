@@ -102,8 +102,9 @@ impl Reading {
         history.told(asked, Offset::new(batch.high_watermark()));
     }
 
-    /// Handles an error of the consumer. Reports an anomaly if the error shows that the log lost records. In any case,
-    /// the consumer then resumes the affected partition at the same position.
+    /// Handles an error of the consumer. Reports an anomaly if the error shows that the log lost records:
+    /// `LogDiverged`, or `OffsetOutOfRange` in a topic that no other client uses. In any case, the consumer then
+    /// resumes the affected partition at the same position.
     fn note_error(&mut self, error: &flowstone_client::Error) {
         let bench = self.bench.clone();
         let Some(log) = error.partition().and_then(|partition| bench.log(partition)) else { return };
