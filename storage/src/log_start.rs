@@ -39,7 +39,7 @@ impl LogStart {
     /// Decodes the payload of a log-start control batch.
     ///
     /// # Errors
-    /// The payload has a wrong length.
+    /// Fails if the payload has a wrong length.
     pub fn decode(payload: &[u8]) -> Result<Self, BatchError> {
         let (offset, end) = payload.split_at(payload.len().min(8));
         let records_end = if end.is_empty() { None } else { Some(log_start_of(end)?) };

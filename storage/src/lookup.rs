@@ -103,8 +103,8 @@ impl Log {
         }
     }
 
-    /// Returns a memory map of at least the first `needed` bytes of the segment; `None` if the system refuses to create
-    /// one.
+    /// Returns a memory map of at least the first `needed` bytes of the segment `which`. Returns `None` if the
+    /// segment's file cannot be opened or mapped.
     fn map_of(&mut self, which: Which, needed: u64) -> Option<Bytes> {
         let (map, written, len) = match which {
             Which::Active => (&self.active.map, self.active.end, self.active.zeroed_to),
@@ -429,8 +429,8 @@ impl Log {
         Ok(None)
     }
 
-    /// Returns the offset after the last record of a sealed segment; `None` if it has only control batches. The first
-    /// call may wait for the disk.
+    /// Returns the offset after the last record of a sealed segment; `None` if the segment has only control batches.
+    /// `number` is the segment's position in the list of sealed segments. The first call may wait for the disk.
     fn records_end(&mut self, number: usize) -> Result<Option<Offset>, StorageError> {
         if let Some(end) = self.sealed[number].records_end.get() {
             return Ok(*end);

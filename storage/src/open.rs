@@ -49,8 +49,9 @@ const AHEAD_TOLERATED: Duration = Duration::from_secs(60 * 60);
 impl Log {
     /// Opens the log in `dir` and repairs what a crash left:
     /// - Bytes after the last whole batch are truncated.
-    /// - Entries above the flushed index in the hard state are rewritten and flushed, so that all entries are flushed.
-    /// - Committed and applied index are set to the checkpoint's index. The leader then reports the real commit index.
+    /// - Entries above the hard state's flushed index are rewritten and flushed, so that all entries are flushed.
+    /// - The commit index and the applied index are set to the checkpoint's index. The leader later reports the real
+    ///   commit index.
     ///
     /// `answered` (see [`Answered`]) gives the flushed index, and whether the replica has also acknowledged unflushed
     /// entries. The time `now` does not influence which entries are kept.
@@ -253,7 +254,9 @@ impl FoundFiles {
         Ok(found)
     }
 
-    /// Returns the newest valid checkpoint to open the log from. `durable` is the last Raft index known to be flushed.
+    /// Returns the newest valid checkpoint to open the log from. Fails if there is none, or if entries after it are
+    /// missing. `durable` is the last Raft index known to be flushed: if no segment is left, the checkpoint must cover
+    /// that index.
     fn checkpoint(&self, disk: &Arc<dyn Disk>, dir: &Path, durable: RaftIndex) -> Result<Checkpoint, OpenError> {
         let mut facts = Vec::with_capacity(1);
         let mut newest = None;
@@ -319,14 +322,15 @@ impl FoundFiles {
 }
 
 impl FoundFiles {
-    /// Excludes the compacted segments from the log that is being opened. The installation of a snapshot calls this
-    /// method, because it tracks the compacted segments itself.
+    /// Excludes the compacted segments from the log that is being opened. Used during a snapshot install, which keeps
+    /// its own list of the compacted segments.
     pub(crate) fn leave_cleaned(&mut self) {
         self.cleaning = Cleaning::nothing();
     }
 
-    /// Returns the compacted segments that extend past the log start. The uncompacted Raft log begins after the last of
-    /// them. Fails if the file of such a segment is missing or too short.
+    /// Returns the compacted segments that are still needed: those that end above the log start offset in `checkpoint`.
+    /// The uncompacted Raft log begins after the last of them. Fails if the file of such a segment is missing or too
+    /// short.
     fn cleaned_segments(
         &self,
         disk: &Arc<dyn Disk>,

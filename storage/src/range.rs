@@ -196,10 +196,11 @@ impl From<NotAnEntry> for StorageError {
 }
 
 impl LogEntry {
-    /// Decodes stored batches to entries, of which the first has the index `first`. Checks every CRC, and that offsets
-    /// and epochs continue from one batch to the next. The entries' data are slices of `batches`.
+    /// Decodes stored batches into log entries. The first entry gets the Raft index `first`. Checks every CRC, and that
+    /// offsets and epochs continue from one batch to the next. The entries share the memory of `batches`; no data is
+    /// copied.
     ///
-    /// Fails with [`StorageError::Refused`] if a batch is wrong.
+    /// Fails with [`StorageError::Refused`] if a batch is invalid.
     pub fn decode_range(batches: Bytes, first: RaftIndex) -> Result<Vec<Self>, StorageError> {
         Ok(entries_of(batches, first, true, None)?)
     }

@@ -274,8 +274,8 @@ pub(crate) enum Question {
     /// `spans` lists the segment ranges to search, each with an upper bound on its timestamps.
     MaxTimestamp { from: Offset, spans: Vec<(Timestamp, Span)> },
     /// Find the `n`th record before the offset `to`, counting backwards. The search stops at the offset `from`. Control
-    /// records are not counted. `segments` lists the sealed segments to search. The last of these segments contains
-    /// `to`.
+    /// records are not counted. `segments` lists the sealed segments to search, each with its number of records. `to`
+    /// lies in the last of these segments, or at its end.
     RecordsFromEnd { n: u64, from: Offset, to: Offset, segments: Vec<(Arc<SealedFiles>, View, u64)> },
 }
 
@@ -284,7 +284,8 @@ pub(crate) enum Question {
 pub(crate) enum Span {
     /// A sealed segment. The search uses the segment's index to skip batches whose timestamps are too early.
     Sealed { files: Arc<SealedFiles>, view: View },
-    /// The active segment, from the batch at byte `position` to the end of the committed batches.
+    /// The active segment, from byte `position` to byte `end`, where the committed batches end. `offset` is the base
+    /// offset of the batch at `position`.
     Active { source: Source, position: u64, offset: Offset, end: u64 },
 }
 

@@ -21,7 +21,7 @@ impl Log {
     /// Fails with [`OpenError::Io`] if a file operation fails, or if `dir` has a replica of another partition.
     ///
     /// # Panics
-    /// The checkpoint contradicts itself.
+    /// Panics if `checkpoint` is inconsistent, for example if its epochs are out of order.
     pub fn reidentify(
         disk: &Arc<dyn Disk>,
         dir: &Path,

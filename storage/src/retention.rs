@@ -109,7 +109,8 @@ impl Log {
     }
 
     /// Deletes the old segments that the newest durable checkpoint no longer needs, and returns how many were deleted.
-    /// A segment is deleted if it lies below both the checkpoint's log start offset and its applied index.
+    /// A segment is not needed if all its offsets are below the checkpoint's log start and the checkpoint covers all
+    /// its entries.
     ///
     /// The log may keep an older checkpoint as a fallback. The fallback is deleted too if it needs one of the deleted
     /// segments. If the call fails, the next call deletes the remaining segments.

@@ -40,10 +40,11 @@ struct OpenSegment {
 }
 
 impl KeptLog {
-    /// Lists the uncompacted segments in `dir`. Returns `None` if there are none.
+    /// Returns a read-only view of the uncompacted segments in `dir`. Returns `None` if there are none, or if `dir`
+    /// does not exist.
     ///
     /// # Errors
-    /// The directory cannot be read.
+    /// Fails if the directory cannot be read.
     pub fn find(disk: &Arc<dyn Disk>, dir: &Path) -> io::Result<Option<Self>> {
         let names = match disk.read_dir(dir) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),

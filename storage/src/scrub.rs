@@ -104,8 +104,8 @@ impl Log {
     }
 
     /// Returns a job that checks the batch at `offset` and determines which batches around it are damaged. Used after a
-    /// read found corrupt bytes. Returns `None` if the offset is not in a sealed segment with committed entries; see
-    /// [`Self::seal`].
+    /// read found corrupt bytes. Returns `None` if the offset is not in a sealed segment with committed entries. To
+    /// check an offset in the active segment, call [`Self::seal`] first.
     pub fn scrub_job_at(&self, offset: Offset) -> Option<ScrubJob> {
         // A segment may end with control batches that take no offset. They lie at the offset at which the next segment
         // begins.

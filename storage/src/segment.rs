@@ -130,8 +130,9 @@ impl Sealed {
         self.batches
     }
 
-    /// Returns the timestamp of the segment's first records. The first call reads from the disk, unless the segment was
-    /// sealed since the broker started.
+    /// Returns the highest record timestamp in the segment's first batch that has timestamps. Falls back to the
+    /// segment's highest timestamp if the first index block has no such batch or cannot be read. The first call reads
+    /// from the disk, unless the segment was sealed since the broker started.
     pub(crate) fn first_timestamp(&self) -> Timestamp {
         *self.first_timestamp.get_or_init(|| {
             // If the first block holds only control batches, use the latest timestamp of the segment.

@@ -247,8 +247,8 @@ impl File {
         self.durable = image;
     }
 
-    /// Makes a random part of the unflushed bytes durable. Returns the number of sectors that were kept and the number
-    /// that were lost.
+    /// Simulates a power failure for this file: makes a random part of its unflushed sectors durable. Returns the
+    /// number of sectors that were kept and the number that were lost.
     fn flush_some(&mut self, random: &mut Random) -> (u64, u64) {
         let mut image = std::mem::take(&mut self.durable);
         let (old, new) = (image.len(), self.seen.len());
@@ -367,8 +367,8 @@ impl SimDisk {
         self.lock().crashed
     }
 
-    /// Ends the simulated process and starts the next one. Open files become unusable, locks are released, and planned
-    /// failures are cancelled.
+    /// Ends the simulated process and starts the next one. `crash` selects whether the power fails too, so that
+    /// unflushed data may be lost. Open files become unusable, locks are released, and planned failures are cancelled.
     pub fn restart(&self, crash: Crash) {
         let mut state = self.lock();
         let state = &mut *state;
@@ -532,8 +532,9 @@ impl DiskState {
         }
     }
 
-    /// Makes an atomic change to the simulated disk. If the disk crashes during the change, chance decides whether the
-    /// whole change took effect or none of it.
+    /// Applies `change` to the simulated disk atomically. If the disk crashes during the change, chance decides whether
+    /// the whole change took effect or none of it. Fails without applying the change if an injected fault is due for
+    /// the kind `operation`.
     fn change_at_once(&mut self, operation: Operation, change: impl FnOnce(&mut Self)) -> io::Result<()> {
         let is_last = self.change()?;
         if self.is_faulty(operation) {
