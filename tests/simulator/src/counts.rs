@@ -101,7 +101,8 @@ counts! {
     commanded,
     /// Number of transaction commits that were acknowledged to the producer.
     transactions_committed,
-    /// Number of times that a producer kept its epoch after a transaction, as transaction protocol version 1 allows.
+    /// Number of times that a producer kept its producer epoch for its next transaction. Only Kafka's
+    /// `transaction.version` 1 allows this; with version 2, each transaction has its own epoch.
     epochs_kept,
     /// Number of transactions that are known to be aborted.
     transactions_aborted,

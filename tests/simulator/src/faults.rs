@@ -38,8 +38,8 @@ pub(crate) struct Strikes {
     pub(crate) are_armed: bool,
     /// Recorded Raft vote requests, each with the indexes of the sending and the receiving broker.
     calls: Vec<(usize, usize, GroupMessage)>,
-    /// Vote that triggers a simulated crash of the voting broker. Holds the broker's index, the partition, the term and
-    /// the candidate.
+    /// The vote after which the voting broker is crashed; `None` until the simulator has picked one. Holds the broker's
+    /// index, the partition, the term and the candidate.
     struck: Option<(usize, TopicPartition, Term, ReplicaId)>,
 }
 
@@ -51,8 +51,8 @@ pub(crate) struct Behind {
     /// Index of the broker that is cut off from the other brokers. Meanwhile, one of its replicas is moved to another
     /// broker.
     deaf: usize,
-    /// Index of the broker that this fault restarts; `None` before the restart. The restart happens after the Raft
-    /// group has removed the replica of the disconnected broker (`deaf`).
+    /// Index of the broker that the fault `MoveBehind` has restarted; `None` before the restart. The restart happens
+    /// after the Raft group has removed the replica of the disconnected broker (`deaf`).
     restarted: Option<usize>,
     until: Duration,
 }
@@ -263,7 +263,7 @@ impl World {
         }
     }
 
-    /// Cuts the connections between these brokers and all others, and restores them later.
+    /// Cuts the connections between the brokers in `side` and all other brokers. The connections are restored later.
     pub(crate) fn cut_off(&mut self, side: &[usize]) {
         let all = 0..self.brokers.len();
         let pairs: Vec<_> = all
@@ -405,11 +405,14 @@ impl World {
         self.schedule(STRIKES_FOR, Event::Undo(Undo::NoStrikes));
     }
 
-    /// Applies the fault `CrashVoter`, which crashes a broker right after it has voted, to the Raft messages from
-    /// broker `from` to broker `to`. Returns true if the messages are delayed.
+    /// Inspects the Raft messages from broker `from` to broker `to` for the fault `CrashVoter`, which crashes a broker
+    /// right after it has voted.
     ///
-    /// If a message requests or grants a vote, the sender may be crashed right afterwards. If a message requests a
-    /// vote, all of `messages` are scheduled for delayed delivery.
+    /// - If a message grants a vote, or requests one (a candidate votes for itself), may schedule a crash of the
+    ///   sender.
+    /// - If a message requests a vote, schedules all of `messages` for delayed delivery.
+    ///
+    /// Returns true if it has delayed the messages.
     pub(crate) fn is_struck(&mut self, from: usize, to: usize, messages: &[GroupMessage]) -> bool {
         let mut comes_late = false;
         for message in messages {
@@ -440,7 +443,8 @@ impl World {
     }
 
     /// Crashes and restarts a broker that has just voted. Then delivers the vote requests of rival candidates to that
-    /// broker again, to test that it does not vote twice in one term.
+    /// broker again, to test that it does not vote twice in one term. `life` identifies the broker process that voted;
+    /// there is no crash if that process has already ended.
     pub(crate) fn on_strike(&mut self, broker: usize, life: u64) {
         let Some((_, tp, term, candidate)) = self.strikes.struck else { return };
         if self.brokers[broker].life != life || self.brokers[broker].running.is_none() {
@@ -519,9 +523,9 @@ impl World {
 
     /// Performs the last step of the injected fault `MoveBehind`.
     ///
-    /// The earlier steps disconnected broker A, moved A's replica elsewhere, and restarted broker B. A and B both still
-    /// have a replica from before the move. Once B has opened its replica, this step connects A to B and isolates the
-    /// two from all other brokers.
+    /// The earlier steps disconnected broker A, moved A's replica elsewhere, and restarted broker B, which has another
+    /// replica of the partition. Once B has opened that replica, this step connects A to B and isolates the two from
+    /// all other brokers. Both were in the Raft group before the move, so they may form a majority of its old members.
     pub(crate) fn on_move_behind(&mut self) {
         let Some(Behind { group, deaf, restarted, until }) = self.behind else { return };
         if self.is_healing {

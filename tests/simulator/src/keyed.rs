@@ -62,11 +62,11 @@ pub(crate) struct KeyedReader {
     position: Offset,
     began: Duration,
     found: BTreeMap<u64, (i64, Option<u64>)>,
-    /// Two values from the first read of the current topic scan: the broker that served the read, and the number of
-    /// snapshot transfers and log repairs until then.
+    /// Where the current scan of the topic got its first data: the broker that served the first read, and the count of
+    /// snapshot transfers and log repairs at that time (see `copied_to`).
     ///
-    /// If either value changes during the scan, the scan may mix data from several replicas. It may then miss a
-    /// tombstone, because replicas are compacted independently.
+    /// If the broker or the count changes during the scan, the scan may mix data from several replicas. It may then
+    /// miss a tombstone, because replicas are compacted independently.
     first: Option<(usize, u64)>,
     is_mixed: bool,
     /// Broker from which the scan must read. Set only for the final scans at the end of a simulator run; `None` in all

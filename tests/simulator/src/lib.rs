@@ -4,6 +4,9 @@
 //! A run never uses the machine's clock, other threads, or random numbers that do not come from the seed. So running a
 //! seed again finds the same bug again.
 //!
+//! The diagram shows the path of a request through one broker. The arrows below the shards stand for their messages to
+//! and from other brokers, and for their background jobs.
+//!
 //! ```text
 //!  clients -> requests -> | shards (real) -> replicas (real) -> logs (real) -> simulated disk
 //!          <- answers  <- |     ^    |

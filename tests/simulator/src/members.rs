@@ -63,8 +63,8 @@ pub(crate) struct Member {
 /// Logical time at which the group coordinator made a partition assignment: the coordinator's term, and the offset of
 /// the log record with the assignment.
 ///
-/// Times are compared by term first, because offsets from different coordinators are not comparable. A coordinator that
-/// started from a checkpoint has different offsets for the records in that checkpoint.
+/// Times are compared by term first, because offsets from different coordinators are not comparable. A checkpoint does
+/// not store the offsets of its records, so a coordinator that starts from a checkpoint numbers these records anew.
 pub(crate) type ToldAt = (Term, Offset);
 
 /// The answer that a member waits for. A member sends only one request at a time.
@@ -107,9 +107,9 @@ struct Made {
     request: Request,
     is_written: bool,
     may_be_committed: bool,
-    /// Token with which the anomaly checker verifies that committing this transaction does not lower the group's
-    /// committed offset. The token is taken at the first commit attempt, because the offset may change at any time from
-    /// then on.
+    /// Token with which the anomaly checker verifies that the member's transaction does not lower the group's committed
+    /// offset. The member gets the token from the checker when it first tries to commit the transaction, because the
+    /// committed offset may change at any time from then on.
     asked: Option<Asked>,
 }
 
@@ -323,9 +323,9 @@ impl World {
     /// Returns whether the coordinator must refuse this member's offset commit because another member owns the
     /// partition.
     ///
-    /// It is not enough that the partition was last assigned to another member. The coordinator may have given the
-    /// partition back to this member and taken it away again, without the member learning of either change. So a
-    /// refusal is required only in these cases:
+    /// It is not enough that another member was the last to receive the partition. The coordinator may since have given
+    /// the partition back to this member, without this member learning of it, and may even have taken it away again.
+    /// So, in addition, one of the following must be true:
     ///
     /// - This member's last received assignment is older than the other member's assignment.
     /// - According to some broker's coordinator state, this member does not have the partition in its current member

@@ -71,8 +71,8 @@ impl Network {
         *self.cut.entry((from, to)).or_default() += 1;
     }
 
-    /// Undoes one call of `cut`, which blocks messages from the node `from` to the node `to`. The connection works
-    /// again once every such call is undone.
+    /// Undoes one cut of the connection from the node `from` to the node `to`. The connection works again once `mend`
+    /// was called as often as `cut`.
     pub(crate) fn mend(&mut self, from: Node, to: Node) {
         if let Some(cuts) = self.cut.get_mut(&(from, to)) {
             *cuts -= 1;

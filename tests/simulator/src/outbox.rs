@@ -26,7 +26,7 @@ pub(crate) enum Out {
     Sent { to: BrokerId, messages: Vec<GroupMessage> },
     /// Request for a range of a log that another broker has.
     Pull { from: BrokerId, request: PullRequest, reply: Reply<Result<PullAnswer, Error>> },
-    /// Response to another broker that requested a checkpoint or a log range.
+    /// Response to another broker that requested a checkpoint or a log range. `question` identifies that request.
     Pulled { question: u64, answer: Result<PullAnswer, Error> },
     /// Answer to a client.
     Answered { operation: u64, answer: Answer },
@@ -34,17 +34,20 @@ pub(crate) enum Out {
     Transacted { operation: u64, of: (TopicPartition, ProducerId), result: Result<Produced, Error> },
     /// Result of a coordinator or controller command that the broker has submitted for its own work, not for a client.
     Commanded { result: Commanded },
-    /// Response to a broker that asked to add a partition to a transaction or to write a transaction marker.
+    /// Response to the broker `to`, which asked to add a partition to a transaction or to write a transaction marker.
+    /// `life` identifies the process of that broker, and `number` its request.
     ErrandDone { to: usize, life: u64, number: u64, result: Added },
     /// A group coordinator's reply to the command that commits or aborts the pending offsets of a transaction. `to` is
-    /// the broker that sent the transaction marker and waits for the result.
+    /// the broker that sent the transaction marker and waits for the result. `life` identifies the process of that
+    /// broker, and `number` its request.
     EndPending { to: usize, life: u64, number: u64, marker: Marker, result: Commanded },
     /// Result of telling the transaction coordinator that all markers of a transaction were written. `is_written` is
-    /// true if the coordinator has recorded this.
+    /// true if the coordinator has recorded this. `turn` identifies the attempt that wrote the markers.
     Written { turn: u64, is_written: bool },
     /// Answer to the heartbeat of a group member.
     Reported { operation: u64, member: String, result: Commanded },
-    /// Result of the Raft leadership check that the group coordinator makes before it returns a committed offset.
+    /// Result of the Raft leadership check that the group coordinator makes before it returns the committed offset for
+    /// the partition `of`.
     Confirmed { operation: u64, of: TopicPartition, result: Result<Offset, Error> },
     /// Response of a group or transaction coordinator to a client's request.
     Asked { operation: u64, result: Commanded },

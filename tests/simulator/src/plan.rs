@@ -60,8 +60,9 @@ pub enum Fault {
     /// Crashes a Raft voter right after it has voted. To provoke an election, the simulator restarts a leader. The
     /// simulator also delays and duplicates the vote requests.
     CrashVoter,
-    /// Tests a replica move that one broker misses. Disconnects a broker A and moves one of A's replicas elsewhere.
-    /// Then restarts a broker B that has a replica of the same partition, and lets A and B reach only each other.
+    /// Lets a broker miss a replica move. Disconnects a broker A and moves one of A's replicas elsewhere. Then restarts
+    /// a broker B that has a replica of the same partition, and lets A and B reach only each other. The two may form a
+    /// majority of the Raft group's members from before the move.
     MoveBehind,
     /// Destroys the data of a majority of the replicas of a partition.
     LoseMajority,

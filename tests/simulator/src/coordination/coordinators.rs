@@ -134,8 +134,8 @@ pub(crate) enum Answered {
     Joined(i32),
     /// Partitions whose offsets were not committed, with the reasons.
     Offsets(Vec<(TopicPartition, Error)>),
-    /// The coordinator carried out only a part of the command. The caller must submit the same command again for the
-    /// next part.
+    /// The command has too much work for one step, for example many offsets to expire, and the coordinator did only a
+    /// part. The caller must submit the same command again for the next part.
     More,
     /// A reply from the metadata or producer state machine, rather than from a transaction or group coordinator.
     Other,

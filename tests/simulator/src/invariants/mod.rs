@@ -61,9 +61,8 @@ pub(crate) struct Seen {
     pub(crate) glance: Option<Glance>,
 }
 
-/// Summary of a replica's state, used to skip redundant invariant checks. It covers everything that
-/// [`Invariant::replica`] reads, except for the committed entries. The simulator skips that check while the summary is
-/// unchanged.
+/// Summary of a replica's state. The simulator skips the check [`Invariant::replica`] while the summary is unchanged.
+/// That check also reads the committed entries; everything else that it reads is in this summary.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Glance {
     role: Role,
