@@ -247,8 +247,8 @@ impl File {
         self.durable = image;
     }
 
-    /// Simulates a power failure for this file: makes a random part of its unflushed sectors durable. Returns the
-    /// number of sectors that were kept and the number that were lost.
+    /// Makes a random part of the file's unflushed sectors durable, as a power failure or a failed flush does. Returns
+    /// the number of sectors that were kept and the number that were lost.
     fn flush_some(&mut self, random: &mut Random) -> (u64, u64) {
         let mut image = std::mem::take(&mut self.durable);
         let (old, new) = (image.len(), self.seen.len());
