@@ -24,8 +24,9 @@ pub trait Response: Fields {
 ///
 /// `key Name(Request, Response) first-last flexible from+;`
 ///
-/// `first-last` is the range of versions that the broker supports; Kafka 4 has removed the earlier ones. `from` is the
-/// first version with the flexible encoding.
+/// `key` is the API's number. `first-last` is the range of versions that the broker supports; Kafka 4 has removed the
+/// versions before `first`. `from` is the first version with the flexible encoding; `flexible from+` is left out if
+/// there is no such version.
 macro_rules! all_apis {
     ($then:ident) => {
         $then! {

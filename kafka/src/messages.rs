@@ -13,7 +13,7 @@
 //! ```
 //!
 //! The tables follow Kafka's public description of its protocol, <https://kafka.apache.org/protocol>, which explains
-//! the fields. Structures within messages are renamed where Kafka uses one name for several.
+//! the fields. Where Kafka gives the same name to several nested structures, they have different names here.
 
 #![allow(missing_docs)] // Most fields are clear from their names, and the description explains the others.
 

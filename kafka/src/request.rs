@@ -98,14 +98,14 @@ pub fn parse_request(frame: Bytes) -> Result<(RequestHeader, RequestBody), Reque
 }
 
 impl RequestBody {
-    /// Decodes the message as the type `R`, which must be the request of the header's API. Ignores bytes after the
-    /// message, as Kafka does.
+    /// Decodes the message as `R`, which must be the request type of the API named in the header. Ignores bytes after
+    /// the message, as Kafka does.
     ///
     /// # Errors
     /// If the message is malformed.
     ///
     /// # Panics
-    /// If `R` is not the request of the header's API.
+    /// If `R` is the request type of another API.
     pub fn decode<R: Request>(mut self) -> Result<R, DecodeError> {
         assert_eq!(R::API, self.api, "a request is decoded as one of another API");
         R::read_fields(&mut self.message)

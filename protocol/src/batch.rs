@@ -106,7 +106,7 @@ impl Attributes {
         self.0 & Self::DELETE_HORIZON != 0
     }
 
-    /// Returns the attribute bits that have no meaning in any version of the format.
+    /// Returns the bits that are set in these attributes but have no meaning in any version of the batch format.
     pub const fn unknown_bits(self) -> i16 {
         self.0 & !Self::KNOWN
     }
@@ -367,15 +367,16 @@ impl ValidationLimits {
 ///
 /// `batch` must be exactly one batch. The function checks:
 /// - length, magic byte, CRC and codec
-/// - attributes: no control or unknown bit; the transactional bit only with a producer
+/// - attributes: no control, delete horizon, log append time or unknown bit; the transactional bit only in a batch
+///   with a producer id
 /// - producer id, epoch and sequence
 /// - every record, decompressed as a stream: count, offset deltas from 0 without gaps, lengths, and keys if they are
 ///   required; no bytes after the last record
 /// - timestamps from 0 to `now` + `max_timestamp_ahead`, unless `any_timestamp` is set
 ///
-/// The returned header has the records' maximum timestamp, unless `any_timestamp` is set. Some producers send a wrong
-/// maximum timestamp, so correct the batch with [`with_max_timestamp`](crate::rewrite::with_max_timestamp) before it is
-/// stored.
+/// The maximum timestamp in the returned header is computed from the records, unless `any_timestamp` is set. Some
+/// producers send a wrong maximum timestamp, so correct the batch with
+/// [`with_max_timestamp`](crate::rewrite::with_max_timestamp) before it is stored.
 ///
 /// Validation uses only a buffer of about 100 KiB plus the codec's state (at most 16 MiB, see [`Compression`]),
 /// whatever sizes the batch declares.
@@ -567,7 +568,7 @@ pub enum BatchError {
         /// What is wrong with the control batch.
         problem: &'static str,
     },
-    /// The type of a control record, or its format, is unknown to this version.
+    /// The type of a control record, or its format, is unknown to this release of Flowstone.
     #[error("control record of type {ctype} has a format that this release does not support: upgrade this broker")]
     UnknownControlType {
         /// Type number in the key of the unsupported control record.

@@ -202,7 +202,8 @@ enum Fault {
     AnswersEarly,
     /// A partition acknowledges a write before it is committed.
     AcknowledgesEarly,
-    /// Partitions accept a transaction's batches without first being added to that transaction.
+    /// A partition accepts a transaction's batches although the coordinator has not added the partition to that
+    /// transaction.
     AddsNothing,
     /// The coordinator writes transaction markers before its decision to commit or abort is committed in its own log. A
     /// later coordinator may then decide differently.
@@ -220,8 +221,8 @@ struct Model {
     next_value: u64,
     next_producer: i64,
     marked: HashMap<Decision, BTreeSet<usize>>,
-    /// Whether each transaction was committed or aborted, according to the coordinator's committed log. Keyed by
-    /// producer id and epoch.
+    /// Outcome of each transaction according to the coordinator's committed log: `true` if committed, `false` if
+    /// aborted. Keyed by producer id and epoch.
     decisions: BTreeMap<(i64, i16), bool>,
     /// Values that must not be lost: the producer got an acknowledgement for both the write and its transaction's
     /// commit.

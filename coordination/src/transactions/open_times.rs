@@ -3,8 +3,8 @@
 //!
 //! The log stores a transaction's start as a wall-clock time. The wall clock may be changed while the transaction is
 //! open. A coordinator therefore uses the monotonic clock from the moment when it first sees the transaction. It uses
-//! the wall clock only for the time between the start and that moment. This time is zero for a transaction that began
-//! under this coordinator:
+//! the wall clock only for the time between the start and that moment. That first interval is zero if the transaction
+//! began under the same coordinator:
 //! ```text
 //!   began (log) ---- wall clock, never less than zero ---- first seen here ---- monotonic clock ---- now
 //! ```
@@ -72,7 +72,8 @@ impl OpenTimes {
         self.seen = table.applied_up_to();
     }
 
-    /// Returns the transactions whose abort deadline has been reached at `now`, earliest deadline first.
+    /// Returns the transactions that have timed out at `now`, earliest timeout first. Each item holds the transactional
+    /// id, and the producer id, epoch and serial number that identify the transaction.
     pub fn overdue(&self, now: Instant) -> impl Iterator<Item = (&Arc<str>, Owner)> {
         let due = self.due.iter().take_while(move |(due, _)| *due <= now);
         due.filter_map(|(_, id)| Some((id, self.open.get(id)?.owner)))

@@ -65,7 +65,7 @@ pub enum TransactionVersion {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(i32)]
 pub enum Stage {
-    /// The producer has not written anything yet.
+    /// The producer has been initialized, and has not begun a transaction since.
     Empty = 1,
     Ongoing = 2,
     /// The coordinator has decided to commit the transaction, and is writing the commit markers.

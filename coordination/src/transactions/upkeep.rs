@@ -62,8 +62,8 @@ pub fn due_of(
 }
 
 /// Starts the first attempt to write markers for each transaction in `table` whose commit or abort was newly decided.
-/// `endings` tracks the transactions whose markers are being written, and limits their number. `tp` and `epoch` are the
-/// coordinator's partition and leader epoch.
+/// `endings` tracks the transactions whose markers are being written, and limits their number. `tp` is the
+/// coordinator's partition of `__transaction_state`, and `epoch` is that partition's leader epoch.
 ///
 /// Returns the started attempts, which the caller must carry out. Also returns whether the limit makes any transaction
 /// wait.
@@ -115,8 +115,8 @@ pub const fn after(refusal: &Error) -> After {
 }
 
 impl Turn {
-    /// Handles the result of writing a transaction's commit or abort marker to partition `tp`. Returns true if the
-    /// write needs no retry.
+    /// Handles the result of writing a transaction's commit or abort marker to partition `tp`. If the write needs no
+    /// retry, removes `tp` from the partitions that still need the marker, and returns true.
     pub fn take(&mut self, tp: TopicPartition, written: &Result<(), Error>) -> bool {
         let is_over = written.as_ref().err().is_none_or(|refusal| after(refusal) == After::Over);
         if is_over || is_injected(Bug::LoseMarkers) {

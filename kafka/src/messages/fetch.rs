@@ -127,8 +127,8 @@ messages! {
         [4+] leader_epoch: i32 = -1,
     }
 
-    /// Requests the offset at which the records of a leader epoch end. With it, a client detects that the log was
-    /// truncated.
+    /// Requests the offset at which the records of a leader epoch end. A client compares that offset with its own
+    /// position to detect that the log was truncated.
     OffsetForLeaderEpochRequest {
         [3+] replica_id: i32 = -2, // -1: a consumer
         [0+] topics: Vec<OffsetForLeaderTopic>,

@@ -100,8 +100,8 @@ fn without_extra<'a>(fields: &[(&'a str, &'a str)], other: &[(&str, &str)]) -> V
 }
 
 /// Reduces the `Debug` output of a value to field names and field values, so that two implementations of Kafka's
-/// protocol can be compared. Removes type names, which differ between the implementations. Also removes the ends of
-/// arrays and the difference between null and empty, because the encoded bytes already show both.
+/// protocol can be compared. Removes type names, which differ between the implementations. Also removes the brackets
+/// around arrays and the difference between null and empty, because the encoded bytes already show both.
 fn plain(debug: &str) -> String {
     let mut plain = String::new();
     let mut rest = debug.replace(", unknown_tagged_fields: {}", "").replace("unknown_tagged_fields: {}", "");

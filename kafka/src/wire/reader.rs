@@ -44,13 +44,13 @@ pub enum DecodeReason {
     /// The field is null, but this version of the message requires a value.
     #[error("null, which this version does not allow")]
     Null,
-    /// The string is longer than the protocol allows.
+    /// The string is longer than the protocol allows. Holds the string's length in bytes.
     #[error("a string of {0} bytes, but at most 32767 are allowed")]
     LongString(usize),
     /// The string is not valid UTF-8.
     #[error("not UTF-8: {0}")]
     NotText(Utf8Error),
-    /// The array has more elements than the rest of the frame can contain.
+    /// The array claims more elements than the rest of the frame can contain. Holds the claimed number.
     #[error("claims {0} elements, more than the frame can hold")]
     LongArray(usize),
     /// The decoded message would take too much memory in proportion to its encoded size.

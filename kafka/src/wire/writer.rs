@@ -30,10 +30,10 @@ pub struct EncodeError {
 /// What is wrong with a field that cannot be encoded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum EncodeReason {
-    /// The field is null in a version in which it must have a value.
+    /// The field is null, but this version of the message requires a value. Holds the version.
     #[error("null, which version {0} does not allow")]
     Null(i16),
-    /// The value is longer than the protocol allows.
+    /// The value is longer than the protocol allows. Holds its length: in elements for an array, otherwise in bytes.
     #[error("a length of {0} is more than the protocol allows")]
     TooLong(usize),
     /// The message type does not exist in the requested API version.
@@ -192,8 +192,8 @@ impl Writer {
         }
     }
 
-    /// Called when null is written. Stores an encoding error if the field being written must not be null in this
-    /// version.
+    /// Stores an encoding error if the field being written must not be null in this version. Called when null is
+    /// written.
     pub(super) fn check_null(&mut self) {
         if !self.field.nullable.contains(self.version) {
             self.fail(EncodeReason::Null(self.version));
