@@ -8,10 +8,10 @@
 //! 3. Count the unread records of a partition again only if the committed offset or the end offset has changed.
 //! 4. Sum the counts by group and topic, and show the sums in `/metrics`.
 //!
-//! If this broker does not lead a partition, it asks the leader's broker for the partition's end. That broker answers
-//! only when an end has changed ([`ListOffsetsOnceNew`]), so an idle cluster exchanges only one message in several
-//! minutes. A broker of an older release may not support this call. Its partitions are then left out of the lag, and it
-//! is asked again much later.
+//! If this broker does not lead a partition, it asks the leader's broker for the partition's end offset. The call is a
+//! long poll ([`ListOffsetsOnceNew`]) that waits until an end offset changes, so an idle cluster exchanges only one
+//! message in several minutes. A broker of an older release may not support this call. The partitions that such a
+//! broker leads are left out of the lag, and the call is retried much later.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
@@ -239,8 +239,9 @@ impl Follower {
         is_new
     }
 
-    /// Locates the leader of partition `tp`, which is the only replica that can count unread records. Also returns the
-    /// partition's end offset if it is known.
+    /// Locates the leader of partition `tp`, because only the leader can count unread records. Also returns the
+    /// partition's end offset if it is known. Returns `None` if no leader is known, or if this broker is the leader but
+    /// is not ready yet.
     fn replica(&self, tp: TopicPartition) -> Option<(Replica, Option<Offset>)> {
         if let Some(LocalReplica::Open(partition)) = self.node.replicas.get(tp) {
             let status = partition.replica.status();
@@ -310,8 +311,9 @@ impl Follower {
         }
     }
 
-    /// Forgets the end offset and lag of each partition in `tps` that the unreachable `broker` leads, because such a
-    /// partition may have grown unnoticed. Leaderless partitions cannot grow, so they keep their values.
+    /// Handles an unreachable `broker`: forgets the end offset and lag of each partition in `tps` that it still leads,
+    /// because such a partition may have grown unnoticed. A partition in `tps` that now has no leader cannot grow, so
+    /// it keeps its values.
     fn drop_counts(&mut self, broker: BrokerId, tps: &[TopicPartition]) {
         let node = &self.node;
         let unknown: HashSet<TopicPartition> =

@@ -6,8 +6,9 @@
 //!   tasks: driver, lag -----+                    +<----------- committed state
 //! ```
 //!
-//! The diagram shows which modules call which. They submit commands to the state machine through `coordinator_routing`,
-//! and read its committed state. "The partition" is the partition of `__consumer_offsets` that stores the group.
+//! The diagram shows which modules call which; "listeners" are the gRPC and Kafka servers. The modules submit commands
+//! to the state machine through `coordinator_routing`, and read its committed state. "The partition" is the partition
+//! of `__consumer_offsets` that stores the group.
 //!
 //! [`calls`] has the functions that clients call. [`led`] and [`sessions`] hold state that is valid only while this
 //! broker leads the group's partition: member liveness and open sessions. The [`driver`] removes members that send no

@@ -7,7 +7,8 @@
 //! 2. Another member joins before that heartbeat, and the coordinator revokes the partition.
 //! 3. The first member sees no change in its assignment, and never reports that it has released the partition.
 //!
-//! The coordinator therefore releases a partition itself if the member has neither reported nor received it.
+//! The coordinator therefore treats a revoked partition as released if the member has not reported owning it, and was
+//! not sent it in a response either.
 
 use std::collections::BTreeSet;
 

@@ -15,7 +15,8 @@ use super::polled::Polled;
 /// Name of a consumer group, and id of a member in it.
 pub(super) type MemberKey = (Arc<str>, Arc<str>);
 
-/// Handle for an open session of a group member. The coordinator notifies the session of changes, and can end it.
+/// Handle for an open session of a group member, such as the member's gRPC stream. Through this handle, the coordinator
+/// signals changes to the member's state, and can end the session.
 #[derive(Debug, Default)]
 pub(crate) struct MemberSession {
     /// Notified when the member's state may have changed, or when the session has ended.

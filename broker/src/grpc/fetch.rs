@@ -15,10 +15,10 @@
 //! running or waits ("parked") until new records are committed. Or the partition waits in the session's queue for
 //! buffer space.
 //!
-//! A read that finds data at once starts only while the session uses less than [`READY_BYTES_MAX`] of buffer space.
-//! Parked reads may all return at the same time and exceed that limit. Results beyond [`ARRIVED_BYTES_MAX`] are dropped
-//! and read again later. A client that stops reading therefore uses at most `ARRIVED_BYTES_MAX` of memory, plus one
-//! batch and a few bytes for each partition.
+//! The session starts a read only while it uses less than [`READY_BYTES_MAX`] of buffer space. Parked reads reserve no
+//! space, so they may all return at the same time and exceed that limit. Results beyond [`ARRIVED_BYTES_MAX`] are
+//! dropped and read again later. A client that stops reading therefore uses at most `ARRIVED_BYTES_MAX` of memory, plus
+//! one batch and a few bytes for each partition.
 //!
 //! The session is not a task of its own. It is the stream of responses, and is polled only while HTTP/2 can send more.
 
@@ -88,8 +88,8 @@ pub(crate) struct FetchSession {
     /// Error responses that can be sent immediately, because no earlier response for the partition is queued. May
     /// include outdated errors for partitions that the client has since removed from the stream or requested again.
     errors: VecDeque<Ready>,
-    /// Maximum total number of bytes that the pending log reads of this fetch stream can return. Reads that wait for
-    /// new records are not counted.
+    /// Buffer space reserved for this stream's pending log reads: the most bytes that they can return in total. Reads
+    /// that wait for new records are not counted.
     reading_bytes: usize,
     /// Flow control credit: how many more bytes the client allows the broker to send. It may become negative, because a
     /// response may be larger than the remaining credit.
@@ -97,8 +97,8 @@ pub(crate) struct FetchSession {
     /// Counter that gives a unique number to each read, and to each read position that the client sets. The numbers are
     /// used to recognise outdated read results.
     count: u64,
-    /// Set when the session reads no more requests: the client has closed its sending half, or an error ends the
-    /// stream.
+    /// Result with which the stream will end: `Ok` if the client has closed its sending half, or the error that ends
+    /// the stream. `None` while the session still reads requests.
     ending: Option<Result<(), Error>>,
     ended: bool,
 }
@@ -347,8 +347,9 @@ impl FetchSession {
         self.waiting.push_back((fetch_id, generation));
     }
 
-    /// Stops reading a partition and queues `error` for the client. `in_line` is the number of responses that are
-    /// already queued for this partition; they must be sent before the error.
+    /// Stops reading a partition and queues `error` for the client. `session` is a number that the client chose when it
+    /// requested the partition; the response repeats it. `in_line` is the number of responses that are already queued
+    /// for this partition; they must be sent before the error.
     fn fail(&mut self, fetch_id: u32, session: u32, generation: Generation, in_line: usize, error: Error) {
         self.node.metrics.refused(Api::Fetch, &error);
         self.forget(fetch_id);

@@ -1,4 +1,5 @@
-//! The call `ListOffsets`: finds offsets by position in the log or by timestamp.
+//! The call `ListOffsets`: looks up offsets in partitions, such as the start offset, the end offset, or the offset for
+//! a timestamp.
 
 use flowstone_protocol::pb::offset_query::At;
 use flowstone_protocol::{Error, ErrorCode, Offset, Timestamp, TopicPartition, pb};

@@ -9,10 +9,10 @@
 //! The session is the state of one `Produce` call. Its `Writer` passes each batch to a shard, which is the thread that
 //! runs the partition's replica. One response carries all answers that are ready.
 //!
-//! One task reads requests and sends answers. If a client does not read its answers, the session therefore stops
-//! reading the client's requests. The session also reads no further message while the last batch waits for buffer space
-//! in its shard, where unanswered batches are kept. Meanwhile the client's HTTP/2 window fills up, and the client has
-//! to wait.
+//! The same task reads the requests and sends the answers. So if a client does not read its answers, the session stops
+//! reading the client's requests. A shard keeps unanswered batches in a limited buffer, and the session also stops
+//! reading while its last batch waits for space there. In both cases the client's HTTP/2 window fills up, and the
+//! client has to wait.
 //!
 //! If a client disconnects, no acknowledged batch is lost. Batches that a shard has already received are still written;
 //! only their answers are dropped.

@@ -21,7 +21,7 @@ pub(super) struct StreamGuard {
     events: BoxStream<'static, Result<(), Error>>,
     /// Timer of the current pause for a quota.
     pause: Option<Pin<Box<Sleep>>>,
-    /// Total time for which quotas have throttled the stream and that has not been reported to the client yet.
+    /// Total length of the stream's quota pauses that have not been reported to the client yet.
     unreported: Duration,
 }
 

@@ -8,8 +8,8 @@ use flowstone_coordination::groups::plan::{AssignmentInput, wanted_topic};
 
 use super::{AGAIN, Driver};
 
-/// Pause per group member between two computations of a group's assignment. The total pause is this value times the
-/// number of members. Members that join during the pause share one rebalance.
+/// Determines the pause between two computations of a group's assignment: the pause is this value times the number of
+/// members. Members that join during the pause share one rebalance.
 const PAUSE_PER_MEMBER: Duration = Duration::from_micros(200);
 
 impl Driver {

@@ -12,8 +12,9 @@
 //!
 //! Each session is one task. Assignments are not queued: the session builds the newest assignment from the group's
 //! committed state when the stream has space for it. A member that does not read its answers therefore uses memory for
-//! at most [`ANSWERS_MAX`] answers and [`COMMITS_MAX`] commits. The session then also stops reading the member's
-//! messages. The member's heartbeats no longer arrive, so the coordinator removes it from the group.
+//! at most [`ANSWERS_MAX`] answers and [`COMMITS_MAX`] commits. While the queue of answers is full, the session also
+//! stops reading the member's messages. The member's heartbeats then no longer arrive, so the coordinator removes it
+//! from the group.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -17,8 +17,8 @@ pub(super) const ITEMS_MAX: usize = 10_000;
 /// Number of a request's topics or partitions that are processed concurrently, so that they share flushes of the
 /// metadata log.
 const AT_ONCE: usize = 32;
-/// Lower bound on an admin request's timeout. Some clients send 0 to mean "do not wait", and still expect the work to
-/// be done.
+/// Minimum timeout of an admin request; a shorter one is raised to this value. Some clients send 0 to mean "do not
+/// wait", and still expect the work to be done.
 const TIMEOUT_MIN: Duration = Duration::from_secs(30);
 
 /// The topics, partitions or other items of an admin request, in request order and without duplicates. The key `K`

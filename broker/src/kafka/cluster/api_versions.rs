@@ -16,8 +16,8 @@ use crate::kafka::dispatch::is_served;
 /// adds that partition to the transaction. Ending a transaction bumps the producer epoch.
 const FEATURES: [(&str, i16, ApiKey); 2] =
     [("group.version", 1, ApiKey::ConsumerGroupHeartbeat), ("transaction.version", 2, ApiKey::EndTxn)];
-/// Minimum version that `ApiVersions` responses advertise for each Kafka feature, such as `transaction.version`. It is
-/// not 0, because clients that use `ApiVersions` below version 4 reject 0.
+/// Lowest supported level that `ApiVersions` responses advertise for each Kafka feature, such as `transaction.version`.
+/// It is not 0, because clients that send `ApiVersions` requests below version 4 reject level 0.
 const LEVEL_MIN: i16 = 1;
 
 pub(in crate::kafka) fn api_versions(call: &Call, request: &ApiVersionsRequest) -> ApiVersionsResponse {

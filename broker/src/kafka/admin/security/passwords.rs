@@ -1,7 +1,7 @@
 //! Handles the Kafka requests `DescribeUserScramCredentials` and `AlterUserScramCredentials`.
 //!
 //! In Kafka, a user exists only as a set of SCRAM keys. These handlers therefore create a user when its first key is
-//! set, and do not list users without keys. A user without keys still keeps its roles.
+//! set, and do not list users without keys. Removing a user's last key does not remove the user's roles.
 
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;

@@ -101,7 +101,8 @@ async fn alter(
     }
 }
 
-/// Looks up the broker setting `name` for a cluster-wide change. Fails if the setting is unknown or read-only.
+/// Looks up the Kafka broker setting `name` for a cluster-wide change, and returns whether Flowstone stores or ignores
+/// it. Fails if the setting is unknown or read-only.
 fn in_cluster(node: &Node, name: &str) -> Result<Meaning, Refusal> {
     let ignored = || ignored_keys::of_brokers(name).map(Meaning::Ignored);
     with_default_named(name).map(Meaning::Stored).or_else(ignored).ok_or_else(|| broker_keys::unchangeable(node, name))
