@@ -9,10 +9,11 @@ use flowstone_security::tls::{self, Identity, Roots, TlsError};
 use crate::error::{Error, ErrorCode, Result};
 use crate::locked;
 
-/// Which brokers a client trusts, and its own certificate; see [`ClientBuilder::tls`](crate::ClientBuilder::tls).
+/// A client's TLS settings: the CAs that it trusts, and optionally a client certificate; see
+/// [`ClientBuilder::tls`](crate::ClientBuilder::tls).
 ///
-/// The files are in PEM format. They are read again for each new connection, so they can be replaced while the program
-/// runs. If they are unusable then, for example half written, the previous content is used.
+/// The CA, certificate and key files are in PEM format. They are read again for each new connection, so they can be
+/// replaced while the program runs. If they are unusable then, for example half written, the previous content is used.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Tls {
     /// File with the trusted CAs; `None` to trust the CAs of the operating system.

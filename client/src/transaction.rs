@@ -337,7 +337,7 @@ impl TransactionalProducer {
         self.open = false;
     }
 
-    /// Aborts the open transaction and closes the producer.
+    /// Aborts the open transaction and closes the producer. Each of the two steps waits for at most `timeout`.
     ///
     /// # Errors
     /// As [`begin`](Self::begin).
@@ -353,8 +353,8 @@ impl TransactionalProducer {
     }
 }
 
-/// An open transaction. If it is dropped, it is aborted later: by the producer's next [`begin`], by its [`close`], by
-/// the next producer with the same transactional id, or at its timeout.
+/// An open transaction. If it is dropped, it is aborted later: by the producer's next [`begin`] or [`close`], by the
+/// next producer with the same transactional id, or when the transaction times out.
 ///
 /// [`begin`]: TransactionalProducer::begin
 /// [`close`]: TransactionalProducer::close

@@ -209,9 +209,8 @@ struct Entry {
     since: Instant,
     what: WaitFor,
     cause: Option<Error>,
-    /// Time at which the application stopped being blocked by this wait and began to process other records. `None`
-    /// while the application is blocked. One second after this time, the client stops reporting the wait to the
-    /// application.
+    /// Time since which the application has had other records to process, so that this wait continues without blocking
+    /// it. `None` while the application is blocked. One second after this time, the client stops reporting the wait.
     set_aside: Option<Instant>,
 }
 

@@ -217,7 +217,8 @@ impl Chunks {
         }
     }
 
-    /// Returns the next message; `None` if it has not arrived in full.
+    /// Removes and decodes the next gRPC message; `None` if it has not arrived in full. Fails if the message is larger
+    /// than `bytes_max`.
     fn take_message<M: Message + Default>(&mut self, bytes_max: usize) -> Result<Option<M>, Status> {
         if self.bytes < PREFIX_BYTES {
             return Ok(None);

@@ -16,7 +16,8 @@ async fn client(broker: &FakeBroker) -> Client {
     Client::connect(broker.address.to_string()).await.unwrap()
 }
 
-/// Produces one record for each number in `range`, to each partition in turn. Flushes after every `per_batch` records.
+/// Produces one record for each number in `range`, spread round-robin over the partitions of the topic `t`. Flushes
+/// after every `per_batch` records.
 async fn fill(client: &Client, partitions: i32, range: std::ops::Range<i32>, per_batch: i32) {
     let producer = client.producer().linger(Duration::from_secs(30)).build().await.unwrap();
     for number in range {

@@ -44,8 +44,8 @@ async fn put(tx: &mut TransactionalProducer, partition: i32, value: &str) -> Res
     within("a transaction", stored).await
 }
 
-/// Commits the open transaction of the transactional id `id`, but drops the commit's future, so that the producer never
-/// sees the response. All records must be acknowledged before this call.
+/// Commits the transaction `open`, whose transactional id is `id`, but drops the commit's future, so that the producer
+/// never sees the response. All records must be acknowledged before this call.
 async fn commit_unheard(client: &Client, id: &str, open: Transaction<'_>) {
     let mut commit = std::pin::pin!(open.commit());
     assert!(commit.as_mut().now_or_never().is_none(), "it takes an answer");

@@ -1,4 +1,4 @@
-//! Users and groups, with their passwords and roles.
+//! Client calls that manage principals (users and user groups), their passwords and their roles.
 
 use flowstone_protocol::pb;
 use flowstone_security::scram::{Hash, Keys};
@@ -111,7 +111,7 @@ fn role_name(role: &str) -> String {
     role.strip_prefix("Role:").unwrap_or(role).to_owned()
 }
 
-/// A user or a group that the cluster stores.
+/// A user or a user group that the cluster stores.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct PrincipalDescription {
@@ -126,8 +126,7 @@ pub struct PrincipalDescription {
 }
 
 impl Security {
-    /// Applies all of these changes or none. Returns the cluster's access mode, which says whether permissions are
-    /// enforced.
+    /// Applies the changes atomically. Returns the cluster's access mode, which says whether permissions are enforced.
     ///
     /// # Errors
     /// - `INVALID_REQUEST` if a name is invalid, a principal to create exists already, or a principal that must exist

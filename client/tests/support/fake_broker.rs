@@ -169,8 +169,8 @@ struct Service {
 }
 
 impl Shared {
-    /// Creates the shared state of a fake cluster with the given topics. `replicas` lists the brokers that host each
-    /// partition. The first of them leads every partition.
+    /// Creates the shared state of a fake cluster with `topics`, given as (name, number of partitions). `replicas`
+    /// lists the brokers that host each partition. The first of these brokers leads every partition.
     pub fn new(topics: &[(&str, usize)], replicas: &[i32]) -> Self {
         let state = State {
             topics: Vec::new(),
@@ -230,7 +230,7 @@ impl FakeBroker {
         Self::join(1, "", &Shared::new(topics, &[1])).await
     }
 
-    /// Starts one broker of a cluster.
+    /// Starts a fake broker, and adds it to the fake cluster whose log and metadata are in `shared`.
     pub async fn join(id: i32, rack: &str, shared: &Shared) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();

@@ -12,8 +12,8 @@ pub struct FakeCluster {
 }
 
 impl FakeCluster {
-    /// Starts one broker for each rack. Every topic has replicas on all brokers, and the first broker leads all
-    /// partitions.
+    /// Starts one broker for each rack, with `topics` given as (name, number of partitions). Every topic has replicas
+    /// on all brokers, and the first broker leads all partitions.
     pub async fn start(racks: &[&str], topics: &[(&str, usize)]) -> Self {
         let ids: Vec<i32> = (1..).take(racks.len()).collect();
         let shared = Shared::new(topics, &ids);

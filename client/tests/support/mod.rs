@@ -9,8 +9,8 @@ pub mod proxy;
 
 use std::time::Duration;
 
-/// Waits for a future, and panics after a minute, so that a hanging future fails one test instead of blocking the whole
-/// run.
+/// Waits for `future`. Panics with `what` in the message if that takes more than a minute, so that a hanging future
+/// fails one test instead of blocking the whole run.
 pub async fn within<T>(what: &str, future: impl Future<Output = T>) -> T {
     match tokio::time::timeout(Duration::from_secs(60), future).await {
         Ok(value) => value,

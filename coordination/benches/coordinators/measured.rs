@@ -137,8 +137,8 @@ impl Groups {
         view.with(|table| table.group(group).and_then(|group| group.members.get(member)).map_or(0, |it| it.epoch))
     }
 
-    /// Commits `offset` for every partition of the consumer group selected by `number`. Returns the size in bytes of
-    /// the log records that the coordinator produces for this commit.
+    /// Commits `offset` for every partition of one consumer group, whose index is `number` modulo the number of groups.
+    /// Returns the size in bytes of the log records that the coordinator produces for this commit.
     ///
     /// # Errors
     /// If the coordinator refuses the command.

@@ -85,8 +85,9 @@ impl Acl {
         }
     }
 
-    /// Returns whether the ACL applies to `operation`. An ACL that allows using a resource also allows describing it.
-    /// An ACL that denies using a resource does not deny describing it.
+    /// Returns whether the ACL applies to `operation`. An ACL that allows `Read`, `Write`, `Delete` or `Alter` also
+    /// covers `Describe`, and one that allows `AlterConfigs` also covers `DescribeConfigs`. An ACL that denies one of
+    /// these operations covers only that operation.
     pub(super) fn covers(&self, operation: Operation) -> bool {
         use pb::AclOperation::{All, Alter, AlterConfigs, Delete, Read, Write};
 

@@ -26,7 +26,7 @@ pub const ACLS_MAX: usize = 50_000;
 /// Maximum number of users and addresses that have quotas.
 pub const QUOTA_ENTITIES_MAX: usize = 10_000;
 
-/// Privilege level of the client that sends a command. Later variants compare as greater and may do more.
+/// Privilege level of the client that sends a command. The levels are ordered from least to most privileged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Authority {
     /// The command's sender has the permission that the command needs, but not the role `admin`.
@@ -71,7 +71,8 @@ impl fmt::Debug for AccessCommand {
 }
 
 /// Returns the metadata records that carry out `command`. `applied` is the offset of the last record in the metadata
-/// log. A user whose credentials change gets the next offset as its credential version, so versions are never reused.
+/// log. A user whose credentials change gets `applied + 1` as the new `credential_version`, which invalidates earlier
+/// logins. Offsets only grow, so versions are never reused.
 pub(crate) fn decide(rules: &AccessRules, command: &AccessCommand, applied: Offset) -> Result<Vec<Kind>, Error> {
     match command {
         AccessCommand::Principals { changes, authority, random } => {
@@ -96,8 +97,8 @@ pub(crate) fn check_level(feature_level: i32, what: &str) -> Result<(), Error> {
     Err(Error::new(ErrorCode::Unsupported, message))
 }
 
-/// Checks that a client with the privilege level `authority` may set `security.access`, the setting that turns
-/// permission checks on or off, to `mode`.
+/// Checks that a client with the privilege level `authority` may change the setting `security.access` to `mode`. That
+/// setting turns permission checks on or off.
 pub(crate) fn check_mode_change(rules: &AccessRules, mode: Mode, authority: Authority) -> Result<(), Error> {
     if authority < Authority::Admin {
         let message = "only the role `admin` may change `security.access`; ask an administrator";
