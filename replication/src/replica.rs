@@ -1,9 +1,9 @@
 //! [`Replica`]: a log with its Raft state and its state machine. A replica has no threads and no clock.
 //!
-//! [`Replica::step`] takes events and returns effects. Log entries are written inside a step, into the page cache and
-//! through the [`flowstone_storage::Disk`] interface. Flushing, sending and answering are effects, which the caller
-//! performs. Each `Ready` (the Raft crate's numbered batch of work) passes through one queue, so that it is
-//! acknowledged in order and only after its flush:
+//! [`Replica::step`] takes events and returns effects. A step itself writes log entries to the page cache, through the
+//! [`flowstone_storage::Disk`] interface. Flushing, sending and answering are effects, which the caller performs. Each
+//! `Ready` (the Raft crate's numbered batch of work) waits in one queue until its writes are flushed. It is then
+//! released from the queue, so that entries are acknowledged in order and only after their flush:
 //!
 //! ```text
 //!  proposals -> entries of `Ready` n are written -> n waits in the queue until its entries and hard state are flushed
@@ -11,8 +11,8 @@
 //!            -> entries are committed -> applied -> answered
 //! ```
 //!
-//! One flush of a log is in progress at a time, and the next one covers everything that is written meanwhile. So many
-//! writes share one flush (group commit) without any further mechanism.
+//! One flush of a log is in progress at a time, and the next one covers everything that is written meanwhile. In this
+//! way, many writes share one flush (group commit) without any further mechanism.
 
 mod appends;
 mod committed;
@@ -55,8 +55,9 @@ use crate::state_machine::Machine;
 /// Maximum number of requests and Raft messages that a replica queues while its log is being truncated. Further
 /// requests are refused with `OVERLOADED`. Further Raft messages are dropped, as Raft resends them.
 const HELD_MAX: usize = 4_096;
-/// Maximum number of commands that wait for their entry to commit. Further commands are refused with `OVERLOADED`.
-/// Produce requests are limited by bytes instead.
+/// Number of requests waiting for their log entry to commit at which the leader refuses further transaction markers and
+/// state machine commands with `OVERLOADED`. The same limit applies separately to waiting linearizable reads. Produce
+/// requests are limited by bytes instead.
 const PARKED_MAX: usize = 1 << 16;
 
 /// One replica of a partition: its log, its Raft state and its state machine. It has no threads or clock of its own;
@@ -220,9 +221,8 @@ impl<M: Machine> Replica<M> {
         self.raft.damaged_tail().map_or(Ok(()), |error| Err(Ended::Storage(error)))
     }
 
-    /// Replaces any hard state that `fx` asks the caller to write with the replica's current hard state. `fx` lists the
-    /// actions that the replica's caller will perform. The last write wins on disk, so a stale hard state could undo a
-    /// vote or a log truncation.
+    /// Updates any hard-state write in `fx`, the actions that the caller will perform, to the replica's current hard
+    /// state. The last write wins on disk, so writing a stale hard state could undo a vote or a log truncation.
     fn keep_newest_hard_state(&self, fx: &mut Effects<M>) {
         if self.has_ended {
             return;
@@ -399,7 +399,8 @@ impl<M: Machine> Replica<M> {
         Ok(())
     }
 
-    /// Proposes to Raft, in one call, all pending entries that the state machine has accepted.
+    /// Proposes to Raft, in one call, all entries that this leader has queued for its log. The state machine already
+    /// knows these entries, so the replica fails if Raft drops them.
     fn propose_all(&mut self) -> Result<(), Ended> {
         if self.proposals.is_empty() {
             return Ok(());

@@ -149,7 +149,8 @@ impl ReadRequest {
 /// Answer to a read.
 #[derive(Debug)]
 pub struct ReadAnswer {
-    /// Whole batches whose CRCs are not checked yet. The caller must run [`ReadBytes::verify`], off the shard thread.
+    /// Whole batches whose CRCs are not checked yet. The caller must check them with [`ReadBytes::verify`], on a thread
+    /// other than the one that runs the replica.
     pub bytes: ReadBytes,
     /// First offset that can be read.
     pub log_start: Offset,
@@ -173,8 +174,8 @@ pub enum OffsetQuery {
     Timestamp(Timestamp),
     /// The first record with the highest timestamp.
     MaxTimestamp,
-    /// The end offset of the given leader epoch, or of the closest earlier epoch in the log. Finds nothing if the given
-    /// epoch is newer than every epoch in the log.
+    /// The offset at which the given leader epoch ends. If the log does not contain that epoch, the closest earlier
+    /// epoch is used. Finds nothing if the given epoch is newer than every epoch in the log.
     EpochEnd(LeaderEpoch),
     /// The offset of the nth record from the end of the log, or the log start if the log has fewer records. Control
     /// records and records of aborted transactions are not counted.
@@ -254,7 +255,7 @@ pub enum Health {
     Lost {
         /// Text that describes the missing or unreadable data.
         message: String,
-        /// Whether the loss is limited to unflushed data that was in memory when an earlier broker process ended. If
+        /// Whether the only possible loss is data that was acknowledged but not yet flushed when the host crashed. If
         /// so, the log on disk is intact.
         lost_memory: bool,
         /// Term of the last entry in the log.
@@ -347,9 +348,10 @@ pub struct MemberStatus {
     pub matched: RaftIndex,
     /// Whether the member sent a message within about an election timeout.
     pub is_active: bool,
-    /// Whether this Raft group member is in sync: it has sent a message recently, the leader sends it new entries
-    /// without delay, and it lags by at most 4,096 entries. Entries that are sent but not acknowledged count towards
-    /// the lag.
+    /// Whether this Raft group member is in sync. That requires all of the following:
+    /// - The member has sent a message recently.
+    /// - The leader streams new entries to it, rather than probing its log or waiting for it to copy a snapshot.
+    /// - It lags by at most 4,096 entries. Entries that are sent but not acknowledged count towards the lag.
     pub in_sync: bool,
     /// Number of entries in the leader's log that this Raft group member is not known to have.
     pub lag_entries: u64,

@@ -12,6 +12,8 @@
 //!                                     -> reads from the disk: on another thread pool, which sends the answers
 //! ```
 //!
+//! A log flush runs on the shard's own thread only if it is the only one, it is small, and recent flushes were fast.
+//!
 //! Queues, the settings that limit them, and what happens at each limit:
 //!
 //! - Requests in the inbox: `inbox_requests_max`, then `OVERLOADED`.
@@ -65,9 +67,9 @@ use crate::state_machine::Machine;
 use crate::transport::{GroupMessage, PeerTransport};
 use crate::workers::Workers;
 
-/// Minimum number of log entries in a replica's share of `replay_entries_max`, which a shard divides among its
-/// replicas. A replica takes a checkpoint when it has applied its share. Each checkpoint requires disk flushes, so more
-/// frequent checkpoints would cost more than they save.
+/// Lower bound on the number of entries that a replica applies between checkpoints, when the shard derives that number
+/// by dividing the setting `replay_entries_max` among its replicas. Each checkpoint requires disk flushes, so more
+/// frequent checkpoints would cost more than they save in replay after a restart.
 const REPLAY_ENTRIES_MIN: u64 = 1_000;
 /// Maximum capacity, in messages, that a shard's buffer for inbox messages retains between iterations of the event
 /// loop. If a burst has grown the buffer beyond this, the excess memory is freed.

@@ -29,7 +29,7 @@ pub struct ReplicaConfig {
     /// Maximum number of reads that wait at the high watermark for new records. Further reads are refused with
     /// `OVERLOADED`.
     pub parked_reads_max: usize,
-    /// Seed for election timeouts.
+    /// Seed of the pseudo-random part of the replica's election timeouts.
     pub seed: u64,
     /// Lag in bytes above which a follower gets a snapshot instead of appends. The lag is the approximate size of the
     /// entries that the follower lacks, counting only those up to the leader's newest checkpoint.

@@ -30,8 +30,8 @@ impl<M: Machine> Replica<M> {
         .with_partition(self.config.tp.partition)
     }
 
-    /// Stops the replica after an external failure, such as an I/O error on the hard-state file. Returns effects that
-    /// fail all pending requests.
+    /// Stops the replica because of `ended`, a failure that happened outside of `Replica::step`, such as an I/O error
+    /// on the hard-state file. Returns the actions that the caller must perform to fail all pending requests.
     pub fn fail(&mut self, ended: Ended) -> Effects<M> {
         let mut fx = Effects::default();
         if !self.has_ended {

@@ -98,8 +98,9 @@ impl<M: Machine> Replica<M> {
         fx.answers.push(Answer::ListOffset { reply, result: found });
     }
 
-    /// Prepares a search for the last `n` records before `end`, not counting aborted records. Returns the search's
-    /// start offset, and the aborted transactions between that offset and `end`.
+    /// Prepares a search for the last `n` records before offset `end`, not counting records of aborted transactions.
+    /// Returns the lowest offset that the search will look at, and the aborted transactions between that offset and
+    /// `end`.
     ///
     /// Returns `None` if aborted records cannot affect the result: no aborted transaction lies in the searched range,
     /// or the log has at most `n` records before `end`.

@@ -8,7 +8,7 @@ use crate::raft_adapter::{Panicked, Quick, QuiescedGroup, Ticked};
 use crate::state_machine::Machine;
 
 impl<M: Machine> Replica<M> {
-    /// Returns the number of clock ticks that the replica has handled.
+    /// Returns the replica's logical clock, in ticks. The clock starts at the value that was passed to `begin_at`.
     pub fn ticks(&self) -> u64 {
         self.raft.ticks()
     }

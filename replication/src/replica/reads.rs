@@ -186,8 +186,9 @@ impl<M: Machine> Replica<M> {
         if from < log_start && from >= self.machine.records_end(log_start) { log_start } else { from }
     }
 
-    /// Returns the end offset of leader epoch `epoch`. If `epoch` is older than all epochs in the log, returns an upper
-    /// bound: the start of the oldest known epoch.
+    /// Returns the end offset of leader epoch `epoch`, which must not be newer than the log's latest epoch. If `epoch`
+    /// is older than all epochs in the log, returns an upper bound: the start of the oldest known epoch. Returns `None`
+    /// if the log has no epochs.
     pub(super) fn epoch_end(&self, epoch: LeaderEpoch) -> Option<Offset> {
         let log = self.log();
         // An epoch before the first known one ends where that one begins, at the latest.

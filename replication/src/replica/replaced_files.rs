@@ -7,9 +7,11 @@ use super::Replica;
 use crate::state_machine::Machine;
 
 impl<M: Machine> Replica<M> {
-    /// Starts a compaction pass if one is due; see `Log::begin_compaction`. If a missing checkpoint is all that
-    /// prevents compaction, requests a checkpoint instead ([`Replica::wants_checkpoint`]). `memory_bytes` limits the
+    /// Starts and returns a compaction pass if one is due; see `Log::begin_compaction`. `memory_bytes` limits the
     /// memory in which the pass holds record keys, and `seed` seeds the hash of these keys.
+    ///
+    /// Only entries that a checkpoint covers can be compacted. If nothing else prevents a pass, requests a checkpoint
+    /// ([`Replica::wants_checkpoint`]) and returns `None`.
     ///
     /// Compaction does not touch the entries that an active follower still lacks. If they were compacted, the follower
     /// would have to copy the compacted log instead of receiving the entries.
@@ -39,9 +41,11 @@ impl<M: Machine> Replica<M> {
         self.raft.log_mut().begin_compaction(settled, limits)
     }
 
-    /// Requests compaction of this log up to `offset`. Called when another replica wants to copy from this log, but
-    /// cannot until the log is compacted that far. Seals the active segment if necessary, because only sealed segments
-    /// are compacted.
+    /// Requests compaction of this log up to `offset`. Seals the active segment if necessary, because only sealed
+    /// segments are compacted.
+    ///
+    /// Called when another replica wants to copy from this log, but has already dropped its tombstones below `offset`.
+    /// Until this log is compacted that far, the copy could bring back deleted records.
     pub fn want_clean_to(&mut self, offset: Offset) {
         let log = self.log();
         let is_due = log.config().compaction.is_some() && offset > log.cleanness().clean_to;

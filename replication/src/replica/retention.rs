@@ -69,9 +69,11 @@ impl<M: Machine> Replica<M> {
         }
     }
 
-    /// Proposes a Raft entry that moves the log start offset to `to`. The entry also stores the offset after the last
-    /// deleted data record. That offset may be below `to`, because control batches may follow the record. A consumer
-    /// whose position lies between the two offsets has missed no records.
+    /// Proposes a Raft entry that moves the log start offset to `to`, and returns the entry's index.
+    ///
+    /// If the cluster's feature level allows it, the entry also stores the offset after the last deleted data record.
+    /// That offset may be below `to`, because control batches may follow the record. A consumer whose position lies
+    /// between the two offsets has missed no records.
     pub(super) fn accept_log_start(&mut self, to: Offset) -> Result<RaftIndex, Error> {
         // Records of aborted transactions count as records here. So a reader of committed transactions that stopped
         // before them gets OFFSET_OUT_OF_RANGE once they are deleted, although it has missed nothing. To exclude them,

@@ -28,8 +28,8 @@ impl<M: Machine> Replica<M> {
         self.members.current().voters.contains(&self.config.replica)
     }
 
-    /// Returns whether the log needs another flush. It does if writes or closed segments are neither flushed nor part
-    /// of a running flush.
+    /// Returns whether the log needs another flush, because it has changes that are neither flushed nor covered by a
+    /// running flush. Both writing entries and rolling a segment count as changes.
     pub fn is_dirty(&self) -> bool {
         self.flushes.is_dirty() || self.log().is_flush_due()
     }

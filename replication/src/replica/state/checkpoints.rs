@@ -35,7 +35,8 @@ pub(crate) struct CheckpointState {
     pub(crate) log_start: Offset,
     pub(crate) membership: Bytes,
     pub(crate) machine: Bytes,
-    /// Sequence number of the log write that must be flushed before this checkpoint is saved.
+    /// Sequence number of a write to the log. The checkpoint may be saved only once the log is flushed up to this
+    /// write, because all entries that the checkpoint covers are durable then.
     pub(crate) write: WriteNumber,
 }
 

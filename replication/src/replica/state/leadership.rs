@@ -45,8 +45,8 @@ impl Leadership {
         matches!(self, Self::Serving { .. })
     }
 
-    /// Makes this replica stop serving requests as leader. The term in which it led is kept, because the state machine
-    /// must still be told that the leader has stepped down.
+    /// Makes this replica stop serving requests as leader. The state goes back to `Elected` and keeps the term, because
+    /// the state machine must still be told that the leader has stepped down.
     pub(crate) fn stop_serving(&mut self) {
         if let Self::Serving { term, .. } = *self {
             *self = Self::Elected { term };

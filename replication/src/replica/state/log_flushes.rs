@@ -55,9 +55,10 @@ enum AnswerRule {
     AfterFlush { owed: Option<WriteNumber> },
     /// Entries are acknowledged as soon as they are written ([`FlushMode::Relaxed`]), unless `leader_flushes` is set.
     ///
-    /// `leader_flushes` means that the most recent leader required a flush before each acknowledgement. That leader may
-    /// have had a newer topic setting. This replica then also flushes before it acknowledges, even if it becomes
-    /// leader. It does so until its own flush mode changes.
+    /// `leader_flushes` is set if the most recent leader required a flush before each acknowledgement. The topic's
+    /// flush mode may have changed, and that leader may have learned of it first. This replica then also flushes before
+    /// it acknowledges, even if it becomes leader itself. It does so until its own flush mode changes, or a leader no
+    /// longer requires the flush.
     AfterWrite { leader_flushes: bool },
 }
 
@@ -143,7 +144,8 @@ impl LogFlushes {
         self.is_requested
     }
 
-    /// Returns whether the log should be flushed as soon as it has unflushed writes.
+    /// Returns whether unflushed writes should be flushed without delay. True if the flush mode is `FlushMode::Quorum`,
+    /// or if a flush was explicitly requested.
     pub(crate) fn is_wanted(&self) -> bool {
         self.is_requested || matches!(self.answers, AnswerRule::AfterFlush { .. })
     }

@@ -10,8 +10,8 @@ use crate::membership::{Membership, MembershipChange};
 #[derive(Debug)]
 pub(crate) struct Members {
     applied: Membership,
-    /// Membership of the Raft group, including changes that are committed but not applied yet. `None` once the replica
-    /// has applied all changes that were in the log at startup.
+    /// Membership restored at startup, including the committed changes in the log that the replica has not applied yet.
+    /// `None` if there were no such changes, or once the replica has applied them all.
     ahead: Option<Ahead>,
     /// Whether the log itself proves that the last membership change is committed, so that the replica still knows this
     /// after a restart.
@@ -39,9 +39,9 @@ impl Members {
     /// Restores the Raft group's membership at startup. Starts from `applied`, the membership in the checkpoint, and
     /// adds all later membership changes in the log except the last one.
     ///
-    /// A replica whose membership is more than one change out of date could help elect a second leader. The commit
-    /// index would show which changes are committed, but it is not stored. But a leader proposes a change only after
-    /// applying the previous one, so all changes except the last are committed.
+    /// The later changes are needed because a replica whose membership is more than one change out of date could help
+    /// elect a second leader. The commit index is not stored, so it cannot show which changes are committed. However, a
+    /// leader proposes a change only after applying the previous one, so all changes except the last are committed.
     pub(crate) fn open(log: &mut Log, applied: Membership) -> Result<Self, StorageError> {
         let mut members = Self::of_checkpoint(applied);
         let mut last = None;

@@ -2,8 +2,9 @@
 //!
 //! The steps of a truncation:
 //!
-//! 1. The flushed index in the hard state is lowered to below the truncation point and made durable. Without this, a
-//!    crash after the truncation would look like data loss.
+//! 1. The hard state records the index up to which the log is flushed. This index is lowered to below the first entry
+//!    to remove, and the hard state is made durable. Without this, the log would be shorter than recorded after a
+//!    crash, which would look like data loss.
 //! 2. Any running flush of the old entries ends.
 //! 3. The log is truncated, and the new entries are appended.
 //!
@@ -20,8 +21,8 @@ use crate::effects::HardStateNumber;
 pub(crate) enum Truncation {
     /// No truncation is in progress.
     None,
-    /// The truncation waits for two things: any running log flush must end, and the flushed index in the hard state
-    /// must be durably lowered below the truncation point.
+    /// The truncation waits for two things. Any running log flush must end. And the hard state, which records how far
+    /// the log is flushed, must durably record an index below the first entry to remove.
     Waiting(Box<WaitingTruncation>),
     /// The log may now be truncated: the next write removes the entry at Raft index `from` and all later entries.
     Due { from: RaftIndex },
@@ -33,14 +34,15 @@ pub(crate) enum Truncation {
 pub(crate) struct WaitingTruncation {
     ready: Ready,
     from: RaftIndex,
-    /// Sequence number of the hard-state write that lowers the flushed index to below the truncation point.
+    /// Sequence number of the hard-state write that must be durable before the log is truncated. That write records
+    /// that the log is flushed only up to an index below `from`.
     number: HardStateNumber,
 }
 
 impl Truncation {
     /// Begins a truncation that removes the log entry `from` and all later ones. The new entries in `ready` are
-    /// appended afterwards. The truncation waits for a hard-state write that lowers the flushed index to below `from`.
-    /// `number` is the sequence number of that write.
+    /// appended afterwards. The truncation waits until the hard-state write with the sequence number `number` is
+    /// durable. That write records that the log is flushed only up to an index below `from`.
     pub(crate) fn begin(ready: Ready, from: RaftIndex, number: HardStateNumber) -> Self {
         Self::Waiting(Box::new(WaitingTruncation { ready, from, number }))
     }
@@ -51,8 +53,8 @@ impl Truncation {
     }
 
     /// Takes the `Ready` (the `raft` crate's pending work) whose entries overwrite the end of the log, once the log may
-    /// be truncated. Returns `None` if no truncation is waiting, if a log flush is running, or if the lowered flushed
-    /// index is not yet durable in the hard state.
+    /// be truncated. Returns `None` if no truncation is waiting, or if a log flush is running. Also returns `None`
+    /// until the durable hard state no longer counts the entries to remove as flushed.
     pub(crate) fn take_ready(&mut self, hard_states: &HardStates, is_flush_in_flight: bool) -> Option<Ready> {
         match std::mem::replace(self, Self::None) {
             Self::Waiting(waiting) if !is_flush_in_flight && hard_states.is_flushed(waiting.number) => {
