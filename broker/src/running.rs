@@ -31,8 +31,8 @@ const HANDED_OVER_AT_ONCE: usize = 64;
 /// requests and flush the logs.
 const HAND_OVER_MAX: Duration = Duration::from_secs(4);
 
-/// A running broker. Dropping it stops it immediately: calls in progress are cut off, but acknowledged records are not
-/// lost.
+/// A running broker. Dropping this value stops the broker immediately: calls in progress are cut off, but acknowledged
+/// records are not lost.
 #[derive(Debug)]
 pub struct RunningBroker {
     /// Address of the listener for clients.
@@ -71,8 +71,9 @@ impl RunningBroker {
         self.life.background.push(tokio::spawn(level.follow(self.table.clone())));
     }
 
-    /// Loads changed files of the section `[tls]` now; the broker also does this by itself every 10 s. If the files
-    /// cannot be used, logs why and keeps the old certificates. Does nothing without TLS.
+    /// Reloads the certificate, key and CA files of the configuration section `[tls]` now, if they have changed. The
+    /// broker also does this by itself every 10 s. If the files cannot be used, logs why and keeps the old
+    /// certificates. Does nothing without TLS.
     pub async fn reload_certificates(&self) {
         if let Some(certificates) = &self.life.certificates {
             certificates.reload().await;
@@ -93,8 +94,8 @@ impl RunningBroker {
     }
 
     /// Shuts the broker down: transfers its leaderships to other brokers, refuses new requests, answers calls in
-    /// progress, flushes and closes its files. Calls still in progress at `deadline` are cut off; producers then send
-    /// their unacknowledged batches again.
+    /// progress, flushes and closes its files. Calls still in progress after the duration `deadline` are cut off;
+    /// producers then send their unacknowledged batches again.
     pub async fn shutdown(mut self, deadline: Duration) -> ShutdownReport {
         let began = Instant::now();
         self.life.readiness.hold("shutdown", "the broker is draining");

@@ -1,5 +1,5 @@
-//! Sets up the broker's log messages. By default, they are text on a terminal and JSON otherwise. While the broker
-//! runs, the cluster's setting `log.level` determines the log level.
+//! Sets up the broker's log messages. By default, they are written as text if stderr is a terminal, and as JSON
+//! otherwise. While the broker runs, the cluster's setting `log.level` determines the log level.
 
 pub(crate) mod names;
 

@@ -31,7 +31,8 @@ pub struct Listeners {
 }
 
 impl Listeners {
-    /// Binds the addresses in the section `[listen]` of the configuration. Connections wait until a broker serves them.
+    /// Binds the addresses in the section `[listen]` of the configuration. Incoming connections wait until a broker is
+    /// started on these listeners.
     ///
     /// # Errors
     /// An address cannot be bound. The error names the address, the reason and what to do.

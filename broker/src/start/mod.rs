@@ -2,8 +2,8 @@
 //!
 //! 1. The listeners are bound. Clients get a retriable error. Other brokers can ask for this broker's identity.
 //! 2. The broker finds its cluster or bootstraps a new one (module `joining`).
-//! 3. It opens its replica of the metadata (module `metadata`). If the replica is not an initial voter, the broker must
-//!    register first.
+//! 3. It opens its replica of the metadata (module `metadata`). If the replica is not one of the metadata log's initial
+//!    voters, the broker must register with the controller before it opens the replica.
 //! 4. It registers with the controller, and waits until its own replica of the metadata contains the registration.
 //! 5. It opens its other replicas. They are not opened earlier, because two restarted brokers could then elect a
 //!    partition's leader based on outdated metadata.
@@ -104,8 +104,8 @@ impl Broker {
         Self::start_as(config, listeners, FEATURE_LEVEL).await
     }
 
-    /// Like [`Broker::start_on`], but the broker behaves like a release whose newest feature level is `feature_level`.
-    /// This is for tests of upgrades.
+    /// Like [`Broker::start_on`], but the broker behaves like a release whose newest feature level (version of the
+    /// storage formats) is `feature_level`. This is for tests of upgrades.
     ///
     /// # Errors
     /// The error says why the broker cannot start, and what to do.
@@ -346,8 +346,8 @@ async fn start(config: Config, listeners: Listeners, feature_level: i32) -> Resu
     })
 }
 
-/// Starts serving Kafka clients. Their connections wait until the cluster's feature level is high enough to store the
-/// data that these clients write.
+/// Starts serving Kafka clients. Their connections wait until the cluster's feature level (version of the storage
+/// formats) is high enough to store the data that these clients write.
 fn serve_kafka(
     life: &mut BrokerTasks,
     node: &Arc<Node>,

@@ -17,8 +17,8 @@ use crate::records::write::REQUEST_BYTES_MIN;
 /// replicas. There are several files so that they can be flushed in parallel. An existing directory keeps its number of
 /// files.
 const HARD_STATE_FILES: u32 = 8;
-/// Number of entries that each shard thread's request queue has for requests other than appends. It is added to the
-/// capacity that appends need.
+/// Capacity for requests other than appends in the request queue of each shard thread. It is added to the capacity that
+/// appends need.
 const OTHER_REQUESTS_MAX: usize = 1 << 16;
 /// Maximum number of reads that wait for new records at the end of one log. It is set so high that it should never be
 /// reached.

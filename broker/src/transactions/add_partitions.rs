@@ -33,7 +33,7 @@ const ADD_MAX: Duration = Duration::from_secs(10);
 const ADD_BATCH_MAX: Duration = Duration::from_secs(1);
 /// Maximum duration of a call to a transaction coordinator.
 const CALL_MAX: Duration = Duration::from_secs(5);
-/// Pause between attempts to reach a coordinator. It doubles with each attempt, up to [`RETRY_MAX`].
+/// Initial pause between attempts to reach a coordinator. It doubles with each attempt, up to [`RETRY_MAX`].
 const RETRY_MIN: Duration = Duration::from_millis(2);
 const RETRY_MAX: Duration = Duration::from_millis(200);
 /// Interval between attempts to add a partition to a transaction while the markers of the producer's previous
@@ -46,9 +46,9 @@ const ENDING_SOON: Duration = Duration::from_millis(100);
 /// the results can be returned in the same order.
 type Numbered = Vec<(usize, Addition)>;
 
-/// Adds a partition or a consumer group to the transaction of a producer id and epoch. Starts the transaction if it is
-/// not open. Returns when the coordinator has committed the addition. Adding the same partition again changes nothing.
-/// Retriable errors are retried for [`ADD_MAX`].
+/// Adds a partition or a consumer group to a producer's transaction, which `addition` identifies. Starts the
+/// transaction if it is not open. Returns when the coordinator has committed the addition. Adding the same partition
+/// again changes nothing. Retriable errors are retried for [`ADD_MAX`].
 ///
 /// # Errors
 /// - `PRODUCER_FENCED`, `TRANSACTION_ABORTED` or `UNKNOWN_TRANSACTION` if the coordinator refuses the addition;

@@ -50,8 +50,8 @@ impl WaitingAdditions {
         Ok((receiver, !std::mem::replace(&mut queue.is_busy, true)))
     }
 
-    /// Dequeues the next batch of requests for `broker`. Each request adds a partition to a transaction. Returns `None`
-    /// if the queue is empty; the caller must then stop sending to that broker.
+    /// Dequeues the add-partition requests for the next call to `broker`. Returns `None` if the queue is empty. The
+    /// caller's send loop must then end, because the next queued request starts a new one.
     pub(super) fn next(&self, broker: BrokerId) -> Option<Vec<Waiting>> {
         let mut queues = self.queues.lock();
         let queue = queues.get_mut(&broker)?;

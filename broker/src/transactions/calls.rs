@@ -171,7 +171,8 @@ pub(crate) struct Filter {
 pub(crate) struct Listed {
     pub(crate) id: Arc<str>,
     /// Producer id with which the transaction's records are written. When the transaction is being ended, the producer
-    /// may already have another id for its next transaction.
+    /// may already have another id for its next transaction, because the epoch of this id could not be bumped any
+    /// further.
     pub(crate) producer: ProducerId,
     pub(crate) epoch: ProducerEpoch,
     pub(crate) stage: Stage,

@@ -42,6 +42,7 @@ enum Done {
     Ended(Ending),
     /// An attempt to finish a committed or aborted transaction was incomplete, and is retried later. Either some
     /// transaction markers are not written yet, or the coordinator has not yet recorded that all markers are written.
+    /// `Turn` holds the transaction and the partitions that still need a marker.
     Left(Turn),
     Looked(TopicPartition),
 }

@@ -57,8 +57,8 @@ impl Transactions {
         read(times)
     }
 
-    /// Discards the start times of open transactions, except for those in `led`: the partitions of
-    /// `__transaction_state` that this broker still leads.
+    /// Discards the stored start times of open transactions for each partition of `__transaction_state` that this
+    /// broker no longer leads. `led` lists the partitions that it still leads.
     pub(super) fn retain_open_times(&self, led: &[(Arc<OpenPartition>, Published<TransactionTable>)]) {
         self.open_times.lock().retain(|tp, _| led.iter().any(|(partition, _)| partition.tp == *tp));
     }

@@ -37,8 +37,9 @@ async fn only_the_third_disk_is_left() -> (World, Topic) {
     (world, topic)
 }
 
-/// Force-recovers the partition of the topic `orders` from broker 3, which must already be serving requests. Then
-/// restarts brokers 1 and 2, whose data was wiped. Checks that the one record written before the wipe survives.
+/// Force-recovers the partition of the topic `orders` from its surviving replica on broker 3. That broker must already
+/// be serving requests. Then restarts brokers 1 and 2, whose data was wiped. Checks that the one record written before
+/// the wipe survives.
 async fn goes_on(mut world: World, topic: Topic) {
     until("the partition is recovered", async || {
         let answered = soon("recover", world.client(3).admin.recover_partition(recovery("orders", 3))).await;

@@ -419,6 +419,7 @@ async fn deleted_topic_does_not_block_its_transaction() {
 }
 
 /// Returns the offset that the consumer group `group` has committed for partition 0 of `topic`, or -1 if there is none.
+/// With `require_stable`, the coordinator first waits until no open transaction has an offset for that partition.
 async fn committed_offset(world: &World, group: &str, topic: &Topic, require_stable: bool) -> Result<i64, Error> {
     let partitions = pb::TopicPartitions { topic_id: topic.id.clone(), partitions: vec![0], topic: String::new() };
     let request = pb::FetchOffsetsRequest {

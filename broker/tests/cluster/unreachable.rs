@@ -1,4 +1,5 @@
-//! Tests of requests while a broker or partition is unreachable: some have to wait for it, others must not.
+//! Tests of requests while a broker or partition is unreachable. Some requests have to wait until it is reachable
+//! again, and other requests must not wait.
 
 use std::time::{Duration, Instant};
 

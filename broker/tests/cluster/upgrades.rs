@@ -8,7 +8,8 @@ use flowstone_storage::{Disk, RealDisk, ReplicaIdentity};
 
 use super::world::{World, soon, until};
 
-/// Returns the feature levels at which the replicas in the broker's data directory were created.
+/// Returns the feature levels (versions of the storage formats) at which the replicas in the broker's data directory
+/// were created.
 fn made_under(world: &World, id: i32) -> BTreeSet<u32> {
     let disk: Arc<dyn Disk> = Arc::new(RealDisk::with_process_limit());
     let mut levels = BTreeSet::new();

@@ -248,8 +248,9 @@ impl World {
         .await
     }
 
-    /// Runs the request `ask` on the current leader, and returns the result. The leader may change at any time, so this
-    /// function tries each running broker in turn until one succeeds.
+    /// Runs the request `ask`, which only a partition's leader can answer, and returns the result. The leader may
+    /// change at any time, so this function tries each running broker in turn until one succeeds. `what` names the
+    /// request in the panic message after a timeout.
     async fn at_leader<T>(&self, what: &str, ask: impl AsyncFn(Client) -> Result<T, Error>) -> T {
         until(what, async || {
             let mut why = "nobody runs".to_owned();

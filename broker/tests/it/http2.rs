@@ -68,7 +68,8 @@ impl Raw {
         self.socket.write_all(&std::mem::take(&mut self.out)).await.expect("sent");
     }
 
-    /// Returns the next frame of type `wanted`, with its stream number. Returns an error if the connection ends.
+    /// Returns the stream number and the payload of the next frame of type `wanted`. Returns an error if the connection
+    /// ends.
     async fn next(&mut self, wanted: u8) -> Result<(u32, Vec<u8>), String> {
         soon("a frame", async {
             loop {
@@ -147,8 +148,8 @@ async fn late_frames_of_ended_calls_do_not_count_as_cancelled_calls() {
     world.stop().await;
 }
 
-/// A client sends very many small batches, each in its own HTTP/2 frame as released clients do, and at first reads no
-/// responses. The broker must make the client wait instead of closing the connection.
+/// A client sends very many small batches, and at first reads no responses. Like the released Flowstone clients, it
+/// sends each batch in its own HTTP/2 frame. The broker must make the client wait instead of closing the connection.
 #[tokio::test]
 async fn very_many_small_batches_wait_instead_of_ending_their_connection() {
     const BATCHES: u64 = 6_000;
