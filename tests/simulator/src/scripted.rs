@@ -1,7 +1,7 @@
 //! Lets scenario tests run transactions and offset commits step by step.
 //!
-//! The transactions write to the simulated cluster's only compacted test topic. That topic is used because the
-//! simulator skips it when it checks the clients' observations for anomalies at the end of a run.
+//! The transactions write to the simulated cluster's only compacted test topic. The anomaly check at the end of a run
+//! does not cover that topic, so it does not report these records as unexpected.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;

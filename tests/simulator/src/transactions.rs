@@ -1,6 +1,7 @@
-//! Simulates the calls that brokers make for transactions. Such calls add partitions to a transaction before its first
-//! write to them, and write its markers at the end. A call may arrive late, more than once or never. The real broker
-//! code, not the simulator, decides which calls are necessary and what their errors mean.
+//! Simulates the calls that brokers make to each other for transactions. One kind of call adds a partition to a
+//! transaction before the first write to that partition. The other kind writes a commit or abort marker when the
+//! transaction ends. A call may arrive late, more than once or never. The real broker code, not the simulator, decides
+//! which calls are necessary and what their errors mean.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -81,8 +82,8 @@ impl Ask {
         }
     }
 
-    /// Returns whether the simulator may delay and duplicate this request. All other requests arrive in order, as they
-    /// would on a group member's own connection.
+    /// Returns whether the simulator may delay and duplicate this request. If not, the request arrives in order, as it
+    /// would if the client sent it over a single connection.
     ///
     /// Under transaction protocol version 1, requests to end a transaction (`End`) or to commit an offset in one
     /// (`Commit`) are never delayed. That version cannot tell which transaction a late request belongs to.
@@ -114,9 +115,11 @@ pub(crate) enum Errand {
 /// What a broker does next when one of its transaction-related calls to another broker has succeeded.
 #[derive(Debug)]
 pub(crate) enum Purpose {
-    /// Append the producer's batch to the partition `tp`, which has now been added to the transaction.
+    /// Append the producer's batch to the partition `tp`, which has now been added to the transaction. If the call to
+    /// add the partition fails temporarily, it is retried up to the time `until`.
     Write { operation: u64, tp: TopicPartition, batch: Bytes, header: BatchHeader, until: Duration },
-    /// Commit a consumer group's offset within the transaction.
+    /// Commit a consumer group's offset within the transaction, to which the group coordinator's partition `tp` has now
+    /// been added. If the call to add the partition fails temporarily, it is retried up to the time `until`.
     Commit { operation: u64, tp: TopicPartition, committing: Committing, until: Duration },
     /// Record that the transaction's commit or abort marker was written to the partition `tp`. Then continue with the
     /// remaining markers.
@@ -128,8 +131,8 @@ pub(crate) enum Purpose {
 pub(crate) struct Transacting {
     upkeep: TransactionUpkeep,
     errands: BTreeMap<u64, (Errand, Purpose)>,
-    /// Attempts in progress to write a transaction's commit or abort markers. Each attempt lists the partitions that
-    /// have not answered yet.
+    /// Attempts in progress to write a transaction's commit or abort markers, keyed by a unique number. Each attempt is
+    /// paired with the partitions that have not answered yet.
     turns: BTreeMap<u64, (EndTurn, BTreeSet<TopicPartition>)>,
     /// The broker's cache of the partitions that were added to transactions. Maps (partition, producer id) to the
     /// producer epoch and the transaction number, which tells transactions of the same epoch apart. The simulator
@@ -277,7 +280,8 @@ impl World {
 
     /// Sends one of a broker's pending calls, identified by `number`. The call adds a partition to a transaction or
     /// writes a transaction marker. The call normally goes to the leader of the target partition. Occasionally it goes
-    /// to a random replica, to simulate outdated metadata.
+    /// to a random replica, to simulate outdated metadata. Does nothing if the broker process that scheduled the call,
+    /// identified by `life`, has ended.
     pub(crate) fn on_errand_begins(&mut self, broker: usize, life: u64, number: u64) {
         if self.brokers[broker].life != life || self.is_held(broker, || Event::ErrandBegins { broker, life, number }) {
             return;

@@ -146,8 +146,8 @@ pub struct World {
     pub(crate) registered: usize,
     /// Feature level of the cluster, according to the newest committed metadata.
     pub(crate) feature_level: u32,
-    /// Replicas that were created by a forced recovery of their partition and are not open yet. Each is paired with the
-    /// surviving replica whose log it takes over.
+    /// Replicas that were created to recover a partition after the loss of its majority, and are not open yet. Each is
+    /// paired with the surviving replica whose log it takes over.
     pub(crate) recovering: Vec<(Listener, ReplicaId)>,
     pub(crate) clients: Vec<Client>,
     /// Time of each client's next step. `None` if none is scheduled.
@@ -632,9 +632,9 @@ impl World {
         may_fail && panic.contains(UNREADABLE)
     }
 
-    /// Tells the invariant checks and the clients which log entries were lost when a partition was force-recovered from
-    /// a single replica. Does so for each replica on this broker that has just opened after such a recovery. All
-    /// entries after the last surviving committed entry count as lost.
+    /// Looks for replicas on this broker that have just opened to recover a partition after the loss of its majority.
+    /// For each one, tells the invariant checks and the clients which log entries were lost: all entries after the last
+    /// committed entry that this replica still has.
     fn look_for_recovered(&mut self, running: &Running) {
         for replica in running.shards.replicas() {
             let who = Listener { tp: replica.config().tp, replica: replica.config().replica };

@@ -21,8 +21,8 @@ fn ends_well(world: World) {
     assert!(report.counts.acknowledged > 0, "nothing was acknowledged: {:?}", report.counts);
 }
 
-/// A follower that does not know the newest high watermark becomes the leader, twice in a row. The replicas' logs must
-/// not diverge (KIP-101, KIP-279).
+/// The leader fails twice in a row, and a follower that does not know the newest high watermark takes over. The
+/// replicas' logs must not diverge (KIP-101, KIP-279).
 #[test]
 fn two_failovers_with_stale_watermark_do_not_diverge() {
     for seed in seeds(10) {
@@ -430,9 +430,9 @@ fn forgotten_idle_producer_gets_error() {
     }
 }
 
-/// A committed offset does not expire while a transaction has a pending offset for the same partition. A later commit
-/// outside the transaction overrides the pending offset. At the end of the test, the coordinator's state must equal the
-/// state that replaying its log produces.
+/// A committed offset does not expire while a transaction has a pending offset for the same partition. An offset that
+/// is committed later, outside the transaction, overrides the pending offset. At the end of the test, the coordinator's
+/// state must equal the state that replaying its log produces.
 #[test]
 fn pending_transactional_offset_survives_expiry_and_loses_to_newer_commit() {
     for seed in seeds(5) {

@@ -126,9 +126,9 @@ pub(crate) fn failover(_cli: &Cli, programs: &Programs, folder: &Folder) -> Resu
 
 /// Measures how fast a restarted follower catches up with its leader. Returns the lines to print.
 ///
-/// The follower's backlog is 2.5 times the option `--megabytes`, which makes 5 GB by default. During the catch-up,
-/// clients keep writing at a quarter of the other two brokers' peak throughput, capped at [`CATCH_UP_LOAD_MAX`]. The
-/// disk must hold three copies of the data.
+/// While the follower is down, 2.5 times the amount given by `--megabytes` is written, which is 5 GB by default. During
+/// the catch-up, clients keep writing at a quarter of the other two brokers' peak throughput, capped at
+/// [`CATCH_UP_LOAD_MAX`]. The disk must hold three copies of the data.
 pub(crate) fn catch_up(cli: &Cli, programs: &Programs, folder: &Folder) -> Result<Vec<String>, Failure> {
     let mut cluster = Cluster::start(programs, folder, "catch-up")?;
     let topic = "behind";

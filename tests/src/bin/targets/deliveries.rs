@@ -335,8 +335,8 @@ async fn offsets(client: &Client) -> Result<Vec<String>, Failure> {
     ])
 }
 
-/// Number of records per partition in the offset-commit benchmark. The committed offsets cycle through the offsets of
-/// these records.
+/// Number of records that the offset-commit benchmark writes to each partition before it begins. The groups then commit
+/// the offsets of these records, one after the other, starting over at 0 after the last.
 const OFFSETS: i64 = 1_000;
 
 async fn committing(client: &Client, topic: &str, groups: usize) -> Result<f64, Failure> {

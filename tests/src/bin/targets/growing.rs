@@ -81,8 +81,8 @@ pub(crate) fn grow(cli: &Cli, programs: &Programs, folder: &Folder) -> Result<Ve
     ])
 }
 
-/// Returns the total number of bytes that brokers have received through snapshot transfers. `brokers` is the highest
-/// broker id. Broker 1 is excluded because the benchmark removes it.
+/// Returns the total number of bytes that the brokers 2 to `brokers` have received through snapshot transfers. Broker 1
+/// is not asked, because the benchmark stops it before the last measurement.
 fn pulled(cluster: &Cluster, brokers: usize) -> Result<f64, Failure> {
     (2..=brokers).map(|broker| cluster.metric(broker, "flowstone_pulled_bytes_total")).sum()
 }

@@ -1,9 +1,10 @@
-//! Benchmarks Flowstone against its performance targets. If a target has a baseline program, Flowstone and the baseline
-//! run alternately. The result is then the ratio between the two, as median and range over all pairs of runs.
+//! Runs the benchmarks that check Flowstone's performance goals, called targets. Some targets are compared with a
+//! baseline program. Flowstone and the baseline then run alternately, and the result is the ratio between the two, as
+//! median and range over all pairs of runs.
 //!
-//! This program starts the binaries `flowstone` and `bare` (the baseline) from its own folder. They use the loopback
-//! interface, and files in `--dir`. At the end, it stops them and deletes the files. Absolute numbers depend on the
-//! machine as much as on Flowstone.
+//! This program starts the binaries `flowstone` and `bare` (the baseline), which must be in the same folder as this
+//! program. Both use the loopback interface, and files in `--dir`. At the end, this program stops both and deletes the
+//! files. Absolute numbers depend on the machine as much as on Flowstone.
 
 #![forbid(unsafe_code)]
 
