@@ -1,5 +1,5 @@
-//! Shows most of the client: the program sends an order, and a group member reads the orders and writes a bill for
-//! each, exactly once.
+//! Demonstrates most features of the client library: the program sends an order, and a group member reads the orders
+//! and writes a bill for each, exactly once.
 //!
 //! Run `flowstone dev -n 3`, `flowstone topic create bills`, then `cargo run -p flowstone-client --example billing`.
 //! The program continues to write bills for new orders until Ctrl-C.

@@ -167,13 +167,15 @@ pub struct ClusterDescription {
     pub topics: i32,
     /// Number of partitions in the cluster, excluding those of internal topics.
     pub partitions: i32,
-    /// The cluster's feature level, which enables new record and file formats.
+    /// The cluster's feature level: a version number that all its brokers support. A new record or file format is used
+    /// only once the cluster has reached that format's level.
     pub feature_level: i32,
     /// Id of the broker that supplied this cluster description.
     pub answered_by: i32,
     /// Uptime of the broker that supplied this description: milliseconds since it became ready.
     pub uptime_ms: i64,
-    /// The latest forced recoveries (at most 256), oldest first. Each restored a partition from a single replica.
+    /// The latest cases (at most 256, oldest first) in which an operator restored a partition from a single replica
+    /// after the partition had lost its majority.
     pub recoveries: Vec<PartitionRecovery>,
 }
 
@@ -216,7 +218,7 @@ impl NewTopic {
         Self { request: pb::CreateTopicRequest { name: name.into(), ..Default::default() } }
     }
 
-    /// Sets the number of partitions. The default is the cluster's setting, which is 1 unless changed.
+    /// Sets the number of partitions; 1 by default.
     #[must_use]
     pub fn partitions(mut self, partitions: i32) -> Self {
         // In the request, 0 means the default. An explicit 0 is an error, so it is sent as -1.

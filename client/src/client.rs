@@ -56,9 +56,9 @@ impl Client {
     /// brokers' addresses from it.
     ///
     /// `unix:PATH` names a broker's local socket. A client on that socket is an administrator, and needs neither TLS
-    /// nor a login. The broker forwards calls about topics, the cluster and [`Security`]. Calls about records, offsets,
-    /// groups and transactions work only if that broker is their leader or coordinator. Otherwise they fail with
-    /// `UNSUPPORTED`.
+    /// nor a login. Calls about topics, the cluster and [`Security`] work through any broker's socket, because the
+    /// broker forwards them. Calls about records, offsets, groups and transactions work only if that broker leads the
+    /// partition, or coordinates the group or transaction. Otherwise they fail with `UNSUPPORTED`.
     pub fn builder(servers: impl Into<String>) -> ClientBuilder {
         ClientBuilder {
             servers: servers.into(),
@@ -145,8 +145,8 @@ impl ClientBuilder {
     }
 
     /// Sets the credentials with which the client logs in. The client logs in at each broker that it uses, and again
-    /// when a login expires or the broker restarts. Without [`tls`](Self::tls), it logs in only at `localhost` and
-    /// loopback addresses.
+    /// when a login expires or the broker restarts. Without [`tls`](Self::tls), credentials travel unencrypted, so the
+    /// client refuses to log in at any address other than `localhost` or a loopback address.
     pub fn login(mut self, login: Login) -> Self {
         self.login = Some(login);
         self
@@ -183,7 +183,7 @@ impl ClientBuilder {
     /// [`connect`](Self::connect) fails immediately in this case, whereas a client created by
     /// [`connect_lazy`](Self::connect_lazy) retries.
     ///
-    /// After one broker has answered, the client always waits for brokers that are down.
+    /// Once any broker has answered, this setting has no effect: the client then always retries refused connections.
     pub fn wait_for_broker(mut self, wait: bool) -> Self {
         self.wait_for_broker = Some(wait);
         self
@@ -224,8 +224,8 @@ impl ClientBuilder {
     }
 
     /// Returns a client without waiting for a broker. Each call connects when it needs to. Use such a client for a
-    /// cluster that has lost its metadata: its brokers answer only [`Admin::recover_partition`]. [`Client::cluster_id`]
-    /// is empty until a broker has answered.
+    /// cluster that has lost its metadata, because [`Admin::recover_partition`] is the only call that the brokers of
+    /// such a cluster answer. [`Client::cluster_id`] is empty until a broker has answered.
     ///
     /// # Errors
     /// `INVALID_REQUEST`, as for [`connect`](Self::connect).

@@ -24,7 +24,8 @@ pub(crate) fn is_setting(settings: &BTreeSet<String>, key: &str) -> bool {
     CLUSTER_KEYS.contains(&key) || settings.contains(key) || settings.contains(&format!("topic.{key}"))
 }
 
-/// Returns a page's inline code spans, except for the Kafka names in the first table column of `docs/from-kafka.md`.
+/// Returns a page's inline code spans. Skips the first table column of `docs/from-kafka.md`, because the names in that
+/// column belong to Kafka, not to Flowstone.
 fn own_names(page: &Page) -> Vec<&str> {
     let (prose, _) = page.parts();
     let own = prose.into_iter().map(|line| match line.strip_prefix("| ") {

@@ -36,7 +36,8 @@ fn produce_while(cluster: &DevCluster, hit: impl FnOnce()) {
     assert_eq!(told, LINES);
 }
 
-/// Checks that every line is stored once, and that each partition has its lines in the order in which they were sent.
+/// Checks that each numbered line that `produce_while` sent is stored exactly once in the topic `lines`, and that each
+/// partition has its lines in the order in which they were sent.
 fn all_there(cluster: &DevCluster) {
     let read = cluster.run(&["consume", "lines", "-e", "-f", r"%p %v\n", "--timeout", "60s"]).text();
     let mut last: BTreeMap<&str, usize> = BTreeMap::new();

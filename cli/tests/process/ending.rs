@@ -1,4 +1,4 @@
-//! Tests where `flowstone consume` stops, and which topics it reads.
+//! Tests of `flowstone consume`: at which offsets it stops, and which topics it reads.
 
 use crate::daemon::{Daemon, Setup};
 use crate::running::Running;

@@ -7,7 +7,8 @@ use std::path::Path;
 const WANT_MORE: [&str; 5] =
     ["partition move", "partition transfer-leader", "broker-admin drain", "txn abort", "debug segment"];
 
-/// Returns the `flowstone` commands from the table that maps Kafka's tools to their equivalents, in order.
+/// Returns the `flowstone` commands that `page`, the text of `docs/from-kafka.md`, gives as equivalents of Kafka's
+/// tools. They are in the order of the page's table.
 fn commands(page: &str) -> Vec<&str> {
     let section = page.split("\n## ").find(|section| section.starts_with("Commands\n")).expect("a section");
     let rows = section.lines().filter(|line| line.starts_with("| `kafka-"));

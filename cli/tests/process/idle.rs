@@ -72,7 +72,8 @@ fn group_with_stuck_member_fails_after_timeout() {
     kill_process(stuck.pid(), Signal::KILL).expect("it is stopped");
 }
 
-/// Commits an offset for `group` inside a transaction and leaves the transaction open, as a crashed application would.
+/// Commits an offset for `group` inside a transaction with the transactional id `id`. Leaves the transaction open, as a
+/// crashed application would.
 async fn hold_offset(server: &str, group: &str, id: &str) {
     let client = Client::connect(server).await.expect("a client");
     // Building the producer creates the transactional id.

@@ -1,4 +1,5 @@
-//! Tests the commands for operators: their JSON output, and what their dry runs refuse.
+//! Tests the commands that move partitions and remove brokers: their JSON output, and that their dry runs refuse
+//! impossible changes.
 
 use crate::dev_cluster::DevCluster;
 use serde_json::json;

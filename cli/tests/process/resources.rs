@@ -193,9 +193,9 @@ fn on_a_disk_that_it_filled() -> Option<(Daemon, Setup, Mounted, tempfile::TempD
     Some((broker, setup, mounted, folder))
 }
 
-/// Trims about 60 of the topic's 80 MB, so that the broker no longer considers its disk full. Trimming less would not
-/// be enough: the disk may have only 4 MiB left, the broker needs `storage.free_bytes_min` of free space, and an open
-/// segment preallocates up to 8 MiB.
+/// Deletes about 60 MB of the 80 MB in the topic `t`, so that the broker no longer considers its disk full. Deleting
+/// less would not be enough: the disk may have only 4 MiB left, the broker needs `storage.free_bytes_min` of free
+/// space, and an open segment preallocates up to 8 MiB.
 fn trim_most(broker: &Daemon) {
     broker.run(&["topic", "trim", "t", "0", "60000", "--yes"]).ok();
 }

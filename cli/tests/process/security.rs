@@ -14,7 +14,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
-/// The folder in which a user works. It also holds the user's profiles.
+/// Temporary directory in which a test runs its commands. The CLI stores its profiles there too.
 struct Home(TempDir);
 
 impl Home {

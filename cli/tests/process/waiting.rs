@@ -1,4 +1,5 @@
-//! Tests that a CLI command reports a broker that does not respond, and fails at once if the connection is refused.
+//! Tests that a CLI command prints which broker it is waiting for if that broker does not respond, and that the command
+//! fails at once if the connection is refused.
 
 use crate::daemon::port_for_later;
 use crate::running::flowstone;

@@ -174,11 +174,11 @@ pub struct RebalancePlan {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct RecoveredPartition {
-    /// Log end offset of the replica that the partition is recovered from; `None` if its log cannot be opened before
-    /// the recovery.
+    /// Log end offset of the replica that the partition is recovered from. `None` if the offset is unknown, because the
+    /// broker could not open that replica's log before the recovery.
     pub end_offset: Option<i64>,
-    /// Leader epoch of the last record in the replica that the partition is recovered from; `None` if the replica's log
-    /// cannot be opened before the recovery.
+    /// Leader epoch of the last record in the replica that the partition is recovered from. `None` if the epoch is
+    /// unknown, because the broker could not open that replica's log before the recovery.
     pub last_epoch: Option<i32>,
     /// Human-readable summary of which data the recovery keeps and which may be lost.
     pub detail: String,
@@ -240,8 +240,8 @@ impl Admin {
         Ok(planned(answer.moves))
     }
 
-    /// Permanently removes a broker from the cluster. The broker must hold no replicas, and can never rejoin with its
-    /// old data directory.
+    /// Permanently removes a broker from the cluster. The broker must hold no replicas. Once removed, it can never
+    /// rejoin with its old data directory.
     ///
     /// # Errors
     /// `INVALID_REQUEST` if the broker is unknown, still has replicas, or is alive and not drained.
