@@ -126,8 +126,9 @@ impl<M: Machine> Shards<M> {
         &self.ports[self.data_dir.hard_state_file_of(tp) as usize % self.ports.len()]
     }
 
-    /// Opens a replica, creating it if necessary. Sends its handle to `opened` once the log is recovered. The replica
-    /// then takes part in elections automatically; see [`ReplicaHandle::ready`].
+    /// Opens a replica, creating it if necessary. Sends its handle to `opened` once the log has been loaded from the
+    /// disk. The replica then takes part in elections automatically. To wait until it leads, use
+    /// [`ReplicaHandle::ready`].
     ///
     /// The caller gets a handle even if the replica's files are temporarily or permanently unusable. The handle's
     /// status then gives the reason.
@@ -291,7 +292,8 @@ impl<M: Machine> ManualShards<M> {
         self.shards.ports.iter().any(|port| !port.inbox.is_empty())
     }
 
-    /// Returns when a shard's event loop must next run if no message arrives.
+    /// Returns the earliest time at which any shard's event loop must run if no message arrives; `None` if no timer is
+    /// set.
     pub fn next_deadline(&self) -> Option<Instant> {
         self.cores.iter().filter_map(Shard::next_deadline).min()
     }

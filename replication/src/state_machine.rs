@@ -63,8 +63,8 @@ pub trait Machine: Debug + Send + 'static {
         high_watermark
     }
 
-    /// Returns the end offset (exclusive) of the data records that were deleted from the start of the log. Returns
-    /// `log_start` if that offset is unknown. Considers only committed entries.
+    /// Returns the offset after the last data record that was deleted from the start of the log. Returns `log_start` if
+    /// that offset is unknown. Considers only committed entries.
     ///
     /// The offsets from the result up to `log_start` held only control batches. A reader at one of those offsets has
     /// therefore missed no records.
@@ -78,10 +78,11 @@ pub trait Machine: Debug + Send + 'static {
         Vec::new()
     }
 
-    /// Returns the aborted transactions that have a batch or an abort marker between the offsets `from` and `to`.
-    /// Consumers must filter out their records. If there are more than `count_max` such transactions, returns only the
-    /// `count_max` most recently aborted ones. Compaction may drop the records of these transactions but must keep
-    /// their markers.
+    /// Returns the aborted transactions that have a batch or an abort marker between the offsets `from` and `to`. If
+    /// there are more than `count_max` such transactions, returns only the `count_max` most recently aborted ones.
+    ///
+    /// Consumers must filter out the records of aborted transactions. Compaction may drop these records, but must keep
+    /// the abort markers.
     fn aborted_transactions(&self, from: Offset, to: Offset, count_max: usize) -> Vec<AbortedTransaction> {
         let _ = (from, to, count_max);
         Vec::new()
@@ -96,7 +97,8 @@ pub trait Machine: Debug + Send + 'static {
     fn committed(&mut self, entry: &MachineEntry<'_>);
 
     /// Leader only: executes a coordinator's command and returns the records to append. `now` comes from the leader's
-    /// clock, so every decision that depends on `now` must be stored in those records.
+    /// clock, which other replicas and a later replay do not see. So every decision that depends on `now` must be
+    /// stored in the returned records.
     ///
     /// Must not change the state. [`Machine::appended`] is called with the records before the next command, unless the
     /// disk has no space for them.

@@ -16,7 +16,7 @@ use crate::port::{Message, SlotKey};
 use crate::state_machine::Machine;
 use crate::workers::JobKind;
 
-/// Number of replicas that a shard examines in its search for logs to compact before it pauses the search.
+/// Maximum number of replicas that a shard examines without a pause when it searches for logs to compact.
 const REPLICAS_AT_ONCE: usize = 1_024;
 /// How long a shard pauses its search for logs to compact, each time it has examined [`REPLICAS_AT_ONCE`] replicas.
 const NEXT_REPLICAS_AFTER: Duration = Duration::from_millis(10);

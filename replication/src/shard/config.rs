@@ -1,4 +1,4 @@
-//! Settings of a broker's shards.
+//! Settings of a broker's shards, the threads that run its replicas.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -71,13 +71,13 @@ pub struct ShardsConfig {
     pub compaction_memory_bytes: u64,
     /// Interval at which every compacted log is checked for a due compaction pass.
     pub compaction_every: Duration,
-    /// Seed for election timeouts.
+    /// Seed of the pseudo-random part of the replicas' election timeouts, and of the key hashes in compaction.
     pub seed: u64,
     /// Initial feature level, which determines the storage formats of new replicas. `Shards::set_feature_level` changes
     /// it.
     pub feature_level: u32,
-    /// Boot id of the operating system, which changes with every reboot; empty if there is none. A reboot may have lost
-    /// unflushed data, unless the broker had stopped cleanly.
+    /// Boot id of the operating system, which changes with every reboot; empty if the system provides no such id. Used
+    /// to detect a reboot, which may have lost unflushed data unless the broker had stopped cleanly.
     pub boot_id: String,
 }
 

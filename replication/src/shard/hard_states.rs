@@ -1,4 +1,5 @@
-//! Writes terms, votes and flushed indexes to the hard-state files, and tells the replicas when they are durable.
+//! Writes the replicas' hard states to the hard-state files, and tells each replica when its write is durable. A hard
+//! state is a replica's term, its vote, and the index up to which its log is flushed.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -15,7 +16,7 @@ use crate::port::Message;
 use crate::state_machine::Machine;
 use crate::workers::JobKind;
 
-/// Maximum delay until an update of a log's flushed index becomes durable in the hard-state file.
+/// Maximum delay from a flush of a log until the hard-state file durably records how far that log is flushed.
 pub(super) const FLUSHED_INDEX_DURABLE_WITHIN: Duration = Duration::from_millis(900);
 
 impl<M: Machine> Shard<M> {
@@ -69,8 +70,8 @@ impl<M: Machine> Shard<M> {
     /// Notifies the replicas in `waited` that their hard states are durable.
     ///
     /// A failed replica must not be reopened before this call. If it were reopened earlier, it could vote based on an
-    /// unflushed hard state. Write numbers restart at reopening, so it could also mistake this notification for the
-    /// flush of a newer write.
+    /// unflushed hard state. It could also mistake this notification for the flush of a newer write, because the
+    /// sequence numbers of hard-state writes restart when a replica is reopened.
     fn notify_durable(&mut self, waited: Vec<Waiter>) {
         for (key, number) in waited {
             let index = key.index;

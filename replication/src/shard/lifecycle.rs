@@ -299,7 +299,8 @@ impl<M: Machine> Shard<M> {
         self.set_failed(index, machine, message);
     }
 
-    /// Gives up repairing a replica's damaged log and marks the replica as lost, so that it gets replaced.
+    /// Gives up repairing a replica's damaged log and marks the replica as lost. A lost replica takes no further part
+    /// in its Raft group, and must be replaced by a new one.
     pub(super) fn lose(&mut self, index: u32) {
         let slot = &mut self.slots[index as usize];
         slot.repair = None;

@@ -3,7 +3,8 @@
 //! A Raft group is quiesced if no operation is in progress in it, and every follower has all entries and knows that
 //! they are committed. Its replicas would then only exchange heartbeats. Instead, one shard (a thread that runs
 //! replicas) sends a single group heartbeat to a shard of another broker. That message covers all quiesced groups with
-//! their leader in the first shard and a follower in the second:
+//! their leader in the first shard and a follower in the second. The diagram shows how a group is added to the group
+//! heartbeat and removed from it; `n` is the sequence number of a group heartbeat:
 //!
 //! ```text
 //!   shard with the leader                                          shard with the follower
@@ -56,8 +57,9 @@ const ROWS_MAX: usize = 2_048;
 /// Maximum number of remote shards to which a shard sends combined heartbeats for idle Raft groups. The same limit
 /// applies to receiving them. Beyond the limit, idle groups keep sending their own heartbeats.
 const SESSIONS_MAX: usize = 4_096;
-/// Ticks without a message after which two shards stop using shared heartbeats for their idle Raft groups. Shorter than
-/// every election timeout.
+/// Ticks without a message from a remote shard, after which a shard stops using one shared heartbeat with it for their
+/// idle Raft groups. Shorter than every election timeout, so that the followers' own timers run again before an
+/// election is due.
 const SILENCE_TICKS: u64 = ELECTION_TICKS as u64;
 
 impl<M: Machine> Shard<M> {
@@ -314,9 +316,11 @@ impl<M: Machine> Shard<M> {
         self.sessions.told.insert(lane, told);
     }
 
-    /// Picks the Raft group whose partition is used to route a combined heartbeat to the remote shard `lane`. A
-    /// combined heartbeat covers many idle groups. It must still name the partition of one group, because all messages
-    /// are routed by partition. `told` is the state of the heartbeats to `lane`. Returns `None` if they cover no group.
+    /// Picks the Raft group to which the next combined heartbeat for the remote shard `lane` is addressed.
+    ///
+    /// A combined heartbeat is one message for many idle groups. It must still name one of them, because all messages
+    /// between brokers are routed by partition. `told` is this shard's state of the combined heartbeats to `lane`.
+    /// Returns `None` if these heartbeats cover no group.
     fn carrier(&self, lane: Lane, told: &mut HeartbeatSender) -> Option<HeartbeatEntry> {
         if told.groups == 0 {
             return None;
@@ -355,8 +359,9 @@ impl<M: Machine> Shard<M> {
         }
     }
 
-    /// Finds the local replica that the heartbeat entry `row` refers to. `lane` is the remote shard that runs the peer
-    /// replica named in `row`. Returns the local replica's index in this shard, and the peer's index in the peer list.
+    /// Finds the local replica of the Raft group that `row` describes. `row` names a leader and one follower: one of
+    /// them is local, and the other runs on the remote shard `lane`. Returns the local replica's index in this shard's
+    /// replica table, and the remote replica's index in `QuiescedState::lanes`.
     ///
     /// Returns `None` unless both conditions hold:
     ///

@@ -45,9 +45,11 @@ const CHECKPOINT_PAUSE: Duration = Duration::from_secs(1);
 const MENDING_FAILURES_MAX: u32 = 38;
 /// Retry delay of a repair after another replica did not have the requested data.
 const REFUSED_PAUSE: Duration = Duration::from_secs(1);
-/// Maximum time for which the repair of a compacted segment retries while other replicas refuse to send the data. Those
-/// replicas may be able to send it after their next compaction. So this time is longer than the interval between
-/// compaction checks.
+/// Maximum time for which the repair of a damaged compacted segment waits for other replicas that refuse to send its
+/// data. After that, the repair replaces the whole log up to the end of the segment.
+///
+/// A replica refuses if compaction has progressed differently in its log, which its next compaction may resolve. So
+/// this time is longer than the interval between compaction checks.
 const UNEQUAL_WAITED_MAX: Duration = Duration::from_secs(20);
 
 impl<M: Machine> Shard<M> {
@@ -273,7 +275,8 @@ impl<M: Machine> Shard<M> {
         }
     }
 
-    /// Handles a log repair that cannot start yet, for the reason `why`.
+    /// Schedules another attempt of a log repair that cannot start yet, for the reason `why`. If the repair needs a new
+    /// checkpoint and the replica is running, also requests that checkpoint.
     fn repair_waits(&mut self, index: u32, why: NoRepair) {
         let slot = &mut self.slots[index as usize];
         let Some(repairing) = &mut slot.repair else { return };
@@ -331,8 +334,8 @@ impl<M: Machine> Shard<M> {
         }
     }
 
-    /// Widens the repair of a damaged log. The repair now copies the log from another replica, from its start to the
-    /// end of the damaged segment. This is needed when no replica can supply the damaged range alone.
+    /// Widens the repair of a damaged log. The repair now copies everything from the start of another replica's log to
+    /// the end of the damaged segment. This is needed when no replica can supply just the damaged range.
     fn replace_all(&mut self, index: u32) {
         let slot = &mut self.slots[index as usize];
         let Some(repairing) = &mut slot.repair else { return };
@@ -363,8 +366,8 @@ impl<M: Machine> Shard<M> {
         self.next_repair(index);
     }
 
-    /// Starts repairing the next damaged range in the replica's repair queue. The segment that held the range may have
-    /// disappeared since the range was queued. If the queue is empty, ends the replica's repair.
+    /// Starts repairing the next damaged range in the replica's repair queue, or ends the replica's repair if the queue
+    /// is empty. A range is skipped if its segment has disappeared since the range was queued.
     fn next_repair(&mut self, index: u32) {
         let slot = &mut self.slots[index as usize];
         let Some(repairing) = &mut slot.repair else { return };

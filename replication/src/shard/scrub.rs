@@ -1,8 +1,9 @@
 //! Scrubbing: sealed segments are read again in the background to find damaged data, which [`super::repair`]
 //! replaces.
 //!
-//! Each shard reads one piece of a segment at a time, at a limited rate. Damage found by a client's read is checked at
-//! once. A damaged replica keeps running: reads of the damaged range fail with a retriable error until it is repaired.
+//! Each shard reads one piece of a segment at a time, at a limited rate. If a client's read runs into damage, that part
+//! of the log is examined at once. A replica with a damaged log keeps running: reads of the damaged range fail with a
+//! retriable error until it is repaired.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

@@ -2,13 +2,16 @@
 //!
 //! There are two kinds of transfers:
 //!
-//! - Catch up: a follower got a snapshot offer, and other replicas still have the entries after its last committed one.
-//!   It copies these entries and appends them as if the leader had sent them. The replica keeps running.
+//! - Catch up: the leader told a lagging follower to copy a snapshot, and other replicas still have the entries after
+//!   the follower's last committed one. The follower copies these entries and appends them as if the leader had sent
+//!   them. It keeps running meanwhile.
 //! - Install: a replica has no log that it could continue. It copies a checkpoint, and the entries that the checkpoint
-//!   covers, into `<dir>.incoming`. The complete copy replaces the replica's directory and is opened.
+//!   covers, into `<dir>.incoming`, where `<dir>` is its directory. The complete copy replaces that directory and is
+//!   opened.
 //!
-//! Each replica has one request in progress at a time. The data that it already has shows where to continue. If another
-//! replica does not have the requested data or returns something else, the next replica is asked after a growing pause.
+//! Each copying replica has one request in progress at a time, and continues after the data that it already has. If the
+//! source replica does not have the requested data or returns something else, the next one is asked after a growing
+//! pause.
 //!
 //! A voter does not vote while it is installing a copy of the whole log. This could block the Raft group as follows:
 //!
@@ -49,8 +52,9 @@ const FULL_PAUSE: Duration = Duration::from_secs(1);
 /// A voter cannot vote during a transfer. If the refusals last this long, the Raft group probably needs this vote to
 /// elect a leader.
 const REFUSED_MAX: Duration = Duration::from_secs(10);
-/// Reserved sequence number for one special hard-state write: the write with which a snapshot transfer lowers the
-/// replica's recorded flushed index. The hard-state writes of running replicas never use this number.
+/// Sequence number that identifies a hard-state write made by a snapshot transfer. That write lowers the index up to
+/// which the replica's log is recorded as flushed, before diverged entries are deleted. The hard-state writes of
+/// running replicas never use this number.
 pub(super) const LOWERED_FLUSHED_INDEX: HardStateNumber = HardStateNumber(u64::MAX);
 /// Number of bytes that a snapshot transfer copies between flushes. After a crash it resumes from the flushed data.
 const INSTALL_FLUSH_BYTES: u64 = 32 << 20;

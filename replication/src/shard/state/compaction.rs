@@ -18,8 +18,8 @@ pub(crate) struct Compacting {
     pub(crate) memory_bytes: u64,
     pub(crate) every: Duration,
     pub(crate) seed: u64,
-    /// Time at which the next piece of compaction work starts. `None` while a piece is running, or if compaction is
-    /// disabled.
+    /// Time at which the shard next runs a step of its compaction pass, or searches for a log to compact. `None` while
+    /// a step is running, or if compaction is disabled.
     pub(crate) at: Option<Instant>,
     pub(crate) round_began: Instant,
     pub(crate) slot: u32,

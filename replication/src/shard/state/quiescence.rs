@@ -21,7 +21,7 @@ pub(crate) struct Lane {
 pub(crate) struct QuiescedState {
     pub(crate) rest: QuiescedGroup,
     pub(crate) own: ReplicaId,
-    /// Broker of the Raft group's leader.
+    /// Broker of the Raft group's leader if this replica is a follower; -1 if this replica leads.
     pub(crate) broker: BrokerId,
     /// Whether this cached copy of a replica's Raft state is known to be up to date. Set to false whenever the replica
     /// gets an event. The copy must then be refreshed.
@@ -31,8 +31,8 @@ pub(crate) struct QuiescedState {
     /// Tick of the leader's last ordinary Raft heartbeat. The combined heartbeats that shards exchange for idle groups
     /// do not count.
     pub(crate) heard_at: Option<u64>,
-    /// Bit set of the followers that have responded to this Raft group's own heartbeat. Responses to a combined
-    /// heartbeat, which covers many idle groups at once, do not count.
+    /// Bit set of the followers that have responded to this Raft group's own heartbeat; bit `i` stands for the follower
+    /// `rest.others[i]`. Responses to a combined heartbeat, which covers many idle groups at once, do not count.
     pub(crate) answered: u8,
     /// Remote shard of each peer of this replica. A leader's peers are its followers, and a follower's only peer is the
     /// leader.

@@ -17,9 +17,9 @@ pub(crate) struct Pull {
     /// Time since which the source replicas have been refusing the snapshot transfer's requests. A source refuses a
     /// request for entries that it lacks or does not know to be committed.
     pub(crate) refused_since: Option<std::time::Instant>,
-    /// Replica from which the snapshot is copied, as an index into the list of possible sources. The transfer switches
-    /// to another source only after a failure, because another source may lack the log data for the checkpoint being
-    /// copied.
+    /// Replica from which the snapshot is copied, as an index into the list of possible sources. The transfer keeps
+    /// this source until a request fails. It avoids switching because other sources may lack the log data that belongs
+    /// to the checkpoint being copied.
     pub(crate) turn: usize,
     /// Whether the snapshot transfer's last request was sent to the leader.
     pub(crate) asks_leader: bool,

@@ -9,8 +9,9 @@ use crate::wall_clock::WallClock;
 /// time, to spread the work.
 pub(crate) const RETENTION_SLICES: u32 = 32;
 
-/// Deadlines of a shard's timers, and the replicas that wait for each timer. The lists hold indexes into the shard's
-/// replica table. The shard may reuse an index for another replica before the timer fires.
+/// Deadlines of a shard's timers, and lists of the replicas that wait for each timer. The lists hold indexes into the
+/// shard's replica table. By the time a timer fires, such an index may belong to a different replica, because table
+/// entries are reused.
 #[derive(Debug)]
 pub(crate) struct Timers {
     pub(crate) tick_at: Option<Instant>,
