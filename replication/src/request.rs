@@ -346,7 +346,7 @@ pub struct MemberStatus {
     pub is_learner: bool,
     /// Index of the last entry that the member is known to have flushed.
     pub matched: RaftIndex,
-    /// Whether the member sent a message within about an election timeout.
+    /// Whether the member sent a message within the last two election timeouts.
     pub is_active: bool,
     /// Whether this Raft group member is in sync. That requires all of the following:
     /// - The member has sent a message recently.

@@ -391,9 +391,10 @@ async fn write_part(write: &mut (impl AsyncWrite + Unpin), response: &mut impl B
     write.flush().await.map(|()| true)
 }
 
-/// Waits for the result of the oldest request in `open`. Meanwhile, passes the connection's queued `Produce` batches on
-/// to their partitions. Returns `None` early when that queue of batches becomes empty, so that the connection can start
-/// its next request.
+/// Waits for the result of the oldest of the connection's unanswered requests, `open`.
+///
+/// Meanwhile, passes the batches that are queued in `producing` on to their partitions. The connection starts no
+/// request while batches are queued, so this returns `None` as soon as the last one has been passed on.
 async fn next_handled(producing: &mut Producing, open: &mut VecDeque<Open>) -> Option<Handled> {
     let was_backed_up = producing.is_backed_up();
     poll_fn(|cx| {

@@ -76,8 +76,11 @@ pub(crate) async fn look_up(
     })
 }
 
-/// Looks up an offset in partition `tp`. First checks that this broker is the leader, and that `leader_epoch`, if
-/// given, is the current epoch. Returns `None` if there is no such offset, or if `query` is `None`.
+/// Looks up the offset in partition `tp` that `query` asks for, such as the end of the log or the offset of a
+/// timestamp. Returns `None` if there is no such offset.
+///
+/// First checks that this broker is the leader, and that `leader_epoch`, if given, is the current epoch. Without a
+/// `query`, only these checks are made.
 ///
 /// If `committed` is true, the lookup treats the last stable offset as the end of the log, as `read_committed`
 /// requires.

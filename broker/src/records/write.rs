@@ -221,8 +221,8 @@ impl<T: Send + 'static> Writer<T> {
         }
     }
 
-    /// Reports `error` as the result of a batch, without writing the batch. Used when a check fails, or when the
-    /// request's reference to the batch's partition is malformed.
+    /// Reports `error` as the result of a batch, without writing the batch. For example, the request has a
+    /// malformed topic id, or the batch's transaction does not allow the write.
     pub(crate) fn refuse(&self, sender: T, error: Error) {
         self.node.metrics.refused(Api::Produce, &error);
         (self.answer)(sender, Err(error));

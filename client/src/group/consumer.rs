@@ -310,8 +310,10 @@ impl GroupConsumer {
     }
 
     /// Starts committing the offsets of all records returned so far. The future yields the result, but the commit
-    /// proceeds even if it is not awaited. The exception is a [seek](Self::seek) beyond all fetched records: that
-    /// position is validated and committed only when the future is awaited.
+    /// proceeds even if it is not awaited.
+    ///
+    /// After a [seek](Self::seek) beyond all fetched records, await the future. Only then is that partition's new
+    /// position checked against the end of its log and committed. The other partitions do not wait for this.
     pub fn commit_async(&self) -> impl Future<Output = Result<()>> + Send + 'static + use<> {
         let (reply, answered) = oneshot::channel();
         let mut unseen = ExplicitPositions::default();

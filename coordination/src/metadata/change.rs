@@ -159,8 +159,8 @@ impl PartitionEntry {
         self.unsettled.as_ref().and_then(|unsettled| unsettled.recovered)
     }
 
-    /// Returns the sorted ids of the Raft group's initial voters. The list is empty once all of them have left the
-    /// group.
+    /// Returns the sorted ids of the Raft group's initial voters. A voter that has left the group stays listed until
+    /// all of them have left; then the list is empty.
     pub fn initial_voters(&self) -> Vec<ReplicaId> {
         match self.unsettled.as_ref().map(|unsettled| &unsettled.initial_voters) {
             None | Some(InitialVoters::Replicas) => sorted(&self.replicas),
