@@ -26,9 +26,9 @@ use futures::future::BoxFuture;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, split};
 use tokio::time::{sleep, timeout};
 
+use super::api_versions::{api_versions, unknown_version};
 use super::call::Call;
 use super::closed::Closed;
-use super::cluster::{api_versions, unknown_version};
 use super::dispatch::{Answer, Handled, handle, is_served};
 use super::frames::{Accept, FrameError, Frames, LOGIN_BYTES_MAX, Received};
 use super::metrics::Software;

@@ -21,6 +21,7 @@
 mod dispatch;
 
 mod admin;
+mod api_versions;
 mod call;
 mod closed;
 mod cluster;

@@ -1,7 +1,7 @@
 //! Checks that the broker's files do not import each other in a circle, so that each can be read after those it uses.
 //!
-//! Only the `use` lines at the top level of a file count. Imports from an enclosing module (such as the `mod.rs` of the
-//! file's folder) do not count, because that module holds what the files in the folder share.
+//! Only the `use` statements at the top level of a file count. Imports from an enclosing module (such as the `mod.rs`
+//! of the file's folder) do not count, because that module holds what the files in the folder share.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -43,12 +43,12 @@ fn read_sources(folder: &Path, parent: &Module, sources: &mut BTreeMap<Module, S
 /// Returns the modules that `module` imports from, except for its own ancestors (its parent, up to the crate root).
 fn imported_by(module: &Module, sources: &BTreeMap<Module, String>) -> BTreeSet<Module> {
     let mut imported = BTreeSet::new();
-    for line in sources[module].lines().filter_map(|line| line.strip_prefix("use ")) {
+    for line in use_statements(&sources[module]) {
         // `crate::{a, b}` names two modules, and `crate::a::{B, C}` one.
-        let (prefix, list) = line.trim_end_matches([';', '}']).split_once('{').unwrap_or((line, ""));
-        for item in list.split(", ") {
+        let (prefix, list) = line.split_once('{').unwrap_or((&line, ""));
+        for item in list.trim_end_matches([',', '}']).split(',') {
             let mut path = module.clone();
-            for name in format!("{prefix}{item}").trim_end_matches(';').split("::") {
+            for name in format!("{prefix}{item}").split("::") {
                 match name {
                     "crate" => path.clear(),
                     "super" => drop(path.pop()),
@@ -65,6 +65,19 @@ fn imported_by(module: &Module, sources: &BTreeMap<Module, String>) -> BTreeSet<
         }
     }
     imported
+}
+
+/// Returns what follows the keyword in each top-level `use` or `pub use` statement, without whitespace and `;`.
+fn use_statements(source: &str) -> Vec<String> {
+    let mut statements = Vec::new();
+    for (at, keyword) in source.match_indices("use ") {
+        let before = source[..at].rsplit('\n').next().unwrap();
+        if before.is_empty() || before == "pub " || (before.starts_with("pub(") && before.ends_with(") ")) {
+            let statement = source[at + keyword.len()..].split(';').next().unwrap();
+            statements.push(statement.split_whitespace().collect());
+        }
+    }
+    statements
 }
 
 /// Follows the imports of `module` recursively, and panics if they form a cycle. `way` is the chain of imports that led

@@ -1,7 +1,6 @@
-//! APIs that tell clients what the cluster supports, which brokers it has, and who leads the partitions.
+//! APIs that tell clients which brokers the cluster has, and who leads the partitions.
 
 mod allowed_operations;
-mod api_versions;
 mod auto_creation;
 mod describe_cluster;
 mod endpoints;
@@ -10,7 +9,6 @@ mod topic_partitions;
 mod view;
 
 pub(super) use allowed_operations::allowed_operations;
-pub(super) use api_versions::{api_versions, unknown_version};
 pub(super) use endpoints::{Endpoint, endpoint};
 
 handlers! {

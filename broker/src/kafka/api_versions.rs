@@ -6,8 +6,8 @@ use flowstone_kafka::messages::{
 };
 use flowstone_kafka::{ApiKey, ErrorCode};
 
-use crate::kafka::call::Call;
-use crate::kafka::dispatch::is_served;
+use super::call::Call;
+use super::dispatch::is_served;
 
 /// Kafka features that the broker can advertise in `ApiVersions`, as (name, level, required API). The broker advertises
 /// a feature only if it serves the required API.
@@ -20,7 +20,7 @@ const FEATURES: [(&str, i16, ApiKey); 2] =
 /// It is not 0, because clients that send `ApiVersions` requests below version 4 reject level 0.
 const LEVEL_MIN: i16 = 1;
 
-pub(in crate::kafka) fn api_versions(call: &Call, request: &ApiVersionsRequest) -> ApiVersionsResponse {
+pub(super) fn api_versions(call: &Call, request: &ApiVersionsRequest) -> ApiVersionsResponse {
     tracing::debug!(
         caller = %call.caller,
         client = %call.client_id,
@@ -34,7 +34,7 @@ pub(in crate::kafka) fn api_versions(call: &Call, request: &ApiVersionsRequest) 
 
 /// Returns the response to an `ApiVersions` request whose version the broker does not know. The response lists the
 /// supported versions, so that the client can ask again.
-pub(in crate::kafka) fn unknown_version() -> ApiVersionsResponse {
+pub(super) fn unknown_version() -> ApiVersionsResponse {
     ApiVersionsResponse { error_code: ErrorCode::UNSUPPORTED_VERSION, ..versions() }
 }
 
