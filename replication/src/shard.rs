@@ -44,7 +44,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
 use std::sync::{Arc, mpsc};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use flowstone_protocol::{BrokerId, Error, ErrorCode, Timestamp, TopicPartition};
 use flowstone_storage::{DataDir, Disk};
@@ -52,12 +52,13 @@ use tokio::sync::watch;
 
 use self::config::{Clock, ShardsConfig};
 use self::state::compaction::Compacting;
+use self::state::flushes::LogFlushes;
 use self::state::quiescence::{HeartbeatSessions, QuiescedState};
 use self::state::repair::Repairs;
 use self::state::scrub::Scrubbing;
 use self::state::slot::{ReplicaSlot, State};
 use self::state::timers::Timers;
-use crate::effects::{Answer, Event, FlushOrder};
+use crate::effects::{Answer, Event};
 use crate::hard_state_writer::HardStateWriter;
 use crate::opening::Lost;
 use crate::peer::PeerMessage;
@@ -98,24 +99,10 @@ pub(crate) struct ShardContext {
 
 /// One shard: its replicas, its hard-state files and its queues. Runs on one thread.
 pub(crate) struct Shard<M: Machine> {
-    config: ShardsConfig,
-    data_dir: Arc<DataDir>,
+    shared: ShardContext,
     disk: Arc<dyn Disk>,
     hard_state_dir: PathBuf,
-    clock: Clock,
-    lost_memory: bool,
     port: Arc<Port<M>>,
-    workers: Arc<dyn Workers>,
-    transport: Arc<dyn PeerTransport>,
-    /// Number of reads that wait for the disk, in all shards of the broker.
-    disk_reads: Arc<AtomicUsize>,
-    /// Feature level of the cluster, which determines the storage formats that may be written.
-    feature_level: Arc<AtomicU32>,
-    /// Counter that is incremented to wake watchers when the role, term, leader or health of any replica changes.
-    changes: Arc<watch::Sender<u64>>,
-    /// Whether the latest jump of the wall clock has been reported. All shards share this flag, so that only one of
-    /// them reports a jump.
-    has_reported_jump: Arc<AtomicBool>,
     /// Time at which the current event-loop iteration began.
     now: Instant,
     /// Messages taken from the inbox for the current event-loop iteration. Empty between iterations.
@@ -127,11 +114,7 @@ pub(crate) struct Shard<M: Machine> {
     free: Vec<u32>,
     by_partition: HashMap<TopicPartition, u32>,
     touched: Vec<u32>,
-    /// Log flushes that replicas requested in the current event-loop iteration.
-    flushes: Vec<(SlotKey, FlushOrder)>,
-    flushes_in_flight: usize,
-    /// Moving average of the duration of log flushes.
-    flush_time: Duration,
+    flushes: LogFlushes,
     answers: Vec<Answer<M>>,
     /// Messages to send to each broker at the end of the current event-loop iteration.
     outgoing: BTreeMap<BrokerId, Vec<GroupMessage>>,
@@ -164,40 +147,20 @@ impl<M: Machine> std::fmt::Debug for Shard<M> {
 impl<M: Machine> Shard<M> {
     /// Creates a shard without replicas.
     pub(crate) fn new(
-        context: ShardContext,
+        shared: ShardContext,
         port: Arc<Port<M>>,
         hard_states: BTreeMap<u32, HardStateWriter>,
         sessions: HeartbeatSessions,
     ) -> Self {
-        let ShardContext {
-            config,
-            data_dir,
-            clock,
-            lost_memory,
-            workers,
-            transport,
-            disk_reads,
-            feature_level,
-            changes,
-            has_reported_jump,
-        } = context;
-        let now = workers.now();
+        let now = shared.workers.now();
         Self {
-            scrubbing: Scrubbing::new(&config, now),
-            compacting: Compacting::new(&config, now),
-            timers: Timers::new(&config),
-            config,
-            disk: Arc::clone(data_dir.disk()),
-            hard_state_dir: data_dir.hard_state_dir(),
-            clock,
-            lost_memory,
+            scrubbing: Scrubbing::new(&shared.config, now),
+            compacting: Compacting::new(&shared.config, now),
+            timers: Timers::new(&shared.config),
+            disk: Arc::clone(shared.data_dir.disk()),
+            hard_state_dir: shared.data_dir.hard_state_dir(),
+            shared,
             port,
-            workers,
-            transport,
-            disk_reads,
-            feature_level,
-            changes,
-            has_reported_jump,
             now,
             taken: Vec::new(),
             hard_states,
@@ -205,9 +168,7 @@ impl<M: Machine> Shard<M> {
             free: Vec::new(),
             by_partition: HashMap::new(),
             touched: Vec::new(),
-            flushes: Vec::new(),
-            flushes_in_flight: 0,
-            flush_time: Duration::ZERO,
+            flushes: LogFlushes::default(),
             answers: Vec::new(),
             outgoing: BTreeMap::new(),
             heartbeats: Vec::new(),
@@ -219,7 +180,6 @@ impl<M: Machine> Shard<M> {
             repairs: Repairs::default(),
             stopping: None,
             unclean: false,
-            data_dir,
         }
     }
 
@@ -228,7 +188,7 @@ impl<M: Machine> Shard<M> {
         loop {
             let deadline = self.next_deadline();
             self.port.inbox.take(&mut self.taken, deadline);
-            if self.round(self.workers.now()) {
+            if self.round(self.shared.workers.now()) {
                 return;
             }
         }
@@ -271,7 +231,7 @@ impl<M: Machine> Shard<M> {
             Message::Close { tp, delete_files, closed } => self.on_close(tp, delete_files, closed),
             Message::Opened { slot, outcome } => self.on_opened(slot, outcome),
             Message::Flushed { slot, done, took } => {
-                self.flushes_in_flight -= 1;
+                self.flushes.in_flight -= 1;
                 self.note_flush_time(took);
                 self.report(slot, Event::Flushed(done));
             }
@@ -399,7 +359,7 @@ impl<M: Machine> Shard<M> {
         if self.touched.is_empty() {
             return;
         }
-        let now = (self.clock)();
+        let now = (self.shared.clock)();
         for index in std::mem::take(&mut self.touched) {
             self.step(index, now);
         }
@@ -417,9 +377,9 @@ impl<M: Machine> Shard<M> {
         let slot = &mut self.slots[index as usize];
         let State::Running(replica) = &mut slot.state else { return };
         let mut events = std::mem::take(&mut slot.events);
-        let share = self.config.replay_entries_max / self.by_partition.len().max(1) as u64;
-        replica.checkpoint_after(share.max(REPLAY_ENTRIES_MIN).min(self.config.checkpoint_entries));
-        replica.set_feature_level(self.feature_level.load(Ordering::Relaxed));
+        let share = self.shared.config.replay_entries_max / self.by_partition.len().max(1) as u64;
+        replica.checkpoint_after(share.max(REPLAY_ENTRIES_MIN).min(self.shared.config.checkpoint_entries));
+        replica.set_feature_level(self.shared.feature_level.load(Ordering::Relaxed));
         replica.set_clock_doubted(self.timers.wall_clock.is_doubted());
         let fx = replica.step(events.drain(..), now);
         self.port.counters.steps.fetch_add(1, Ordering::Relaxed);

@@ -65,7 +65,7 @@ impl<M: Machine> Shard<M> {
                 && replica.log().config().compaction.is_some()
             {
                 self.compacting.seed = self.compacting.seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-                let now = (self.clock)();
+                let now = (self.shared.clock)();
                 let (dirty, total) = replica.log().dirty_bytes();
                 self.compacting.dirty.0 += dirty;
                 self.compacting.dirty.1 += total;
@@ -90,7 +90,7 @@ impl<M: Machine> Shard<M> {
         self.compacting.at = None;
         self.slots[slot.index as usize].jobs += 1;
         let (port, bytes) = (Arc::clone(&self.port), self.compacting.piece_bytes());
-        self.workers.submit(
+        self.shared.workers.submit(
             JobKind::Clean,
             Box::new(move || {
                 let stepped = pass.step(bytes);

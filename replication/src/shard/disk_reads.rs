@@ -17,8 +17,8 @@ impl<M: Machine> Shard<M> {
     /// Counts one more pending disk read. Returns the shared counter, which the caller must decrement after the read.
     /// Fails with `OVERLOADED` if too many reads are pending.
     pub(super) fn wait_for_disk(&self) -> Result<Arc<AtomicUsize>, Error> {
-        let waiting = &self.disk_reads;
-        if waiting.fetch_add(1, Ordering::Relaxed) >= self.config.disk_reads_max {
+        let waiting = &self.shared.disk_reads;
+        if waiting.fetch_add(1, Ordering::Relaxed) >= self.shared.config.disk_reads_max {
             waiting.fetch_sub(1, Ordering::Relaxed);
             return Err(Error::new(
                 ErrorCode::Overloaded,
@@ -37,7 +37,7 @@ impl<M: Machine> Shard<M> {
         let ticket = replica.log().range(order.first, order.last, order.max_bytes as usize);
         slot.jobs += 1;
         let port = Arc::clone(&self.port);
-        self.workers.submit(
+        self.shared.workers.submit(
             JobKind::Read,
             Box::new(move || {
                 let entries = ticket.map_err(ReadError::from).and_then(RangeTicket::run_entries);
@@ -54,7 +54,7 @@ impl<M: Machine> Shard<M> {
             Err(error) => order.reply.send(Err(error)),
             Ok(waiting) => {
                 let port = Arc::clone(&self.port);
-                self.workers.submit(
+                self.shared.workers.submit(
                     JobKind::Read,
                     Box::new(move || {
                         if let Some(offset) = order.run() {
@@ -73,7 +73,7 @@ impl<M: Machine> Shard<M> {
         let key = self.key(index);
         self.slots[index as usize].jobs += 1;
         let port = Arc::clone(&self.port);
-        self.workers.submit(
+        self.shared.workers.submit(
             JobKind::Read,
             Box::new(move || drop(port.inbox.report(Message::Counted { slot: key, counted: order.run() }))),
         );
@@ -87,7 +87,7 @@ impl<M: Machine> Shard<M> {
             Err(error) => return order.reply.send(Err(error)),
             Ok(waiting) => waiting,
         };
-        self.workers.submit(
+        self.shared.workers.submit(
             JobKind::Read,
             Box::new(move || {
                 if !order.reply.is_abandoned() {

@@ -20,19 +20,19 @@ impl<M: Machine> Shard<M> {
         // A moving average over about eight flushes. A single slow flush counts at once, as the next one could block
         // the shard.
         self.port.counters.flushed(took);
-        if took >= self.config.tick * SLOW_FLUSH_TICKS {
+        if took >= self.shared.config.tick * SLOW_FLUSH_TICKS {
             self.port.counters.disk_is_slow(self.now);
         }
-        self.flush_time = (self.flush_time * 7 + took) / 8;
+        self.flushes.average_time = (self.flushes.average_time * 7 + took) / 8;
     }
 
     pub(super) fn submit_flushes(&mut self) {
         loop {
-            let alone = self.flushes.len() == 1
-                && self.flushes_in_flight == 0
-                && self.flushes[0].1.bytes <= self.config.inline_flush_bytes_max
-                && self.config.inline_flush_bytes_max > 0
-                && self.flush_time < INLINE_FLUSH_TIME_MAX
+            let alone = self.flushes.requested.len() == 1
+                && self.flushes.in_flight == 0
+                && self.flushes.requested[0].1.bytes <= self.shared.config.inline_flush_bytes_max
+                && self.shared.config.inline_flush_bytes_max > 0
+                && self.flushes.average_time < INLINE_FLUSH_TIME_MAX
                 && self.port.inbox.is_empty();
             if alone {
                 self.send_messages();
@@ -41,10 +41,10 @@ impl<M: Machine> Shard<M> {
                 // The step after the flush may have ordered the next one. Requests that arrived meanwhile go first.
                 continue;
             }
-            for (slot, order) in std::mem::take(&mut self.flushes) {
-                self.flushes_in_flight += 1;
-                let (port, workers) = (Arc::clone(&self.port), Arc::clone(&self.workers));
-                self.workers.submit(
+            for (slot, order) in std::mem::take(&mut self.flushes.requested) {
+                self.flushes.in_flight += 1;
+                let (port, workers) = (Arc::clone(&self.port), Arc::clone(&self.shared.workers));
+                self.shared.workers.submit(
                     JobKind::Flush,
                     Box::new(move || {
                         let began = workers.now();
@@ -67,12 +67,12 @@ impl<M: Machine> Shard<M> {
     /// brokers take over its partitions after an election timeout. Later flushes run on the pool, because one hung
     /// flush keeps the average flush time far above [`INLINE_FLUSH_TIME_MAX`] even after dozens of fast flushes.
     fn flush_inline(&mut self) {
-        let Some((key, order)) = self.flushes.pop() else { return };
+        let Some((key, order)) = self.flushes.requested.pop() else { return };
         self.port.counters.flushes_inline.fetch_add(1, Ordering::Relaxed);
-        let began = self.workers.now();
-        self.port.counters.waits_for_flush(Some(began + self.config.tick * SLOW_FLUSH_TICKS));
+        let began = self.shared.workers.now();
+        self.port.counters.waits_for_flush(Some(began + self.shared.config.tick * SLOW_FLUSH_TICKS));
         let done = order.job.run();
-        let ended = self.workers.now();
+        let ended = self.shared.workers.now();
         self.port.counters.waits_for_flush(None);
         self.now = ended;
         self.note_flush_time(ended - began);

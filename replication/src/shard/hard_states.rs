@@ -22,7 +22,7 @@ pub(super) const FLUSHED_INDEX_DURABLE_WITHIN: Duration = Duration::from_millis(
 impl<M: Machine> Shard<M> {
     pub(super) fn hard_states_of(&mut self, tp: TopicPartition) -> &mut HardStateWriter {
         self.hard_states
-            .get_mut(&self.data_dir.hard_state_file_of(tp))
+            .get_mut(&self.shared.data_dir.hard_state_file_of(tp))
             .expect("every shard has the hard-state files of its partitions")
     }
 
@@ -37,7 +37,7 @@ impl<M: Machine> Shard<M> {
                     durable.append(&mut waited);
                     if let Some(job) = flush {
                         let port = Arc::clone(&self.port);
-                        self.workers.submit(
+                        self.shared.workers.submit(
                             JobKind::Flush,
                             Box::new(move || {
                                 drop(port.inbox.report(Message::HardStatesFlushed { file: number, done: job.run() }));
@@ -108,7 +108,7 @@ impl<M: Machine> Shard<M> {
         self.cancel_waiters(&waited);
         for index in 0..self.slots.len() as u32 {
             let slot = &mut self.slots[index as usize];
-            if self.data_dir.hard_state_file_of(slot.spec.tp) != number || slot.closing.is_some() {
+            if self.shared.data_dir.hard_state_file_of(slot.spec.tp) != number || slot.closing.is_some() {
                 continue;
             }
             if let State::Running(replica) = &mut slot.state {

@@ -44,7 +44,7 @@ impl<M: Machine> Shard<M> {
         let slot = ReplicaSlot {
             life: 0,
             spec,
-            status: Arc::new(StatusCell::new(Arc::clone(&self.changes))),
+            status: Arc::new(StatusCell::new(Arc::clone(&self.shared.changes))),
             state: State::Free,
             events: Vec::new(),
             touched: false,
@@ -101,13 +101,13 @@ impl<M: Machine> Shard<M> {
         // The hard-state file may have failed because of another replica. States written to it now would not become
         // durable.
         if let Err(message) =
-            self.reopen_hard_states(self.data_dir.hard_state_file_of(self.slots[index as usize].spec.tp))
+            self.reopen_hard_states(self.shared.data_dir.hard_state_file_of(self.slots[index as usize].spec.tp))
         {
             self.on_opened_outcome(key, Opened::Failed { machine, message });
             return;
         }
         let slot = &mut self.slots[index as usize];
-        let writer = &self.hard_states[&self.data_dir.hard_state_file_of(slot.spec.tp)];
+        let writer = &self.hard_states[&self.shared.data_dir.hard_state_file_of(slot.spec.tp)];
         let before = match &slot.spec.start {
             Start::Recovered { from } => writer.state(*from),
             Start::FirstVoter { .. } | Start::Learner => None,
@@ -119,7 +119,7 @@ impl<M: Machine> Shard<M> {
             spec: slot.spec.clone(),
             hard_state: writer.state(slot.spec.replica),
             hard_state_before: before,
-            boot_id: self.config.boot_id.clone(),
+            boot_id: self.shared.config.boot_id.clone(),
             is_new: std::mem::take(&mut slot.is_copied),
             config: ReplicaConfig {
                 tp: slot.spec.tp,
@@ -128,22 +128,22 @@ impl<M: Machine> Shard<M> {
                 retention: slot.spec.retention,
                 internal: slot.spec.internal,
                 max_message_bytes: slot.spec.max_message_bytes,
-                checkpoint_bytes: self.config.checkpoint_bytes,
-                checkpoint_entries: self.config.checkpoint_entries,
-                parked_reads_max: self.config.parked_reads_max,
-                seed: self.config.seed,
-                snapshot_after_bytes: self.config.snapshot_after_bytes,
+                checkpoint_bytes: self.shared.config.checkpoint_bytes,
+                checkpoint_entries: self.shared.config.checkpoint_entries,
+                parked_reads_max: self.shared.config.parked_reads_max,
+                seed: self.shared.config.seed,
+                snapshot_after_bytes: self.shared.config.snapshot_after_bytes,
                 campaigns_first: matches!(
                     &slot.spec.start,
                     Start::FirstVoter { voters } if voters.first() == Some(&slot.spec.replica)
                 ),
             },
-            feature_level: self.feature_level.load(Ordering::Relaxed),
-            lost_memory: self.lost_memory,
-            now: (self.clock)(),
+            feature_level: self.shared.feature_level.load(Ordering::Relaxed),
+            lost_memory: self.shared.lost_memory,
+            now: (self.shared.clock)(),
         };
         let port = Arc::clone(&self.port);
-        self.workers.submit(
+        self.shared.workers.submit(
             JobKind::Work,
             Box::new(move || {
                 drop(port.inbox.report(Message::Opened { slot: key, outcome: job.run(machine) }));
@@ -161,7 +161,7 @@ impl<M: Machine> Shard<M> {
         match outcome {
             // If the hard-state file failed meanwhile, this replica would never learn that its states are durable.
             Opened::Replica(replica)
-                if self.hard_states[&self.data_dir.hard_state_file_of(slot.spec.tp)].failed().is_some() =>
+                if self.hard_states[&self.shared.data_dir.hard_state_file_of(slot.spec.tp)].failed().is_some() =>
             {
                 let message = "the hard-state file failed while the replica was being opened".to_owned();
                 self.set_failed(key.index, replica.into_machine(), message);
@@ -368,8 +368,8 @@ impl<M: Machine> Shard<M> {
         let port = Arc::clone(&self.port);
         if delete_files {
             drop(state);
-            let (data_dir, tp) = (Arc::clone(&self.data_dir), slot.spec.tp);
-            self.workers.submit(
+            let (data_dir, tp) = (Arc::clone(&self.shared.data_dir), slot.spec.tp);
+            self.shared.workers.submit(
                 JobKind::Work,
                 Box::new(move || {
                     if let Err(error) = data_dir.remove_replica(tp) {
@@ -387,7 +387,7 @@ impl<M: Machine> Shard<M> {
             for message in replica.closing_messages() {
                 self.send(index, tp, message);
             }
-            self.workers.submit(
+            self.shared.workers.submit(
                 JobKind::Work,
                 Box::new(move || {
                     let says = replica.hard_state();

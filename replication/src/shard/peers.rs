@@ -43,7 +43,7 @@ impl<M: Machine> Shard<M> {
         let wake = if has_group_heartbeats { NEVER } else { wake };
         self.wakes[index as usize] = wake.max(self.ticks + 1);
         if wake != NEVER {
-            let at = self.now + self.config.tick;
+            let at = self.now + self.shared.config.tick;
             self.timers.tick_at.get_or_insert(at);
         }
     }
@@ -62,7 +62,7 @@ impl<M: Machine> Shard<M> {
         }
         self.send_group_heartbeats();
         if any || !self.sessions.is_empty() {
-            self.timers.tick_at = Some(self.now + self.config.tick);
+            self.timers.tick_at = Some(self.now + self.shared.config.tick);
         }
     }
 
@@ -135,7 +135,7 @@ impl<M: Machine> Shard<M> {
     /// Sends the messages of the current event-loop iteration, with one call of the transport per broker.
     pub(super) fn send_messages(&mut self) {
         while let Some((broker, messages)) = self.outgoing.pop_first() {
-            self.transport.send(broker, messages);
+            self.shared.transport.send(broker, messages);
         }
     }
 

@@ -55,7 +55,7 @@ impl<M: Machine> Shard<M> {
         if hard_state.is_some() || flushed.is_some() {
             let writer = self
                 .hard_states
-                .get_mut(&self.data_dir.hard_state_file_of(tp))
+                .get_mut(&self.shared.data_dir.hard_state_file_of(tp))
                 .expect("every shard has the hard-state files of its partitions");
             if let Some((number, state)) = hard_state {
                 slot.jobs += u32::from(writer.put(key, number, replica, state));
@@ -66,12 +66,12 @@ impl<M: Machine> Shard<M> {
         }
         if let Some(order) = flush {
             slot.jobs += 1;
-            self.flushes.push((key, order));
+            self.flushes.requested.push((key, order));
         }
         if let Some(job) = checkpoint {
             slot.jobs += 1;
             let port = Arc::clone(&self.port);
-            self.workers.submit(
+            self.shared.workers.submit(
                 JobKind::Work,
                 Box::new(move || {
                     drop(port.inbox.report(Message::CheckpointWritten { slot: key, done: job.run() }));
@@ -120,7 +120,7 @@ impl<M: Machine> Shard<M> {
         if slot.spec.flush == FlushMode::Relaxed && replica.is_dirty() && !slot.awaits_flush {
             slot.awaits_flush = true;
             self.timers.relaxed.push(index);
-            self.timers.relaxed_at.get_or_insert(self.now + self.config.relaxed_flush_within);
+            self.timers.relaxed_at.get_or_insert(self.now + self.shared.config.relaxed_flush_within);
         }
         if replica.is_disk_full() && !slot.awaits_disk_space {
             slot.awaits_disk_space = true;

@@ -470,7 +470,7 @@ impl<M: Machine> Shard<M> {
                 None => unfit.push(*row),
             }
         }
-        let at = self.now + self.config.tick;
+        let at = self.now + self.shared.config.tick;
         self.timers.tick_at.get_or_insert(at);
         let Some(heard) = self.sessions.heard.get_mut(&lane) else { return (false, Vec::new()) };
         heard.groups += groups;

@@ -129,12 +129,12 @@ impl<M: Machine> Shard<M> {
             Some(Work::Entries(repair)) => PullWhat::Batches {
                 first: repair.next_index(),
                 last: repairing.rotten.last_index,
-                max_bytes: self.config.pull_bytes,
+                max_bytes: self.shared.config.pull_bytes,
                 committed: None,
             },
             Some(Work::Offsets(copy)) => {
                 let Some((from, to)) = copy.wanted() else { return };
-                PullWhat::Offsets { from, to, max_bytes: self.config.pull_bytes, held: copy.held() }
+                PullWhat::Offsets { from, to, max_bytes: self.shared.config.pull_bytes, held: copy.held() }
             }
             None => PullWhat::Checkpoint,
         };
@@ -151,7 +151,7 @@ impl<M: Machine> Shard<M> {
             let outcome = Repaired::Answered(answer);
             drop(port.inbox.report(Message::Repaired { slot: key, number, outcome }));
         });
-        self.transport.pull(source, PullRequest { tp, of, what }, reply);
+        self.shared.transport.pull(source, PullRequest { tp, of, what }, reply);
     }
 
     fn repair_job(&mut self, index: u32, kind: JobKind, job: impl FnOnce() -> Repaired + Send + 'static) {
@@ -161,7 +161,7 @@ impl<M: Machine> Shard<M> {
             (repairing.step, repairing.number) = (Step::Job, number);
         }
         let port = Arc::clone(&self.port);
-        self.workers.submit(
+        self.shared.workers.submit(
             kind,
             Box::new(move || {
                 let outcome = job();

@@ -72,7 +72,7 @@ impl<M: Machine> Shard<M> {
         let slot = self.key(index);
         self.slots[index as usize].jobs += 1;
         let port = Arc::clone(&self.port);
-        self.workers.submit(
+        self.shared.workers.submit(
             JobKind::Work,
             Box::new(move || {
                 drop(port.inbox.report(Message::Scrubbed { slot, scrubbed: job.run(), by_read }));

@@ -34,7 +34,7 @@ impl<M: Machine> Shard<M> {
             max_message_bytes: slot.spec.max_message_bytes,
         }));
         if must_note {
-            let boot_id = self.config.boot_id.clone();
+            let boot_id = self.shared.config.boot_id.clone();
             self.note_relaxed(index, RelaxedNote::There, move |disk, dir| note_relaxed(disk, dir, &boot_id));
         }
         self.touch(index);
@@ -54,7 +54,7 @@ impl<M: Machine> Shard<M> {
         slot.relaxed = RelaxedNote::Changing;
         slot.jobs += 1;
         let (port, disk, dir) = (Arc::clone(&self.port), Arc::clone(&self.disk), slot.spec.dir.clone());
-        self.workers.submit(
+        self.shared.workers.submit(
             JobKind::Work,
             Box::new(move || {
                 let noted = change(&disk, &dir);

@@ -201,7 +201,7 @@ impl<M: Machine> Shard<M> {
             Err(error) => return reply.send(Err(error.with_partition(partition))),
         };
         let (port, slot) = (Arc::clone(&self.port), self.key(index));
-        self.workers.submit(
+        self.shared.workers.submit(
             JobKind::Read,
             Box::new(move || {
                 let answer = job();
@@ -257,7 +257,7 @@ impl<M: Machine> Shard<M> {
     /// an old local log whose valid entries need not be fetched.
     pub(super) fn begin_install(&mut self, index: u32, install: Option<Box<Install>>, kept: Option<Box<KeptLog>>) {
         let slot = &self.slots[index as usize];
-        let says = self.hard_states[&self.data_dir.hard_state_file_of(slot.spec.tp)].state(slot.spec.replica);
+        let says = self.hard_states[&self.shared.data_dir.hard_state_file_of(slot.spec.tp)].state(slot.spec.replica);
         let goal = Goal::install(install, kept, says.map(|says| says.flushed));
         self.slots[index as usize].pull = Some(Box::new(Pull::new(goal)));
         self.track_transfer(index);
@@ -347,7 +347,7 @@ impl<M: Machine> Shard<M> {
                     // The transfer continues when the last range is flushed.
                     return;
                 } else {
-                    let max_bytes = self.config.pull_bytes;
+                    let max_bytes = self.shared.config.pull_bytes;
                     PullWhat::Batches { first: *next, last: offered.index, max_bytes, committed: None }
                 }
             }
@@ -357,7 +357,7 @@ impl<M: Machine> Shard<M> {
                 *kept = None;
                 let Some((from, to)) = it.wanted_offsets() else { return };
                 let Some(held) = it.held_offsets() else { return };
-                PullWhat::Offsets { from, to, max_bytes: self.config.pull_bytes, held }
+                PullWhat::Offsets { from, to, max_bytes: self.shared.config.pull_bytes, held }
             }
             (Goal::Install { install, at_least, kept, missing, misses, .. }, State::Pulling { .. }) => match install {
                 Some(it) if it.has_all() => {
@@ -365,7 +365,8 @@ impl<M: Machine> Shard<M> {
                     let (applied, replica) = (it.target().applied, slot.spec.replica);
                     // Diverged entries are no longer acknowledged. This must be durable before they are deleted.
                     if at_least.is_some_and(|at_least| at_least <= applied)
-                        && let Some(writer) = self.hard_states.get_mut(&self.data_dir.hard_state_file_of(slot.spec.tp))
+                        && let Some(writer) =
+                            self.hard_states.get_mut(&self.shared.data_dir.hard_state_file_of(slot.spec.tp))
                     {
                         if writer.failed().is_some()
                             && (writer.has_flush_in_flight()
@@ -422,7 +423,7 @@ impl<M: Machine> Shard<M> {
                         return;
                     }
                     let last = missing.map_or(target, |missing| missing.min(target));
-                    PullWhat::Batches { first, last, max_bytes: self.config.pull_bytes, committed }
+                    PullWhat::Batches { first, last, max_bytes: self.shared.config.pull_bytes, committed }
                 }
                 None => PullWhat::Checkpoint,
             },
@@ -454,7 +455,7 @@ impl<M: Machine> Shard<M> {
         let reply = Reply::new(move |answer| {
             drop(port.inbox.report(Message::Pulled { slot: key, number, answer }));
         });
-        self.transport.pull(source, PullRequest { tp, of, what: wanted }, reply);
+        self.shared.transport.pull(source, PullRequest { tp, of, what: wanted }, reply);
     }
 
     pub(super) fn on_transfer_answer(&mut self, key: SlotKey, number: u64, answer: Result<PullAnswer, Error>) {
@@ -567,7 +568,7 @@ impl<M: Machine> Shard<M> {
                 let identity = ReplicaIdentity {
                     replica: slot.spec.replica,
                     topic_partition: tp,
-                    feature_level: self.feature_level.load(Ordering::Relaxed),
+                    feature_level: self.shared.feature_level.load(Ordering::Relaxed),
                     control_format: slot.spec.control_format,
                 };
                 self.install_job(index, move || {
@@ -605,7 +606,7 @@ impl<M: Machine> Shard<M> {
         let key = self.key(index);
         self.slots[index as usize].jobs += 1;
         let port = Arc::clone(&self.port);
-        self.workers.submit(
+        self.shared.workers.submit(
             JobKind::Work,
             Box::new(move || {
                 let installed = job();

@@ -2,6 +2,7 @@
 //! modules of `shard`.
 
 pub(crate) mod compaction;
+pub(crate) mod flushes;
 pub(crate) mod places;
 pub(crate) mod quiescence;
 pub(crate) mod repair;

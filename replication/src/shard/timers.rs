@@ -58,7 +58,7 @@ impl<M: Machine> Shard<M> {
         }
         if take_due(&mut self.timers.probe_at, now) {
             // The free space is read once for all replicas. Nothing is allocated, as that could use up the space.
-            let available = self.disk.available_bytes(self.data_dir.path()).unwrap_or(0);
+            let available = self.disk.available_bytes(self.shared.data_dir.path()).unwrap_or(0);
             for index in std::mem::take(&mut self.timers.full) {
                 let slot = &mut self.slots[index as usize];
                 if available >= slot.spec.log.headroom_on(&*self.disk).saturating_add(PROBE_BYTES) {
@@ -83,15 +83,15 @@ impl<M: Machine> Shard<M> {
             }
         }
         if take_due(&mut self.timers.retention_at, now) {
-            let jump = self.timers.wall_clock.note(now, (self.clock)());
+            let jump = self.timers.wall_clock.note(now, (self.shared.clock)());
             // All shards notice the jump. One of them reports it.
             if let Some(jump) = jump
-                && !self.has_reported_jump.swap(true, Ordering::Relaxed)
+                && !self.shared.has_reported_jump.swap(true, Ordering::Relaxed)
             {
                 tracing::warn!("{jump}");
             }
             if !self.timers.wall_clock.is_doubted() {
-                self.has_reported_jump.store(false, Ordering::Relaxed);
+                self.shared.has_reported_jump.store(false, Ordering::Relaxed);
             }
             let slice = self.timers.retention_slice;
             self.timers.retention_slice = (slice + 1) % RETENTION_SLICES;
@@ -100,7 +100,7 @@ impl<M: Machine> Shard<M> {
                 let slot = &self.slots[index as usize];
                 any |= !matches!(slot.state, State::Free);
                 let is_due = index % RETENTION_SLICES == slice
-                    && matches!(&slot.state, State::Running(replica) if replica.may_retain((self.clock)()));
+                    && matches!(&slot.state, State::Running(replica) if replica.may_retain((self.shared.clock)()));
                 if is_due {
                     self.event(index, Event::Retain);
                 }
