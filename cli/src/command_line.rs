@@ -150,11 +150,8 @@ mod tests {
 
     #[test]
     fn commands_have_examples_in_help() {
-        let model = model();
-        let security = ["user", "role", "acl", "quota", "cert", "whoami"];
-        for name in ["topic", "txn", "doctor", "profile", "config", "debug", "completion"].into_iter().chain(security) {
-            let command = model.find_subcommand(name).expect("a command");
-            assert_eq!(without_examples(command, name), [""; 0]);
+        for command in model().get_subcommands().filter(|command| !command.is_hide_set()) {
+            assert_eq!(without_examples(command, command.get_name()), [""; 0]);
         }
     }
 

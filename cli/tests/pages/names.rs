@@ -8,7 +8,20 @@ use std::collections::BTreeSet;
 /// Upper-case names in the documentation that could be mistaken for error codes: a placeholder and a Linux flag.
 const NO_CODES: [&str; 2] = ["DATA_DIR", "RWF_NOWAIT"];
 /// Kafka settings in the documentation that could be mistaken for Flowstone configuration keys.
-const KAFKA_KEYS: [&str; 3] = ["group.protocol", "security.protocol", "transaction.version"];
+const KAFKA_KEYS: [&str; 6] = [
+    "client.rack",
+    "flush.messages",
+    "group.protocol",
+    "metadata.recovery.strategy",
+    "security.protocol",
+    "transaction.version",
+];
+/// Beginnings of other names that look like configuration keys: Kafka's security settings, a setting of Linux, example
+/// topics, a placeholder and a field.
+const OTHER_PREFIXES: [&str; 6] = ["sasl.", "ssl.", "vm.", "orders.", "section.", "wait."];
+/// Endings of the file names in the documentation.
+const FILE_ENDINGS: [&str; 9] =
+    [".rs", ".toml", ".md", ".sock", "ca.crt", "ca.key", ".password", ".mjs", ".properties"];
 /// Configuration keys that exist only in the cluster-wide configuration, not in a broker's own configuration.
 const CLUSTER_KEYS: [&str; 1] = ["security.access"];
 /// Crate names in the documentation that could be mistaken for metric names.
@@ -38,15 +51,15 @@ fn own_names(page: &Page) -> Vec<&str> {
 #[test]
 fn configuration_keys_exist() {
     let settings = settings();
-    let sections: BTreeSet<&str> = settings.iter().filter_map(|key| Some(key.split_once('.')?.0)).collect();
     let mut checked = 0;
     for page in pages() {
         for code in own_names(&page) {
             let key = code.split(['=', ' ']).next().unwrap_or_default();
-            let is_key = key.chars().all(|c| c.is_ascii_lowercase() || "._".contains(c)) && !key.ends_with(".rs");
-            let has_section =
-                key.split_once('.').is_some_and(|(section, rest)| sections.contains(section) && !rest.is_empty());
-            if is_key && has_section && !KAFKA_KEYS.contains(&key) && !key.ends_with(".toml") && !key.ends_with(".md") {
+            let is_word = |word: &str| !word.is_empty() && word.chars().all(|c| c.is_ascii_lowercase() || c == '_');
+            let is_other = KAFKA_KEYS.contains(&key)
+                || OTHER_PREFIXES.iter().any(|prefix| key.starts_with(prefix))
+                || FILE_ENDINGS.iter().any(|ending| key.ends_with(ending));
+            if key.contains('.') && key.split('.').all(is_word) && !is_other {
                 assert!(is_setting(&settings, key), "{} names {key}, which does not exist", page.name);
                 checked += 1;
             }

@@ -10,6 +10,7 @@ mod compose;
 mod configuring;
 mod crash;
 mod daemon;
+mod dev_addresses;
 mod dev_cluster;
 mod doctor;
 mod ending;
