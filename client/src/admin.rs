@@ -147,7 +147,7 @@ pub struct PartitionDescription {
     pub end_offset: i64,
     /// Size of the partition's log on disk, in bytes, on the broker that supplied this description.
     pub log_bytes: u64,
-    /// Number of readable records in the partition, excluding control records.
+    /// Number of records that the partition stores, including those of aborted transactions, without control records.
     pub records: u64,
     /// The reason why the partition cannot serve requests now; `None` if it can.
     pub error: Option<String>,
