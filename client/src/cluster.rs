@@ -14,6 +14,7 @@ use crate::connection::{BrokerChannel, ConnectionSettings, ControlConnections, C
 use crate::error::{Error, ErrorCode, Result};
 use crate::locked;
 use crate::metadata::{Snapshot, TopicInfo};
+use crate::recent_commits::RecentCommits;
 use crate::retry::{Backoff, BackoffPolicy};
 use crate::waiting::{WaitFor, Waits};
 
@@ -43,6 +44,7 @@ pub(crate) struct Cluster {
     waits: Arc<Waits>,
     /// Random starting index into the broker list, so that different clients send their requests to different brokers.
     spread: usize,
+    pub(crate) recent_commits: Mutex<RecentCommits>,
 }
 
 /// Topics whose cached metadata may be stale.
@@ -87,6 +89,7 @@ impl Cluster {
             stale_topics: Arc::default(),
             waits,
             spread: rand::random_range(0..1 << 16),
+            recent_commits: Mutex::default(),
         });
         let watched = cluster.watched.subscribe();
         tokio::spawn(watch_metadata(Arc::downgrade(&cluster), cluster.stale_topics.clone(), watched.clone()));

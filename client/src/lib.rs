@@ -92,6 +92,7 @@ mod metadata;
 mod offsets;
 pub mod producer;
 mod quota_kind;
+mod recent_commits;
 mod record;
 mod retry;
 mod secret;

@@ -127,6 +127,9 @@ impl TransactionalId {
                 async move { coordinator.transactions().end_transaction(request).await }
             })
             .await?;
+        if commit {
+            locked(&self.coordinator.cluster().recent_commits).add(&self.name, Instant::now());
+        }
         Identity::from_pb(answer.producer_id, answer.producer_epoch)
     }
 

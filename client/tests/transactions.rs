@@ -468,3 +468,18 @@ async fn consumed_offsets_are_committed_only_with_the_records() {
     until_committed(&client, &["one", "two"]).await;
     broker.stop().await;
 }
+
+#[tokio::test]
+async fn consumer_built_right_after_a_commit_reads_the_transaction() {
+    const PARTITIONS: i32 = 16;
+    let (_broker, client) = start(PARTITIONS).await;
+    let mut tx = build(&client, "writer").await;
+    for round in 1..=20 {
+        let open = tx.begin().await.unwrap();
+        for partition in 0..PARTITIONS {
+            open.send(to(partition, "value")).await.unwrap();
+        }
+        within("the commit", open.commit()).await.unwrap();
+        assert_eq!(committed(&client).await.len(), round * PARTITIONS as usize);
+    }
+}

@@ -1,19 +1,30 @@
 //! Creates a consumer: looks up where reading of each partition starts and ends.
 
 use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::Consumer;
 use super::partition::Partition;
 use super::settings::{ConsumerBuilder, Isolation, StartAt, StopAt};
+use crate::admin::{Admin, TransactionState};
+use crate::cluster::Cluster;
 use crate::error::{Error, ErrorCode, Result};
+use crate::locked;
 use crate::metadata::TopicInfo;
 use crate::offsets::{OffsetSpec, known_partition, list_offsets_for};
+
+/// Pause between two questions to a coordinator whether a transaction's markers are written.
+const MARKERS_POLL: Duration = Duration::from_millis(5);
 
 impl ConsumerBuilder {
     /// Looks up the start and end offsets, and returns the consumer. Reading starts with the first poll.
     ///
     /// End offsets are read [linearizably](crate::Admin::list_offsets_linearizable). So with [`StopAt::End`] the
-    /// consumer reads every record that was acknowledged before this call.
+    /// consumer reads every record that was acknowledged before this call. If this client has just committed a
+    /// transaction, the call waits up to five seconds until that transaction's markers are written.
     ///
     /// # Errors
     /// `UNKNOWN_TOPIC`, `UNKNOWN_PARTITION`; `INVALID_REQUEST` for invalid settings, such as no topic and no partition;
@@ -61,8 +72,14 @@ impl ConsumerBuilder {
         }
         let at_end = |(_, _, at): &(&str, i32, OffsetSpec)| matches!(at, OffsetSpec::End);
         let linearizable = queries.iter().any(at_end);
-        let mut found =
-            list_offsets_for(self.isolation.to_pb(), &self.cluster, &queries, linearizable).await?.into_iter();
+        let look_up = || list_offsets_for(self.isolation.to_pb(), &self.cluster, &queries, linearizable);
+        let mut found = look_up().await?;
+        let is_held_up = found.iter().any(|info| info.last_stable_offset < info.high_watermark);
+        let needs_end = self.isolation == Isolation::ReadCommitted && linearizable;
+        if needs_end && is_held_up && wait_for_own_markers(&self.cluster).await {
+            found = look_up().await?;
+        }
+        let mut found = found.into_iter();
         let mut partitions = Vec::new();
         for (topic, partition, start_at) in &wanted {
             let mut high_watermark = None;
@@ -104,4 +121,23 @@ impl ConsumerBuilder {
         }
         Ok(consumer)
     }
+}
+
+/// Waits until the markers of the transactions that this client has just committed are written. Returns false if it has
+/// committed none. An error ends the wait: the consumer then sees what any other reader sees.
+async fn wait_for_own_markers(cluster: &Arc<Cluster>) -> bool {
+    let commits = locked(&cluster.recent_commits).pending(Instant::now());
+    let admin = &Admin::new(Arc::clone(cluster));
+    let waits = commits.into_iter().map(|(id, deadline)| {
+        timeout_at(deadline, async move {
+            while admin
+                .describe_transaction(&id)
+                .await
+                .is_ok_and(|it| it.summary.state == TransactionState::PrepareCommit)
+            {
+                sleep(MARKERS_POLL).await;
+            }
+        })
+    });
+    !join_all(waits).await.is_empty()
 }
