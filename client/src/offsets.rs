@@ -83,7 +83,7 @@ pub struct OffsetInfo {
     /// First offset of the oldest open transaction, or the high watermark if no transaction is open. Consumers with
     /// `read_committed` read up to this offset.
     pub last_stable_offset: i64,
-    /// Number of readable records in the partition, excluding control records.
+    /// Number of records that the partition stores, including those of aborted transactions, without control records.
     pub records: u64,
 }
 

@@ -339,7 +339,7 @@ impl SharedMember {
 
     /// Handles the drop of a `Revocation` guard, with which the application delayed the release of revoked partitions.
     /// Starts releasing each partition in `parts` that nothing else holds back. `parts` pairs each partition with the
-    /// serial number of its assignment; a partition that was assigned anew since then is skipped.
+    /// serial number of its assignment; a partition that was reassigned since then is skipped.
     fn unguard(self: &Arc<Self>, parts: &[(Part, u64)], now: Instant) {
         self.update(|state| {
             let mut free = Vec::new();

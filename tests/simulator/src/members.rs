@@ -64,7 +64,7 @@ pub(crate) struct Member {
 /// the log record with the assignment.
 ///
 /// Times are compared by term first, because offsets from different coordinators are not comparable. A checkpoint does
-/// not store the offsets of its records, so a coordinator that starts from a checkpoint numbers these records anew.
+/// not store the offsets of its records, so a coordinator that starts from a checkpoint renumbers these records.
 pub(crate) type ToldAt = (Term, Offset);
 
 /// The answer that a member waits for. A member sends only one request at a time.
