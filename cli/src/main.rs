@@ -29,6 +29,7 @@ mod http;
 mod lines;
 mod login;
 mod long_wait;
+mod memory;
 mod moment;
 mod moves;
 mod name_pattern;
@@ -119,28 +120,24 @@ fn run(cli: Cli) -> Outcome {
 /// Creates the Tokio runtime for a broker's network I/O. It gets half of the cores; the threads that run the partitions
 /// get the rest.
 fn serving() -> Outcome<tokio::runtime::Runtime> {
-    build((cores() / 2).max(1))
+    let runtime = build((cores() / 2).max(1))?;
+    runtime.spawn(memory::return_unused());
+    Ok(runtime)
 }
 
 /// Runs a client command to completion on a new Tokio runtime with up to four threads. Extra threads let the client
 /// decode records while the command processes earlier ones; more than four would be idle.
 fn ask(command: impl Future<Output = Outcome>) -> Outcome {
-    keep_freed_buffers();
-    let runtime = build(cores().min(4))?;
+    ask_on(cores().min(4), command)
+}
+
+/// Runs a client command to completion on a new Tokio runtime with this many threads.
+fn ask_on(threads: usize, command: impl Future<Output = Outcome>) -> Outcome {
+    let runtime = build(threads)?;
     let outcome = runtime.block_on(command);
     // Do not wait for the runtime's threads, because a DNS lookup without an answer cannot be cancelled.
     runtime.shutdown_background();
     outcome
-}
-
-/// Makes glibc's allocator keep up to 32 MiB of freed memory per arena, instead of returning it to the system at once.
-/// Batches travel in buffers of about 1 MiB. Without this, most of them are new pages, and page faults take a third of
-/// a consumer's time.
-///
-/// When a block that was allocated with `mmap` is freed, glibc raises its limit to twice that block's size (see
-/// `M_MMAP_THRESHOLD` in mallopt(3)). The block is never written, so it uses no memory.
-fn keep_freed_buffers() {
-    drop(std::hint::black_box(Vec::<u8>::with_capacity(16 << 20)));
 }
 
 fn cores() -> usize {

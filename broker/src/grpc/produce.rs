@@ -26,11 +26,16 @@ use flowstone_protocol::{Error, Timestamp, pb};
 use flowstone_replication::{Acks, Produced};
 use futures::Stream;
 use futures::task::AtomicWaker;
+use http::{HeaderValue, header};
 use parking_lot::Mutex;
-use tonic::{Status, Streaming};
+use tonic::Status;
+use tonic::body::Body;
+use tonic::codec::{Codec, EncodeBody};
+use tonic_prost::ProstCodec;
 
+use super::produce_requests::ProduceRequests;
 use super::stream_guard::StreamGuard;
-use super::{parse_tp, unreadable};
+use super::{caller, parse_tp, unreadable};
 use crate::access::{Caller, Usage};
 use crate::metrics::Api;
 use crate::net::receiving::CallReservations;
@@ -42,10 +47,23 @@ pub(crate) const PATH: &str = "/flowstone.v1.Log/Produce";
 /// Maximum number of messages that a session handles before other tasks may run.
 const MESSAGES_PER_TURN: usize = 64;
 
+/// Answers one `Produce` call with a response whose body is the stream of acknowledgements.
+pub(crate) fn serve(node: Arc<Node>, request: http::Request<Body>) -> http::Response<Body> {
+    let held = request.extensions().get::<CallReservations>().cloned().unwrap_or_default();
+    let caller = caller(request.extensions());
+    let requests = ProduceRequests::new(request.into_body(), node.config.limits.request_bytes);
+    let session = ProduceSession::new(node, caller, requests, held);
+    let encoder = ProstCodec::<pb::ProduceResponse, ()>::default().encoder();
+    let body = EncodeBody::new_server(encoder, session, None, Default::default(), None);
+    let mut response = http::Response::new(Body::new(body));
+    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
+    response
+}
+
 /// State of one `Produce` call: reads batches from the client, and returns a stream of answers.
-pub(crate) struct ProduceSession {
+struct ProduceSession {
     node: Arc<Node>,
-    requests: Streaming<pb::ProduceRequest>,
+    requests: ProduceRequests,
     /// Memory reserved for buffering the produce requests that were received on this stream.
     held: CallReservations,
     /// Whether the most recently received produce request still occupies space in the receive buffer. That space is
@@ -89,12 +107,7 @@ impl std::fmt::Debug for ProduceSession {
 }
 
 impl ProduceSession {
-    pub(crate) fn new(
-        node: Arc<Node>,
-        caller: Caller,
-        requests: Streaming<pb::ProduceRequest>,
-        held: CallReservations,
-    ) -> Self {
+    fn new(node: Arc<Node>, caller: Caller, requests: ProduceRequests, held: CallReservations) -> Self {
         Self {
             guard: StreamGuard::new(&node, &caller),
             writer: Writer::new(Arc::clone(&node), caller, answer),
@@ -133,7 +146,7 @@ impl ProduceSession {
                 return;
             }
             turns += 1;
-            match Pin::new(&mut self.requests).poll_next(cx) {
+            match self.requests.poll_next(cx) {
                 Poll::Pending => return,
                 Poll::Ready(None) => self.ending = Some(Ok(())),
                 Poll::Ready(Some(Err(status))) => {

@@ -42,9 +42,10 @@ use crate::node::Node;
 use crate::peer::wrong_port::{OnlyOn, Port};
 use crate::readiness::Readiness;
 
-/// Maximum size of an HTTP/2 frame that clients may send. With large frames, a large batch needs fewer of them.
-const FRAME_BYTES: u32 = 256 << 10;
-/// Maximum size of a response of any call except `Fetch`. The metadata of very many partitions comes close to it.
+/// Maximum size of an HTTP/2 frame that clients may send. A request with the largest batch that a topic accepts by
+/// default fits into one frame, and so need not be copied.
+const FRAME_BYTES: u32 = (1 << 20) + (1 << 10);
+/// Maximum size of a response of any call except `Produce` and `Fetch`. The metadata of very many partitions comes close to it.
 const RESPONSE_BYTES_MAX: usize = 64 << 20;
 /// Names of the services whose health `grpc.health.v1` reports. The empty name stands for the whole server.
 const SERVICES: [&str; 8] = [
@@ -148,12 +149,10 @@ pub(crate) async fn serve(
 }
 
 fn routes(node: &Arc<Node>, limits: &LimitsConfig) -> Routes {
-    let log = |request_bytes| {
-        LogServer::new(LogService::new(Arc::clone(node)))
-            .max_decoding_message_size(request_bytes)
-            .max_encoding_message_size(RESPONSE_BYTES_MAX)
-    };
-    let log = LogCalls::new(Arc::clone(node), log(limits.request_bytes), log(limits.admin_request_bytes));
+    let log = LogServer::new(LogService::new(Arc::clone(node)))
+        .max_decoding_message_size(limits.admin_request_bytes)
+        .max_encoding_message_size(RESPONSE_BYTES_MAX);
+    let log = LogCalls::new(Arc::clone(node), log);
     let admin =
         AdminServer::new(AdminService::new(Arc::clone(node))).max_decoding_message_size(limits.admin_request_bytes);
     let coordinators = CoordinatorsServer::new(CoordinatorsService::new(Arc::clone(node)))

@@ -1,0 +1,20 @@
+//! The program's memory allocator.
+//!
+//! Batches travel in buffers of about 1 MiB that one thread allocates and another frees. glibc's allocator returns them
+//! to the system at once, so that page faults take up to a third of the time. It also cannot return the gaps between
+//! thousands of replicas. mimalloc does neither.
+
+use std::time::Duration;
+
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
+const RETURN_EVERY: Duration = Duration::from_secs(5);
+
+/// Returns unused memory to the system now and then, and never ends. By itself, mimalloc does so only while it is busy.
+pub(crate) async fn return_unused() {
+    loop {
+        tokio::time::sleep(RETURN_EVERY).await;
+        mimalloc::collect(true);
+    }
+}
