@@ -292,7 +292,8 @@ impl Admin {
     ///
     /// # Errors
     /// `TOPIC_ALREADY_EXISTS`, `INVALID_TOPIC_NAME`, `INVALID_PARTITIONS`, `INVALID_REPLICATION_FACTOR`,
-    /// `INVALID_CONFIG`, `INTERNAL_TOPIC`.
+    /// `INVALID_CONFIG`, `INTERNAL_TOPIC`. After a timeout the client looks for the topic, for up to half the request
+    /// timeout. The call succeeds if it was created; otherwise the error says what is known.
     pub async fn create_topic(&self, topic: NewTopic) -> Result<TopicDescription> {
         let mut request = topic.request;
         request.request_id = Bytes::copy_from_slice(&rand::random::<u128>().to_be_bytes());
@@ -321,6 +322,7 @@ impl Admin {
             Err(error) if retried && error.code() == ErrorCode::TopicAlreadyExists => {
                 self.created_before(&request, before).await.ok_or(error)?
             }
+            Err(error) if retried && error.is_retriable() => Some(self.created_unanswered(&request, error).await?),
             created => created?.topic,
         };
         if let Some(topic) = &topic {
@@ -341,6 +343,26 @@ impl Admin {
             Err(error) if error.code() == ErrorCode::TopicAlreadyExists => self.describe_topic(&name).await,
             created => created,
         }
+    }
+
+    /// Returns the topic if `request` has created it although it failed with `error`, such as a timeout. Otherwise adds
+    /// to `error` whether the topic exists.
+    async fn created_unanswered(&self, request: &pb::CreateTopicRequest, error: Error) -> Result<pb::TopicDescription> {
+        // A topic's id is the id of the request that created it.
+        let is_ours = |id: &Bytes| *id == request.request_id;
+        let described = tokio::time::timeout(self.cluster.request_timeout() / 2, self.described(&request.name)).await;
+        let remark = match described {
+            Ok(Ok(Some(topic))) if is_ours(&topic.topic_id) => return Ok(topic),
+            Ok(Ok(Some(_))) => "a topic with this name exists, but this call did not create it",
+            _ if self.cluster.snapshot().topic(&request.name).is_some_and(|topic| is_ours(&topic.id)) => {
+                "the topic was created, but its partitions may not be ready yet"
+            }
+            Ok(Err(looked)) if looked.code() == ErrorCode::UnknownTopic => {
+                "the topic does not exist so far; it is safe to create it again"
+            }
+            _ => "no broker could tell whether the topic was created; it is safe to create it again",
+        };
+        Err(error.adding(remark))
     }
 
     /// Checks whether an earlier attempt of `request` created the topic although its response was lost, and returns the

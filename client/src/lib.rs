@@ -132,6 +132,7 @@ pub use waiting::{Wait, WaitFor};
 
 /// Locks the mutex, even if a thread panicked while it held the lock. That is safe because the guarded data is
 /// consistent whenever a panic is possible.
+#[inline]
 fn locked<T>(mutex: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
 }

@@ -3,9 +3,11 @@
 pub(crate) mod ack;
 mod batcher;
 mod link;
+mod pacer;
 mod partitioner;
 pub(crate) mod sender;
 mod timers;
+mod window;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -88,6 +90,7 @@ pub struct ProducerBuilder {
     linger: Duration,
     batch_bytes: usize,
     buffer_bytes: usize,
+    paced: bool,
     record_bytes_max: usize,
     compression: Compression,
     compression_level: Option<i32>,
@@ -110,6 +113,7 @@ impl ProducerBuilder {
             // Below the 1048588 bytes that a topic accepts by default (`max.message.bytes`).
             batch_bytes: 1_000_000,
             buffer_bytes: 64 << 20,
+            paced: true,
             record_bytes_max: 16 << 20,
             compression: Compression::None,
             compression_level: None,
@@ -149,6 +153,16 @@ impl ProducerBuilder {
     /// while the buffer is full.
     pub fn buffer_bytes(mut self, bytes: usize) -> Self {
         self.buffer_bytes = bytes;
+        self
+    }
+
+    /// Sets whether [`Producer::send`] waits while more records would only queue up; on by default. The producer finds
+    /// out how many bytes it needs under way for full throughput, which keeps latency low under full load. It uses the
+    /// rest of its buffer only while brokers do not answer.
+    ///
+    /// Turn this off if `send` must take a burst of records at once. [`Producer::try_send`] is never paced.
+    pub fn paced(mut self, paced: bool) -> Self {
+        self.paced = paced;
         self
     }
 
@@ -263,6 +277,7 @@ impl ProducerBuilder {
             partitioner: self.partitioner,
             record_bytes_max: self.record_bytes_max,
             buffer_bytes: self.buffer_bytes,
+            paced: self.paced,
             transactional_id,
         };
         let core = ProducerCore::start(self.cluster, batching, settings, identity);
@@ -330,8 +345,9 @@ impl Producer {
         &self.handle.core
     }
 
-    /// Queues a record for sending, waiting if the producer's buffer is full. Await the returned [`Ack`] for this
-    /// record's result, or drop it and rely on [`flush`](Self::flush) to report failures.
+    /// Queues a record for sending. Waits while the producer's buffer is full, or while [enough is under
+    /// way](ProducerBuilder::paced). Await the returned [`Ack`] for this record's result, or drop it and rely on
+    /// [`flush`](Self::flush) to report failures.
     ///
     /// Records that one task sends to one partition are stored in the order of the calls. If this future is dropped
     /// before it is ready, the record is not sent.
@@ -341,12 +357,16 @@ impl Producer {
     /// - `MESSAGE_TOO_LARGE` for a record larger than [`record_bytes_max`](ProducerBuilder::record_bytes_max)
     /// - `INVALID_TIMESTAMP` for a timestamp before 1970
     /// - `SHUTTING_DOWN` if the producer is closed
+    #[inline]
     pub async fn send(&self, record: Record<'_>) -> Result<Ack> {
         let core = &self.handle.core;
+        if let Some(pacer) = core.pacer.as_ref().filter(|pacer| pacer.must_wait()) {
+            Box::pin(pacer.wait()).await;
+        }
         match core.try_append(&record, &mut 0) {
             Attempt::Added(ack) => Ok(ack),
             Attempt::Refused(error) => Err(error),
-            Attempt::UnknownTopic | Attempt::BufferFull(_) => self.send_waiting(record).await,
+            Attempt::UnknownTopic | Attempt::BufferFull(_) => Box::pin(self.send_waiting(record)).await,
         }
     }
 

@@ -27,6 +27,7 @@ pub enum Payload<'a> {
 
 impl Payload<'_> {
     /// Returns the payload's bytes, or `None` if the payload is null.
+    #[inline]
     pub fn as_bytes(&self) -> Option<&[u8]> {
         match self {
             Self::Null => None,
@@ -38,60 +39,70 @@ impl Payload<'_> {
 }
 
 impl<'a> From<&'a [u8]> for Payload<'a> {
+    #[inline]
     fn from(bytes: &'a [u8]) -> Self {
         Self::Borrowed(bytes)
     }
 }
 
 impl<'a, const N: usize> From<&'a [u8; N]> for Payload<'a> {
+    #[inline]
     fn from(bytes: &'a [u8; N]) -> Self {
         Self::Borrowed(bytes)
     }
 }
 
 impl<'a> From<&'a str> for Payload<'a> {
+    #[inline]
     fn from(text: &'a str) -> Self {
         Self::Borrowed(text.as_bytes())
     }
 }
 
 impl<'a> From<&'a String> for Payload<'a> {
+    #[inline]
     fn from(text: &'a String) -> Self {
         Self::Borrowed(text.as_bytes())
     }
 }
 
 impl<'a> From<&'a Vec<u8>> for Payload<'a> {
+    #[inline]
     fn from(bytes: &'a Vec<u8>) -> Self {
         Self::Borrowed(bytes)
     }
 }
 
 impl<'a> From<&'a Bytes> for Payload<'a> {
+    #[inline]
     fn from(bytes: &'a Bytes) -> Self {
         Self::Borrowed(bytes)
     }
 }
 
 impl From<String> for Payload<'_> {
+    #[inline]
     fn from(text: String) -> Self {
         Self::Owned(text.into_bytes())
     }
 }
 
 impl From<Vec<u8>> for Payload<'_> {
+    #[inline]
     fn from(bytes: Vec<u8>) -> Self {
         Self::Owned(bytes)
     }
 }
 
 impl From<Bytes> for Payload<'_> {
+    #[inline]
     fn from(bytes: Bytes) -> Self {
         Self::Shared(bytes)
     }
 }
 
 impl<'a, T: Into<Payload<'a>>> From<Option<T>> for Payload<'a> {
+    #[inline]
     fn from(bytes: Option<T>) -> Self {
         bytes.map_or(Self::Null, Into::into)
     }
@@ -117,17 +128,20 @@ pub struct Record<'a> {
 
 impl<'a> Record<'a> {
     /// Creates a record for this topic. Its key and value are null.
+    #[inline]
     pub fn to(topic: &'a str) -> Self {
         Self { topic, partition: None, timestamp: None, key: Payload::Null, value: Payload::Null, headers: Vec::new() }
     }
 
     /// Sets the key. By default records with the same key go to the same partition.
+    #[inline]
     pub fn key(mut self, key: impl Into<Payload<'a>>) -> Self {
         self.key = key.into();
         self
     }
 
     /// Sets the record's value. An empty value is not the same as a null value.
+    #[inline]
     pub fn value(mut self, value: impl Into<Payload<'a>>) -> Self {
         self.value = value.into();
         self
@@ -154,6 +168,7 @@ impl<'a> Record<'a> {
     }
 
     /// Sets the partition to which the record is sent. If not set, the producer's partitioner chooses one.
+    #[inline]
     pub fn partition(mut self, partition: i32) -> Self {
         self.partition = Some(partition);
         self
@@ -177,16 +192,19 @@ impl<'a> Record<'a> {
     }
 
     /// Returns the bytes of the record's key; `None` for null.
+    #[inline]
     pub fn key_bytes(&self) -> Option<&[u8]> {
         self.key.as_bytes()
     }
 
     /// Returns the bytes of the record's value; `None` for null.
+    #[inline]
     pub fn value_bytes(&self) -> Option<&[u8]> {
         self.value.as_bytes()
     }
 
     /// Returns an upper bound for the size of the record in a batch, in bytes.
+    #[inline]
     pub(crate) fn bytes_max(&self) -> usize {
         // Length, attributes, timestamp delta, offset delta, lengths of key and value, and header count, each at its
         // maximum size.
@@ -214,6 +232,7 @@ pub struct RecordMetadata {
 }
 
 /// Returns the milliseconds since 1970 at this time; negative for times before 1970.
+#[inline]
 pub(crate) fn unix_millis(at: SystemTime) -> i64 {
     let millis = |duration: Duration| i64::try_from(duration.as_millis()).unwrap_or(i64::MAX);
     match at.duration_since(UNIX_EPOCH) {

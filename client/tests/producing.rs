@@ -361,6 +361,29 @@ async fn full_buffer_blocks_senders_until_space_is_free() {
 }
 
 #[tokio::test]
+async fn only_send_of_paced_producer_waits_and_still_fills_the_buffer_in_an_outage() {
+    let broker = FakeBroker::start(&[("t", 1)]).await;
+    broker.judge(|_, _| Verdict::Ignore);
+    let value = vec![b'v'; 600_000];
+    let record = || Record::to("t").value(&value);
+    for paced in [true, false] {
+        let producer = client(&broker).await.producer().paced(paced).build().await.unwrap();
+        drop(producer.send(record()).await.unwrap());
+        let began = std::time::Instant::now();
+        for _ in 0..4 {
+            assert!(producer.try_send(&record()).unwrap().is_some());
+        }
+        if !paced {
+            assert!(futures::poll!(Box::pin(producer.send(record()))).is_ready());
+            continue;
+        }
+        // No batch is answered. So `send` goes on only when they stop counting, after 100 ms.
+        drop(within("the end of pacing", producer.send(record())).await.unwrap());
+        assert!(began.elapsed() >= Duration::from_millis(100), "{:?}", began.elapsed());
+    }
+}
+
+#[tokio::test]
 async fn dropped_acknowledgements_do_not_stop_records() {
     let broker = FakeBroker::start(&[("t", 1)]).await;
     let producer = client(&broker).await.producer().build().await.unwrap();

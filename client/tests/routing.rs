@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use flowstone_client::{Client, Consumer, ErrorCode, NewTopic, OffsetSpec, Producer, Record, StartAt, StopAt};
-use support::fake_broker::{AdminFault, Verdict};
+use support::fake_broker::{AdminFault, FakeBroker, Verdict};
 use support::fake_cluster::FakeCluster;
 use support::{until, within};
 
@@ -405,6 +405,20 @@ async fn topic_creation_succeeds_after_lost_response() {
         cluster.broker(1).set_admin_fault(fault);
         let error = client.admin().create_topic(NewTopic::new("old").partitions(2)).await.unwrap_err();
         assert_eq!(error.code(), ErrorCode::TopicAlreadyExists, "{fault:?}");
+    }
+}
+
+#[tokio::test]
+async fn topic_creation_that_times_out_tells_whether_topic_exists() {
+    let broker = FakeBroker::start(&[("old", 1)]).await;
+    let builder = Client::builder(broker.address.to_string()).request_timeout(Duration::from_secs(3));
+    let admin = builder.connect().await.unwrap().admin();
+    broker.set_admin_fault(AdminFault::Stall { creates: true });
+    assert_eq!(admin.create_topic(NewTopic::new("slow")).await.unwrap().name, "slow");
+    broker.set_admin_fault(AdminFault::Stall { creates: false });
+    let (new, old) = tokio::join!(admin.create_topic(NewTopic::new("new")), admin.create_topic(NewTopic::new("old")));
+    for (error, remark) in [(new.unwrap_err(), "does not exist so far"), (old.unwrap_err(), "did not create it")] {
+        assert!(error.code() == ErrorCode::TimedOut && error.to_string().contains(remark), "{error}");
     }
 }
 

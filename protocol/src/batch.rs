@@ -81,6 +81,7 @@ impl Attributes {
 
     /// Returns whether the batch's timestamps were set by the producer (`CreateTime`) or by the broker
     /// (`LogAppendTime`).
+    #[inline]
     pub const fn timestamp_type(self) -> TimestampType {
         if self.0 & Self::LOG_APPEND_TIME == 0 { TimestampType::CreateTime } else { TimestampType::LogAppendTime }
     }

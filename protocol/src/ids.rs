@@ -11,11 +11,13 @@ macro_rules! integer_id {
 
         impl $name {
             /// Creates the id from an integer.
+            #[inline]
             pub const fn new(inner: $inner) -> Self {
                 Self(inner)
             }
 
             /// Returns the wrapped value as a plain integer.
+            #[inline]
             pub const fn get(self) -> $inner {
                 self.0
             }
@@ -185,6 +187,7 @@ impl Offset {
 
     /// Adds `records` to the offset, saturating on overflow.
     #[must_use]
+    #[inline]
     pub const fn plus(self, records: i64) -> Self {
         Self(self.0.saturating_add(records))
     }

@@ -245,11 +245,13 @@ impl RecordBatchBuilder {
     }
 
     /// Returns the uncompressed size of the batch in bytes. The compressed batch is usually smaller.
+    #[inline]
     pub fn estimated_bytes(&self) -> usize {
         self.buffer.len()
     }
 
     /// Returns the number of records added to the batch so far.
+    #[inline]
     pub fn record_count(&self) -> i32 {
         self.record_count
     }
@@ -739,7 +741,7 @@ impl RecordIter {
     }
 
     /// Like [`Iterator::next`], but returns only the positions of the record's parts.
-    #[inline]
+    #[inline(always)]
     pub fn next_layout(&mut self) -> Option<Result<RecordLayout, BatchError>> {
         let span = |span: Span| (span.at, span.bytes);
         Some(self.advance()?.map(|parts| RecordLayout {
@@ -752,7 +754,7 @@ impl RecordIter {
         }))
     }
 
-    #[inline]
+    #[inline(always)]
     fn advance(&mut self) -> Option<Result<Parts, BatchError>> {
         if self.next >= self.header.record_count {
             if self.at == self.records.len() {

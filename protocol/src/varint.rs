@@ -1,22 +1,26 @@
 //! Zigzag varints, as used in records: at most 5 bytes for 32 bits and 10 for 64.
 
 /// Maps a signed number to an unsigned one, so that numbers near zero stay small.
+#[inline]
 pub(crate) const fn zigzag(value: i64) -> u64 {
     ((value << 1) ^ (value >> 63)) as u64
 }
 
 /// Reverses [`zigzag`].
+#[inline]
 pub(crate) const fn unzigzag(value: u64) -> i64 {
     ((value >> 1) as i64) ^ -((value & 1) as i64)
 }
 
 /// Returns the size of `value` when encoded as a zigzag varint: 1 to 10 bytes.
+#[inline]
 pub(crate) const fn varint_bytes(value: i64) -> usize {
     let bits = 64 - (zigzag(value) | 1).leading_zeros() as usize;
     bits.div_ceil(7)
 }
 
 /// Writes `value` as a zigzag varint at index `at` of the buffer, and returns the index after its last byte.
+#[inline]
 pub(crate) fn write_varint(into: &mut [u8], mut at: usize, value: i64) -> usize {
     let mut rest = zigzag(value);
     while rest >= 0x80 {

@@ -131,6 +131,7 @@ impl RecordBatch {
         self.places.get(index).map(|place| RecordRef { batch: self, place })
     }
 
+    #[inline]
     fn slice(&self, chunk: u32, at: u32, bytes: i32) -> Option<&[u8]> {
         let bytes = usize::try_from(bytes).ok()?;
         self.chunks[chunk as usize].get(at as usize..at as usize + bytes)
@@ -171,21 +172,25 @@ impl<'a> RecordRef<'a> {
     }
 
     /// Returns the record's offset.
+    #[inline]
     pub fn offset(&self) -> i64 {
         self.place.offset
     }
 
     /// Returns the record's timestamp, in milliseconds since 1970.
+    #[inline]
     pub fn timestamp(&self) -> i64 {
         self.place.timestamp
     }
 
     /// Returns the bytes of the record's key; `None` for null.
+    #[inline]
     pub fn key_bytes(&self) -> Option<&'a [u8]> {
         self.batch.slice(self.place.chunk, self.place.key_at, self.place.key_bytes)
     }
 
     /// Returns the bytes of the record's value; `None` for null.
+    #[inline]
     pub fn value_bytes(&self) -> Option<&'a [u8]> {
         self.batch.slice(self.place.chunk, self.place.value_at, self.place.value_bytes)
     }

@@ -155,11 +155,13 @@ pub struct Ack {
 }
 
 impl Ack {
+    #[inline]
     pub(crate) fn new(delivery: Arc<Delivery>, index: i32, timestamp: i64) -> Self {
         Self { delivery, index, timestamp, place: None }
     }
 
     /// Returns whether the result is known, so that awaiting it returns at once.
+    #[inline]
     pub fn is_done(&self) -> bool {
         match self.delivery.outcome.get() {
             Some(Outcome::Split { at, halves }) => {

@@ -28,6 +28,8 @@ use flowstone_protocol::{
 
 use crate::error::{Error, ErrorCode};
 use crate::producer::ack::{Delivery, Outcome, SendNow};
+use crate::producer::pacer::Pacer;
+use crate::producer::window::Ticket;
 use crate::record::Record;
 use crate::retry::BackoffPolicy;
 
@@ -85,6 +87,8 @@ pub(crate) struct Batch {
     /// Bytes reserved for the batch in the producer's buffer.
     pub(crate) buffer_space: usize,
     pub(crate) records: i32,
+    /// The batch's place in the window of a paced producer. `None` while the batch is open.
+    pub(crate) ticket: Option<Ticket>,
 }
 
 /// A batch whose records are not compressed yet.
@@ -179,6 +183,7 @@ pub(crate) struct PartitionBatches {
     topic: Arc<str>,
     partition: i32,
     send_now: SendNow,
+    pacer: Option<Arc<Pacer>>,
     open: Option<Unbuilt>,
     ready: VecDeque<Unbuilt>,
     sent: VecDeque<Sent>,
@@ -219,6 +224,7 @@ impl PartitionBatches {
             topic,
             partition,
             send_now,
+            pacer: None,
             open: None,
             ready: VecDeque::new(),
             sent: VecDeque::new(),
@@ -238,24 +244,30 @@ impl PartitionBatches {
         }
     }
 
+    /// Sets the pacer that counts each batch from the moment it is closed.
+    pub(crate) fn paced_by(self, pacer: Option<Arc<Pacer>>) -> Self {
+        Self { pacer, ..self }
+    }
+
     /// Encodes a record into the batch that is being filled. Returns `None` if the producer's buffer has no space for
     /// it.
     ///
     /// `credit` is the number of buffer bytes that the caller has already reserved. If the batch needs more space and
     /// `credit` covers it, the batch takes all of `credit`. If `credit` is too small, this calls `reserve_space` with
     /// the number of bytes to reserve; that callback returns false if the buffer is full.
+    #[inline(always)]
     pub(crate) fn append(
         &mut self,
         record: &Record<'_>,
         timestamp: i64,
         credit: &mut usize,
-        now: impl FnOnce() -> Instant,
+        now: impl Fn() -> Instant,
         reserve_space: impl Fn(usize) -> bool,
     ) -> Result<Option<Added>, Error> {
         let bytes = record.bytes_max();
         let mut sealed = false;
         if self.open.as_ref().is_some_and(|open| open.builder.estimated_bytes() + bytes > self.settings.batch_bytes) {
-            self.seal_open();
+            self.seal_open(now());
             sealed = true;
         }
         let used = self.open.as_ref().map_or(HEADER_BYTES, |open| open.builder.estimated_bytes());
@@ -277,7 +289,9 @@ impl PartitionBatches {
         if self.open.is_none() {
             let batch = self.new_batch(now());
             opened = Some((batch.number, batch.created + self.settings.linger));
-            let capacity = self.last_bytes.min(self.settings.batch_bytes).max(HEADER_BYTES + bytes);
+            // With some spare capacity, because growing the buffer would copy the whole batch.
+            let expected = self.last_bytes + self.last_bytes / 8;
+            let capacity = expected.min(self.settings.batch_bytes).max(HEADER_BYTES + bytes);
             let builder = RecordBatchBuilder::with_capacity(self.settings.compression, capacity)
                 .level(self.settings.compression_level);
             let builder = if self.settings.transactional { builder.transactional() } else { builder };
@@ -296,7 +310,7 @@ impl PartitionBatches {
             Added { delivery: open.batch.delivery.clone(), index: open.builder.record_count() - 1, opened, sealed };
         // The next record probably has the same size. If it would not fit into the batch, the batch is closed now.
         if open.builder.estimated_bytes() + bytes > self.settings.batch_bytes {
-            self.seal_open();
+            self.seal_open(now());
             return Ok(Some(Added { sealed: true, ..added }));
         }
         Ok(Some(added))
@@ -306,12 +320,17 @@ impl PartitionBatches {
         let number = self.next_number;
         self.next_number += 1;
         let delivery = Delivery::new(self.topic.clone(), self.partition, self.send_now.clone());
-        Batch { number, delivery, created: now, buffer_space: 0, records: 0 }
+        Batch { number, delivery, created: now, buffer_space: 0, records: 0, ticket: None }
     }
 
-    fn seal_open(&mut self) {
-        if let Some(open) = self.open.take() {
+    fn seal_open(&mut self, now: Instant) {
+        if let Some(mut open) = self.open.take() {
             self.last_bytes = open.builder.estimated_bytes();
+            // A transaction's first batch for a partition waits for the coordinator. If such batches filled the window,
+            // each few partitions would need a flush of the coordinator, one after another.
+            let is_first = self.next_sequence == Sequence::new(0) && self.ready.is_empty();
+            let counts = !(self.settings.transactional && is_first);
+            open.batch.ticket = self.pacer.as_ref().map(|pacer| pacer.begin(self.last_bytes, counts, now));
             self.ready.push_back(open);
         }
     }
@@ -371,7 +390,7 @@ impl PartitionBatches {
             return Next::Idle;
         }
         if self.ready.is_empty() && self.open.as_ref().is_some_and(|open| self.is_due(open, now)) {
-            self.seal_open();
+            self.seal_open(now);
         }
         let Some(mut unbuilt) = self.ready.pop_front() else { return Next::Idle };
         if let Some(identity) = self.identity {
@@ -545,6 +564,7 @@ impl PartitionBatches {
                 created: sent.batch.created,
                 buffer_space: 0,
                 records: builder.record_count(),
+                ticket: None,
             };
             let mut builder = builder;
             if let Some(identity) = self.identity.filter(|_| self.settings.transactional) {

@@ -52,6 +52,7 @@ impl Partitioner {
     }
 
     /// Returns the partition for a record. `partitions` is the topic's number of partitions, at least 1.
+    #[inline]
     pub(crate) fn choose(&self, record: &Record<'_>, partitions: i32, sticky: &StickyPartition) -> i32 {
         match &self.0 {
             Choice::Murmur2 => match record.key_bytes() {
@@ -85,6 +86,7 @@ impl StickyPartition {
         Self(AtomicI32::new(partition.max(0)))
     }
 
+    #[inline]
     fn current(&self, partitions: i32) -> i32 {
         self.0.load(Ordering::Relaxed) % partitions
     }

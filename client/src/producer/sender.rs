@@ -10,7 +10,7 @@
 //! Lock order, outermost first: the topic map, a partition's batches, a `Link`, the timers, the first delivery error
 //! (`failure`). No lock is held across an await.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock, Weak};
 use std::time::{Duration, Instant, SystemTime};
@@ -26,6 +26,7 @@ use crate::metadata::TopicInfo;
 use crate::producer::ack::{Ack, Outcome, SendNow};
 use crate::producer::batcher::{Added, Batch, BatchSettings, Ended, Identity, Next, PartitionBatches};
 use crate::producer::link::{Link, Outbound, OutboundStream, PartitionQueue, QueueState, ReportUnanswered, Unanswered};
+use crate::producer::pacer::Pacer;
 use crate::producer::partitioner::{Partitioner, StickyPartition};
 use crate::producer::timers::Timers;
 use crate::quota_kind::QuotaKind;
@@ -40,6 +41,7 @@ pub(crate) struct SenderSettings {
     pub(crate) partitioner: Partitioner,
     pub(crate) record_bytes_max: usize,
     pub(crate) buffer_bytes: usize,
+    pub(crate) paced: bool,
     /// Transactional id, which is sent with every batch; `None` if the producer is not transactional.
     pub(crate) transactional_id: Option<String>,
 }
@@ -69,7 +71,8 @@ pub(crate) struct ProducerCore {
     /// Whether the current transaction must abort. Readable without a lock.
     must_abort: AtomicBool,
     runtime: tokio::runtime::Handle,
-    topics: RwLock<HashMap<Arc<str>, Arc<ProducerTopic>>>,
+    /// Each record looks up its topic here. Comparing a few names is faster than hashing one.
+    topics: RwLock<BTreeMap<Arc<str>, Arc<ProducerTopic>>>,
     /// One batch queue for each partition of every topic that this producer has used.
     queues: RwLock<Vec<Arc<PartitionQueue>>>,
     links: Mutex<HashMap<i32, Arc<Link>>>,
@@ -78,6 +81,8 @@ pub(crate) struct ProducerCore {
     requests: AtomicU64,
     /// Free buffer space, in bytes.
     buffer_space: Semaphore,
+    /// `None` if the producer is not paced.
+    pub(crate) pacer: Option<Arc<Pacer>>,
     timers: Timers,
     closing: AtomicBool,
     /// Whether the producer has stopped. Readable without a lock.
@@ -139,6 +144,7 @@ impl ProducerCore {
             links: Mutex::default(),
             requests: AtomicU64::new(0),
             buffer_space: Semaphore::new(settings.buffer_bytes),
+            pacer: settings.paced.then(|| Arc::new(Pacer::new())),
             settings,
             timers: Timers::default(),
             closing: AtomicBool::new(false),
@@ -365,7 +371,8 @@ impl ProducerCore {
                 }
             });
             let (name, identity) = (info.name.clone(), *locked(&self.identity));
-            let batches = PartitionBatches::new(self.batching.clone(), name, partition, send_now, identity);
+            let batches = PartitionBatches::new(self.batching.clone(), name, partition, send_now, identity)
+                .paced_by(self.pacer.clone());
             PartitionQueue {
                 topic: info.name.clone(),
                 topic_id: info.id.clone(),
@@ -535,6 +542,9 @@ impl ProducerCore {
                     self.outstanding.fetch_add(2, Ordering::SeqCst);
                 }
             }
+            if let (Some(pacer), Some(ticket)) = (&self.pacer, &batch.ticket) {
+                pacer.end(ticket, matches!(outcome, Outcome::Stored { .. }));
+            }
             // Free the space first: the task that awaits the outcome may send another record at once.
             self.release_space(batch.buffer_space);
             batch.delivery.resolve(outcome);
@@ -608,6 +618,7 @@ impl ProducerCore {
     }
 
     /// Returns the abort reason of the current transaction; `None` if it can still commit.
+    #[inline]
     pub(crate) fn abort_reason(&self) -> Option<Error> {
         self.must_abort.load(Ordering::SeqCst).then(|| locked(&self.abort_reason).clone()).flatten()
     }

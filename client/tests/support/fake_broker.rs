@@ -137,6 +137,8 @@ pub enum AdminFault {
     /// The broker drops the next admin request. At the same time, each partition without a leader gets its first
     /// replica as leader.
     LeadAgain,
+    /// The broker never answers requests to create a topic. `creates` says whether it carries them out.
+    Stall { creates: bool },
 }
 
 /// The log and the metadata that the brokers of a fake cluster share.
@@ -886,6 +888,14 @@ impl Admin for Service {
         request: Request<pb::CreateTopicRequest>,
     ) -> Result<Response<pb::CreateTopicResponse>, Status> {
         let request = request.into_inner();
+        let fault = self.own().admin_fault;
+        if let AdminFault::Stall { creates } = fault {
+            if creates {
+                let parts = vec![Part::on(vec![self.id])];
+                self.shared.state.lock().unwrap().topics.push((request.name, request.request_id, parts));
+            }
+            return std::future::pending().await;
+        }
         self.administer(|state| {
             if state.topics.iter().any(|(name, ..)| *name == request.name) {
                 return Err(Error::new(ErrorCode::TopicAlreadyExists, "it exists"));

@@ -1,0 +1,270 @@
+//! Finds out how many bytes a producer must have under way for full throughput. More would only wait in queues.
+//!
+//! A batch is *under way* from the moment it accepts no more records until it is acknowledged. The window is
+//!
+//! ```text
+//! acknowledged bytes per second * 2 * latency without a queue + 1 MiB
+//! ```
+//!
+//! While brokers keep up, latency does not rise with the window, so the window doubles with each round trip. It stops
+//! growing when a queue has doubled the latency. The factor is 2 because a batch may wait for a flush in progress
+//! before its own flush begins.
+//!
+//! To measure the latency without a queue, the window shrinks to 1 MiB for a few batches: at first, and then every five
+//! seconds. All producers do so at the same time of day. Otherwise each would mistake the queue of the others for a
+//! slow network, and raise its window.
+
+use std::collections::VecDeque;
+use std::time::{Duration, Instant};
+
+/// Smallest window. It admits two batches of the default size: one is filled while the other is sent.
+const BYTES_MIN: usize = 1 << 20;
+/// Factor by which a queue may raise the latency.
+const LATENCY_FACTOR: f64 = 2.0;
+/// Interval between measurements of the latency without a queue.
+const MEASURE_EVERY: Duration = Duration::from_secs(5);
+/// Number of acknowledged bytes over which that latency is averaged.
+const MEASURED_BYTES: usize = 3 * BYTES_MIN;
+/// A batch stops counting when it has been under way for this long, and for [`STUCK_FACTOR`] times the latency without
+/// a queue. So a partition without a leader does not stop the others, and an outage can use the producer's whole buffer.
+const STUCK_AFTER_MIN: Duration = Duration::from_millis(100);
+const STUCK_FACTOR: u32 = 8;
+
+/// The bytes that one producer has under way, and their limit.
+#[derive(Debug)]
+pub(crate) struct Window {
+    /// Start time and size of each batch that counts, oldest first. A batch that has ended has size 0.
+    batches: VecDeque<(Instant, usize)>,
+    /// Number of the first batch in `batches`.
+    first: u64,
+    /// Sum of the sizes in `batches`.
+    under_way: usize,
+    /// Total size of all acknowledged batches.
+    acknowledged: u64,
+    limit: f64,
+    /// Latency without a queue.
+    unloaded: Duration,
+    /// The measurement of `unloaded` that is in progress.
+    measuring: Option<Measuring>,
+    measure_at: Instant,
+}
+
+#[derive(Debug, Default)]
+struct Measuring {
+    bytes: usize,
+    /// Sum of each batch's latency in seconds times its size.
+    weighted_seconds: f64,
+}
+
+/// A batch that is under way. Returned by [`Window::begin`].
+#[derive(Debug)]
+pub(crate) struct Ticket {
+    number: u64,
+    began: Instant,
+    bytes: usize,
+    counts: bool,
+    acknowledged_before: u64,
+    /// Whether the batch met no queue of this producer, and so shows the latency without one.
+    measures: bool,
+}
+
+impl Window {
+    /// Creates an empty window. `since_1970` is the wall-clock time at `now`.
+    pub(crate) fn new(now: Instant, since_1970: Duration) -> Self {
+        let into_interval = Duration::from_nanos((since_1970.as_nanos() % MEASURE_EVERY.as_nanos()) as u64);
+        Self {
+            batches: VecDeque::new(),
+            first: 0,
+            under_way: 0,
+            acknowledged: 0,
+            limit: BYTES_MIN as f64,
+            unloaded: Duration::ZERO,
+            measuring: Some(Measuring::default()),
+            measure_at: now + (MEASURE_EVERY - into_interval),
+        }
+    }
+
+    /// Returns `None` if the window has space. Otherwise returns the time at which the oldest batch stops counting.
+    pub(crate) fn full_until(&mut self, now: Instant) -> Option<Instant> {
+        let stuck_after = STUCK_AFTER_MIN.max(self.unloaded * STUCK_FACTOR);
+        while let Some((_, bytes)) =
+            self.batches.pop_front_if(|(began, bytes)| *bytes == 0 || *began + stuck_after <= now)
+        {
+            self.under_way -= bytes;
+            self.first += 1;
+        }
+        let limit = if self.measuring.is_some() { BYTES_MIN } else { self.limit as usize };
+        self.batches.front().filter(|_| self.under_way >= limit).map(|(began, _)| *began + stuck_after)
+    }
+
+    /// Notes that a batch of `bytes` bytes is under way, even if the window is full. If it will wait for something other
+    /// than a queue, `counts` is false: it then neither fills the window nor changes the limit.
+    pub(crate) fn begin(&mut self, bytes: usize, counts: bool, now: Instant) -> Ticket {
+        if let Some(late) = now.checked_duration_since(self.measure_at) {
+            self.measuring.get_or_insert_default();
+            self.measure_at =
+                now + MEASURE_EVERY - Duration::from_nanos((late.as_nanos() % MEASURE_EVERY.as_nanos()) as u64);
+        }
+        let ticket = Ticket {
+            number: self.first + self.batches.len() as u64,
+            began: now,
+            bytes,
+            counts,
+            acknowledged_before: self.acknowledged,
+            // The very first batches also wait for the connection.
+            measures: self.measuring.is_some() && self.under_way < BYTES_MIN && self.acknowledged > 0,
+        };
+        let counted = if counts { bytes } else { 0 };
+        self.batches.push_back((now, counted));
+        self.under_way += counted;
+        ticket
+    }
+
+    /// Ends a batch that was not stored. It says nothing about the speed of the brokers.
+    pub(crate) fn failed(&mut self, ticket: &Ticket) {
+        let at = ticket.number.checked_sub(self.first);
+        if let Some((_, bytes)) = at.and_then(|at| self.batches.get_mut(at as usize)) {
+            self.under_way -= std::mem::take(bytes);
+        }
+    }
+
+    /// Ends a batch that was acknowledged, and adjusts the limit.
+    pub(crate) fn acknowledged(&mut self, ticket: &Ticket, now: Instant) {
+        self.failed(ticket);
+        self.acknowledged += ticket.bytes as u64;
+        let seconds = now.saturating_duration_since(ticket.began).as_secs_f64().max(1e-6);
+        match &mut self.measuring {
+            _ if !ticket.counts => {}
+            Some(measuring) if ticket.measures => {
+                measuring.bytes += ticket.bytes;
+                measuring.weighted_seconds += seconds * ticket.bytes as f64;
+                if measuring.bytes >= MEASURED_BYTES {
+                    self.unloaded = Duration::from_secs_f64(measuring.weighted_seconds / measuring.bytes as f64);
+                    self.measuring = None;
+                }
+            }
+            None if !ticket.measures => {
+                let per_second = (self.acknowledged - ticket.acknowledged_before) as f64 / seconds;
+                let wanted = per_second * LATENCY_FACTOR * self.unloaded.as_secs_f64() + BYTES_MIN as f64;
+                // The limit reaches the wanted value in about one round trip, however many batches that has.
+                self.limit += (wanted - self.limit) * (ticket.bytes as f64 / self.limit).min(1.0);
+            }
+            _ => {}
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const BATCH_BYTES: usize = 1_000_000;
+    const STEP: Duration = Duration::from_micros(100);
+
+    /// Producers that send as fast as their windows allow, to a broker that stores one batch after another.
+    struct World {
+        now: Instant,
+        windows: Vec<Window>,
+        /// Time that the broker works on each batch.
+        work: Duration,
+        /// Time that a batch takes besides, without keeping the broker busy.
+        delay: Duration,
+        busy_until: Instant,
+        /// When each batch will be acknowledged, and its producer.
+        under_way: VecDeque<(Instant, usize, Ticket)>,
+    }
+
+    impl World {
+        fn new(work_ms: u64, delay_ms: u64) -> Self {
+            let (now, work, delay) = (Instant::now(), Duration::from_millis(work_ms), Duration::from_millis(delay_ms));
+            Self { now, windows: Vec::new(), work, delay, busy_until: now, under_way: VecDeque::new() }
+        }
+
+        fn add_producer(&mut self, since_1970_ms: u64) {
+            self.windows.push(Window::new(self.now, Duration::from_millis(since_1970_ms)));
+        }
+
+        /// Returns the share of the time for which the broker was busy, and the median latency in milliseconds.
+        fn run(&mut self, milliseconds: u64) -> (f64, u128) {
+            let time = Duration::from_millis(milliseconds);
+            let (until, mut latencies) = (self.now + time, Vec::new());
+            while self.now < until {
+                let now = self.now;
+                while let Some((_, producer, ticket)) = self.under_way.pop_front_if(|(at, ..)| *at <= now) {
+                    latencies.push(now - ticket.began);
+                    self.windows[producer].acknowledged(&ticket, now);
+                }
+                for (producer, window) in self.windows.iter_mut().enumerate() {
+                    if window.full_until(now).is_none() {
+                        self.busy_until = self.busy_until.max(now) + self.work;
+                        let ticket = window.begin(BATCH_BYTES, true, now);
+                        self.under_way.push_back((self.busy_until + self.delay, producer, ticket));
+                    }
+                }
+                self.now += STEP;
+            }
+            latencies.sort();
+            ((self.work * latencies.len() as u32).div_duration_f64(time), latencies[latencies.len() / 2].as_millis())
+        }
+    }
+
+    #[test]
+    fn broker_stays_busy_with_short_queue_whatever_the_delay() {
+        for (work_ms, delay_ms) in [(1, 0), (1, 2), (1, 20), (2, 60), (20, 1)] {
+            let mut world = World::new(work_ms, delay_ms);
+            world.add_producer(0);
+            world.run(2_000);
+            let (busy, latency_ms) = world.run(30_000);
+            let most_ms = u128::from(2 * delay_ms + 6 * work_ms);
+            assert!(busy > 0.95 && latency_ms <= most_ms, "{work_ms} + {delay_ms} ms: {busy} busy, {latency_ms} ms");
+        }
+    }
+
+    #[test]
+    fn window_follows_a_disk_that_gets_slower_and_faster() {
+        let mut world = World::new(1, 1);
+        world.add_producer(0);
+        world.run(1_000);
+        world.delay = Duration::from_millis(30);
+        world.run(5_000);
+        assert!(world.run(10_000).0 > 0.95);
+        world.delay = Duration::from_millis(1);
+        world.run(5_000);
+        assert!(world.run(10_000).1 < 10);
+    }
+
+    #[test]
+    fn producers_that_start_at_different_times_do_not_build_up_a_queue() {
+        let mut world = World::new(1, 2);
+        for producer in 0..4 {
+            world.add_producer(producer * 1_300);
+            world.run(1_300);
+        }
+        world.run(60_000);
+        let (busy, latency_ms) = world.run(10_000);
+        assert!(busy > 0.95 && latency_ms < 40, "{busy} busy, {latency_ms} ms");
+    }
+
+    #[test]
+    fn batches_without_answer_stop_counting() {
+        let now = Instant::now();
+        let mut window = Window::new(now, Duration::ZERO);
+        let stuck = window.begin(2 * BYTES_MIN, true, now);
+        let later = now + STUCK_AFTER_MIN;
+        assert_eq!(window.full_until(now), Some(later));
+        assert_eq!(window.full_until(later), None);
+        let next = window.begin(2 * BYTES_MIN, true, later);
+        window.failed(&stuck);
+        assert!(window.full_until(later).is_some(), "the late end of one batch frees nothing of another");
+        window.failed(&next);
+        assert_eq!(window.full_until(later), None);
+    }
+
+    #[test]
+    fn batch_that_does_not_count_leaves_the_window_open() {
+        let now = Instant::now();
+        let mut window = Window::new(now, Duration::ZERO);
+        window.begin(2 * BYTES_MIN, false, now);
+        assert_eq!(window.full_until(now), None);
+    }
+}
