@@ -3,7 +3,7 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 /// Why an [`Inbox`] refused a request. Contains the request, so that its caller can be answered.
 #[derive(Debug)]
@@ -92,6 +92,19 @@ impl<T> Inbox<T> {
         self.waiting.load(Ordering::Relaxed)
     }
 
+    /// Waits for an item without sleeping, for at most `time`. Other threads may use the core meanwhile. Returns whether
+    /// an item is waiting.
+    pub(crate) fn poll(&self, time: Duration) -> bool {
+        let until = Instant::now() + time;
+        while self.is_empty() {
+            if Instant::now() >= until {
+                return false;
+            }
+            std::thread::yield_now();
+        }
+        true
+    }
+
     /// Moves all waiting items into `taken`, which must be empty. If the queue is empty, first sleeps until an item
     /// arrives or `deadline` passes.
     pub(crate) fn take(&self, taken: &mut Vec<T>, deadline: Option<Instant>) {
@@ -135,7 +148,6 @@ impl<T> Inbox<T> {
 mod tests {
     use super::*;
     use std::sync::Arc;
-    use std::time::Duration;
 
     #[test]
     fn items_arrive_in_order_and_wake_sleeping_thread() {

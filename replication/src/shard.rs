@@ -53,6 +53,7 @@ use tokio::sync::watch;
 use self::config::{Clock, ShardsConfig};
 use self::state::compaction::Compacting;
 use self::state::flushes::LogFlushes;
+use self::state::polling::{POLL_MAX, Polling};
 use self::state::quiescence::{HeartbeatSessions, QuiescedState};
 use self::state::repair::Repairs;
 use self::state::scrub::Scrubbing;
@@ -115,6 +116,7 @@ pub(crate) struct Shard<M: Machine> {
     by_partition: HashMap<TopicPartition, u32>,
     touched: Vec<u32>,
     flushes: LogFlushes,
+    polling: Polling,
     answers: Vec<Answer<M>>,
     /// Messages to send to each broker at the end of the current event-loop iteration.
     outgoing: BTreeMap<BrokerId, Vec<GroupMessage>>,
@@ -169,6 +171,7 @@ impl<M: Machine> Shard<M> {
             by_partition: HashMap::new(),
             touched: Vec::new(),
             flushes: LogFlushes::default(),
+            polling: Polling::default(),
             answers: Vec::new(),
             outgoing: BTreeMap::new(),
             heartbeats: Vec::new(),
@@ -187,6 +190,9 @@ impl<M: Machine> Shard<M> {
     pub(crate) fn run(mut self) {
         loop {
             let deadline = self.next_deadline();
+            if self.shared.config.busy_poll && self.polling.is_due(self.flushes.in_flight > 0) {
+                self.polling.polled(self.port.inbox.poll(POLL_MAX));
+            }
             self.port.inbox.take(&mut self.taken, deadline);
             if self.round(self.shared.workers.now()) {
                 return;
@@ -258,6 +264,9 @@ impl<M: Machine> Shard<M> {
     }
 
     fn on_request(&mut self, key: SlotKey, event: Event<M>) {
+        if let Event::Produce(produce) = &event {
+            self.polling.note_write(produce.batch.len());
+        }
         if let Event::Reconfigure(change) = &event
             && let Some(slot) = self.slots.get_mut(key.index as usize).filter(|slot| slot.life == key.life)
         {

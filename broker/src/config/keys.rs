@@ -60,6 +60,7 @@ pub const NEW_KEYS: &[&str] = &[
     "limits.kafka_connections",
     "limits.kafka_connections_per_address",
     "listen.local",
+    "storage.busy_poll",
     "tls.certificate",
     "tls.key",
     "tls.ca",
@@ -287,6 +288,15 @@ pub const KEYS: &[Key] = &[
         parsed,
         shown,
         "Threads that run partitions; 0: half of the machine's cores."
+    ),
+    key!(
+        "storage.busy_poll",
+        "true",
+        storage.busy_poll,
+        parsed,
+        shown,
+        "After a small write, these threads look for the next one for up to 0.25 ms before they sleep. Lowers latency; \
+         thousands of small writes per second then keep a core busy for each thread."
     ),
     key!(
         "storage.flush_threads",

@@ -138,6 +138,7 @@ impl Config {
             oidc: OidcConfig::default(),
             storage: StorageConfig {
                 shards: 0,
+                busy_poll: false,
                 flush_threads: 0,
                 read_threads: 0,
                 free_bytes_min: 0,

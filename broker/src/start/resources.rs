@@ -59,6 +59,7 @@ pub(super) async fn start_shards(
         shards,
         flush_threads: config.storage.flush_threads,
         read_threads: config.storage.read_threads,
+        busy_poll: config.storage.busy_poll,
         inbox_bytes_max: in_flight_bytes_max,
         parked_reads_max: PARKED_READS_MAX,
         // The inbox has a place for as many batches as the buffer space allows. So producers of small batches wait for

@@ -56,6 +56,8 @@ pub struct ShardsConfig {
     /// such inline flushes. A shard flushes inline only if a single replica needs a flush, no message is waiting, and
     /// recent flushes were fast.
     pub inline_flush_bytes_max: u64,
+    /// Whether a shard looks for the next request for a moment after a small write, instead of sleeping at once.
+    pub busy_poll: bool,
     /// Replication lag in bytes at which a follower gets a snapshot instead of Raft appends. Only the data up to the
     /// leader's newest checkpoint counts toward this lag.
     pub snapshot_after_bytes: u64,
@@ -100,6 +102,7 @@ impl Default for ShardsConfig {
             retention_every: Duration::from_secs(30),
             relaxed_flush_within: Duration::from_secs(1),
             inline_flush_bytes_max: 256 << 10,
+            busy_poll: true,
             snapshot_after_bytes: 64 << 20,
             pull_bytes: 1 << 20,
             scrub_bytes_per_second: 4 << 20,

@@ -13,7 +13,7 @@ use crate::workers::JobKind;
 
 /// Average flush time above which a shard stops flushing logs on its own thread, and runs every log flush on the thread
 /// pool.
-const INLINE_FLUSH_TIME_MAX: Duration = Duration::from_micros(250);
+const INLINE_FLUSH_TIME_MAX: Duration = Duration::from_micros(500);
 
 impl<M: Machine> Shard<M> {
     pub(super) fn note_flush_time(&mut self, took: Duration) {

@@ -4,6 +4,7 @@
 pub(crate) mod compaction;
 pub(crate) mod flushes;
 pub(crate) mod places;
+pub(crate) mod polling;
 pub(crate) mod quiescence;
 pub(crate) mod repair;
 pub(crate) mod scrub;
