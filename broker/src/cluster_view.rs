@@ -2,7 +2,6 @@
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
-use std::time::Duration;
 
 use flowstone_coordination::metadata::change::{PartitionEntry, ReplicaLocation};
 use flowstone_coordination::metadata::commands::unknown_topic;
@@ -15,10 +14,7 @@ use tokio::sync::watch;
 use crate::access::{Caller, CallerWatch, Operation, Resource};
 use crate::names::repeated;
 use crate::node::Node;
-
-/// Pause after each update that is sent to a client watching the metadata. Changes during the pause are combined into
-/// the next update.
-const PAUSE: Duration = Duration::from_millis(20);
+use crate::partitions::open::pause_between_looks;
 
 /// Snapshot of the cluster metadata, from which responses are built without blocking updates to the [`MetadataTable`].
 /// Entries are shared with the table, not copied.
@@ -189,7 +185,7 @@ impl Watcher {
         loop {
             if self.told.is_some() {
                 // Changes often come together. The pause combines them into one update.
-                tokio::time::sleep(PAUSE).await;
+                tokio::time::sleep(pause_between_looks(self.leaders.len())).await;
             }
             self.changes.borrow_and_update();
             self.replicas.borrow_and_update();

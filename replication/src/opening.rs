@@ -151,9 +151,11 @@ impl From<StorageError> for Unusable {
 
 /// Next step in opening a replica: open the local log, or first copy a log from other replicas.
 enum Begun {
+    /// The replica and its empty log were just created.
+    Created,
     Open {
-        /// Whether the replica was just created. A new replica cannot have lost unflushed data in an earlier crash of
-        /// the host.
+        /// Whether the replica has just taken over the log. A new replica cannot have lost unflushed data in an
+        /// earlier crash of the host.
         is_new: bool,
     },
     Pull(Option<Box<Install>>),
@@ -162,6 +164,11 @@ enum Begun {
 impl OpenJob {
     pub(crate) fn run<M: Machine>(mut self, mut machine: M) -> Opened<M> {
         let begun = match self.begin(&mut machine) {
+            Ok(Begun::Created) => {
+                self.is_new = true;
+                let Self { disk, spec, now, .. } = &self;
+                Log::open_created(Arc::clone(disk), &spec.dir, spec.log.clone(), *now).map_err(Unusable::from)
+            }
             Ok(Begun::Open { is_new }) => {
                 self.is_new |= is_new;
                 self.open_log()
@@ -309,7 +316,7 @@ impl OpenJob {
             (None, Start::FirstVoter { voters }) => {
                 let membership = Membership { voters: voters.to_vec(), learners: Vec::new() };
                 Log::create(disk, &spec.dir, self.identity(), membership.encode())?;
-                Ok(Begun::Open { is_new: true })
+                Ok(Begun::Created)
             }
         }
     }

@@ -87,6 +87,15 @@ impl Log {
         Ok(log)
     }
 
+    /// Opens the log that [`Log::create`] has just created in `dir`. That call has flushed all its files, so this one
+    /// flushes nothing.
+    pub fn open_created(disk: Arc<dyn Disk>, dir: &Path, config: LogConfig, now: Timestamp) -> Result<Self, OpenError> {
+        let identity = ReplicaIdentity::read(&disk, dir)?;
+        let found = FoundFiles { are_flushed: true, ..FoundFiles::list(&disk, dir)? };
+        let checkpoint = found.checkpoint(&disk, dir, CREATION_INDEX)?;
+        Self::open_from(disk, dir, config, identity, found, checkpoint, CREATION_INDEX.into(), now)
+    }
+
     /// Recovers a log from the files in `found`, starting at `checkpoint`. `answered` describes which entries the
     /// replica has acknowledged; recovery fails if any of them is missing.
     #[allow(clippy::too_many_arguments, reason = "the arguments are independent, and there are only two callers")]
@@ -157,10 +166,12 @@ impl Log {
         let active = last.into_active(&disk, dir, garbage, now)?;
         // Flush even if nothing changed now. An earlier process may have truncated or removed something and been killed
         // before it flushed that. What this opening sees must be what a power failure leaves.
-        if !is_injected(Bug::TrustThePageCache) {
-            active.log.sync_data().map_err(OpenError::io("flush", &active.name.log_path(dir)))?;
+        if !found.are_flushed {
+            if !is_injected(Bug::TrustThePageCache) {
+                active.log.sync_data().map_err(OpenError::io("flush", &active.name.log_path(dir)))?;
+            }
+            disk.sync_dir(dir).map_err(OpenError::io("flush", dir))?;
         }
-        disk.sync_dir(dir).map_err(OpenError::io("flush", dir))?;
 
         let mut log = Self {
             dir: Arc::from(dir),
@@ -219,6 +230,8 @@ pub(crate) struct FoundFiles {
     temporary: Vec<String>,
     /// Whether the directory contains the file that records the progress of installing a snapshot from another replica.
     was_installed: bool,
+    /// Whether this process has just created and flushed all these files.
+    are_flushed: bool,
 }
 
 impl FoundFiles {

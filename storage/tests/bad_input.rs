@@ -1064,6 +1064,22 @@ fn lookup_in_deleted_segment_writes_no_index() {
 }
 
 #[test]
+fn created_log_opens_without_flushes_and_survives_power_failure() {
+    for seed in 0..50 {
+        let sim = SimDisk::new(seed);
+        let (disk, dir) = (sim.shared(), Path::new(DIR));
+        Log::create(&disk, dir, identity(), Bytes::new()).expect("created");
+        let before = sim.counts().operations;
+        let log = Log::open_created(Arc::clone(&disk), dir, small_segments(), NOW).expect("opens");
+        assert_eq!((sim.counts().operations, log.last_index()), (before, RaftIndex::new(1)));
+        drop(log);
+        sim.restart(Crash::Power);
+        assert_eq!(files(&disk, ".log").len(), 1, "seed {seed}");
+        open(&disk, 1).expect("opens");
+    }
+}
+
+#[test]
 fn created_replica_is_not_lost_with_parent_folder() {
     let (mut lost, mut kept) = (0, 0);
     for seed in 0..200 {

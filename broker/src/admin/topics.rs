@@ -183,15 +183,16 @@ pub(super) async fn served(node: &Node, id: TopicId, partitions: usize) {
             _ => !is_here && node.led(tp, entry.leader()).by.is_some(),
         }
     };
+    // Partitions below this number were found served. They are not checked again after each of thousands of changes.
+    let mut served = 0;
     loop {
         replicas.borrow_and_update();
         changes.borrow_and_update();
-        let topic = node.table.with(|table| table.topic(id).cloned());
-        if let Some(topic) = topic
-            && topic.partitions.len() >= partitions
-            && topic.entries().all(|(tp, entry)| is_served(tp, entry))
-        {
-            return;
+        if let Some(topic) = node.table.with(|table| table.topic(id).cloned()) {
+            served += topic.entries().skip(served).take_while(|(tp, entry)| is_served(*tp, entry)).count();
+            if served >= partitions.max(topic.partitions.len()) {
+                return;
+            }
         }
         tokio::select! {
             changed = replicas.changed() => if changed.is_err() { return },

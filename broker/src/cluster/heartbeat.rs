@@ -28,14 +28,11 @@ use super::joined_cluster::JoinedCluster;
 use super::registration::ANSWER_MAX;
 use crate::disk_space::DiskSpace;
 use crate::partitions::membership_exchange::MembershipExchange;
-use crate::partitions::open::{LocalReplica, LocalReplicas, OpenPartition};
+use crate::partitions::open::{LocalReplica, LocalReplicas, OpenPartition, pause_between_looks};
 use crate::peer::is_unanswered;
 
 /// Interval between heartbeats if nothing has changed.
 const HEARTBEAT_EVERY: Duration = Duration::from_millis(500);
-/// Delay between a change in a local replica's status and the next heartbeat, so that one heartbeat can report several
-/// changes.
-const REPORT_DELAY: Duration = Duration::from_millis(20);
 /// Timeout of the `Hello` call that announces this broker's address to another broker. A failed announcement is
 /// repeated later.
 const HELLO_MAX: Duration = Duration::from_secs(2);
@@ -95,7 +92,7 @@ impl Heartbeats {
             tokio::select! {
                 _ = ticks.tick() => {}
                 changed = changes.changed() => match changed {
-                    Ok(()) => tokio::time::sleep(REPORT_DELAY).await,
+                    Ok(()) => tokio::time::sleep(pause_between_looks(self.replicas.count())).await,
                     Err(_) => return,
                 },
                 () = self.exchange.has_news() => {}

@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use flowstone_coordination::config::topic::TopicConfig;
 use flowstone_coordination::metadata::wanted_replica::Peers;
@@ -144,6 +145,17 @@ impl LocalReplicas {
     pub(crate) fn all(&self) -> Vec<(TopicPartition, LocalReplica)> {
         self.slots.read().iter().map(|(tp, slot)| (*tp, slot.clone())).collect()
     }
+
+    /// Returns the number of replicas on this broker.
+    pub(crate) fn count(&self) -> usize {
+        self.slots.read().len()
+    }
+}
+
+/// Returns how long a task that looks at all of `partitions` partitions after every change collects changes in between.
+/// While thousands of replicas open or elect leaders, such a task would otherwise take a whole core.
+pub(crate) fn pause_between_looks(partitions: usize) -> Duration {
+    Duration::from_micros(partitions as u64 * 20).clamp(Duration::from_millis(20), Duration::from_millis(250))
 }
 
 #[cfg(test)]

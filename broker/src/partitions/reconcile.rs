@@ -212,9 +212,11 @@ impl Reconciler {
     /// Returns the topic of `tp`, with only the replica of `tp` that the metadata assigns to this broker. Returns
     /// `None` if no such replica is assigned.
     fn wanted_of(&self, tp: TopicPartition) -> Option<AssignedTopic> {
-        let mut wanted = self.table.with(|table| table.topic(tp.topic).map(|topic| self.wanted(table, topic)))?;
-        wanted.replicas.retain(|wanted| wanted.tp == tp);
-        (!wanted.replicas.is_empty()).then_some(wanted)
+        self.table.with(|table| {
+            let topic = table.topic(tp.topic)?;
+            let replicas = vec![WantedReplica::in_directory(tp, table.partition(tp)?, self.directory)?];
+            Some(AssignedTopic { topic: Arc::clone(topic), inherited: table.inherited(topic), replicas })
+        })
     }
 
     /// Handles the end of a task that opened a replica, and makes the replica match the current metadata.
