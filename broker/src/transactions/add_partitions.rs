@@ -242,6 +242,11 @@ async fn add_at(node: &Arc<Node>, partition: Arc<OpenPartition>, of: Numbered) -
         }
         Err(error) => vec![Err(error); of.len()],
     };
+    for ((_, addition), result) in of.iter().zip(&results) {
+        if result.as_ref().is_err_and(|error| error.code == ErrorCode::ConcurrentTransactions) {
+            node.transactions.early.refused(addition);
+        }
+    }
     // A refused addition writes nothing, so no majority has confirmed the refusal. Another broker may have become the
     // leader without this broker knowing it. Errors that are not retriable are therefore returned only after a majority
     // has confirmed this broker's leadership.

@@ -16,7 +16,7 @@ use flowstone_coordination::transactions::commands::TransactionCommand;
 use flowstone_coordination::transactions::endings::{Ending, Endings, Turn};
 use flowstone_coordination::transactions::upkeep::{begin_decided, due_of};
 use flowstone_protocol::{BrokerId, ErrorCode, TopicPartition};
-use futures::future::join_all;
+use futures::future::{join, join_all};
 use tokio::task::JoinSet;
 
 use super::led::led_tables;
@@ -167,6 +167,7 @@ async fn end(node: &Arc<Node>, partition: &OpenPartition, mut turn: Turn) -> Don
     if !is_coordinator() {
         return Done::Ended(turn.ending);
     }
+    let early = node.transactions.early.collect(id);
     if !turn.left.is_empty() {
         node.transactions.pending.lock().insert(Arc::clone(id), turn.left.clone());
         let mut by_broker: HashMap<BrokerId, Vec<TopicPartition>> = HashMap::new();
@@ -208,7 +209,10 @@ async fn end(node: &Arc<Node>, partition: &OpenPartition, mut turn: Turn) -> Don
     }
     if turn.left.is_empty() {
         let written = TransactionCommand::Written { id: Arc::clone(id), decision: *decision };
-        if act(node, partition, written).await {
+        let early = early.finish();
+        let begin_next = async { early.is_empty() || act(node, partition, TransactionCommand::Add(early)).await };
+        // Submits both commands in this order before it waits, so that they share one flush.
+        if join(act(node, partition, written), begin_next).await.0 {
             return Done::Ended(turn.ending);
         }
     } else {

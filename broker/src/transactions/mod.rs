@@ -11,6 +11,7 @@ mod additions;
 pub(crate) mod announce;
 pub(crate) mod calls;
 pub(crate) mod driver;
+mod early_additions;
 mod led;
 pub(crate) mod markers;
 pub(crate) mod producers;

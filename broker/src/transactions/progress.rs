@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::additions::WaitingAdditions;
+use super::early_additions::EarlyAdditions;
 use crate::partitions::open::OpenPartition;
 
 /// State that the transaction coordinators of a broker keep in memory.
@@ -19,6 +20,7 @@ use crate::partitions::open::OpenPartition;
 pub(crate) struct Transactions {
     /// Queued requests to add partitions to transactions. The coordinator of each transaction may be on any broker.
     pub(super) additions: WaitingAdditions,
+    pub(super) early: EarlyAdditions,
     /// Wakes the background task that ends transactions, when a transaction coordinated by this broker may need ending.
     pub(super) decided: Notify,
     /// Maps the transactional id of each transaction being ended to the partitions that still need its marker. Locked
