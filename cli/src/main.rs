@@ -113,6 +113,7 @@ fn run(cli: Cli) -> Outcome {
         Command::Produce(args) => ask(produce::run(args, &common)),
         Command::Consume(args) => ask(consume::run(args, &common)),
         Command::Verify(args) => ask(verify::run(&args, &common)),
+        Command::Bench(command) if command.is_one_by_one() => ask_on(1, bench::run(command, &common)),
         Command::Bench(command) => ask(bench::run(command, &common)),
     }
 }

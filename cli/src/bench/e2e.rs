@@ -23,6 +23,7 @@ pub(crate) async fn run(args: &BenchArgs, client: &Client, topic: &Topic, common
         .producer()
         .acks(args.acks.to_client())
         .compression(args.compression)
+        .paced(!args.unpaced)
         // No linger, so that the measured time does not include waiting for a fuller batch.
         .linger(Duration::ZERO)
         .build()

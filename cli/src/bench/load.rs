@@ -32,6 +32,7 @@ impl Values {
     }
 
     /// Returns the value to send in the benchmark's record with the index `number`.
+    #[inline]
     pub(crate) fn value(&self, number: u64) -> &[u8] {
         let start = (number as usize).wrapping_mul(31) % STARTS;
         &self.source[start..start + self.size]

@@ -6,17 +6,19 @@ mod e2e;
 mod load;
 mod produce;
 mod report;
+mod transactions;
 
 use crate::args::{Common, key_value};
 use crate::connect::connect;
 use crate::failure::{Exit, Failure, Outcome, chain, exit_of};
+use crate::moment::parse_span;
 use crate::output::{self, Format};
 use crate::produce::{AcksArg, compression};
 use crate::stdio::say;
 use clap::{Args, Subcommand};
 use flowstone_client::{Admin, Client, Compression, ErrorCode, NewTopic};
 use report::{Measured, Report, Setting};
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -99,6 +101,22 @@ pub(crate) struct BenchArgs {
     /// Size at which a producer's batch is full, before compression [default: that of the client library]
     #[arg(long, value_name = "BYTES", value_parser = clap::value_parser!(u32).range(1..))]
     batch_bytes: Option<u32>,
+
+    /// Fill the producer's whole buffer, instead of sending only as fast as the brokers store
+    #[arg(long)]
+    unpaced: bool,
+
+    /// Write in transactions of this duration, as in 100ms; latency is then the time until a record is committed
+    #[arg(long, value_name = "TIME", value_parser = parse_span, conflicts_with_all = ["rate", "in_flight", "acks"])]
+    commit_every: Option<Duration>,
+}
+
+impl BenchCommand {
+    /// Returns whether the benchmark waits for each record before it sends the next one, and so has work for only one
+    /// thread.
+    pub(crate) fn is_one_by_one(&self) -> bool {
+        matches!(self, Self::Produce(BenchArgs { in_flight: Some(1), producers: 1, .. }))
+    }
 }
 
 impl BenchArgs {
@@ -119,6 +137,9 @@ pub(crate) async fn run(command: BenchCommand, common: &Common) -> Outcome {
         return Err(Failure::usage("bench prints -o table or -o json"));
     }
     let (BenchCommand::Produce(args) | BenchCommand::Consume(args) | BenchCommand::E2e(args)) = &command;
+    if matches!(command, BenchCommand::E2e(_)) && args.commit_every.is_some() {
+        return Err(Failure::usage("`bench e2e` uses no transactions; leave out --commit-every"));
+    }
     let client = connect(common).await?;
     let admin = client.admin();
     let (topic, temporary) = match &args.topic {

@@ -3,12 +3,13 @@
 use super::arrived::Arrivals;
 use super::load::{Pace, Values, share};
 use super::report::{Latencies, Measured};
-use super::{BenchArgs, Topic};
+use super::{BenchArgs, Topic, temporary_name, transactions};
 use crate::args::Common;
 use crate::connect::connect;
 use crate::failure::{Failure, Outcome};
 use crate::produce::AcksArg;
-use flowstone_client::{Ack, Client, Producer, ProducerStats, Record};
+use flowstone_client::{Ack, Client, Producer, Record};
+use futures::FutureExt;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -31,18 +32,27 @@ pub(crate) async fn run(args: &BenchArgs, client: &Client, topic: &Topic, common
             .producer()
             .acks(args.acks.to_client())
             .compression(args.compression)
+            .paced(!args.unpaced)
             .delivery_timeout(common.timeout.max(std::time::Duration::from_secs(1)));
         if let Some(bytes) = args.batch_bytes {
             producer = producer.batch_bytes(bytes as usize);
         }
-        ready.push(BenchProducer {
-            producer: producer.build().await?,
-            topic: topic.name.clone(),
-            values: values.clone(),
-            records: share(records, producers, index),
-            rate: args.rate.map(|rate| rate as f64 / producers as f64),
-            in_flight: args.in_flight.map(|records| records as usize),
-            close_timeout: common.timeout,
+        let (topic, values, records) = (topic.name.clone(), values.clone(), share(records, producers, index));
+        ready.push(match args.commit_every {
+            None => {
+                let rate = args.rate.map(|rate| rate as f64 / producers as f64);
+                let in_flight = args.in_flight.map(|records| records as usize);
+                let (producer, close_timeout) = (producer.build().await?, common.timeout);
+                BenchProducer { producer, topic, values, records, rate, in_flight, close_timeout }.run().boxed()
+            }
+            Some(commit_every) => {
+                let producer = producer.transactional_id(format!("{}-{index}", temporary_name())).build().await?;
+                let write = async move {
+                    let latencies = transactions::write(producer, &topic, &values, records, commit_every).await?;
+                    Ok(Sent { latencies, acknowledged: records, failed: 0 })
+                };
+                write.boxed()
+            }
         });
     }
     // Without acknowledgements, only the number of records in the topic shows how many were stored.
@@ -51,24 +61,28 @@ pub(crate) async fn run(args: &BenchArgs, client: &Client, topic: &Topic, common
         _ => None,
     };
     let began = Instant::now();
-    let running: Vec<_> = ready.into_iter().map(|one| tokio::spawn(one.run())).collect();
-    let mut latencies = Latencies::new();
-    let mut sent = ProducerStats::default();
+    let running: Vec<_> = ready.into_iter().map(tokio::spawn).collect();
+    let (mut latencies, mut records, mut errors) = (Latencies::new(), 0, 0);
     for one in running {
-        let (its_latencies, stats) =
-            one.await.map_err(|error| Failure::failed(format!("a producer failed: {error}")))??;
-        latencies.add(&its_latencies);
-        sent.records_acknowledged += stats.records_acknowledged;
-        sent.records_failed += stats.records_failed;
+        let sent = one.await.map_err(|error| Failure::failed(format!("a producer failed: {error}")))??;
+        latencies.add(&sent.latencies);
+        records += sent.acknowledged;
+        errors += sent.failed;
     }
     let took = began.elapsed();
-    let (mut records, mut errors) = (sent.records_acknowledged, sent.records_failed);
     if let Some(arrivals) = arrivals {
         // Limit the count, because other producers may write to the same topic.
         records = arrivals.count(common.timeout).await?.min(records);
         errors = args.records(RECORDS) - records;
     }
     Ok(Measured { records, bytes: records * u64::from(args.size), took, latencies, errors })
+}
+
+/// Result of one producer: its latencies, and how many of its records were acknowledged or have failed.
+struct Sent {
+    latencies: Latencies,
+    acknowledged: u64,
+    failed: u64,
 }
 
 /// One producer of the benchmark, and how many records it sends.
@@ -91,7 +105,7 @@ struct Timed {
 }
 
 impl BenchProducer {
-    async fn run(self) -> Outcome<(Latencies, ProducerStats)> {
+    async fn run(self) -> Outcome<Sent> {
         let mut latencies = Latencies::new();
         let mut timed: VecDeque<Timed> = VecDeque::new();
         let pace = self.rate.map(|rate| Pace::new(Instant::now(), rate));
@@ -103,10 +117,8 @@ impl BenchProducer {
             }
             let record = Record::to(&self.topic).value(self.values.value(number));
             if number % sample != 0 {
-                if self.producer.try_send(&record)?.is_none() {
-                    let _untimed = self.producer.send(record).await?;
-                    done(&mut timed, &mut latencies);
-                }
+                let _untimed = self.producer.send(record).await?;
+                done(&mut timed, &mut latencies);
                 continue;
             }
             let sent = Instant::now();
@@ -125,7 +137,7 @@ impl BenchProducer {
         let stats = self.producer.stats();
         // With `acks=none`, many records may still be in flight.
         let _ = self.producer.close(self.close_timeout).await;
-        Ok((latencies, stats))
+        Ok(Sent { latencies, acknowledged: stats.records_acknowledged, failed: stats.records_failed })
     }
 
     /// Waits until the time `due`. Meanwhile, removes records from the queue `timed` as they are acknowledged, and adds
@@ -149,6 +161,7 @@ impl BenchProducer {
 
 /// Removes the already acknowledged records from the front of the queue `timed`, and adds their latencies to
 /// `latencies`. Does not wait.
+#[inline]
 fn done(timed: &mut VecDeque<Timed>, latencies: &mut Latencies) {
     if timed.front().is_some_and(|timed| timed.ack.is_done()) {
         let now = Instant::now();

@@ -1,4 +1,4 @@
-//! Tests `flowstone bench` with lost records and with very small batches.
+//! Tests `flowstone bench` with lost records, with very small batches and with transactions.
 
 use crate::daemon::Daemon;
 
@@ -14,6 +14,20 @@ fn benchmark_without_acks_counts_arrived_records() {
     let report: serde_json::Value = serde_json::from_slice(&ended.stdout).expect("a report");
     assert_eq!((&report["records"], &report["errors"]), (&0.into(), &100.into()), "{report}");
     ended.fails(1, &["100 records failed"]);
+}
+
+#[test]
+fn benchmark_with_transactions_commits_all_records() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let broker = Daemon::start(&folder.path().join("data"));
+    let load = ["--topic", "t", "--partitions", "4", "--producers", "2", "--records", "1001", "--batch-bytes", "500"];
+    let report = broker.run(&[&["bench", "produce", "--commit-every", "1ms", "-o", "json"][..], &load].concat()).json();
+    assert_eq!((&report["records"], &report["errors"]), (&1001.into(), &0.into()), "{report}");
+    let ids = broker.run(&["txn", "list", "-o", "json"]).json();
+    assert_eq!(ids.as_array().map(Vec::len), Some(2), "{ids}");
+    let read = broker.run(&["consume", "t", "-n", "1001", "-f", "x"]);
+    assert_eq!(read.stdout.len(), 1001);
+    broker.run(&["bench", "e2e", "--commit-every", "1s"]).fails(2, &["leave out --commit-every"]);
 }
 
 #[test]
