@@ -1,4 +1,4 @@
-"""One broker of Apache Kafka on loopback."""
+"""Brokers of Apache Kafka on loopback."""
 
 from harness import packages
 
@@ -9,19 +9,28 @@ SERVER_OPTIONS = ["-Xms1g", "-Xmx1g", "-XX:+UseG1GC", "-XX:MaxGCPauseMillis=20",
 SERVER_OPTIONS += ["-XX:InitiatingHeapOccupancyPercent=35", "-XX:+ExplicitGCInvokesConcurrent"]
 
 
-def start(context, for_speed=False):
-    """Starts the broker, waits until it is ready, and returns its address.
+def start(context, for_speed=False, size=1):
+    """Starts `size` brokers, waits until they are ready, and returns their addresses, separated by commas.
 
     With `for_speed`, the JVM runs as in production, and a deleted topic frees its disk space at once.
     """
+    addresses = [f"127.0.0.1:{context.free_port()}" for _ in range(size)]
+    controller = f"127.0.0.1:{context.free_port()}"
+    brokers = [_start_one(context, id, address, controller, for_speed) for id, address in enumerate(addresses, 1)]
+    for broker in brokers:
+        broker.wait_for_text("Kafka Server started", jvm.START_TIMEOUT)
+    return ",".join(addresses)
+
+
+def _start_one(context, id, address, controller, for_speed):
+    """Broker 1 is also the only controller."""
     class_path = jvm.kafka("kafka_2.13")
-    address, controller = (f"127.0.0.1:{context.free_port()}" for _ in range(2))
     settings = {
-        "process.roles": "broker,controller",
-        "node.id": 1,
+        "process.roles": "broker,controller" if id == 1 else "broker",
+        "node.id": id,
         "controller.quorum.voters": f"1@{controller}",
         "controller.listener.names": "CONTROLLER",
-        "listeners": f"PLAINTEXT://{address},CONTROLLER://{controller}",
+        "listeners": f"PLAINTEXT://{address}" + (f",CONTROLLER://{controller}" if id == 1 else ""),
         "log.dirs": context.path("kafka-data"),
         "offsets.topic.replication.factor": 1,
         "offsets.topic.num.partitions": 1,
@@ -35,10 +44,6 @@ def start(context, for_speed=False):
     file = jvm.properties(context, "kafka", settings)
     arguments = ["kafka.tools.StorageTool", "format", "--cluster-id", "c291cmNlLW9mLW1pcnJvcg", "--config", file]
     jvm.start(context, "kafka-format", class_path, *arguments).finish()
-    if for_speed:
-        command = [packages.tool("java"), *SERVER_OPTIONS, "-cp", class_path, "kafka.Kafka", file]
-        broker = context.start(command, name="kafka")
-    else:
-        broker = jvm.start(context, "kafka", class_path, "kafka.Kafka", file)
-    broker.wait_for_text("Kafka Server started", jvm.START_TIMEOUT)
-    return address
+    if not for_speed:
+        return jvm.start(context, "kafka", class_path, "kafka.Kafka", file)
+    return context.start([packages.tool("java"), *SERVER_OPTIONS, "-cp", class_path, "kafka.Kafka", file], name="kafka")

@@ -1,0 +1,1 @@
+"""Measures Flowstone beside Iggy, NATS JetStream and Apache Kafka."""

@@ -1,0 +1,154 @@
+"""What is compared with what, and the goals. Each function takes `Turns` and yields rows of the table."""
+
+import contextlib
+
+from harness import Skipped
+from systems.support import apache_kafka
+
+from . import flowstone, iggy, kafka, nats
+from .flowstone import RELAXED, load
+from .table import Row, at_least, at_most
+from .turns import say, touch_memory
+
+ROUND_TRIPS = 5000
+SLOW_FLUSH_MS = 4
+
+
+def relaxed(turns):
+    """Writing without a flush, beside Iggy."""
+    for producers, partitions in ((1, 2), (1, 8), (2, 2), (2, 8)):
+        work = load(turns.megabytes, partitions=partitions, producers=producers)
+        got = turns.take(
+            flowstone=lambda context: flowstone.write(context, *work, *RELAXED),
+            iggy=lambda context: iggy.write(context, turns.megabytes, partitions, producers),
+        )
+        what = f"in, not flushed, {('one producer', 'two producers')[producers - 1]}, {partitions} partitions, MB/s"
+        yield Row("1", what, got["flowstone"]["MB/s"], "Iggy", got["iggy"]["MB/s"], at_least(1.3))
+
+
+def reading(turns):
+    """Two clients write and then read small and large records, beside Iggy."""
+
+    def measure(size):
+        work = load(turns.megabytes, size, partitions=2, producers=2)
+        return turns.take(
+            # Iggy stores some 60 bytes with each record.
+            copies=1 + 64 / size,
+            flowstone=lambda context: flowstone.write_and_read(context, *work, *RELAXED),
+            iggy=lambda context: iggy.write_and_read(context, turns.megabytes, size),
+        ).values()
+
+    ours, theirs = measure(100)
+    yield Row("2", "100 B in, not flushed, two producers, M/s", ours["M/s"], "Iggy", theirs["M/s"], at_least(1.3))
+    yield Row("2", "100 B out, two consumers, M/s", ours["read M/s"], "Iggy", theirs["read M/s"], at_least(2))
+    ours, theirs = measure(1000)
+    yield Row("", "out, two consumers, MB/s", ours["read MB/s"], "Iggy", theirs["read MB/s"])
+    yield Row("", "full load, not flushed, p50, ms", ours["p50"], "Iggy", theirs["p50"])
+
+
+def latency(turns):
+    """One record at a time, beside a bare round trip and NATS."""
+    ours, bare, theirs, our_relaxed, their_relaxed = turns.take(
+        flowstone=lambda context: flowstone.one_by_one(context, ROUND_TRIPS),
+        bare=lambda context: flowstone.bare_one_by_one(context, ROUND_TRIPS),
+        nats=lambda context: nats.one_by_one(context, ROUND_TRIPS, nats.FLUSHED),
+        flowstone_relaxed=lambda context: flowstone.one_by_one(context, ROUND_TRIPS, *RELAXED),
+        nats_relaxed=lambda context: nats.one_by_one(context, ROUND_TRIPS, nats.NOT_FLUSHED),
+    ).values()
+    yield Row("3", "one by one, p50, us", ours["p50"], "bare", bare["p50"], at_most(1.2))
+    yield Row("3", "one by one, p99, us", ours["p99"], "bare", bare["p99"], at_most(1.3))
+    yield Row("3", "one by one, p50, us", ours["p50"], "NATS", theirs["p50"], at_most(1, always=True))
+    yield Row("", "one by one, not flushed, p50, us", our_relaxed["p50"], "NATS", their_relaxed["p50"])
+
+
+def full_load(turns):
+    """Latency of a producer that sends as fast as it can, and what pacing costs it in throughput."""
+    work = load(turns.megabytes)
+    ours, unpaced, theirs = turns.take(
+        flowstone=lambda context: flowstone.write(context, *work),
+        unpaced=lambda context: flowstone.write(context, *work, "--unpaced"),
+        nats=lambda context: nats.write(context, turns.megabytes // 4),
+    ).values()
+    yield Row("4", "in, MB/s", ours["MB/s"], "`--unpaced`", unpaced["MB/s"], at_least(0.95))
+    yield Row("4", "the same, p50, ms", ours["p50"], wanted=at_most(10))
+    yield Row("4", "the same, p99, ms", ours["p99"], wanted=at_most(50))
+    yield Row("", "the same with `--unpaced`, p50, ms", unpaced["p50"])
+    yield Row("", "in, MB/s", ours["MB/s"], "NATS, not flushed", theirs["MB/s"])
+
+
+def transactions(turns):
+    """A commit every 100 ms, beside no transactions, on three brokers."""
+
+    def write(context, *options):
+        cluster = context.cluster(3)
+        # The first transaction of a cluster creates an internal topic.
+        flowstone.bench(cluster, "produce", "--records", 1, "--commit-every", "100ms")
+        return flowstone.bench(cluster, "produce", *load(turns.megabytes // 2), *options)
+
+    slow = (f", {SLOW_FLUSH_MS} ms more per flush", lambda: flowstone.slow_disk(SLOW_FLUSH_MS))
+    for disk, use_disk in (("", contextlib.nullcontext), slow):
+        with use_disk():
+            ours, plain = turns.take(
+                copies=1.5, transactions=lambda context: write(context, "--commit-every", "100ms"), plain=write
+            ).values()
+        what = f"transactions of 100 ms, three replicas{disk}, MB/s"
+        yield Row("5", what, ours["MB/s"], "none", plain["MB/s"], at_least(0.9))
+
+
+def replicated(turns):
+    """Three brokers and three replicas, beside one broker and beside three of Kafka."""
+    work = load(turns.megabytes)
+    with turns.context() as servers:
+        on_kafka = _apache_kafka(servers, 3, lambda brokers, context: brokers.write(context, turns.megabytes))
+        three, one, theirs = turns.take(
+            copies=3,
+            three=lambda context: flowstone.write(context, *work, brokers=3),
+            one=lambda context: flowstone.write(context, *work),
+            kafka=on_kafka,
+        ).values()
+    yield Row("6", "in, three replicas, MB/s", three["MB/s"], "one broker", one["MB/s"], at_least(0.5))
+    yield Row("6", "the same", three["MB/s"], "Kafka, not flushed", theirs["MB/s"], at_least(4))
+
+
+def partitions(turns):
+    """Ten topics of 1000 partitions on three brokers. Runs once: the spread is over the brokers, and over the topics."""
+    with turns.context() as context:
+        touch_memory(2000)
+        seconds, kib = flowstone.many_partitions(context, topics=10, partitions=1000)
+    yield Row("7", "one of 10 000 idle replicas, KiB resident", kib, wanted=at_most(8))
+    yield Row("8", "creating each of ten topics of 1000 × 3 replicas, s", seconds, wanted=at_most(2, always=True))
+
+
+def kafka_tools(turns):
+    """Kafka's own tools against Flowstone and against Kafka, one broker each."""
+
+    def measure(brokers, context):
+        return brokers.write(context, turns.megabytes, then_read=True) | brokers.one_by_one(context)
+
+    with turns.context() as servers:
+        flowstone_brokers = kafka.Brokers(servers.cluster(1).bootstrap)
+        ours, theirs = turns.take(
+            flowstone=lambda context: measure(flowstone_brokers, context), kafka=_apache_kafka(servers, 1, measure)
+        ).values()
+    yield Row("9", "Kafka's tool: in, MB/s", ours["MB/s"], "Kafka, not flushed", theirs["MB/s"], at_least(1.3))
+    yield Row("9", "Kafka's tool: out, MB/s", ours["read MB/s"], "Kafka", theirs["read MB/s"], at_least(1.5))
+    for figure, bound in (("mean", 1), ("p99", 5)):
+        what = f"Kafka's tool: one by one, {figure}, ms"
+        yield Row("9", what, ours[figure], wanted=at_most(bound))
+        yield Row("", "the same", ours[figure], "Kafka, not flushed", theirs[figure])
+
+
+def _apache_kafka(servers, size, measure):
+    """Starts Kafka for all turns, because a JVM is slow at first. Returns a measurement that calls `measure` for it."""
+    try:
+        brokers = kafka.Brokers(apache_kafka.start(servers, for_speed=True, size=size), replicas=size)
+    except Skipped as reason:
+        say(f"SKIPPED kafka: {reason}")
+        return lambda context: {}
+    return lambda context: measure(brokers, context)
+
+
+ALL = {
+    compare.__name__.replace("_", "-"): compare
+    for compare in (relaxed, reading, latency, full_load, transactions, replicated, kafka_tools, partitions)
+}

@@ -1,0 +1,80 @@
+"""Measures Flowstone with `flowstone bench`, and the least that a round trip can cost with `bare`."""
+
+import json
+import os
+import re
+import time
+from pathlib import Path
+from unittest import mock
+
+from harness import Skipped, packages
+from harness.paths import FLOWSTONE
+
+RELAXED = ("-c", "flowstone.flush=relaxed")
+# Seconds for which replicas are left alone before their memory is read.
+IDLE_SECONDS = 20
+
+
+def bench(cluster, what, *options):
+    """Runs `flowstone bench`, and returns its throughput and latency."""
+    report = cluster.json("bench", what, *options)
+    speed = {"MB/s": report["mb_per_second"], "M/s": report["records_per_second"] / 1e6}
+    return speed | {name: report["latency_ms"][name] for name in ("p50", "p99")}
+
+
+def load(megabytes, size=1000, partitions=8, producers=1, topic="load"):
+    """Returns the options of `flowstone bench` for this much work."""
+    options = ["--topic", topic, "--size", size, "--records", megabytes * 1_000_000 // size]
+    return [*options, "--partitions", partitions, "--producers", producers]
+
+
+def write(context, *options, brokers=1):
+    return bench(context.cluster(brokers), "produce", *options)
+
+
+def write_and_read(context, *options):
+    cluster = context.cluster(1)
+    written, read = bench(cluster, "produce", *options), bench(cluster, "consume", *options)
+    return written | {"read MB/s": read["MB/s"], "read M/s": read["M/s"]}
+
+
+def one_by_one(context, records, *options):
+    """Sends each record when the previous one is acknowledged. Returns latencies in microseconds."""
+    measured = write(context, "--size", 1000, "--records", records, "--in-flight", 1, *options)
+    return {name: measured[name] * 1000 for name in ("p50", "p99")}
+
+
+def bare_one_by_one(context, records):
+    bare = FLOWSTONE.with_name("bare")
+    if not bare.exists():
+        raise Skipped(f"{bare} is missing; run `cargo build --release -p flowstone -p flowstone-tests`")
+    command = [bare, "pingpong", "--round-trips", records, "--dir", context.directory, "-o", "json"]
+    latency = json.loads(context.run(command))["latency_us"]
+    return {name: latency[name] for name in ("p50", "p99")}
+
+
+def slow_disk(flush_ms):
+    """Returns a context manager. Within it, new processes wait this long at each flush."""
+    source = Path(__file__).with_name("slow_flush.c")
+    command = [packages.tool("cc"), "-shared", "-fPIC", f"-DFLUSH_MS={flush_ms}", "-o", "slow_flush.so", source]
+    directory = packages.cached("slow-flush", [source, str(flush_ms)], lambda context: context.run(command))
+    return mock.patch.dict(os.environ, LD_PRELOAD=str(directory / "slow_flush.so"))
+
+
+def many_partitions(context, topics, partitions):
+    """Creates topics on three brokers. Returns the seconds for each topic, and the KiB per replica of each broker."""
+    cluster = context.cluster(3)
+    before = [resident_kib(broker) for broker in cluster.brokers]
+    seconds = []
+    for number in range(topics):
+        began = time.monotonic()
+        cluster.cli("topic", "create", f"many-{number}", "-p", partitions, "-r", 3)
+        seconds.append(time.monotonic() - began)
+    cluster.wait_until_healthy()
+    time.sleep(IDLE_SECONDS)
+    grown = [resident_kib(broker) - kib for broker, kib in zip(cluster.brokers, before)]
+    return seconds, [kib / (topics * partitions) for kib in grown]
+
+
+def resident_kib(broker):
+    return int(re.search(r"VmRSS:\s*(\d+)", Path(f"/proc/{broker.process.pid}/status").read_text())[1])

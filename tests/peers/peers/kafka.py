@@ -1,0 +1,59 @@
+"""Measures brokers through Kafka's protocol with Kafka's own tools. Records have 1000 bytes."""
+
+import itertools
+import re
+
+from harness import expect, packages, tools
+
+MB_PER_MIB = 1.048576
+# At this rate, each record is acknowledged before the next one is sent.
+SINGLE_RECORDS, SINGLE_RATE = 900, 200
+
+_topic_numbers = itertools.count()
+
+
+class Brokers:
+    """Running brokers of Apache Kafka or Flowstone. Each measurement has a new topic with `replicas` replicas."""
+
+    def __init__(self, address, replicas=1):
+        self._address, self._replicas = address, replicas
+
+    def one_by_one(self, context):
+        """Returns latencies in milliseconds. The tool counts whole milliseconds."""
+        figure = self._produce(context, self._create(context, 1), SINGLE_RECORDS, SINGLE_RATE, "linger.ms=0")
+        return {"mean": figure("ms avg"), "p99": max(figure("ms 99th"), 1)}
+
+    def write(self, context, megabytes, then_read=False):
+        topic, records = self._create(context, 8), megabytes * 1000
+        figure = self._produce(context, topic, records, -1, "linger.ms=5", "batch.size=262144", "buffer.memory=134217728")
+        measured = {"MB/s": figure("MB/sec") * MB_PER_MIB}
+        if then_read:
+            output = self._tool(context, "ConsumerPerformance", "--topic", topic, "--messages", records)
+            read = dict(zip(*(line.split(", ") for line in output.splitlines()[-2:])))
+            expect(int(read["data.consumed.in.nMsg"]) >= records, f"not all records were read: {read}")
+            measured["read MB/s"] = float(read["fetch.MB.sec"]) * MB_PER_MIB
+        self._tool(context, "TopicCommand", "--delete", "--topic", topic)
+        return measured
+
+    def _create(self, context, partitions):
+        topic = f"load-{next(_topic_numbers)}"
+        options = ["--topic", topic, "--partitions", partitions, "--replication-factor", self._replicas]
+        self._tool(context, "TopicCommand", "--create", *options)
+        return topic
+
+    def _produce(self, context, topic, records, rate, *settings):
+        """Returns a function that finds a figure of the result by the text after it."""
+        # Without a file, the tool spends most of its time on random bytes.
+        payload = context.path("payload")
+        payload.write_text("x" * 1000)
+        options = ["--topic", topic, "--num-records", records, "--payload-file", payload, "--throughput", rate]
+        # The first third does not count: the tool connects, and its JVM compiles.
+        options += ["--warmup-records", records // 3, "--producer-props", "acks=all", *settings]
+        result = self._tool(context, "ProducerPerformance", *options).splitlines()[-1]
+        expect(result.startswith(f"{records - records // 3} steady state records sent"), result)
+        return lambda unit: float(re.search(rf"([\d.]+) {unit}", result)[1])
+
+    def _tool(self, context, name, *arguments):
+        options = packages.JVM_OPTIONS if name == "TopicCommand" else ["-Xmx1g"]
+        java = [packages.tool("java"), *options, "-cp", tools.class_path(), f"org.apache.kafka.tools.{name}"]
+        return context.run([*java, "--bootstrap-server", self._address, *arguments], name=name, timeout=600)

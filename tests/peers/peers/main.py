@@ -1,0 +1,56 @@
+"""The command line: runs the selected comparisons and prints the table."""
+
+import argparse
+import os
+import signal
+import sys
+import tempfile
+from pathlib import Path
+
+from harness import Failed, Skipped
+from harness.paths import FLOWSTONE, REPOSITORY
+
+from . import comparisons, table
+from .turns import Turns, say
+
+
+def main():
+    names = "\n".join(f"  {name:14}{compare.__doc__}" for name, compare in comparisons.ALL.items())
+    parser = argparse.ArgumentParser(
+        description="Measures Flowstone beside Iggy, NATS JetStream and Kafka, and prints a Markdown table.",
+        epilog=f"comparisons:\n{names}\n\n$FLOWSTONE is the program (default: target/release/flowstone).\n"
+        "$IGGY is the directory of iggy-server and iggy-bench (default: $PATH).",
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+    )
+    parser.add_argument("names", nargs="*", metavar="NAME", help="comparisons to run (default: all)")
+    parser.add_argument("--turns", type=int, default=5, help="turns after the warm-up (default: 5)")
+    parser.add_argument("--megabytes", type=int, default=1000, help="size of one run of throughput (default: 1000)")
+    parser.add_argument("--dir", type=Path, default=REPOSITORY / "target", help="on the disk to measure (default: target)")
+    options = parser.parse_args()
+    for name in options.names:
+        if name not in comparisons.ALL:
+            parser.error(f"no comparison is named `{name}`; `--help` lists them")
+    if options.turns < 1 or options.megabytes < 10:
+        parser.error("--turns must be at least 1, and --megabytes at least 10")
+    if not os.access(FLOWSTONE, os.X_OK):
+        parser.error(f"cannot run {FLOWSTONE}; run `cargo build --release -p flowstone -p flowstone-tests`, or set $FLOWSTONE")
+    if not options.dir.is_dir():
+        parser.error(f"{options.dir} is not a directory; choose one with --dir")
+
+    # Exiting leaves the open contexts, which end their processes and remove their files.
+    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+        signal.signal(number, lambda number, _frame: sys.exit(128 + number))
+    rows, status = [], 0
+    with tempfile.TemporaryDirectory(prefix="peers-", dir=options.dir.absolute()) as directory:
+        turns = Turns(directory, options.turns, options.megabytes)
+        for name in options.names or comparisons.ALL:
+            say(f"==> {name}")
+            try:
+                rows.extend(comparisons.ALL[name](turns))
+            except Skipped as reason:
+                say(f"SKIPPED {name}: {reason}")
+            except Failed as failure:
+                say(f"FAILED {name}: {failure}")
+                status = 1
+    print(table.HEADING, *rows, sep="\n")
+    return status

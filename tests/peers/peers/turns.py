@@ -1,0 +1,77 @@
+"""Runs measurements in turns, each in a directory of its own."""
+
+import collections
+import contextlib
+import mmap
+import os
+import shutil
+import sys
+import tempfile
+from pathlib import Path
+
+from harness import Context, Skipped
+
+# Memory that brokers and clients need besides the page cache.
+SPARE_MEGABYTES = 600
+
+
+class Turns:
+    """`count` is the number of turns. `megabytes` is how much one measurement of throughput writes."""
+
+    def __init__(self, directory, count, megabytes):
+        self._directory, self.count, self.megabytes = directory, count, megabytes
+
+    @contextlib.contextmanager
+    def context(self):
+        """Yields a `Context`. Afterwards its processes have ended, its files are gone and the disk is idle."""
+        directory = Path(tempfile.mkdtemp(dir=self._directory))
+        try:
+            with Context(directory) as context:
+                yield context
+        finally:
+            shutil.rmtree(directory)
+            os.sync()
+
+    def take(self, copies=1, **measurements):
+        """Runs all measurements once per turn, and returns their figures as `figures[name][key][turn]`.
+
+        A measurement is a function from a `Context` to a dictionary of numbers. One that raises `Skipped` has no figures.
+        `copies` is how many times `megabytes` the largest measurement stores.
+        A first turn does not count: it meets code that a JVM has not compiled yet.
+        """
+        figures = {name: collections.defaultdict(list) for name in measurements}
+        order = collections.deque(measurements)
+        for turn in range(self.count + 1):
+            for name in list(order):
+                try:
+                    with self.context() as context:
+                        touch_memory(int(self.megabytes * copies) + SPARE_MEGABYTES)
+                        measured = measurements[name](context)
+                except Skipped as reason:
+                    say(f"SKIPPED {name}: {reason}")
+                    order.remove(name)
+                    continue
+                shown = ", ".join(f"{key} {value:.4g}" for key, value in measured.items())
+                say(f"{f'turn {turn}' if turn else 'warm-up'}, {name}: {shown}")
+                for key, value in measured.items() if turn else ():
+                    figures[name][key].append(value)
+            # No measurement always comes first.
+            order.rotate(-1)
+        return figures
+
+
+def touch_memory(megabytes):
+    """Uses and frees memory, so that the next measurement gets pages that exist.
+
+    The host of a virtual machine may take free memory back. Its first use then costs more than all the work of a broker.
+    """
+    size = min(megabytes * 1_000_000, os.sysconf("SC_AVPHYS_PAGES") * mmap.PAGESIZE // 2)
+    with mmap.mmap(-1, size, flags=mmap.MAP_PRIVATE) as memory:
+        with contextlib.suppress(OSError):
+            memory.madvise(mmap.MADV_HUGEPAGE)
+        for at in range(0, size, mmap.PAGESIZE):
+            memory[at] = 1
+
+
+def say(text):
+    print(text, file=sys.stderr, flush=True)
