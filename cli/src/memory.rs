@@ -1,8 +1,8 @@
 //! The program's memory allocator.
 //!
 //! Batches travel in buffers of about 1 MiB that one thread allocates and another frees. glibc's allocator returns them
-//! to the system at once, so that page faults take up to a third of the time. It also cannot return the gaps between
-//! thousands of replicas. mimalloc does neither.
+//! to the system at once, so that page faults take up to a third of the time. mimalloc reuses them. Its use of huge pages
+//! is turned off, because they made an idle replica a third larger.
 
 use std::time::Duration;
 

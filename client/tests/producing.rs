@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use flowstone_client::{Acks, Client, Compression, ErrorCode, ErrorKind, Partitioner, Producer, Record};
+use futures::StreamExt;
 use support::fake_broker::{FakeBroker, Verdict};
 use support::fake_cluster::FakeCluster;
 use support::proxy::Proxy;
@@ -368,8 +369,8 @@ async fn only_send_of_paced_producer_waits_and_still_fills_the_buffer_in_an_outa
     let record = || Record::to("t").value(&value);
     for paced in [true, false] {
         let producer = client(&broker).await.producer().paced(paced).build().await.unwrap();
-        drop(producer.send(record()).await.unwrap());
         let began = std::time::Instant::now();
+        drop(producer.send(record()).await.unwrap());
         for _ in 0..4 {
             assert!(producer.try_send(&record()).unwrap().is_some());
         }
@@ -381,6 +382,40 @@ async fn only_send_of_paced_producer_waits_and_still_fills_the_buffer_in_an_outa
         drop(within("the end of pacing", producer.send(record())).await.unwrap());
         assert!(began.elapsed() >= Duration::from_millis(100), "{:?}", began.elapsed());
     }
+}
+
+#[tokio::test]
+async fn concurrent_sends_of_one_task_keep_their_order() {
+    let broker = FakeBroker::start(&[("t", 1)]).await;
+    let producer = client(&broker).await.producer().batch_bytes(300_000).build().await.unwrap();
+    let values: Vec<String> = (0..300).map(|number| format!("{number:020000}")).collect();
+    drop(producer.send(Record::to("t").value(&values[0])).await.unwrap());
+    let sends = futures::stream::iter(&values[1..]).map(|value| producer.send(Record::to("t").value(value)));
+    within("all sends", sends.buffered(50).for_each(async |ack| drop(ack.unwrap()))).await;
+    producer.flush().await.unwrap();
+    assert!(broker.values("t", 0) == values, "the records are stored in another order");
+}
+
+#[tokio::test]
+async fn send_works_beside_one_that_is_put_aside_and_outside_the_runtime() {
+    let broker = FakeBroker::start(&[("t", 1)]).await;
+    broker.judge(|_, _| Verdict::Ignore);
+    let producer = client(&broker).await.producer().build().await.unwrap();
+    let large = || Record::to("t").value(vec![b'v'; 2_000_000]);
+    drop(producer.send(large()).await.unwrap());
+    let mut put_aside = Box::pin(producer.send(large()));
+    assert!(futures::poll!(&mut put_aside).is_pending());
+    drop(within("the second send", producer.send(large())).await.unwrap());
+
+    let producer = producer.clone();
+    let outside = std::thread::spawn(move || {
+        let mut sending = std::pin::pin!(producer.send(large()));
+        while sending.as_mut().poll(&mut std::task::Context::from_waker(std::task::Waker::noop())).is_pending() {
+            std::thread::yield_now();
+        }
+    });
+    until("the send outside the runtime", || outside.is_finished()).await;
+    outside.join().unwrap();
 }
 
 #[tokio::test]

@@ -92,15 +92,15 @@ impl<T> Inbox<T> {
         self.waiting.load(Ordering::Relaxed)
     }
 
-    /// Waits for an item without sleeping, for at most `time`. Other threads may use the core meanwhile. Returns whether
-    /// an item is waiting.
+    /// Waits for an item without sleeping. Other threads may use the core meanwhile. Returns false after `time`, even if
+    /// an item has arrived: on a busy core, a thread that sleeps is back sooner than one that polls.
     pub(crate) fn poll(&self, time: Duration) -> bool {
         let until = Instant::now() + time;
         while self.is_empty() {
+            std::thread::yield_now();
             if Instant::now() >= until {
                 return false;
             }
-            std::thread::yield_now();
         }
         true
     }

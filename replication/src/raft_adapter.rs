@@ -194,13 +194,13 @@ impl RaftAdapter {
 
     /// Returns and clears the log read error that made the Raft crate panic, if there is one.
     pub(crate) fn unreadable(&self) -> Option<StorageError> {
-        self.node.store().unreadable.take()
+        self.node.store().unreadable.take().map(|error| *error)
     }
 
     /// Returns and clears the stored error about a damaged uncommitted entry, if any. The leader finds such damage when
     /// it reads the entry for a follower.
     pub(crate) fn damaged_tail(&self) -> Option<StorageError> {
-        self.node.store().damaged_tail.take()
+        self.node.store().damaged_tail.take().map(|error| *error)
     }
 
     pub(crate) fn log_mut(&mut self) -> &mut Log {

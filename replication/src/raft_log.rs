@@ -26,12 +26,13 @@ const SAME_READS_MAX: usize = 4;
 #[derive(Debug)]
 pub(crate) struct RaftLog {
     // The crate reads through `&self`, but a log stores what it reads in a bounded cache. The borrow lasts for one
-    // call, and the crate never makes a call from within another.
-    pub(crate) log: RefCell<Log>,
+    // call, and the crate never makes a call from within another. Boxed, because the allocator rounds two small
+    // blocks up by less than one large one.
+    pub(crate) log: Box<RefCell<Log>>,
     // Why an entry could not be read. The crate cannot handle such an error and panics next.
-    pub(crate) unreadable: RefCell<Option<flowstone_storage::StorageError>>,
+    pub(crate) unreadable: RefCell<Option<Box<flowstone_storage::StorageError>>>,
     // Set if a follower needs an entry that is damaged and not known to be committed. This may be its only copy.
-    pub(crate) damaged_tail: RefCell<Option<flowstone_storage::StorageError>>,
+    pub(crate) damaged_tail: RefCell<Option<Box<flowstone_storage::StorageError>>>,
     // State at the opening, which the crate reads once.
     hard_state: HardState,
     membership: Membership,
@@ -54,7 +55,7 @@ struct FollowerReads {
 impl RaftLog {
     pub(crate) fn new(log: Log, hard_state: HardState, membership: Membership, snapshot_after_bytes: u64) -> Self {
         Self {
-            log: RefCell::new(log),
+            log: Box::new(RefCell::new(log)),
             unreadable: RefCell::new(None),
             damaged_tail: RefCell::new(None),
             hard_state,
@@ -154,7 +155,7 @@ impl RaftLog {
                 Err(error) if entries.is_empty() => {
                     tracing::warn!(index, %error, "cannot read an entry for a follower");
                     if matches!(error, flowstone_storage::StorageError::Corrupt { .. }) {
-                        *self.damaged_tail.borrow_mut() = Some(error);
+                        *self.damaged_tail.borrow_mut() = Some(Box::new(error));
                     }
                     return Err(raft::Error::Store(StorageError::LogTemporarilyUnavailable));
                 }
@@ -172,7 +173,7 @@ impl RaftLog {
     fn hollow(&self, index: u64) -> raft::Result<Entry> {
         let meta = self.log.borrow_mut().entry_meta(RaftIndex::new(index)).map_err(|error| {
             let told = raft::Error::Store(StorageError::Other(error.to_string().into()));
-            *self.unreadable.borrow_mut() = Some(error);
+            *self.unreadable.borrow_mut() = Some(Box::new(error));
             told
         })?;
         let mut entry = Entry { index, term: meta.term.get(), ..Entry::default() };

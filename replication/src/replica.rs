@@ -93,14 +93,14 @@ pub struct Replica<M: Machine> {
     parked: Parked<M>,
     reads: ParkedReads,
     linearizable: LinearizableReads,
-    transfer: Option<LeadershipTransfer>,
+    transfer: Option<Box<LeadershipTransfer>>,
 
     /// Error of the last failed attempt to reserve disk space. While it is set, the replica refuses writes. It is
     /// cleared when the next attempt to reserve space is due.
     disk_full: Option<String>,
     /// Read error that occurred while the replica was being opened. If set, the first call of `Replica::step` makes the
     /// replica fail.
-    unreadable: Option<StorageError>,
+    unreadable: Option<Box<StorageError>>,
     has_ended: bool,
 }
 
@@ -135,7 +135,7 @@ impl<M: Machine> Replica<M> {
         let applied = checkpoint.applied;
         let (members, unreadable) = match Members::open(&mut log, membership.clone()) {
             Ok(members) => (members, None),
-            Err(error) => (Members::of_checkpoint(membership), Some(error)),
+            Err(error) => (Members::of_checkpoint(membership), Some(Box::new(error))),
         };
 
         // A crash may keep the first entries of a term but lose the hard state with that term. The log then has the
@@ -192,7 +192,7 @@ impl<M: Machine> Replica<M> {
     /// is the wall-clock time, which a leader uses for timestamps and retention.
     pub fn step(&mut self, events: impl IntoIterator<Item = Event<M>>, now: Timestamp) -> Effects<M> {
         let mut fx = Effects::default();
-        let mut outcome = self.unreadable.take().map_or(Ok(()), |error| Err(Ended::Storage(error)));
+        let mut outcome = self.unreadable.take().map_or(Ok(()), |error| Err(Ended::Storage(*error)));
         for event in events {
             if outcome.is_err() || self.has_ended {
                 fx.answers.extend(event.refused(self.ended_error("it stopped after an earlier error")));

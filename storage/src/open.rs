@@ -98,7 +98,7 @@ impl Log {
 
     /// Recovers a log from the files in `found`, starting at `checkpoint`. `answered` describes which entries the
     /// replica has acknowledged; recovery fails if any of them is missing.
-    #[allow(clippy::too_many_arguments, reason = "the arguments are independent, and there are only two callers")]
+    #[allow(clippy::too_many_arguments, reason = "the arguments are independent, and there are only three callers")]
     pub(crate) fn open_from(
         disk: Arc<dyn Disk>,
         dir: &Path,

@@ -86,7 +86,12 @@ impl Decoder {
         self.length = None;
         self.release_read_frame();
         let request = pb::ProduceRequest::decode(std::mem::take(&mut self.begun).freeze().chain(end));
-        request.map(Some).map_err(|error| Status::internal(error.to_string()))
+        let mut request = request.map_err(|error| Status::internal(error.to_string()))?;
+        // A request may consist mostly of unknown fields, but a shard counts only the batch against its memory limit.
+        if length > HEAD_BYTES_MAX && request.batch.len() < length / 2 {
+            request.batch = Bytes::copy_from_slice(&request.batch);
+        }
+        Ok(Some(request))
     }
 
     /// Returns the length of the current request; `None` if its prefix has not arrived in full.
@@ -179,6 +184,8 @@ mod tests {
         assert_eq!(shares(large.clone(), 0), [true]);
         assert_eq!(shares(large.clone(), large.len() - 100_000), [true], "the other fields have their own frame");
         assert_eq!(shares(large, 50_000), [false]);
+        let padded = pb::ProduceRequest { transactional_id: "x".repeat(100_000), ..request(70) };
+        assert_eq!(shares(wire(&[padded]), 0), [false]);
         assert_eq!(shares(wire(&[request(20_000), request(100_000), request(10)]), 0), [false, true, false]);
     }
 

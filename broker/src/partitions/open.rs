@@ -169,7 +169,7 @@ mod tests {
     #[test]
     fn replica_structures_stay_small() {
         let sizes = [
-            ("replica", size_of::<flowstone_replication::Replica<PartitionMachine>>(), 3_232),
+            ("replica", size_of::<flowstone_replication::Replica<PartitionMachine>>(), 2_048),
             ("machine", size_of::<PartitionMachine>(), 16),
             ("producers", size_of::<Producers>(), 344),
             ("handle", size_of::<Replica>(), 64),

@@ -29,13 +29,16 @@ use flowstone_protocol::{
 use crate::error::{Error, ErrorCode};
 use crate::producer::ack::{Delivery, Outcome, SendNow};
 use crate::producer::pacer::Pacer;
-use crate::producer::window::Ticket;
+use crate::producer::window::{STUCK_AFTER, Ticket};
 use crate::record::Record;
 use crate::retry::BackoffPolicy;
 
 /// Amount of the producer's buffer that a partition with large batches reserves at a time. It covers several typical
 /// records, so the buffer's shared counter need not be updated for each record.
 const RESERVE_STEP_BYTES: usize = 16 << 10;
+/// Number of bytes that each partition may have under way outside the producer's window. Each partition needs its own
+/// flushes, so a small window that is spread over hundreds of them would leave too little for each flush.
+const UNPACED_BYTES: usize = 512 << 10;
 
 #[derive(Clone, Debug)]
 pub(crate) struct BatchSettings {
@@ -184,6 +187,8 @@ pub(crate) struct PartitionBatches {
     partition: i32,
     send_now: SendNow,
     pacer: Option<Arc<Pacer>>,
+    /// Time since which the partition has had closed batches, and none was acknowledged.
+    waits_since: Option<Instant>,
     open: Option<Unbuilt>,
     ready: VecDeque<Unbuilt>,
     sent: VecDeque<Sent>,
@@ -225,6 +230,7 @@ impl PartitionBatches {
             partition,
             send_now,
             pacer: None,
+            waits_since: None,
             open: None,
             ready: VecDeque::new(),
             sent: VecDeque::new(),
@@ -326,13 +332,25 @@ impl PartitionBatches {
     fn seal_open(&mut self, now: Instant) {
         if let Some(mut open) = self.open.take() {
             self.last_bytes = open.builder.estimated_bytes();
-            // A transaction's first batch for a partition waits for the coordinator. If such batches filled the window,
-            // each few partitions would need a flush of the coordinator, one after another.
-            let is_first = self.next_sequence == Sequence::new(0) && self.ready.is_empty();
-            let counts = !(self.settings.transactional && is_first);
+            if self.sent.is_empty() && self.ready.is_empty() && self.building.is_none() {
+                self.waits_since = Some(now);
+            }
+            let counts = self.fills_window(self.last_bytes, now);
             open.batch.ticket = self.pacer.as_ref().map(|pacer| pacer.begin(self.last_bytes, counts, now));
             self.ready.push_back(open);
         }
+    }
+
+    /// Returns whether a batch of `bytes` bytes that is closed now takes space in the producer's window. It does not if
+    /// holding other records back would not shorten its wait.
+    fn fills_window(&self, bytes: usize, now: Instant) -> bool {
+        let is_little = (self.sent.len() + self.ready.len() + 1) * bytes <= UNPACED_BYTES;
+        let is_stuck = self.waits_since.is_some_and(|since| since + STUCK_AFTER <= now);
+        // A transaction's first batch for a partition waits for the coordinator. If such batches filled the window, each
+        // few partitions would need a flush of the coordinator, one after another.
+        let joins_transaction =
+            self.settings.transactional && self.next_sequence == Sequence::new(0) && self.ready.is_empty();
+        !(is_little || is_stuck || joins_transaction)
     }
 
     /// Returns whether the batch with this number is still open for records.
@@ -449,6 +467,7 @@ impl PartitionBatches {
             Ok((base_offset, log_append_time)) => {
                 self.failures = 0;
                 self.retry_at = None;
+                self.waits_since = Some(now);
                 self.known = true;
                 return self.end(at, Outcome::Stored { base_offset, log_append_time });
             }
@@ -871,6 +890,25 @@ mod tests {
         assert!(bench.add(300).opened.is_some());
         let wire = bench.run();
         assert_eq!((wire.len(), wire[0].records, wire[0].sequence), (1, 2, 2));
+    }
+
+    #[test]
+    fn window_is_not_filled_by_little_stuck_or_first_transactional_batches() {
+        let mut bench = Bench::new(settings());
+        let fills = |bench: &Bench, bytes| bench.batches.fills_window(bytes, bench.now);
+        assert!(!fills(&bench, UNPACED_BYTES) && fills(&bench, UNPACED_BYTES + 1));
+        bench.add_batches(2);
+        let wire = bench.run();
+        assert!(fills(&bench, UNPACED_BYTES / 2), "the batches under way count too");
+        bench.pass(STUCK_AFTER);
+        assert!(!fills(&bench, 1 << 20));
+        bench.answer(wire[0], Ok(0));
+        assert!(fills(&bench, 1 << 20), "the partition answers again");
+
+        let mut bench = Bench::new(BatchSettings { transactional: true, ..settings() });
+        assert!(!fills(&bench, 1 << 20));
+        bench.add_batches(1);
+        assert!(fills(&bench, 1 << 20));
     }
 
     #[test]

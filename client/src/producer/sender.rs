@@ -144,7 +144,7 @@ impl ProducerCore {
             links: Mutex::default(),
             requests: AtomicU64::new(0),
             buffer_space: Semaphore::new(settings.buffer_bytes),
-            pacer: settings.paced.then(|| Arc::new(Pacer::new())),
+            pacer: settings.paced.then(|| Arc::new(Pacer::new(tokio::runtime::Handle::current()))),
             settings,
             timers: Timers::default(),
             closing: AtomicBool::new(false),

@@ -3,12 +3,13 @@
 //! A batch is *under way* from the moment it accepts no more records until it is acknowledged. The window is
 //!
 //! ```text
-//! acknowledged bytes per second * 2 * latency without a queue + 1 MiB
+//! acknowledged bytes per second * allowed latency + 1 MiB
 //! ```
 //!
-//! While brokers keep up, latency does not rise with the window, so the window doubles with each round trip. It stops
-//! growing when a queue has doubled the latency. The factor is 2 because a batch may wait for a flush in progress
-//! before its own flush begins.
+//! While brokers keep up, latency does not rise with the window, so the window grows with each round trip. It stops
+//! growing when a queue has raised the latency to the allowed one. That is twice the latency without a queue, because a
+//! batch may wait for a flush in progress before its own flush begins. On slow disks it nears three times: they only
+//! reach their throughput with large flushes.
 //!
 //! To measure the latency without a queue, the window shrinks to 1 MiB for a few batches: at first, and then every five
 //! seconds. All producers do so at the same time of day. Otherwise each would mistake the queue of the others for a
@@ -19,16 +20,19 @@ use std::time::{Duration, Instant};
 
 /// Smallest window. It admits two batches of the default size: one is filled while the other is sent.
 const BYTES_MIN: usize = 1 << 20;
-/// Factor by which a queue may raise the latency.
-const LATENCY_FACTOR: f64 = 2.0;
+/// Latency without a queue from which a disk or network counts as slow.
+const SLOW_FROM: Duration = Duration::from_millis(4);
 /// Interval between measurements of the latency without a queue.
 const MEASURE_EVERY: Duration = Duration::from_secs(5);
 /// Number of acknowledged bytes over which that latency is averaged.
 const MEASURED_BYTES: usize = 3 * BYTES_MIN;
-/// A batch stops counting when it has been under way for this long, and for [`STUCK_FACTOR`] times the latency without
-/// a queue. So a partition without a leader does not stop the others, and an outage can use the producer's whole buffer.
-const STUCK_AFTER_MIN: Duration = Duration::from_millis(100);
-const STUCK_FACTOR: u32 = 8;
+/// Time without an answer after which a partition counts as stuck. Its batches then do not fill the window, so a
+/// partition without a leader does not stop the others, and an outage can use the producer's whole buffer.
+pub(crate) const STUCK_AFTER: Duration = Duration::from_millis(100);
+/// A batch that is in the window leaves it after [`STUCK_AFTER`] too. If round trips are long, it stays for this many
+/// of them, but at most for [`STUCK_AFTER_MAX`].
+const STUCK_ROUND_TRIPS: u32 = 8;
+const STUCK_AFTER_MAX: Duration = Duration::from_secs(1);
 
 /// The bytes that one producer has under way, and their limit.
 #[derive(Debug)]
@@ -84,9 +88,9 @@ impl Window {
         }
     }
 
-    /// Returns `None` if the window has space. Otherwise returns the time at which the oldest batch stops counting.
-    pub(crate) fn full_until(&mut self, now: Instant) -> Option<Instant> {
-        let stuck_after = STUCK_AFTER_MIN.max(self.unloaded * STUCK_FACTOR);
+    /// Returns whether the producer has enough under way.
+    pub(crate) fn is_full(&mut self, now: Instant) -> bool {
+        let stuck_after = (self.unloaded * STUCK_ROUND_TRIPS).clamp(STUCK_AFTER, STUCK_AFTER_MAX);
         while let Some((_, bytes)) =
             self.batches.pop_front_if(|(began, bytes)| *bytes == 0 || *began + stuck_after <= now)
         {
@@ -94,11 +98,11 @@ impl Window {
             self.first += 1;
         }
         let limit = if self.measuring.is_some() { BYTES_MIN } else { self.limit as usize };
-        self.batches.front().filter(|_| self.under_way >= limit).map(|(began, _)| *began + stuck_after)
+        self.under_way >= limit
     }
 
-    /// Notes that a batch of `bytes` bytes is under way, even if the window is full. If it will wait for something other
-    /// than a queue, `counts` is false: it then neither fills the window nor changes the limit.
+    /// Notes that a batch of `bytes` bytes is under way, even if the window is full. Unless it `counts`, it neither
+    /// fills the window nor changes the limit.
     pub(crate) fn begin(&mut self, bytes: usize, counts: bool, now: Instant) -> Ticket {
         if let Some(late) = now.checked_duration_since(self.measure_at) {
             self.measuring.get_or_insert_default();
@@ -134,7 +138,7 @@ impl Window {
         self.acknowledged += ticket.bytes as u64;
         let seconds = now.saturating_duration_since(ticket.began).as_secs_f64().max(1e-6);
         match &mut self.measuring {
-            _ if !ticket.counts => {}
+            _ if !ticket.counts || seconds > STUCK_AFTER_MAX.as_secs_f64() => {}
             Some(measuring) if ticket.measures => {
                 measuring.bytes += ticket.bytes;
                 measuring.weighted_seconds += seconds * ticket.bytes as f64;
@@ -145,7 +149,8 @@ impl Window {
             }
             None if !ticket.measures => {
                 let per_second = (self.acknowledged - ticket.acknowledged_before) as f64 / seconds;
-                let wanted = per_second * LATENCY_FACTOR * self.unloaded.as_secs_f64() + BYTES_MIN as f64;
+                let allowed = 2 * self.unloaded + self.unloaded.saturating_sub(SLOW_FROM);
+                let wanted = per_second * allowed.as_secs_f64() + BYTES_MIN as f64;
                 // The limit reaches the wanted value in about one round trip, however many batches that has.
                 self.limit += (wanted - self.limit) * (ticket.bytes as f64 / self.limit).min(1.0);
             }
@@ -195,7 +200,7 @@ mod tests {
                     self.windows[producer].acknowledged(&ticket, now);
                 }
                 for (producer, window) in self.windows.iter_mut().enumerate() {
-                    if window.full_until(now).is_none() {
+                    if !window.is_full(now) {
                         self.busy_until = self.busy_until.max(now) + self.work;
                         let ticket = window.begin(BATCH_BYTES, true, now);
                         self.under_way.push_back((self.busy_until + self.delay, producer, ticket));
@@ -215,7 +220,7 @@ mod tests {
             world.add_producer(0);
             world.run(2_000);
             let (busy, latency_ms) = world.run(30_000);
-            let most_ms = u128::from(2 * delay_ms + 6 * work_ms);
+            let most_ms = u128::from(3 * delay_ms + 7 * work_ms);
             assert!(busy > 0.95 && latency_ms <= most_ms, "{work_ms} + {delay_ms} ms: {busy} busy, {latency_ms} ms");
         }
     }
@@ -242,7 +247,7 @@ mod tests {
         }
         world.run(60_000);
         let (busy, latency_ms) = world.run(10_000);
-        assert!(busy > 0.95 && latency_ms < 40, "{busy} busy, {latency_ms} ms");
+        assert!(busy > 0.95 && latency_ms < 50, "{busy} busy, {latency_ms} ms");
     }
 
     #[test]
@@ -250,14 +255,24 @@ mod tests {
         let now = Instant::now();
         let mut window = Window::new(now, Duration::ZERO);
         let stuck = window.begin(2 * BYTES_MIN, true, now);
-        let later = now + STUCK_AFTER_MIN;
-        assert_eq!(window.full_until(now), Some(later));
-        assert_eq!(window.full_until(later), None);
+        let later = now + STUCK_AFTER;
+        assert!(window.is_full(later - STEP));
+        assert!(!window.is_full(later));
         let next = window.begin(2 * BYTES_MIN, true, later);
         window.failed(&stuck);
-        assert!(window.full_until(later).is_some(), "the late end of one batch frees nothing of another");
+        assert!(window.is_full(later), "the late end of one batch frees nothing of another");
         window.failed(&next);
-        assert_eq!(window.full_until(later), None);
+        assert!(!window.is_full(later));
+    }
+
+    #[test]
+    fn outage_is_not_taken_for_a_long_round_trip() {
+        let mut world = World::new(1, 1);
+        world.add_producer(0);
+        world.run(4_990);
+        world.busy_until = world.now + Duration::from_secs(3);
+        world.run(3_500);
+        assert!(world.windows[0].unloaded < STUCK_AFTER_MAX, "{:?}", world.windows[0].unloaded);
     }
 
     #[test]
@@ -265,6 +280,6 @@ mod tests {
         let now = Instant::now();
         let mut window = Window::new(now, Duration::ZERO);
         window.begin(2 * BYTES_MIN, false, now);
-        assert_eq!(window.full_until(now), None);
+        assert!(!window.is_full(now));
     }
 }

@@ -888,7 +888,7 @@ impl Admin for Service {
         request: Request<pb::CreateTopicRequest>,
     ) -> Result<Response<pb::CreateTopicResponse>, Status> {
         let request = request.into_inner();
-        let fault = self.own().admin_fault;
+        let fault = self.own.lock().unwrap().admin;
         if let AdminFault::Stall { creates } = fault {
             if creates {
                 let parts = vec![Part::on(vec![self.id])];

@@ -69,7 +69,7 @@ impl<M: Machine> Replica<M> {
         self.parked.fail_all(error, &mut fx.answers);
         self.reads.fail_all(error, &mut fx.answers);
         self.linearizable.fail_all(error, &mut fx.answers);
-        if let Some(LeadershipTransfer { reply, .. }) = self.transfer.take() {
+        if let Some(LeadershipTransfer { reply, .. }) = self.transfer.take().map(|transfer| *transfer) {
             fx.answers.push(Answer::ChangeMembership { reply, result: Err(error.clone()) });
         }
         fx.answers.extend(std::mem::take(&mut self.held).into_iter().filter_map(|event| event.refused(error.clone())));

@@ -43,7 +43,7 @@ impl<M: Machine> Replica<M> {
             (None, Some(to)) => {
                 self.raft.transfer_leader(to)?;
                 let until = self.raft.ticks() + TRANSFER_TICKS;
-                self.transfer = Some(LeadershipTransfer { reply, to, until });
+                self.transfer = Some(Box::new(LeadershipTransfer { reply, to, until }));
                 return Ok(());
             }
         };
@@ -92,7 +92,7 @@ impl<M: Machine> Replica<M> {
             (false, _) if self.raft.ticks() >= transfer.until => failed(),
             (false, _) => return,
         };
-        if let Some(LeadershipTransfer { reply, .. }) = self.transfer.take() {
+        if let Some(LeadershipTransfer { reply, .. }) = self.transfer.take().map(|transfer| *transfer) {
             fx.answers.push(Answer::ChangeMembership { reply, result });
         }
     }

@@ -6,18 +6,23 @@ Topics are not flushed before the acknowledgement, because waiting for the disk 
 import collections
 import json
 import os
+import statistics
 
-from checks.speed import PAIRS, spread
 from harness import check, expect_equal
 from harness.paths import FLOWSTONE
 
 from .support.secured import SecuredCluster
 
+PAIRS = int(os.environ.get("PAIRS", 5))
 # Length of one measurement. A first, short run finds the number of records that takes this long.
 SECONDS = 1.5
 # Each comparison has a base and a variant.
 COMPARISONS = [("open", "enforced"), ("enforced", "enforced with TLS")]
 OTHER_ACLS = 1000
+
+
+def spread(values):
+    return f"{statistics.median(values):.2f} ({min(values):.2f} to {max(values):.2f})"
 
 
 class Bench:

@@ -73,7 +73,7 @@ def full_load(turns):
     yield Row("4", "the same, p50, ms", ours["p50"], wanted=at_most(10))
     yield Row("4", "the same, p99, ms", ours["p99"], wanted=at_most(50))
     yield Row("", "the same with `--unpaced`, p50, ms", unpaced["p50"])
-    yield Row("", "in, MB/s", ours["MB/s"], "NATS, not flushed", theirs["MB/s"])
+    yield Row("", "in, MB/s", ours["MB/s"], "NATS, not flushed, four clients", theirs["MB/s"])
 
 
 def transactions(turns):
@@ -107,7 +107,7 @@ def replicated(turns):
             kafka=on_kafka,
         ).values()
     yield Row("6", "in, three replicas, MB/s", three["MB/s"], "one broker", one["MB/s"], at_least(0.5))
-    yield Row("6", "the same", three["MB/s"], "Kafka, not flushed", theirs["MB/s"], at_least(4))
+    yield Row("6", "the same", three["MB/s"], "Kafka with its tool, not flushed", theirs["MB/s"], at_least(4))
 
 
 def partitions(turns):
@@ -123,7 +123,7 @@ def kafka_tools(turns):
     """Kafka's own tools against Flowstone and against Kafka, one broker each."""
 
     def measure(brokers, context):
-        return brokers.write(context, turns.megabytes, then_read=True) | brokers.one_by_one(context)
+        return brokers.one_by_one(context) | brokers.write(context, turns.megabytes, then_read=True)
 
     with turns.context() as servers:
         flowstone_brokers = kafka.Brokers(servers.cluster(1).bootstrap)
@@ -138,6 +138,14 @@ def kafka_tools(turns):
         yield Row("", "the same", ours[figure], "Kafka, not flushed", theirs[figure])
 
 
+def protocols(turns):
+    """Kafka's protocol beside gRPC on one broker, with clients that only move prepared batches."""
+    [got] = turns.take(flowstone=lambda context: flowstone.protocols(context, turns.megabytes)).values()
+    for way, bound in (("in", 0.95), ("out", 1)):
+        what = f"Kafka's protocol, prepared batches: {way}, MB/s"
+        yield Row("9", what, got[f"{way}: Kafka's protocol"], "gRPC", got[f"{way}: gRPC"], at_least(bound))
+
+
 def _apache_kafka(servers, size, measure):
     """Starts Kafka for all turns, because a JVM is slow at first. Returns a measurement that calls `measure` for it."""
     try:
@@ -148,7 +156,6 @@ def _apache_kafka(servers, size, measure):
     return lambda context: measure(brokers, context)
 
 
-ALL = {
-    compare.__name__.replace("_", "-"): compare
-    for compare in (relaxed, reading, latency, full_load, transactions, replicated, kafka_tools, partitions)
-}
+# `partitions` comes last, because removing its 120 000 files slows the file system down for a while.
+_IN_ORDER = (relaxed, reading, latency, full_load, transactions, replicated, kafka_tools, protocols, partitions)
+ALL = {compare.__name__.replace("_", "-"): compare for compare in _IN_ORDER}

@@ -1,4 +1,4 @@
-"""Measures Flowstone with `flowstone bench`, and the least that a round trip can cost with `bare`."""
+"""Measures Flowstone with `flowstone bench` and `targets`, and the least that a round trip can cost with `bare`."""
 
 import json
 import os
@@ -45,12 +45,22 @@ def one_by_one(context, records, *options):
 
 
 def bare_one_by_one(context, records):
-    bare = FLOWSTONE.with_name("bare")
-    if not bare.exists():
-        raise Skipped(f"{bare} is missing; run `cargo build --release -p flowstone -p flowstone-tests`")
-    command = [bare, "pingpong", "--round-trips", records, "--dir", context.directory, "-o", "json"]
+    command = [_beside_flowstone("bare"), "pingpong", "--round-trips", records, "--dir", context.directory, "-o", "json"]
     latency = json.loads(context.run(command))["latency_us"]
     return {name: latency[name] for name in ("p50", "p99")}
+
+
+def protocols(context, megabytes):
+    """Moves prepared batches through gRPC and through Kafka's protocol. Returns MB/s by names such as `in: gRPC`."""
+    options = ["--pairs", 1, "--megabytes", megabytes, "--dir", context.directory]
+    output = context.run([_beside_flowstone("targets"), "protocols", *options])
+    return {name: float(speed) for name, speed in re.findall(r"(\S.*), MB/s +([\d.]+)", output)}
+
+
+def _beside_flowstone(name):
+    if (program := FLOWSTONE.with_name(name)).exists():
+        return program
+    raise Skipped(f"{program} is missing; run `cargo build --release -p flowstone -p flowstone-tests`")
 
 
 def slow_disk(flush_ms):

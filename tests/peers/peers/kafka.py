@@ -7,7 +7,7 @@ from harness import expect, packages, tools
 
 MB_PER_MIB = 1.048576
 # At this rate, each record is acknowledged before the next one is sent.
-SINGLE_RECORDS, SINGLE_RATE = 900, 200
+SINGLE_RECORDS, SINGLE_RATE = 1500, 200
 
 _topic_numbers = itertools.count()
 
@@ -21,7 +21,7 @@ class Brokers:
     def one_by_one(self, context):
         """Returns latencies in milliseconds. The tool counts whole milliseconds."""
         figure = self._produce(context, self._create(context, 1), SINGLE_RECORDS, SINGLE_RATE, "linger.ms=0")
-        return {"mean": figure("ms avg"), "p99": max(figure("ms 99th"), 1)}
+        return {"mean": max(figure("ms avg"), 0.01), "p99": max(figure("ms 99th"), 1)}
 
     def write(self, context, megabytes, then_read=False):
         topic, records = self._create(context, 8), megabytes * 1000

@@ -24,7 +24,7 @@ enum Progress {
     #[default]
     None,
     /// The state for the checkpoint is captured. It is written once the entries that it covers are flushed.
-    Taken(CheckpointState),
+    Taken(Box<CheckpointState>),
     Writing,
 }
 
@@ -81,7 +81,7 @@ impl Checkpoints {
 
     /// Starts a checkpoint with the content `state`. The checkpoint is written later, once the log is flushed.
     pub(crate) fn begin(&mut self, state: CheckpointState) {
-        *self = Self { progress: Progress::Taken(state), ..Self::default() };
+        *self = Self { progress: Progress::Taken(Box::new(state)), ..Self::default() };
     }
 
     /// Returns whether a checkpoint has been started, but must wait for a flush of the log before it can be written.
@@ -98,7 +98,7 @@ impl Checkpoints {
             _ => return None,
         }
         match std::mem::replace(&mut self.progress, Progress::Writing) {
-            Progress::Taken(state) => Some(state),
+            Progress::Taken(state) => Some(*state),
             Progress::None | Progress::Writing => unreachable!("the state was checked above"),
         }
     }
