@@ -21,6 +21,9 @@ const SAMPLE: u64 = 64;
 /// Number of records that the benchmark produces if `--records` is not given.
 const RECORDS: u64 = 1_000_000;
 
+/// Time that a commit may take. The transaction of an interrupted benchmark delays readers for about this long.
+const COMMIT_MAX: Duration = Duration::from_secs(15);
+
 pub(crate) async fn run(args: &BenchArgs, client: &Client, topic: &Topic, common: &Common) -> Outcome<Measured> {
     let records = args.records(RECORDS);
     let producers = u64::from(args.producers);
@@ -46,7 +49,8 @@ pub(crate) async fn run(args: &BenchArgs, client: &Client, topic: &Topic, common
                 BenchProducer { producer, topic, values, records, rate, in_flight, close_timeout }.run().boxed()
             }
             Some(commit_every) => {
-                let producer = producer.transactional_id(format!("{}-{index}", temporary_name())).build().await?;
+                let producer = producer.transactional_id(format!("{}-{index}", temporary_name()));
+                let producer = producer.transaction_timeout(commit_every.saturating_add(COMMIT_MAX)).build().await?;
                 let write = async move {
                     let latencies = transactions::write(producer, &topic, &values, records, commit_every).await?;
                     Ok(Sent { latencies, acknowledged: records, failed: 0 })

@@ -39,8 +39,10 @@ def reading(turns):
         ).values()
 
     ours, theirs = measure(100)
-    yield Row("2", "100 B in, not flushed, two producers, M/s", ours["M/s"], "Iggy", theirs["M/s"], at_least(1.3))
-    yield Row("2", "100 B out, two consumers, M/s", ours["read M/s"], "Iggy", theirs["read M/s"], at_least(2))
+    what = "100 B in, not flushed, two producers, million records/s"
+    yield Row("2", what, ours["M/s"], "Iggy", theirs["M/s"], at_least(1.3))
+    what = "100 B out, two consumers, million records/s"
+    yield Row("2", what, ours["read M/s"], "Iggy", theirs["read M/s"], at_least(2))
     ours, theirs = measure(1000)
     yield Row("", "out, two consumers, MB/s", ours["read MB/s"], "Iggy", theirs["read MB/s"])
     yield Row("", "full load, not flushed, p50, ms", ours["p50"], "Iggy", theirs["p50"])
@@ -62,18 +64,18 @@ def latency(turns):
 
 
 def full_load(turns):
-    """Latency of a producer that sends as fast as it can, and what pacing costs it in throughput."""
+    """Latency of a producer that sends as fast as it can, and its throughput beside no pacing and beside NATS."""
     work = load(turns.megabytes)
     ours, unpaced, theirs = turns.take(
         flowstone=lambda context: flowstone.write(context, *work),
         unpaced=lambda context: flowstone.write(context, *work, "--unpaced"),
         nats=lambda context: nats.write(context, turns.megabytes // 4),
     ).values()
-    yield Row("4", "in, MB/s", ours["MB/s"], "`--unpaced`", unpaced["MB/s"], at_least(0.95))
+    yield Row("4", "in, full load, MB/s", ours["MB/s"], "`--unpaced`", unpaced["MB/s"], at_least(0.95))
     yield Row("4", "the same, p50, ms", ours["p50"], wanted=at_most(10))
     yield Row("4", "the same, p99, ms", ours["p99"], wanted=at_most(50))
     yield Row("", "the same with `--unpaced`, p50, ms", unpaced["p50"])
-    yield Row("", "in, MB/s", ours["MB/s"], "NATS, not flushed, four clients", theirs["MB/s"])
+    yield Row("", "in, full load, MB/s", ours["MB/s"], "NATS, not flushed, four clients", theirs["MB/s"])
 
 
 def transactions(turns):

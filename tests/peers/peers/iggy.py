@@ -26,9 +26,10 @@ def write_and_read(context, megabytes, size):
 
 
 def _program(name):
-    if path := shutil.which(name, path=os.environ.get("IGGY")):
-        return path
-    raise Skipped(f"`{name}` was not found; set $IGGY to its directory")
+    directory = os.environ.get("IGGY") or None
+    if path := shutil.which(name, path=directory):
+        return os.path.abspath(path)
+    raise Skipped(f"`{name}` is not in {directory or '$PATH'}; set $IGGY to its directory")
 
 
 def _start(context):

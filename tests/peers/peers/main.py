@@ -17,7 +17,8 @@ from .turns import Turns, say
 def main():
     names = "\n".join(f"  {name:14}{compare.__doc__}" for name, compare in comparisons.ALL.items())
     parser = argparse.ArgumentParser(
-        description="Measures Flowstone beside Iggy, NATS JetStream and Kafka, and prints a Markdown table.",
+        description="Measures Flowstone beside Iggy, NATS JetStream and Kafka, and prints a Markdown table.\n"
+        "docs/performance.md explains it.",
         epilog=f"comparisons:\n{names}\n\n$FLOWSTONE is the program (default: target/release/flowstone).\n"
         "$IGGY is the directory of iggy-server and iggy-bench (default: $PATH).",
         formatter_class=argparse.RawDescriptionHelpFormatter,
@@ -32,8 +33,9 @@ def main():
             parser.error(f"no comparison is named `{name}`; `--help` lists them")
     if options.turns < 1 or options.megabytes < 10:
         parser.error("--turns must be at least 1, and --megabytes at least 10")
-    if not os.access(FLOWSTONE, os.X_OK):
-        parser.error(f"cannot run {FLOWSTONE}; run `cargo build --release -p flowstone -p flowstone-tests`, or set $FLOWSTONE")
+    if not (FLOWSTONE.is_file() and os.access(FLOWSTONE, os.X_OK)):
+        build = "cargo build --release -p flowstone -p flowstone-tests"
+        parser.error(f"{FLOWSTONE} is not a program; run `{build}`, or set $FLOWSTONE")
     if not options.dir.is_dir():
         parser.error(f"{options.dir} is not a directory; choose one with --dir")
 

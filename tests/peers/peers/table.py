@@ -61,4 +61,6 @@ def spread(values):
         return "not measured"
     median = statistics.median(values)
     digits = 0 if median >= 100 else 1 if median >= 10 else 2
+    if len(values) == 1:
+        return f"{median:.{digits}f}"
     return f"{median:.{digits}f} ({min(values):.{digits}f}–{max(values):.{digits}f})"
