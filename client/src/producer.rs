@@ -157,8 +157,8 @@ impl ProducerBuilder {
     }
 
     /// Sets whether [`Producer::send`] waits while more records would only queue up; on by default. The producer finds
-    /// out how many bytes it needs under way for full throughput, which keeps latency low under full load. It uses the
-    /// rest of its buffer only while brokers do not answer.
+    /// out how many bytes it needs under way for full throughput, which keeps latency low under full load. Records for
+    /// partitions that do not answer can still fill the whole buffer.
     ///
     /// Turn this off if `send` must take a burst of records at once. [`Producer::try_send`] is never paced.
     pub fn paced(mut self, paced: bool) -> Self {

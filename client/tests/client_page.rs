@@ -63,7 +63,7 @@ async fn sending(client: &Client, orders: &[Order]) -> Result {
     let order = &orders[0];
     let producer = client.producer().compression(Compression::Zstd).build().await?;
 
-    let ack = producer.send(Record::to("orders").key(&order.id).json(order)?).await?; // waits while the buffer is full
+    let ack = producer.send(Record::to("orders").key(&order.id).json(order)?).await?; // waits while enough is under way
     let at = ack.await?; // partition, offset, timestamp
     println!("partition {}, offset {}", at.partition, at.offset);
 

@@ -53,11 +53,21 @@ pub(crate) struct Window {
     measure_at: Instant,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct Measuring {
+    /// Number of the first batch that began with the small window.
+    from: u64,
+    /// Whether such a batch was acknowledged. Earlier batches wait for the connection, or behind the old queue.
+    is_queue_gone: bool,
     bytes: usize,
     /// Sum of each batch's latency in seconds times its size.
     weighted_seconds: f64,
+}
+
+impl Measuring {
+    fn starting_at(from: u64) -> Self {
+        Self { from, is_queue_gone: false, bytes: 0, weighted_seconds: 0.0 }
+    }
 }
 
 /// A batch that is under way. Returned by [`Window::begin`].
@@ -83,7 +93,7 @@ impl Window {
             acknowledged: 0,
             limit: BYTES_MIN as f64,
             unloaded: Duration::ZERO,
-            measuring: Some(Measuring::default()),
+            measuring: Some(Measuring::starting_at(0)),
             measure_at: now + (MEASURE_EVERY - into_interval),
         }
     }
@@ -104,19 +114,19 @@ impl Window {
     /// Notes that a batch of `bytes` bytes is under way, even if the window is full. Unless it `counts`, it neither
     /// fills the window nor changes the limit.
     pub(crate) fn begin(&mut self, bytes: usize, counts: bool, now: Instant) -> Ticket {
+        let number = self.first + self.batches.len() as u64;
         if let Some(late) = now.checked_duration_since(self.measure_at) {
-            self.measuring.get_or_insert_default();
+            self.measuring.get_or_insert(Measuring::starting_at(number));
             self.measure_at =
                 now + MEASURE_EVERY - Duration::from_nanos((late.as_nanos() % MEASURE_EVERY.as_nanos()) as u64);
         }
         let ticket = Ticket {
-            number: self.first + self.batches.len() as u64,
+            number,
             began: now,
             bytes,
             counts,
             acknowledged_before: self.acknowledged,
-            // The very first batches also wait for the connection.
-            measures: self.measuring.is_some() && self.under_way < BYTES_MIN && self.acknowledged > 0,
+            measures: self.measuring.as_ref().is_some_and(|it| it.is_queue_gone) && self.under_way < BYTES_MIN,
         };
         let counted = if counts { bytes } else { 0 };
         self.batches.push_back((now, counted));
@@ -147,6 +157,7 @@ impl Window {
                     self.measuring = None;
                 }
             }
+            Some(measuring) => measuring.is_queue_gone |= ticket.number >= measuring.from,
             None if !ticket.measures => {
                 let per_second = (self.acknowledged - ticket.acknowledged_before) as f64 / seconds;
                 let allowed = 2 * self.unloaded + self.unloaded.saturating_sub(SLOW_FROM);
@@ -154,7 +165,7 @@ impl Window {
                 // The limit reaches the wanted value in about one round trip, however many batches that has.
                 self.limit += (wanted - self.limit) * (ticket.bytes as f64 / self.limit).min(1.0);
             }
-            _ => {}
+            None => {}
         }
     }
 }

@@ -113,7 +113,7 @@ def replicated(turns):
 
 
 def partitions(turns):
-    """Ten topics of 1000 partitions on three brokers. Runs once: the spread is over the brokers, and over the topics."""
+    """Ten topics of 1000 partitions on three brokers. Runs once: the spread is over brokers and topics."""
     with turns.context() as context:
         touch_memory(2000)
         seconds, kib = flowstone.many_partitions(context, topics=10, partitions=1000)

@@ -51,7 +51,7 @@ def bare_one_by_one(context, records):
 
 
 def protocols(context, megabytes):
-    """Moves prepared batches through gRPC and through Kafka's protocol. Returns MB/s by names such as `in: gRPC`."""
+    """Moves prepared batches through both protocols. Returns MB/s by names such as `in: gRPC`."""
     options = ["--pairs", 1, "--megabytes", megabytes, "--dir", context.directory]
     output = context.run([_beside_flowstone("targets"), "protocols", *options])
     return {name: float(speed) for name, speed in re.findall(r"(\S.*), MB/s +([\d.]+)", output)}

@@ -1,4 +1,4 @@
-"""Measures Apache Iggy with its own `iggy-bench`. Its server has the default settings, so it answers without a flush."""
+"""Measures Apache Iggy with its own `iggy-bench`. With its default settings it answers without a flush."""
 
 import os
 import re
@@ -52,7 +52,7 @@ def _bench(context, address, megabytes, size, clients, shape):
     options = ["--message-size", size, "--messages-per-batch", BATCH_BYTES // size]
     options += ["--message-batches", megabytes * 1_000_000 // BATCH_BYTES // clients]
     output = context.run([_program("iggy-bench"), *options, *shape, "tcp", "--server-address", address])
-    result = re.search(r"Total throughput: \S+ MB/s, (\d+) messages/s.*p50 latency: (\S+) ms.*p99 latency: (\S+) ms", output)
+    result = re.search(r"MB/s, (\d+) messages/s, average .*p50 latency: (\S+) ms.*p99 latency: (\S+) ms", output)
     expect(result, f"iggy-bench printed no result:\n{output[-2000:]}")
     rate, p50, p99 = map(float, result.groups())
     return {"MB/s": rate * size / 1e6, "M/s": rate / 1e6, "p50": p50, "p99": p99}

@@ -25,7 +25,8 @@ class Brokers:
 
     def write(self, context, megabytes, then_read=False):
         topic, records = self._create(context, 8), megabytes * 1000
-        figure = self._produce(context, topic, records, -1, "linger.ms=5", "batch.size=262144", "buffer.memory=134217728")
+        settings = ["linger.ms=5", "batch.size=262144", "buffer.memory=134217728"]
+        figure = self._produce(context, topic, records, -1, *settings)
         measured = {"MB/s": figure("MB/sec") * MB_PER_MIB}
         if then_read:
             output = self._tool(context, "ConsumerPerformance", "--topic", topic, "--messages", records)

@@ -35,9 +35,9 @@ class Turns:
     def take(self, copies=1, **measurements):
         """Runs all measurements once per turn, and returns their figures as `figures[name][key][turn]`.
 
-        A measurement is a function from a `Context` to a dictionary of numbers. One that raises `Skipped` has no figures.
-        `copies` is how many times `megabytes` the largest measurement stores.
-        A first turn does not count: it meets code that a JVM has not compiled yet.
+        A measurement is a function from a `Context` to a dictionary of numbers. One that raises `Skipped` has no
+        figures. `copies` is how many times `megabytes` the largest measurement stores. A first turn does not count:
+        it meets code that a JVM has not compiled yet.
         """
         figures = {name: collections.defaultdict(list) for name in measurements}
         order = collections.deque(measurements)
@@ -63,7 +63,7 @@ class Turns:
 def touch_memory(megabytes):
     """Uses and frees memory, so that the next measurement gets pages that exist.
 
-    The host of a virtual machine may take free memory back. Its first use then costs more than all the work of a broker.
+    The host of a virtual machine may take free memory back. Its first use then costs more than a broker's work.
     """
     size = min(megabytes * 1_000_000, os.sysconf("SC_AVPHYS_PAGES") * mmap.PAGESIZE // 2)
     with mmap.mmap(-1, size, flags=mmap.MAP_PRIVATE) as memory:
