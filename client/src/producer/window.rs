@@ -220,7 +220,10 @@ mod tests {
                 self.now += STEP;
             }
             latencies.sort();
-            ((self.work * latencies.len() as u32).div_duration_f64(time), latencies[latencies.len() / 2].as_millis())
+            (
+                (self.work * latencies.len() as u32).div_duration_f64(time),
+                latencies.get(latencies.len() / 2).map_or(0, Duration::as_millis),
+            )
         }
     }
 
@@ -281,6 +284,9 @@ mod tests {
         let mut world = World::new(1, 1);
         world.add_producer(0);
         world.run(4_990);
+        while !world.windows[0].measuring.as_ref().is_some_and(|measuring| measuring.is_queue_gone) {
+            world.run(1);
+        }
         world.busy_until = world.now + Duration::from_secs(3);
         world.run(3_500);
         assert!(world.windows[0].unloaded < STUCK_AFTER_MAX, "{:?}", world.windows[0].unloaded);

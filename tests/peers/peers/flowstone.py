@@ -45,8 +45,8 @@ def one_by_one(context, records, *options):
 
 
 def bare_one_by_one(context, records):
-    command = [_beside_flowstone("bare"), "pingpong", "--round-trips", records, "--dir", context.directory, "-o", "json"]
-    latency = json.loads(context.run(command))["latency_us"]
+    options = ["--round-trips", records, "--dir", context.directory, "-o", "json"]
+    latency = json.loads(context.run([_beside_flowstone("bare"), "pingpong", *options]))["latency_us"]
     return {name: latency[name] for name in ("p50", "p99")}
 
 
