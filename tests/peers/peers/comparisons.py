@@ -101,12 +101,11 @@ def replicated(turns):
     """Three brokers and three replicas, beside one broker and beside three of Kafka."""
     work = load(turns.megabytes)
     with turns.context() as servers:
-        on_kafka = _apache_kafka(servers, 3, lambda brokers, context: brokers.write(context, turns.megabytes))
         three, one, theirs = turns.take(
             copies=3,
             three=lambda context: flowstone.write(context, *work, brokers=3),
             one=lambda context: flowstone.write(context, *work),
-            kafka=on_kafka,
+            kafka=_on(_apache_kafka(servers, 3), kafka.Brokers.write, turns.megabytes),
         ).values()
     yield Row("6", "in, three replicas, MB/s", three["MB/s"], "one broker", one["MB/s"], at_least(0.5))
     yield Row("6", "the same", three["MB/s"], "Kafka with its tool, not flushed", theirs["MB/s"], at_least(4))
@@ -123,21 +122,21 @@ def partitions(turns):
 
 def kafka_tools(turns):
     """Kafka's own tools against Flowstone and against Kafka, one broker each."""
-
-    def measure(brokers, context):
-        return brokers.one_by_one(context) | brokers.write(context, turns.megabytes, then_read=True)
-
     with turns.context() as servers:
-        flowstone_brokers = kafka.Brokers(servers.cluster(1).bootstrap)
-        ours, theirs = turns.take(
-            flowstone=lambda context: measure(flowstone_brokers, context), kafka=_apache_kafka(servers, 1, measure)
-        ).values()
+        both = {"flowstone": kafka.Brokers(servers.cluster(1).bootstrap), "kafka": _apache_kafka(servers, 1)}
+
+        def take(measure, *arguments):
+            return turns.take(**{name: _on(brokers, measure, *arguments) for name, brokers in both.items()}).values()
+
+        ours, theirs = take(kafka.Brokers.write_and_read, turns.megabytes)
+        # In turns of their own, because brokers remove the large topics in the background.
+        ours_single, theirs_single = take(kafka.Brokers.one_by_one)
     yield Row("9", "Kafka's tool: in, MB/s", ours["MB/s"], "Kafka, not flushed", theirs["MB/s"], at_least(1.3))
     yield Row("9", "Kafka's tool: out, MB/s", ours["read MB/s"], "Kafka", theirs["read MB/s"], at_least(1.5))
     for figure, bound in (("mean", 1), ("p99", 5)):
         what = f"Kafka's tool: one by one, {figure}, ms"
-        yield Row("9", what, ours[figure], wanted=at_most(bound))
-        yield Row("", "the same", ours[figure], "Kafka, not flushed", theirs[figure])
+        yield Row("9", what, ours_single[figure], wanted=at_most(bound))
+        yield Row("", "the same", ours_single[figure], "Kafka, not flushed", theirs_single[figure])
 
 
 def protocols(turns):
@@ -148,14 +147,18 @@ def protocols(turns):
         yield Row("9", what, got[f"{way}: Kafka's protocol"], "gRPC", got[f"{way}: gRPC"], at_least(bound))
 
 
-def _apache_kafka(servers, size, measure):
-    """Starts Kafka for all turns, because a JVM is slow at first. Returns a measurement that calls `measure` for it."""
+def _apache_kafka(servers, size):
+    """Starts Kafka for all turns, because a JVM is slow at first. Returns `None` if it cannot be installed."""
     try:
-        brokers = kafka.Brokers(apache_kafka.start(servers, for_speed=True, size=size), replicas=size)
+        return kafka.Brokers(apache_kafka.start(servers, for_speed=True, size=size), replicas=size)
     except Skipped as reason:
         say(f"SKIPPED kafka: {reason}")
-        return lambda context: {}
-    return lambda context: measure(brokers, context)
+        return None
+
+
+def _on(brokers, measure, *arguments):
+    """Returns a measurement that calls the method `measure` of `brokers`. Without brokers it has no figures."""
+    return lambda context: measure(brokers, context, *arguments) if brokers else {}
 
 
 # `partitions` comes last, because removing its 120 000 files slows the file system down for a while.

@@ -36,6 +36,9 @@ class Brokers:
         self._tool(context, "TopicCommand", "--delete", "--topic", topic)
         return measured
 
+    def write_and_read(self, context, megabytes):
+        return self.write(context, megabytes, then_read=True)
+
     def _create(self, context, partitions):
         topic = f"load-{next(_topic_numbers)}"
         options = ["--topic", topic, "--partitions", partitions, "--replication-factor", self._replicas]
