@@ -31,6 +31,7 @@ mod inbox;
 mod membership;
 pub mod membership_plan;
 mod metrics;
+mod new_replicas;
 mod opening;
 mod parked;
 mod peer;

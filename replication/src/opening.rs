@@ -21,11 +21,12 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use flowstone_protocol::{BatchHeader, ControlType, RaftIndex, ReplicaId, Term, Timestamp};
 use flowstone_storage::checkpoint::{CREATION_INDEX, Checkpoint};
 use flowstone_storage::recovery::Answered;
 use flowstone_storage::{
-    DataDir, Disk, DiskFile, EntryBody, HardState, Install, KeptLog, Log, LogStart, OpenError, OpenMode,
+    DataDir, Disk, DiskFile, EntryBody, HardState, Install, KeptLog, Log, LogStart, NewLog, OpenError, OpenMode,
     ReplicaIdentity, StorageError,
 };
 
@@ -122,6 +123,8 @@ pub(crate) struct OpenJob {
     pub(crate) boot_id: String,
     /// Whether the log has just been copied from other replicas.
     pub(crate) is_new: bool,
+    /// Whether the empty log has just been created, together with those of other replicas.
+    pub(crate) is_created: bool,
     pub(crate) now: Timestamp,
 }
 
@@ -251,6 +254,9 @@ impl OpenJob {
     /// the replica is an initial voter of a new Raft group.
     fn begin<M: Machine>(&mut self, machine: &mut M) -> Result<Begun, Unusable> {
         let Self { disk, spec, .. } = &*self;
+        if self.is_created {
+            return Ok(Begun::Created);
+        }
         if self.hard_state.is_some_and(|state| state.is_lost()) {
             return Err(Unusable::Lost(format!(
                 "the hard-state file of replica {} could not be read: its votes are lost; if no other replica can take its place, recover the partition explicitly: flowstone partition recover",
@@ -314,11 +320,23 @@ impl OpenJob {
                 spec.replica, spec.tp
             ))),
             (None, Start::FirstVoter { voters }) => {
-                let membership = Membership { voters: voters.to_vec(), learners: Vec::new() };
-                Log::create(disk, &spec.dir, self.identity(), membership.encode())?;
+                Log::create(disk, &spec.dir, self.identity(), first_members(voters))?;
                 Ok(Begun::Created)
             }
         }
+    }
+
+    /// Returns the empty log with which the replica begins, if it is an initial voter of its group and has stored no
+    /// hard state. Does not look at the disk.
+    pub(crate) fn first_log(&self) -> Option<NewLog<'_>> {
+        let Start::FirstVoter { voters } = &self.spec.start else { return None };
+        let is_first = self.hard_state.is_none() && voters.contains(&self.spec.replica);
+        is_first.then(|| NewLog { dir: &self.spec.dir, identity: self.identity(), membership: first_members(voters) })
+    }
+
+    /// Returns whether it is certain that the replica has no files, not even those of an unfinished copy.
+    pub(crate) fn has_no_files(&self) -> bool {
+        Log::has_no_files(&self.disk, &self.spec.dir).unwrap_or(false)
     }
 
     fn identity(&self) -> ReplicaIdentity {
@@ -418,6 +436,13 @@ impl OpenJob {
             }
         }
     }
+}
+
+/// Encodes the members of a new Raft group. They are sorted, so that all replicas store the same bytes.
+fn first_members(voters: &[ReplicaId]) -> Bytes {
+    let mut voters = voters.to_vec();
+    voters.sort_unstable();
+    Membership { voters, learners: Vec::new() }.encode()
 }
 
 /// Whether a replica may have acknowledged unflushed data (relaxed flush mode): never, since the host last booted, or

@@ -61,6 +61,7 @@ use self::state::slot::{ReplicaSlot, State};
 use self::state::timers::Timers;
 use crate::effects::{Answer, Event};
 use crate::hard_state_writer::HardStateWriter;
+use crate::new_replicas::NewReplicas;
 use crate::opening::Lost;
 use crate::peer::PeerMessage;
 use crate::port::{Message, Port, SlotKey, shutting_down};
@@ -75,7 +76,7 @@ use crate::workers::Workers;
 const REPLAY_ENTRIES_MIN: u64 = 1_000;
 /// Maximum capacity, in messages, that a shard's buffer for inbox messages retains between iterations of the event
 /// loop. If a burst has grown the buffer beyond this, the excess memory is freed.
-const TAKEN_KEPT: usize = 4_096;
+const TAKEN_KEPT: usize = 1_024;
 
 /// State that all shards of a broker share.
 #[derive(Clone)]
@@ -114,6 +115,7 @@ pub(crate) struct Shard<M: Machine> {
     slots: Vec<ReplicaSlot<M>>,
     free: Vec<u32>,
     by_partition: HashMap<TopicPartition, u32>,
+    new_replicas: Arc<NewReplicas<M>>,
     touched: Vec<u32>,
     flushes: LogFlushes,
     polling: Polling,
@@ -161,6 +163,7 @@ impl<M: Machine> Shard<M> {
             timers: Timers::new(&shared.config),
             disk: Arc::clone(shared.data_dir.disk()),
             hard_state_dir: shared.data_dir.hard_state_dir(),
+            new_replicas: NewReplicas::new(&shared.data_dir),
             shared,
             port,
             now,

@@ -81,7 +81,7 @@ impl ReplicaIdentity {
         })
     }
 
-    fn encode(&self) -> Bytes {
+    pub(crate) fn encode(&self) -> Bytes {
         let mut body = BytesMut::with_capacity(32);
         self.put(&mut body);
         small_file::frame(MANIFEST_MAGIC, self.file_version(), &body)
@@ -206,8 +206,9 @@ impl Checkpoint {
         let term = Term::new(fields.u64()?);
         let log_start = Offset::new(fields.i64()?);
         let end_offset_at_applied = Offset::new(fields.i64()?);
-        let membership = file.slice_ref(fields.sized()?);
-        let machine = file.slice_ref(fields.sized()?);
+        // Copied, because slices would keep the whole file in memory.
+        let membership = Bytes::copy_from_slice(fields.sized()?);
+        let machine = Bytes::copy_from_slice(fields.sized()?);
         let count = fields.u32()? as usize;
         // Check the count against the remaining bytes (20 for each epoch) before memory is reserved.
         if fields.0.len() != count * 20 {

@@ -19,8 +19,8 @@ use flowstone_protocol::Timestamp;
 use rustix::fs::FallocateFlags;
 use rustix::io::{Errno, ReadWriteFlags};
 
-use crate::mmap;
 use crate::protect::{self, DIR_MODE, FILE_MODE};
+use crate::{file_system, mmap};
 
 /// How [`Disk::open`] opens a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,6 +60,12 @@ pub trait Disk: Send + Sync + Debug {
     fn remove_dir_all(&self, path: &Path) -> io::Result<()>;
     /// Flushes a directory: makes the names of its files and directories durable.
     fn sync_dir(&self, path: &Path) -> io::Result<()>;
+    /// Returns the file system that contains the directory `path`; `None` if it cannot be flushed reliably as a whole.
+    /// Call this before the writes that are to be flushed. Otherwise their failure may go unnoticed.
+    fn file_system(&self, path: &Path) -> Option<Box<dyn FileSystem>> {
+        let _ = path;
+        None
+    }
     /// Returns whether a file or directory with this path exists.
     fn exists(&self, path: &Path) -> io::Result<bool>;
     /// Returns the length of a file, without opening it.
@@ -77,6 +83,15 @@ pub trait Disk: Send + Sync + Debug {
     /// Locks the file at `path` for this process, creating it if needed. Returns `None` if another process holds the
     /// lock.
     fn lock(&self, path: &Path) -> io::Result<Option<DirLock>>;
+}
+
+/// A file system that can be flushed as a whole.
+pub trait FileSystem: Debug {
+    /// Makes all files and directories durable. Also waits for what other programs have written, so it is only worth
+    /// its cost in place of many single flushes.
+    fn sync(&self) -> io::Result<()>;
+    /// Returns whether the existing `path` is on this file system, and not behind a mount point or link to another.
+    fn contains(&self, path: &Path) -> io::Result<bool>;
 }
 
 /// An open file. All positions and lengths are in bytes.
@@ -477,6 +492,10 @@ impl Disk for RealDisk {
 
     fn sync_dir(&self, path: &Path) -> io::Result<()> {
         self.open_files.open(|| File::open(path))?.sync_all()
+    }
+
+    fn file_system(&self, path: &Path) -> Option<Box<dyn FileSystem>> {
+        file_system::open(path)
     }
 
     fn exists(&self, path: &Path) -> io::Result<bool> {

@@ -30,6 +30,7 @@ mod disk_space;
 mod epochs;
 pub mod error;
 pub mod feature_level;
+mod file_system;
 pub mod flush;
 #[doc(hidden)]
 pub mod fuzz_targets;
@@ -68,12 +69,12 @@ pub use compaction::{
     Settled,
 };
 pub use data_dir::{DataDir, DataDirError};
-pub use disk::{Disk, DiskFile, OpenMode, RealDisk};
+pub use disk::{Disk, DiskFile, FileSystem, OpenMode, RealDisk};
 pub use error::{OpenError, ReadError, StorageError};
 pub use flush::FlushPool;
 pub use hard_state::{HardState, HardStateDamage, HardStateFile};
 pub use install::Install;
-pub use log::{Appended, EntryBody, EntryMeta, FlushDone, FlushJob, Log, LogConfig, LogEntry};
+pub use log::{Appended, EntryBody, EntryMeta, FlushDone, FlushJob, Log, LogConfig, LogEntry, NewLog};
 pub use log_start::LogStart;
 pub use range::{Range, RangeTicket};
 pub use read::{

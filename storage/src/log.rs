@@ -18,6 +18,7 @@ mod append;
 mod checkpoints;
 mod commit;
 mod config;
+mod create;
 mod entry;
 mod flush;
 mod reserve;
@@ -30,12 +31,12 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use flowstone_protocol::control::ControlFormat;
 use flowstone_protocol::{LeaderEpoch, Offset, RaftIndex, Term};
 
 pub use self::config::LogConfig;
 pub(crate) use self::config::OpenLog;
+pub use self::create::NewLog;
 pub use self::entry::{Appended, EntryBody, EntryMeta, LogEntry};
 pub(crate) use self::flush::Flushes;
 pub use self::flush::{FlushDone, FlushJob};
@@ -44,7 +45,7 @@ use crate::age::Ahead;
 use crate::batch_index::{BLOCK_SLOTS, IndexBlock};
 use crate::checkpoint::{CREATION_INDEX, CREATION_TERM, Checkpoint, EpochStart, MANIFEST_NAME, ReplicaIdentity};
 use crate::compaction::LogCompaction;
-use crate::disk::{Disk, OpenMode};
+use crate::disk::Disk;
 use crate::epochs::Epochs;
 use crate::error::StorageError;
 use crate::incoming;
@@ -100,52 +101,15 @@ pub struct Log {
 }
 
 impl Log {
-    /// Creates the directory of a new replica: writes the first checkpoint, an empty segment and, as the last step, the
-    /// manifest. All files are durable on return. A directory without a manifest is incomplete, and is created again
-    /// from scratch.
-    ///
-    /// Fails with [`StorageError::Io`] of kind `AlreadyExists` if the directory already has a replica.
-    pub fn create(
-        disk: &Arc<dyn Disk>,
-        dir: &Path,
-        identity: ReplicaIdentity,
-        membership: Bytes,
-    ) -> Result<(), StorageError> {
-        if Self::exists(disk, dir).map_err(StorageError::io("open", dir))? {
-            let source = io::Error::new(io::ErrorKind::AlreadyExists, "a replica already exists there");
-            return Err(StorageError::Io { action: "create", path: dir.to_owned(), source });
-        }
-        disk.create_dir_all(dir).map_err(StorageError::io("create", dir))?;
-        for name in disk.read_dir(dir).map_err(StorageError::io("read", dir))? {
-            let path = dir.join(name);
-            disk.remove_file(&path).map_err(StorageError::io("remove", &path))?;
-        }
-        let checkpoint = Checkpoint::creation(membership);
-        let path = dir.join(Checkpoint::file_name(checkpoint.applied));
-        let write_first = || {
-            let file = disk.open(&path, OpenMode::CreateNew)?;
-            file.write_at(&checkpoint.encode(), 0)?;
-            file.sync_data()
-        };
-        write_first().map_err(StorageError::io("write", &path))?;
-        let segment = SegmentName::of_raft(Offset::ZERO, CREATION_INDEX.next());
-        let path = segment.log_path(dir);
-        disk.open(&path, OpenMode::CreateNew).map_err(StorageError::io("create", &path))?;
-        // Flush the names of this directory and of the topic's directory before the manifest is written. Otherwise a
-        // power failure could lose a replica that has a manifest, together with its parent directory.
-        for parent in dir.ancestors().skip(1).take(2).filter(|parent| !parent.as_os_str().is_empty()) {
-            disk.sync_dir(parent).map_err(StorageError::io("flush", parent))?;
-        }
-        // Flush the checkpoint's name before the manifest as well. If both were flushed together, a power failure could
-        // keep only the manifest, and a replica with a manifest and no checkpoint is lost.
-        disk.sync_dir(dir).map_err(StorageError::io("flush", dir))?;
-        identity.write(disk, dir)
-    }
-
     /// Returns whether a replica exists at `dir`. A completely received snapshot that has yet to be moved to `dir` also
     /// counts. A partly created replica does not.
     pub fn exists(disk: &Arc<dyn Disk>, dir: &Path) -> io::Result<bool> {
         Ok(disk.exists(&dir.join(MANIFEST_NAME))? || incoming::is_whole(disk, dir)?)
+    }
+
+    /// Returns whether neither `dir` exists nor a copy that is being received for it.
+    pub fn has_no_files(disk: &Arc<dyn Disk>, dir: &Path) -> io::Result<bool> {
+        Ok(!disk.exists(dir)? && !disk.exists(&incoming::incoming_dir(dir))?)
     }
 
     /// Closes the log cleanly: flushes all entries, trims the active segment's trailing zeros and completes its index

@@ -87,8 +87,8 @@ impl Log {
         Ok(log)
     }
 
-    /// Opens the log that [`Log::create`] has just created in `dir`. That call has flushed all its files, so this one
-    /// flushes nothing.
+    /// Opens the log that [`Log::create`] or [`Log::create_many`] has just created in `dir`. That call has flushed all
+    /// its files, so this one flushes nothing.
     pub fn open_created(disk: Arc<dyn Disk>, dir: &Path, config: LogConfig, now: Timestamp) -> Result<Self, OpenError> {
         let identity = ReplicaIdentity::read(&disk, dir)?;
         let found = FoundFiles { are_flushed: true, ..FoundFiles::list(&disk, dir)? };

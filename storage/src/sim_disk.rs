@@ -23,7 +23,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 
-use crate::disk::{DirLock, Disk, DiskFile, OpenMode};
+use crate::disk::{DirLock, Disk, DiskFile, FileSystem, OpenMode};
 
 /// Size of a disk sector in bytes. A sector is written as a whole or not at all.
 pub const SECTOR_BYTES: usize = 512;
@@ -646,6 +646,23 @@ fn apply(names: &mut Names, change: &NameChange) {
     }
 }
 
+impl FileSystem for SimDisk {
+    fn contains(&self, _path: &Path) -> io::Result<bool> {
+        Ok(true)
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        self.lock().change_at_once(Operation::SyncDir, |state| {
+            let (horizon, since) = state.flush_horizon.unwrap_or((u64::MAX, u64::MAX));
+            state.files.values_mut().for_each(|file| file.flush(horizon, since));
+            state.new_dirs.clear();
+            state.dir_renames.clear();
+            state.name_changes.clear();
+            state.durable_names = state.names.clone();
+        })
+    }
+}
+
 impl Disk for SimDisk {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
         let mut state = self.lock();
@@ -774,6 +791,10 @@ impl Disk for SimDisk {
             }
             state.name_changes = rest;
         })
+    }
+
+    fn file_system(&self, _path: &Path) -> Option<Box<dyn FileSystem>> {
+        Some(Box::new(self.clone()))
     }
 
     fn exists(&self, path: &Path) -> io::Result<bool> {

@@ -1,6 +1,7 @@
 //! Tests with damaged files, failing disks and wrong directories. Each problem must be repaired, or must give a clear
 //! error that says where the problem is. Durable data must never be truncated without an error.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -14,8 +15,8 @@ use flowstone_storage::inspect::{InspectedEnd, SegmentInspector};
 use flowstone_storage::recovery::Answered;
 use flowstone_storage::sim_disk::{Crash, Operation};
 use flowstone_storage::{
-    DataDir, DataDirError, Disk, EntryBody, FoundRecord, Log, LogConfig, LogEntry, Lookup, OpenError, Read, ReadBytes,
-    ReadError, RealDisk, ReplicaIdentity, RetentionConfig, SimDisk, StorageError,
+    DataDir, DataDirError, Disk, EntryBody, FoundRecord, Log, LogConfig, LogEntry, Lookup, NewLog, OpenError, Read,
+    ReadBytes, ReadError, RealDisk, ReplicaIdentity, RetentionConfig, SimDisk, StorageError,
 };
 
 const DIR: &str = "/data/replica";
@@ -840,6 +841,32 @@ fn replica_can_be_created_again_after_crash_during_creation() {
         );
     }
     assert!(whole > 20 && whole < 190, "{whole}");
+}
+
+#[test]
+fn replicas_created_together_are_whole_or_absent_after_a_crash() {
+    let dirs = ["/data/topics/a/0", "/data/topics/a/1", "/data/topics/b/0"].map(Path::new);
+    let mut counts = BTreeSet::new();
+    for seed in 0..600 {
+        let sim = SimDisk::new(seed);
+        sim.set_loses_dirs(true);
+        let disk = sim.shared();
+        let file_system = disk.file_system(Path::new("/")).expect("the simulated disk has one");
+        sim.crash_after(seed % 30);
+        let logs = dirs.map(|dir| NewLog { dir, identity: identity(), membership: Bytes::new() });
+        let made = Log::create_many(&disk, &*file_system, &logs);
+        sim.restart(Crash::Power);
+        let exist = dirs.map(|dir| Log::exists(&disk, dir).expect("known"));
+        assert!(made.is_err() || exist == [true; 3], "seed {seed}: created replicas are kept");
+        counts.insert(exist.iter().filter(|exists| **exists).count());
+        for (dir, exists) in dirs.into_iter().zip(exist) {
+            if !exists {
+                Log::create(&disk, dir, identity(), Bytes::new()).expect("created again");
+            }
+            Log::open(Arc::clone(&disk), dir, small_segments(), RaftIndex::new(1), NOW).expect("opens");
+        }
+    }
+    assert_eq!(counts, BTreeSet::from([0, 1, 2, 3]));
 }
 
 // ---- the real disk ----

@@ -121,6 +121,7 @@ impl<M: Machine> Shard<M> {
             hard_state_before: before,
             boot_id: self.shared.config.boot_id.clone(),
             is_new: std::mem::take(&mut slot.is_copied),
+            is_created: false,
             config: ReplicaConfig {
                 tp: slot.spec.tp,
                 replica: slot.spec.replica,
@@ -143,12 +144,14 @@ impl<M: Machine> Shard<M> {
             now: (self.shared.clock)(),
         };
         let port = Arc::clone(&self.port);
-        self.shared.workers.submit(
-            JobKind::Work,
-            Box::new(move || {
-                drop(port.inbox.report(Message::Opened { slot: key, outcome: job.run(machine) }));
-            }),
-        );
+        let report = move |slot, outcome| drop(port.inbox.report(Message::Opened { slot, outcome }));
+        if job.first_log().is_none() {
+            self.shared.workers.submit(JobKind::Work, Box::new(move || report(key, job.run(machine))));
+            return;
+        }
+        self.new_replicas.push(key, job, machine);
+        let new_replicas = Arc::clone(&self.new_replicas);
+        self.shared.workers.submit(JobKind::Work, Box::new(move || new_replicas.open_next(report)));
     }
 
     pub(super) fn on_opened(&mut self, key: SlotKey, outcome: Opened<M>) {
