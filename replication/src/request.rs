@@ -78,7 +78,7 @@ pub enum Start {
     /// The replica is an initial voter of its Raft group. A new log is created only if the replica has neither files
     /// nor a hard state.
     FirstVoter {
-        /// Ids of all initial voters.
+        /// Ids of all initial voters. The first one starts the first election, and so usually becomes the leader.
         voters: Arc<[ReplicaId]>,
     },
     /// The replica is a learner. It copies the log first and votes once its leader has promoted it.

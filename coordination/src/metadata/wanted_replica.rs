@@ -30,10 +30,39 @@ impl WantedReplica {
     pub fn of(tp: TopicPartition, entry: &PartitionEntry, replica: ReplicaId) -> Self {
         let start = match entry.recovered() {
             Some(Recovered { replica: survivor, from }) if survivor == replica => Start::Recovered { from },
-            _ if entry.is_initial_voter(replica) => Start::FirstVoter { voters: entry.initial_voters().into() },
+            _ if entry.is_initial_voter(replica) => Start::FirstVoter { voters: preferred_first(entry).into() },
             _ => Start::Learner,
         };
         let peers = entry.places().map(|place| (place.replica, place.broker)).collect();
         Self { tp, replica, peers, start }
+    }
+}
+
+/// Returns the initial voters, with the preferred leader at the front. That one starts the first election.
+fn preferred_first(entry: &PartitionEntry) -> Vec<ReplicaId> {
+    let preferred = entry.replicas().first().map(|place| place.replica);
+    let mut voters = entry.initial_voters();
+    voters.sort_by_key(|voter| Some(*voter) != preferred);
+    voters
+}
+
+#[cfg(test)]
+mod tests {
+    use flowstone_protocol::{PartitionId, TopicId};
+
+    use super::super::change::{Assignment, ReplicaLocation};
+    use super::*;
+
+    #[test]
+    fn preferred_leader_starts_the_first_election_whatever_its_id() {
+        let place = |id: u8| ReplicaLocation {
+            broker: BrokerId::new(id.into()),
+            directory: DirectoryId::new(id.into()),
+            replica: ReplicaId::new(id.into()),
+        };
+        let entry = PartitionEntry::new(Assignment::new([7, 9, 3].map(place).to_vec()));
+        let tp = TopicPartition::new(TopicId::new(1), PartitionId::new(0));
+        let start = WantedReplica::of(tp, &entry, ReplicaId::new(9)).start;
+        assert_eq!(start, Start::FirstVoter { voters: [7, 3, 9].map(ReplicaId::new).into() });
     }
 }
