@@ -12,7 +12,7 @@ use tokio::task;
 use tokio::time::Timeout;
 
 use crate::locked;
-use crate::producer::window::{Ticket, Window};
+use crate::producer::window::{ALLOWED_MIN, ALLOWED_MIN_IN_TRANSACTIONS, Ticket, Window};
 
 /// Size from which a closed batch is sent before the next one is filled. It is then still in the processor's cache, and
 /// the broker works on it meanwhile. Otherwise a task that never waits would fill the whole window first.
@@ -60,8 +60,10 @@ struct Place<'a> {
 }
 
 impl Pacer {
-    pub(crate) fn new(runtime: Handle) -> Self {
-        let window = Window::new(Instant::now(), SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default());
+    pub(crate) fn new(runtime: Handle, is_transactional: bool) -> Self {
+        let since_1970 = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let allowed_min = if is_transactional { ALLOWED_MIN_IN_TRANSACTIONS } else { ALLOWED_MIN };
+        let window = Window::new(Instant::now(), since_1970, allowed_min);
         Self {
             window: Mutex::new(window),
             is_full: AtomicBool::new(false),
@@ -126,7 +128,7 @@ impl Pacer {
     /// Ends a batch that was under way.
     pub(crate) fn end(&self, ticket: &Ticket, is_stored: bool) {
         let now = Instant::now();
-        self.change(now, |window| if is_stored { window.acknowledged(ticket, now) } else { window.failed(ticket) });
+        self.change(now, |window| if is_stored { window.acknowledged(ticket, now) } else { window.release(ticket) });
     }
 
     /// Changes the window, and wakes the waiting calls if it has space now. Also returns whether it is full.

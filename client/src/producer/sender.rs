@@ -131,6 +131,7 @@ impl ProducerCore {
         settings: SenderSettings,
         identity: Option<Identity>,
     ) -> Arc<Self> {
+        let is_transactional = batching.transactional;
         let core = Arc::new_cyclic(|this: &Weak<Self>| Self {
             waiting: Mutex::new(cluster.waits().later()),
             cluster,
@@ -144,7 +145,7 @@ impl ProducerCore {
             links: Mutex::default(),
             requests: AtomicU64::new(0),
             buffer_space: Semaphore::new(settings.buffer_bytes),
-            pacer: settings.paced.then(|| Arc::new(Pacer::new(tokio::runtime::Handle::current()))),
+            pacer: settings.paced.then(|| Arc::new(Pacer::new(tokio::runtime::Handle::current(), is_transactional))),
             settings,
             timers: Timers::default(),
             closing: AtomicBool::new(false),

@@ -9,7 +9,7 @@
 //! While brokers keep up, latency does not rise with the window, so the window grows with each round trip. It stops
 //! growing when a queue has raised the latency to the allowed one. That is twice the latency without a queue, because a
 //! batch may wait for a flush in progress before its own flush begins. On slow disks it nears three times: they only
-//! reach their throughput with large flushes.
+//! reach their throughput with large flushes. The allowed latency is at least [`ALLOWED_MIN`].
 //!
 //! To measure the latency without a queue, the window shrinks to 1 MiB for a few batches: at first, and then every five
 //! seconds. All producers do so at the same time of day. Otherwise each would mistake the queue of the others for a
@@ -22,6 +22,11 @@ use std::time::{Duration, Instant};
 const BYTES_MIN: usize = 1 << 20;
 /// Latency without a queue from which a disk or network counts as slow.
 const SLOW_FROM: Duration = Duration::from_millis(4);
+/// Least allowed latency. A shorter queue runs empty whenever one of the threads on the way has to wait for a core.
+pub(crate) const ALLOWED_MIN: Duration = Duration::from_millis(6);
+/// The same for a transactional producer. It needs a longer queue to keep working while the brokers end its previous
+/// transaction. No reader waits longer for that, except during the commit.
+pub(crate) const ALLOWED_MIN_IN_TRANSACTIONS: Duration = Duration::from_millis(50);
 /// Interval between measurements of the latency without a queue.
 const MEASURE_EVERY: Duration = Duration::from_secs(5);
 /// Number of acknowledged bytes over which that latency is averaged.
@@ -46,6 +51,7 @@ pub(crate) struct Window {
     /// Total size of all acknowledged batches.
     acknowledged: u64,
     limit: f64,
+    allowed_min: Duration,
     /// Latency without a queue.
     unloaded: Duration,
     /// The measurement of `unloaded` that is in progress.
@@ -83,8 +89,8 @@ pub(crate) struct Ticket {
 }
 
 impl Window {
-    /// Creates an empty window. `since_1970` is the wall-clock time at `now`.
-    pub(crate) fn new(now: Instant, since_1970: Duration) -> Self {
+    /// Creates an empty window. `since_1970` is the wall-clock time at `now`. `allowed_min` is the least allowed latency.
+    pub(crate) fn new(now: Instant, since_1970: Duration, allowed_min: Duration) -> Self {
         let into_interval = Duration::from_nanos((since_1970.as_nanos() % MEASURE_EVERY.as_nanos()) as u64);
         Self {
             batches: VecDeque::new(),
@@ -92,6 +98,7 @@ impl Window {
             under_way: 0,
             acknowledged: 0,
             limit: BYTES_MIN as f64,
+            allowed_min,
             unloaded: Duration::ZERO,
             measuring: Some(Measuring::starting_at(0)),
             measure_at: now + (MEASURE_EVERY - into_interval),
@@ -134,8 +141,9 @@ impl Window {
         ticket
     }
 
-    /// Ends a batch that was not stored. It says nothing about the speed of the brokers.
-    pub(crate) fn failed(&mut self, ticket: &Ticket) {
+    /// Frees a batch's space in the window. This is all that a batch which was not stored needs: it says nothing about
+    /// the speed of the brokers.
+    pub(crate) fn release(&mut self, ticket: &Ticket) {
         let at = ticket.number.checked_sub(self.first);
         if let Some((_, bytes)) = at.and_then(|at| self.batches.get_mut(at as usize)) {
             self.under_way -= std::mem::take(bytes);
@@ -144,7 +152,7 @@ impl Window {
 
     /// Ends a batch that was acknowledged, and adjusts the limit.
     pub(crate) fn acknowledged(&mut self, ticket: &Ticket, now: Instant) {
-        self.failed(ticket);
+        self.release(ticket);
         self.acknowledged += ticket.bytes as u64;
         let seconds = now.saturating_duration_since(ticket.began).as_secs_f64().max(1e-6);
         match &mut self.measuring {
@@ -160,7 +168,7 @@ impl Window {
             Some(measuring) => measuring.is_queue_gone |= ticket.number >= measuring.from,
             None if !ticket.measures => {
                 let per_second = (self.acknowledged - ticket.acknowledged_before) as f64 / seconds;
-                let allowed = 2 * self.unloaded + self.unloaded.saturating_sub(SLOW_FROM);
+                let allowed = (2 * self.unloaded + self.unloaded.saturating_sub(SLOW_FROM)).max(self.allowed_min);
                 let wanted = per_second * allowed.as_secs_f64() + BYTES_MIN as f64;
                 // The limit reaches the wanted value in about one round trip, however many batches that has.
                 self.limit += (wanted - self.limit) * (ticket.bytes as f64 / self.limit).min(1.0);
@@ -197,7 +205,7 @@ mod tests {
         }
 
         fn add_producer(&mut self, since_1970_ms: u64) {
-            self.windows.push(Window::new(self.now, Duration::from_millis(since_1970_ms)));
+            self.windows.push(Window::new(self.now, Duration::from_millis(since_1970_ms), ALLOWED_MIN));
         }
 
         /// Returns the share of the time for which the broker was busy, and the median latency in milliseconds.
@@ -234,8 +242,19 @@ mod tests {
             world.add_producer(0);
             world.run(2_000);
             let (busy, latency_ms) = world.run(30_000);
-            let most_ms = u128::from(3 * delay_ms + 7 * work_ms);
+            let most_ms = u128::from(3 * delay_ms + 7 * work_ms + 1);
             assert!(busy > 0.95 && latency_ms <= most_ms, "{work_ms} + {delay_ms} ms: {busy} busy, {latency_ms} ms");
+        }
+    }
+
+    #[test]
+    fn queue_of_a_fast_broker_has_the_least_allowed_length() {
+        for allowed_min in [ALLOWED_MIN, ALLOWED_MIN_IN_TRANSACTIONS] {
+            let mut world = World::new(1, 0);
+            world.windows.push(Window::new(world.now, Duration::ZERO, allowed_min));
+            world.run(1_000);
+            let (latency_ms, least_ms) = (world.run(1_000).1, allowed_min.as_millis());
+            assert!((least_ms..=least_ms + 2).contains(&latency_ms), "{latency_ms} ms");
         }
     }
 
@@ -267,15 +286,15 @@ mod tests {
     #[test]
     fn batches_without_answer_stop_counting() {
         let now = Instant::now();
-        let mut window = Window::new(now, Duration::ZERO);
+        let mut window = Window::new(now, Duration::ZERO, ALLOWED_MIN);
         let stuck = window.begin(2 * BYTES_MIN, true, now);
         let later = now + STUCK_AFTER;
         assert!(window.is_full(later - STEP));
         assert!(!window.is_full(later));
         let next = window.begin(2 * BYTES_MIN, true, later);
-        window.failed(&stuck);
+        window.release(&stuck);
         assert!(window.is_full(later), "the late end of one batch frees nothing of another");
-        window.failed(&next);
+        window.release(&next);
         assert!(!window.is_full(later));
     }
 
@@ -295,7 +314,7 @@ mod tests {
     #[test]
     fn batch_that_does_not_count_leaves_the_window_open() {
         let now = Instant::now();
-        let mut window = Window::new(now, Duration::ZERO);
+        let mut window = Window::new(now, Duration::ZERO, ALLOWED_MIN);
         window.begin(2 * BYTES_MIN, false, now);
         assert!(!window.is_full(now));
     }
