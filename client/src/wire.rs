@@ -19,7 +19,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use flowstone_protocol::frames::fill_frame;
+use flowstone_protocol::frames::{PREFIX_BYTES, fill_frame};
 use futures::stream::Fuse;
 use futures::{Stream, StreamExt};
 use http_body::{Body as _, Frame};
@@ -29,8 +29,6 @@ use tonic::{Code, Status};
 
 use crate::connection::BrokerChannel;
 
-/// Size of the prefix of each gRPC message: compression flag and length.
-const PREFIX_BYTES: usize = 5;
 /// Largest record payload that is copied into the same HTTP/2 frame as the rest of its gRPC message. Up to this size, a
 /// copy is cheaper than a second frame.
 const INLINE_BYTES_MAX: usize = 4 << 10;

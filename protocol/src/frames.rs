@@ -22,7 +22,7 @@ pub const FRAME_BYTES_MIN: usize = 171;
 /// Protobuf field number of the padding. It is reserved in all messages that may be padded.
 const FILLER_FIELD: u32 = 15;
 /// Size in bytes of the prefix of a gRPC message: a flag and the length.
-const PREFIX_BYTES: usize = 5;
+pub const PREFIX_BYTES: usize = 5;
 
 const _: () = assert!(CHARGED_BELOW - FRAME_BYTES_MIN <= FRAME_BYTES_MIN / 2);
 

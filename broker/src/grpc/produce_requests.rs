@@ -8,14 +8,13 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use bytes::{Buf, Bytes, BytesMut};
+use flowstone_protocol::frames::PREFIX_BYTES;
 use flowstone_protocol::pb;
 use http_body::Body as _;
 use prost::Message;
 use tonic::Status;
 use tonic::body::Body;
 
-/// Size of the prefix of a gRPC message: the compression flag and the message length.
-const PREFIX_BYTES: usize = 5;
 /// Size from which the end of a request is left in its frame.
 const SHARED_BYTES_MIN: usize = 16 << 10;
 /// Maximum size of a request's fields before its batch. Clients may send them in a frame of their own.

@@ -19,6 +19,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
+use flowstone_protocol::frames::PREFIX_BYTES;
 use futures::future::BoxFuture;
 use http_body::{Body as HttpBody, Frame, SizeHint};
 use parking_lot::Mutex;
@@ -31,8 +32,6 @@ use super::buffer_space::{BufferSpace, FREE_BYTES_MAX, Reserved};
 /// Number of bytes of an unfinished message that a client must send per `limits.message_timeout`. Without this minimum,
 /// a client could hold buffer space indefinitely by trickling bytes.
 const PROGRESS_BYTES_MIN: usize = 1 << 20;
-/// Size of the prefix of a gRPC message: the compression flag and the message length.
-const PREFIX_BYTES: usize = 5;
 /// Paths of the client-streaming gRPC calls, in which a client may pause indefinitely between messages.
 const STREAMS: [&str; 7] = [
     "/flowstone.v1.Log/Produce",

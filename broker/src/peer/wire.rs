@@ -18,6 +18,7 @@
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use flowstone_protocol::batch::verify_crc;
+pub(crate) use flowstone_protocol::frames::PREFIX_BYTES;
 use flowstone_protocol::peer as pb;
 use flowstone_protocol::{ControlType, PartitionId, RaftIndex, ReplicaId, Term, TopicId, TopicPartition};
 use flowstone_replication::{
@@ -30,8 +31,6 @@ use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, encode
 
 use super::chunks::Chunks;
 
-/// Size of the prefix of a gRPC message: a flag and the message's length.
-pub(crate) const PREFIX_BYTES: usize = 5;
 /// Maximum number of items in one `StreamMessage`. Items are Raft messages, heartbeats and log entries.
 pub(crate) const ITEMS_MAX: usize = 1 << 16;
 /// Log entry data up to this size is copied; larger data is shared by reference. For small data, a reference would cost
